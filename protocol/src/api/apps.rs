@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::AppSpec;
 
 /// The body of `PUT /v1/apps/{app}`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DeployBody {
     /// An idempotency key of 32 hexadecimal digits, chosen by the client.
     pub change: String,
@@ -21,7 +22,7 @@ pub struct DeployBody {
 }
 
 /// The body of `POST /v1/apps/{app}/images`, which resolves the image names of an app before a deploy.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ImagesBody {
     pub spec: AppSpec,
     /// Also resolve the images that the app already has digests for.
@@ -30,7 +31,7 @@ pub struct ImagesBody {
 }
 
 /// The response of `POST /v1/apps/{app}/images`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Resolved {
     /// The digests by service. A service that is absent keeps its digest.
     pub digests: BTreeMap<String, String>,
@@ -43,7 +44,7 @@ pub struct Resolved {
 }
 
 /// The body of `POST /v1/runs`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RunBody {
     /// An idempotency key of 32 hexadecimal digits, chosen by the client.
     pub change: String,
@@ -54,7 +55,7 @@ pub struct RunBody {
 }
 
 /// The body of `POST /v1/apps/{app}/scale`. Without `service`, it scales all services.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ScaleBody {
     pub change: String,
     #[serde(default)]
@@ -63,7 +64,7 @@ pub struct ScaleBody {
 }
 
 /// The response to any change of an app's document.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Changed {
     pub app: String,
     pub generation: u32,
@@ -77,7 +78,7 @@ pub struct Changed {
 }
 
 /// The response of `GET /v1/apps/{app}`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct App {
     pub app: String,
     pub generation: u32,
@@ -112,7 +113,7 @@ pub struct History {
 }
 
 /// One change to an app.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RevisionRow {
     /// The id of the change. A unique prefix also identifies it.
     pub revision: String,
@@ -126,7 +127,7 @@ pub struct RevisionRow {
 }
 
 /// The body of `POST /v1/apps/{app}/rollback`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RollbackBody {
     pub change: String,
     /// A revision from the app's history, or a unique prefix of one.
@@ -134,14 +135,14 @@ pub struct RollbackBody {
 }
 
 /// The body of `POST /v1/apps/{app}/run`, which starts another run of a batch service.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DispatchBody {
     pub change: String,
     pub service: String,
 }
 
 /// The body of `POST /v1/apps/{app}/rollout`. Without `service`, it applies to the only active rollout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutBody {
     pub change: String,
     #[serde(default)]
@@ -151,13 +152,13 @@ pub struct RolloutBody {
 }
 
 /// The response of `GET /v1/apps/{app}/rollout`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rollouts {
     pub rollouts: Vec<RolloutRow>,
 }
 
 /// The status of a service's latest rollout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutRow {
     pub service: String,
     /// `going`, `canary`, `paused`, `failed`, `reverting` or `done`.
@@ -179,14 +180,14 @@ pub struct RolloutRow {
 }
 
 /// The response of `GET /v1/apps`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Apps {
     pub apps: Vec<App>,
 }
 
 /// The response of `GET /v1/explain/{name}`: why the tasks of an `app`, `app.service` or `app.service.slot` are
 /// pending.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
     pub app: String,
     pub generation: u32,
@@ -202,7 +203,7 @@ pub struct Explanation {
 }
 
 /// The explanation for one service.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceExplained {
     pub service: String,
     /// The number of desired tasks, of which some are `running`, `finished` or `waiting`.
@@ -224,14 +225,14 @@ pub struct ServiceExplained {
 }
 
 /// A pending task and the reason.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WaitingTask {
     pub task: String,
     pub why: String,
 }
 
 /// The machines that do not accept a task for the same reason.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MachineReason {
     /// `full`, `too-small`, `port`, `reserved`, `constraint`, `forbidden`, `draining`, `down`, `suspect`, `restarting`,
     /// `no-executor`, `no-image`, `silent`, `bid`, `fits` or `declined`.
@@ -243,13 +244,13 @@ pub struct MachineReason {
 }
 
 /// The response of `GET /v1/apps/{app}/events`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AppEvents {
     pub events: Vec<AppEvent>,
 }
 
 /// An event of an app. Every peer stores the last 100 events that each peer recorded for the app.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AppEvent {
     /// An id that is the same at every peer and sorts by time.
     pub id: String,

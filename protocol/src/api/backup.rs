@@ -1,5 +1,6 @@
 //! Request and response types for cluster backups.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The response header of `POST /v1/backup` that holds the [`BackupSummary`] as JSON.
@@ -8,7 +9,7 @@ pub const BACKUP_SUMMARY_HEADER: &str = "rialto-backup";
 pub const BACKUP_PASSPHRASE_VARIABLE: &str = "RIALTO_BACKUP_PASSPHRASE";
 
 /// The body of `POST /v1/backup`.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct BackupBody {
     pub passphrase: String,
@@ -31,7 +32,7 @@ impl std::fmt::Debug for BackupBody {
 }
 
 /// The contents of a backup, in numbers.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct BackupSummary {

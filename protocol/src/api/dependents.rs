@@ -1,9 +1,10 @@
 //! The types of `GET /v1/dependents`, which reports what the removal of an object would affect.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The kinds of object that others can depend on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ObjectKind {
@@ -32,7 +33,7 @@ impl ObjectKind {
 }
 
 /// The response of `GET /v1/dependents`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Dependents {
     pub dependents: Vec<Dependent>,
@@ -42,7 +43,7 @@ pub struct Dependents {
 }
 
 /// A service, task or volume that uses an object.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Dependent {
     /// `APP.SERVICE`, `APP.SERVICE.SLOT` or `volume NAME`.

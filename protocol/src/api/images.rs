@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ErrorBody;
 use crate::model::health::HealthCheck;
 
 /// The response of `GET /v1/images`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Images {
     pub images: Vec<ImageRow>,
 }
 
 /// An image that at least one machine has.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ImageRow {
     pub name: String,
     pub digest: String,
@@ -24,7 +25,7 @@ pub struct ImageRow {
 }
 
 /// The response of `GET /v1/images/{name}`: an image and its configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ImageDetail {
     #[serde(flatten)]
     pub image: ImageRow,
@@ -32,7 +33,7 @@ pub struct ImageDetail {
 }
 
 /// The configuration of an image. It supplies the defaults for a service's containers.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImageConfig {
     pub entrypoint: Vec<String>,
@@ -53,7 +54,7 @@ pub struct ImageConfig {
 }
 
 /// One line of the response of `POST /v1/images/{name}/pull` (`application/x-ndjson`).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PullLine {
     /// The progress of one layer. The first lines list all layers, base layer first.
@@ -65,7 +66,7 @@ pub enum PullLine {
 }
 
 /// The progress of one layer of a pull.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LayerRow {
     /// The digest of the compressed layer, as `sha256:…`.
     pub digest: String,
@@ -78,7 +79,7 @@ pub struct LayerRow {
 
 /// The response of `POST /v1/blobs/{digest}/turn?failed=`: the peer that is elected to download a blob from the
 /// registry.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BlobDownloader {
     /// The id of the elected peer, which may be the requesting one.
     pub peer: String,
@@ -86,13 +87,13 @@ pub struct BlobDownloader {
 
 /// The response of `GET /v1/pulls`: the pulls in progress on this machine, or on the machines that are starting tasks
 /// of `app`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Pulls {
     pub pulls: Vec<PullRow>,
 }
 
 /// A pull in progress.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PullRow {
     pub machine: String,
     /// The image name as services specify it.
@@ -104,13 +105,13 @@ pub struct PullRow {
 }
 
 /// The response of `DELETE /v1/images/{name}` and `POST /v1/blobs/gc`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Freed {
     pub machines: Vec<FreedRow>,
 }
 
 /// The images and disk space that one machine freed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FreedRow {
     pub machine: String,
     /// The removed images.
@@ -123,13 +124,13 @@ pub struct FreedRow {
 }
 
 /// The response of `GET /v1/logins`: the registries with stored credentials.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Logins {
     pub logins: Vec<LoginRow>,
 }
 
 /// A registry whose credentials are available to the whole cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LoginRow {
     /// `HOST[:PORT]`.
     pub registry: String,
@@ -138,7 +139,7 @@ pub struct LoginRow {
 }
 
 /// The body of `PUT /v1/logins/{registry}`.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LoginBody {
     pub user: String,
     pub password: String,

@@ -1,9 +1,10 @@
 //! Response types for listing and revoking invitations.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The response of `GET /v1/invitations`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Invitations {
     /// The open invitations, in the order in which they expire.
@@ -14,7 +15,7 @@ pub struct Invitations {
 }
 
 /// An open invitation. It never contains the token.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct InvitationRow {
     /// The id in hexadecimal.
@@ -31,7 +32,7 @@ pub struct InvitationRow {
 }
 
 /// The response of `POST /v1/invitations`: the fields of [`Invited`](super::Invited), and the invitation's id and type.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct IssuedInvitation {
     /// The join token (`rialto1.…`). Any machine that has it can join.
@@ -50,7 +51,7 @@ pub struct IssuedInvitation {
 }
 
 /// The response of `DELETE /v1/invitations/{invitation}`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct RevokedInvitation {
     /// The id in hexadecimal.

@@ -1,11 +1,12 @@
 //! Request and response types for the lock group, locks and elections.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ErrorBody;
 
 /// The response of `GET /v1/locks`: the state of the lock group at the responding peer.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Locks {
     /// The leader's machine, if one is known.
     pub leader: Option<String>,
@@ -29,14 +30,14 @@ pub struct Locks {
 }
 
 /// The body of `POST /v1/locks/sessions`, which creates a lease for waiting on and holding locks.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LockSessionBody {
     pub ttl_seconds: u32,
 }
 
 /// A lease. `POST /v1/locks/sessions/{session}/renew` renews it, and `DELETE` revokes it. The holder must measure the
 /// TTL from the time it sent the request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LockSession {
     /// The lease id in hexadecimal.
     pub session: String,
@@ -45,7 +46,7 @@ pub struct LockSession {
 
 /// The body of `POST /v1/locks/queues/{name}`, which joins the queue of a lock or election. The response is a stream of
 /// [`LockLine`]. A client that closes it early leaves the queue.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LockEntryBody {
     pub session: String,
     /// A value that observers see for the holder or leader.
@@ -57,7 +58,7 @@ pub struct LockEntryBody {
 }
 
 /// One line of the response to [`LockEntryBody`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LockLine {
     /// The number of entries ahead in the queue.
@@ -69,7 +70,7 @@ pub enum LockLine {
 }
 
 /// A holder, leader or waiter.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LockEntry {
     /// The lease id in hexadecimal.
     pub session: String,
@@ -85,7 +86,7 @@ pub struct LockEntry {
 }
 
 /// The response of `GET /v1/locks/queues/{name}`. With `?follow=true`, one line is sent for each change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LockQueue {
     pub name: String,
     /// The holder or leader.
@@ -95,7 +96,7 @@ pub struct LockQueue {
 }
 
 /// The response of `GET /v1/locks/queues`: all locks and elections with a holder or waiter.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LockQueues {
     pub queues: Vec<LockQueue>,
 }

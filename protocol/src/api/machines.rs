@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The `where` of the error that `GET /v1/healthz` returns while the peer's disk is full or stalled.
 pub const DISK_FAULT: &str = "disk";
 
 /// The response of `GET /v1/machines`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Machines {
     pub machines: Vec<MachineRow>,
 }
 
 /// One row of `rialto machine ls`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MachineRow {
     pub name: String,
     /// The peer id in hexadecimal.
@@ -54,7 +55,7 @@ pub struct MachineRow {
 }
 
 /// A countable resource of a machine. A GPU counts as free only if no part of it is reserved.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ResourceRow {
     pub name: String,
     pub total: u64,
@@ -62,7 +63,7 @@ pub struct ResourceRow {
 }
 
 /// The response of `GET /v1/status`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
     pub cluster_id: String,
     /// The responding machine.
@@ -92,7 +93,7 @@ pub struct Status {
 }
 
 /// The route from one machine to the tasks of another.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LinkRow {
     /// The other machine's name.
     pub machine: String,
@@ -107,7 +108,7 @@ pub struct LinkRow {
 }
 
 /// The response of `GET /v1/rebalance`, which plans moves, and of `POST /v1/rebalance`, which starts them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rebalance {
     pub before: EvennessRow,
     pub after: EvennessRow,
@@ -117,7 +118,7 @@ pub struct Rebalance {
 }
 
 /// A measure of how evenly machines are loaded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EvennessRow {
     /// The utilisation of the fullest machine's scarcest resource, in thousandths. `emptiest_permille` is the same for
     /// the emptiest machine.
@@ -128,7 +129,7 @@ pub struct EvennessRow {
 }
 
 /// A planned move of a task.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MoveRow {
     /// `app.service.slot`.
     pub task: String,
@@ -155,13 +156,13 @@ pub struct Invited {
 }
 
 /// The response of `GET /v1/events`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Events {
     pub events: Vec<EventRow>,
 }
 
 /// An event that this peer observed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EventRow {
     /// Increases with each event of this peer.
     pub id: u64,
@@ -173,13 +174,13 @@ pub struct EventRow {
 }
 
 /// The response of `GET /v1/doctor`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Doctor {
     pub checks: Vec<Check>,
 }
 
 /// The result of one diagnostic check.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Check {
     pub name: String,
     /// `ok|warning|failed`.

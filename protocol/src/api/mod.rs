@@ -20,6 +20,9 @@ mod typed;
 mod usage;
 mod volumes;
 
+use std::borrow::Cow;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 pub use apps::*;
@@ -63,8 +66,37 @@ pub struct Envelope<T> {
     pub data: T,
 }
 
+/// The schema refers to that of the data, so that each type is described once.
+impl<T: JsonSchema> JsonSchema for Envelope<T> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        format!("Envelope_{}", T::schema_name()).into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let freshness = generator.subschema_for::<Freshness>();
+        if T::schema_id() == <()>::schema_id() {
+            return freshness;
+        }
+        json_schema!({ "allOf": [generator.subschema_for::<T>(), freshness] })
+    }
+}
+
+/// The fields that show how current a response is.
+#[derive(JsonSchema)]
+#[allow(dead_code, reason = "it only describes the fields of an envelope")]
+struct Freshness {
+    /// The responding peer's wall clock, in ms since the Unix epoch.
+    as_of: u64,
+    /// The number of machines that the responding peer considers alive, including itself.
+    members_seen: u32,
+}
+
 /// The body of every error response.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ErrorBody {
     pub code: ErrorCode,
     pub message: String,
@@ -77,7 +109,7 @@ pub struct ErrorBody {
 }
 
 /// The kind of an error, which determines its HTTP status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {
     Invalid,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::Resources;
@@ -11,7 +12,7 @@ use crate::model::namespace::Namespace;
 pub type AmountChanges = BTreeMap<String, Option<u64>>;
 
 /// The response of `GET /v1/namespaces`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Namespaces {
     pub namespaces: Vec<Namespace>,
@@ -24,7 +25,7 @@ impl Namespaces {
 }
 
 /// The body of `POST /v1/namespaces` and `PATCH /v1/namespaces/{name}`. A setting that is absent keeps its value.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct NamespaceBody {

@@ -1,11 +1,12 @@
 //! The responses about the rights under hard limits.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::Resources;
 
 /// The response of `GET /v1/namespaces/{name}/rights`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct NamespaceRights {
     /// The hard limit that is in force.
@@ -19,7 +20,7 @@ pub struct NamespaceRights {
 }
 
 /// One machine's rights in a namespace.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct MachineRights {
     pub machine: String,
@@ -32,7 +33,7 @@ pub struct MachineRights {
 }
 
 /// The response of `POST /v1/machines/{machine}/declare-off`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct DeclaredOff {
     pub machine: String,

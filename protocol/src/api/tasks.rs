@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ErrorBody;
 
 /// The response of `GET /v1/tasks?app=&service=&all=true`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Tasks {
     pub tasks: Vec<TaskRow>,
     /// Messages for the user, such as a note about held replacements.
@@ -16,7 +17,7 @@ pub struct Tasks {
 }
 
 /// One row of `rialto ps`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskRow {
     /// `app.service.slot`.
     pub task: String,
@@ -87,7 +88,7 @@ fn is_false(value: &bool) -> bool {
 }
 
 /// The response of `GET /v1/stats?app=&service=&here=`: the resource usage of running tasks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Stats {
     pub stats: Vec<StatsRow>,
     /// Messages about machines that did not respond.
@@ -96,7 +97,7 @@ pub struct Stats {
 }
 
 /// The resource usage of one task. Counters start with the task.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StatsRow {
     /// `app.service.slot`.
     pub task: String,
@@ -134,7 +135,7 @@ pub struct StatsRow {
 }
 
 /// One published port.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PortRow {
     pub name: Option<String>,
     pub host: u16,
@@ -146,7 +147,7 @@ pub struct PortRow {
 }
 
 /// One line of a streamed run or log (`application/x-ndjson`).
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogLine {
     /// Output of a task, with `data` in base64. `stream` is `stdout` or `stderr`, and `at` is the machine's wall clock

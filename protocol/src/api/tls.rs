@@ -1,9 +1,10 @@
 //! The response that describes how clients reach the cluster over TLS.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The response of `GET /v1/tls`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct TlsInfo {

@@ -1,12 +1,13 @@
 //! The API types of users' tokens.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::access::Role;
 pub use crate::model::token::TokenBody;
 
 /// A token, without its text.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct TokenRow {
     pub id: String,
@@ -27,14 +28,14 @@ pub struct TokenRow {
 }
 
 /// The response of `GET /v1/tokens`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Tokens {
     pub tokens: Vec<TokenRow>,
 }
 
 /// The response of `POST /v1/tokens`. No other response contains the token's text.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct IssuedToken {
     pub token: String,
@@ -55,7 +56,7 @@ impl std::fmt::Debug for IssuedToken {
 }
 
 /// The response of `DELETE /v1/tokens/{token}`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct RevokedToken {
     pub id: String,
@@ -65,7 +66,7 @@ pub struct RevokedToken {
 }
 
 /// The response of `GET /v1/whoami`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct WhoAmI {
     pub user: String,

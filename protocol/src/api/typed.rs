@@ -3,13 +3,14 @@
 //! Each type serializes as the released response plus new fields. Each also deserializes from a released peer's
 //! response, and then derives the new fields from the text.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{History, RevisionRow, Status};
 use crate::model::change::{ChangeClass, ChangeKind, classify_legacy_change};
 
 /// The response of `GET /v1/apps/{app}/history`: a [`History`] whose revisions are classified.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct TypedHistory {
     /// The app's name.
@@ -29,8 +30,9 @@ impl From<TypedHistory> for History {
 }
 
 /// One change to an app, with its classification.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(from = "ReceivedRevision")]
+#[schemars(!from, rename = "Revision")]
 #[non_exhaustive]
 pub struct TypedRevision {
     /// The revision's ID, time, author and summary.
@@ -66,8 +68,9 @@ impl From<ReceivedRevision> for TypedRevision {
 pub(crate) const HOLD_PREFIX: &str = "holding back ";
 
 /// The response of `GET /v1/status`: a [`Status`] that identifies its warning about held replacements.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(from = "ReceivedStatus")]
+#[schemars(!from, rename = "Status")]
 #[non_exhaustive]
 pub struct TypedStatus {
     /// The summary of the cluster.
@@ -78,7 +81,7 @@ pub struct TypedStatus {
 }
 
 /// The warning that replacements are held back after a mass failure.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct HoldWarning {
     /// The position of this warning in [`Status::warnings`].

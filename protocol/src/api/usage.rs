@@ -1,11 +1,12 @@
 //! The response of `GET /v1/usage`.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::Resources;
 
 /// The allocation and the measured use of the caller's namespaces. Amounts are in the dimensions of quotas.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct ClusterUsage {
     /// The total capacity of the machines that are up and accept tasks.
@@ -17,7 +18,7 @@ pub struct ClusterUsage {
 }
 
 /// One namespace's part of the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct UsageRow {
     pub namespace: String,

@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The state of a volume whose data has not come back since the cluster was restored from a backup.
 pub const VOLUME_AWAITED: &str = "awaited";
 
 /// The response of `GET /v1/volumes`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volumes {
     pub volumes: Vec<VolumeRow>,
 }
 
 /// One volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeRow {
     /// `APP/NAME`, or `NAME` if apps share it.
     pub name: String,
@@ -40,13 +41,13 @@ pub struct VolumeRow {
 }
 
 /// The response of `GET /v1/secrets`. It never contains values.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Secrets {
     pub secrets: Vec<SecretRow>,
 }
 
 /// One secret.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretRow {
     /// `APP/NAME`, or `NAME` if apps share it.
     pub name: String,
@@ -57,7 +58,7 @@ pub struct SecretRow {
 }
 
 /// The body of `PUT /v1/secrets/{name}`.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretBody {
     /// Base64 (RFC 4648, with padding).
     pub value: String,
@@ -79,7 +80,7 @@ impl std::fmt::Debug for SecretBody {
 }
 
 /// The response to setting or removing a secret.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretSet {
     pub name: String,
     /// Whether the value changed.
@@ -87,7 +88,7 @@ pub struct SecretSet {
 }
 
 /// The response of `GET /v1/apps/{app}/secrets`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct OutdatedSecrets {
     /// By service, the secrets that were set after its tasks were rolled out. The next deploy restarts these services.
@@ -95,7 +96,7 @@ pub struct OutdatedSecrets {
 }
 
 /// The body of `POST /v1/volumes`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeBody {
     pub name: String,
     /// The machine's name or id. The default is the responding machine.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::access::Role;
@@ -39,7 +40,7 @@ pub const DRAIN_MS: u64 = 1_000;
 pub const DEFAULT_MEMORY_BYTES: u64 = 64 << 20;
 
 /// The current specification of an app, as decoded from its document.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AppSpec {
     #[serde(default)]
     pub services: BTreeMap<String, ServiceSpec>,
@@ -49,7 +50,7 @@ pub struct AppSpec {
 }
 
 /// One service of an app.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceSpec {
     /// `host`, the name of an imported image (`web`, `web:1`), or a registry reference
     /// (`HOST[:PORT]/NAME[:TAG][@DIGEST]`).
@@ -158,7 +159,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// The restart policy: when a task that has exited is started again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Restart {
     /// Never. The service is a batch, and a task that exits is finished.
@@ -173,7 +174,7 @@ pub enum Restart {
 }
 
 /// When an image is pulled from its registry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum PullPolicy {
     /// Only if no machine has the image.
@@ -185,7 +186,7 @@ pub enum PullPolicy {
 }
 
 /// The policy for a task whose machine is lost.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnLost {
     /// Start the task on another machine, any number of times.
@@ -196,7 +197,7 @@ pub enum OnLost {
 }
 
 /// One entry of `ports:`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PortSpec {
     /// The container port from the app file. It is 0 for the implicit port of a service without `ports`.
     pub container: u16,

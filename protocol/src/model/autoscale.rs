@@ -1,5 +1,6 @@
 //! The autoscaling policy of a service, and the rules for the size of such a service across deploys.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::limits::REPLICAS_MAX;
@@ -17,7 +18,7 @@ const SCALE_DOWN_DELAY_MS: u64 = 300_000;
 pub(crate) const SCALE_DOWN_DELAY_MS_MAX: u64 = 86_400_000;
 
 /// `x-rialto.autoscale`: the steward sets the number of replicas from the measured CPU use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Autoscale {
     /// The smallest number of replicas.

@@ -1,11 +1,12 @@
 //! The classification of changes to an app, for code that must not depend on the wording of their summaries.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::app::STEWARD;
 
 /// The operation that produced a change to an app.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ChangeKind {

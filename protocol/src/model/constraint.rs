@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The machine label that holds the GPU model.
@@ -18,7 +19,7 @@ const LABELS: &str = "node.labels.";
 const NAME: &str = "node.hostname";
 
 /// A condition on a machine's name or on one of its labels.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Constraint {
     /// The label to compare. `None` compares the machine's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::health::HealthCheck;
@@ -100,7 +101,7 @@ pub const ULIMITS: [&str; 16] = [
 ];
 
 /// The container options of a service. The default value describes a standard container.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Container {
     /// Overrides the image's entrypoint. Unless it is empty, it also discards the image's command.
@@ -169,7 +170,7 @@ pub struct Container {
 }
 
 /// An in-memory file system.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Tmpfs {
     /// An absolute path.
     pub path: String,
@@ -181,7 +182,7 @@ pub struct Tmpfs {
 }
 
 /// The seccomp filter, which limits the system calls of a task.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Seccomp {
     /// The default profile, which allows the calls that ordinary programs use.
@@ -196,14 +197,14 @@ pub enum Seccomp {
 }
 
 /// A `setrlimit` limit. `u64::MAX` means unlimited.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Ulimit {
     pub soft: u64,
     pub hard: u64,
 }
 
 /// A host device that is made available in a container.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeviceFile {
     pub host: String,
     pub container: String,

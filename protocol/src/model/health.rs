@@ -1,5 +1,6 @@
 //! Health checks and the health status of running tasks.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The health status of a running task.
@@ -34,7 +35,7 @@ impl Health {
 }
 
 /// `x-rialto.on_unhealthy`: the policy for a running task that has become unhealthy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum OnUnhealthy {
@@ -46,7 +47,7 @@ pub enum OnUnhealthy {
 }
 
 /// A health check. A field that is `None` takes its value from the image, or else the Compose default.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct HealthCheck {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,7 +70,7 @@ pub struct HealthCheck {
 }
 
 /// The probe that a health check runs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthTest {
     /// Disables the check, including one defined by the image.

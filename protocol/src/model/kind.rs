@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::placement::TIME_MS_MAX;
@@ -11,7 +12,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// `deploy.mode`: how the number and location of a service's tasks are determined.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
     /// A fixed number of tasks, on any machines with capacity.
@@ -22,7 +23,7 @@ pub enum Mode {
 }
 
 /// The `x-rialto` options of a batch job.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Batch {
     /// The maximum number of tasks that run at once. 0 means no limit.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -61,7 +62,7 @@ pub struct RequestedRun {
 }
 
 /// The state that a dependency must reach before a dependent task starts for the first time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// All its tasks have been started.

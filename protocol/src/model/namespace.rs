@@ -1,5 +1,6 @@
 //! Namespaces and their quotas, and the stored names of the objects that belong to them.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::app::{NAMESPACE, ServiceSpec, is_dns_label};
@@ -18,7 +19,7 @@ const DIMENSION_BYTES_MAX: usize = 128;
 const SEPARATOR: char = '|';
 
 /// A namespace, as a cluster administrator has configured it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Namespace {
     pub name: String,
@@ -62,7 +63,7 @@ impl Namespace {
 }
 
 /// A namespace's share of the cluster, in the dimensions of [`quota_amounts`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Quota {

@@ -7,6 +7,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The prefix length of a machine's subnet. It has 1,022 addresses, including the machine's own.
@@ -38,7 +39,7 @@ pub struct TaskNetwork {
 }
 
 /// `network_mode`: the network that a service's tasks use.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum NetworkMode {
     /// Each task has its own network namespace and address.
@@ -49,7 +50,7 @@ pub enum NetworkMode {
 }
 
 /// Where a published port listens.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum PortMode {
     /// On every machine, forwarding to a task on any machine.

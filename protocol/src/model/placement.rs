@@ -1,5 +1,6 @@
 //! The placement options of a service: spread, anti-affinity, and behaviour after a partition.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::app::is_dns_label;
@@ -16,7 +17,7 @@ pub const PRIORITY_MAX: i32 = 1_000_000;
 pub const GANG_MAX: u32 = 2_048;
 
 /// Rules for distributing a service's tasks over the machines that meet its constraints.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Placement {
     /// `deploy.placement.preferences`: machine labels over whose values the tasks are spread evenly. Earlier labels
     /// take precedence.
@@ -77,7 +78,7 @@ impl std::fmt::Display for ServiceRef {
 }
 
 /// Which of two copies of a task is kept when a partition heals.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OnHeal {
     /// The one that was accepted first.

@@ -1,5 +1,6 @@
 //! A namespace's policy: the host access, published ports and priorities that its tasks may use.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::app::ServiceSpec;
@@ -25,7 +26,7 @@ const PERMISSION_BYTES_MAX: usize = 1_024;
 const SMALLEST_LIMITS: [(&str, u64); 3] = [(CPU_MILLIS, 10), (MEMORY_BYTES, 6 << 20), (PIDS, 4)];
 
 /// The rules for a namespace's tasks. The default is the policy of a new namespace.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Policy {

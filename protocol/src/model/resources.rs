@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Thousandths of a CPU core.
@@ -32,7 +33,7 @@ pub const GPU_WHOLE: u64 = 1000;
 pub const GPUS_MAX: usize = 64;
 
 /// Amounts by dimension. An unlisted dimension is zero, except that every machine has one unit of each port.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Resources(pub BTreeMap<String, u64>);
 

@@ -1,6 +1,7 @@
 //! Rolling updates: the policy (`deploy.update_config`, `deploy.rollback_config` and Rialto's extensions), user
 //! commands, and progress.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::placement::TIME_MS_MAX;
@@ -15,7 +16,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// The rolling update policy of a service.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutPolicy {
     /// `update_config`. If `None`, tasks are replaced one at a time while all others are running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -32,7 +33,7 @@ pub struct RolloutPolicy {
 }
 
 /// The settings in `update_config` or `rollback_config`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Pace {
     /// The number of tasks to update at once. 0 means all.
     pub parallelism: u32,
@@ -51,7 +52,7 @@ pub struct Pace {
 }
 
 /// Whether the old task stops before the new one starts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Sequence {
     #[default]
@@ -60,7 +61,7 @@ pub enum Sequence {
 }
 
 /// The action to take when too many tasks of a rollout fail.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum FailureAction {
     /// Pause until a user intervenes.

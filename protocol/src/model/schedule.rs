@@ -7,6 +7,7 @@ use croner::parser::{CronParser, Seconds};
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::placement::TIME_MS_MAX;
@@ -19,7 +20,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// `x-rialto.schedule`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Schedule {
     /// Five fields, six fields with seconds first, or a shorthand such as `@hourly` or `@daily`.
     pub cron: String,
@@ -65,7 +66,7 @@ impl PartialEq for ScheduleCache {
 impl Eq for ScheduleCache {}
 
 /// The policy for a run that is due while an earlier run is still active.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Overlap {
     /// Run both.
@@ -78,7 +79,7 @@ pub enum Overlap {
 }
 
 /// The policy for scheduled times at which no steward could start a run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum CatchUp {
     /// Skip them.

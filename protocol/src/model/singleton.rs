@@ -1,5 +1,6 @@
 //! At-most-once guarantees: strict singleton services and exactly-once scheduled runs.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Mode, OnLost, Restart, Sequence, ServiceSpec};
@@ -15,7 +16,7 @@ pub enum Guard {
 }
 
 /// `x-rialto.singleton`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Singleton {
     /// No guarantee. Extra copies may run during a network partition.

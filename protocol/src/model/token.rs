@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::access::{Role, Scope};
@@ -27,7 +28,7 @@ const USER_BYTES_MAX: usize = 64;
 const SYSTEM_AUTHORS: [&str; 6] = [STEWARD, "token", "anonymous", "autoscaler", "rialto", "system"];
 
 /// Describes a token to create. It is the body of `POST /v1/tokens`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct TokenBody {
     pub user: String,

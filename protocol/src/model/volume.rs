@@ -3,6 +3,7 @@
 //! A named volume is stored on one machine, and tasks that use it run only there. Names are unique in a namespace:
 //! `shop/pgdata` belongs to the app `shop`, and `pgdata` is shared between apps.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::container::{OPTIONS_MAX, VALUE_BYTES_MAX, path_fault};
@@ -21,7 +22,7 @@ pub const SECRET_BYTES_MAX: usize = 64 << 10;
 pub const STAMP_MS_MAX: u64 = 1 << 48;
 
 /// The mounts of a service's containers.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Mounts {
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -34,7 +35,7 @@ pub struct Mounts {
 }
 
 /// The name of a volume, config or secret, with its scope.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Named {
     /// Private to the app. Its full name is `APP/NAME`.
@@ -70,7 +71,7 @@ impl Named {
 }
 
 /// A volume mount.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeMount {
     /// The absolute path in the container.
     pub path: String,
@@ -85,7 +86,7 @@ pub struct VolumeMount {
 }
 
 /// A bind mount of a host directory or file. The machine must allow it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Bind {
     /// The absolute path on the host.
     pub host: String,
@@ -99,7 +100,7 @@ pub struct Bind {
 }
 
 /// A config or secret that is mounted as a read-only file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FileMount {
     /// The absolute path in the container.
     pub path: String,
@@ -113,7 +114,7 @@ pub struct FileMount {
 }
 
 /// The source of a mounted file's contents.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Content {
     /// The text of a config.
