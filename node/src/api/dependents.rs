@@ -2,6 +2,7 @@
 
 use axum::Json;
 use rialto_protocol::api::{Dependents, Envelope, ErrorCode, ObjectKind};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::Shared;
@@ -10,12 +11,15 @@ use super::http::error::Problem;
 use super::http::extract::{Options, switch};
 
 /// The query. `machine` and `force` select the object as they do in the request that removes it.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Object {
     kind: ObjectKind,
+    /// The name of the object.
     name: String,
+    /// For a volume, the machine that holds it.
     machine: Option<String>,
+    /// Selects the object as a forced removal does.
     #[serde(default, deserialize_with = "switch")]
     force: bool,
 }

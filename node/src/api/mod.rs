@@ -14,6 +14,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `routes` | The route table, with the access that each route needs |
+//! | `openapi` | The description of the routes, derived from their handlers |
 //! | `http` | Listeners, authentication, authorization, extractors, errors and forwarding |
 //! | `namespaces` | Namespaces, their quotas and their policies |
 //! | `tokens` | Users' tokens |
@@ -35,6 +36,7 @@ mod http;
 mod images;
 mod locks;
 mod namespaces;
+mod openapi;
 mod routes;
 mod secrets;
 mod shared;
@@ -79,6 +81,7 @@ pub(crate) use images::peer_fetch::InNamespace;
 pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
 pub use images::{Blob, ByteStream, ImageError, Images, Imported, Manifest, Reclaimed};
 pub use locks::proxy::Voters;
+pub use openapi::openapi;
 pub use rialto_protocol::base::time::rfc3339;
 pub use routes::routes;
 pub use secrets::SecretStore;

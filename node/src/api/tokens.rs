@@ -8,6 +8,7 @@ use rialto_protocol::base::ids::TokenId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::token::{Authority, Grant};
 use rialto_protocol::view::{LookupError, TokenFault, View};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::Shared;
@@ -51,7 +52,7 @@ pub async fn create(
     .await
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListOptions {
     /// Includes the tokens that are no longer valid.

@@ -14,6 +14,7 @@ use rialto_protocol::event;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::view::explain::{NoVolume, VolumeAt};
 use rialto_protocol::view::{Eligible, View};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -31,12 +32,13 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The query that selects among volumes with the same name, and the force flag.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct VolumeOptions {
     /// The owning machine, by name or id. The default is the current holder. If the machine has two volumes with the
     /// name, this selects the released one.
     machine: Option<String>,
+    /// Deletes the volume even if an app names it.
     #[serde(deserialize_with = "switch")]
     force: bool,
 }

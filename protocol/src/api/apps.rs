@@ -7,10 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::AppSpec;
 
+/// The form of the `change` of a request, as a regular expression.
+pub const CHANGE_PATTERN: &str = "^[0-9a-fA-F]{32}$";
+
 /// The body of `PUT /v1/apps/{app}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DeployBody {
     /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(regex(pattern = CHANGE_PATTERN))]
     pub change: String,
     pub spec: AppSpec,
     /// Resolve image tags again, even if the app already has digests for them.
@@ -47,6 +51,7 @@ pub struct Resolved {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RunBody {
     /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(regex(pattern = CHANGE_PATTERN))]
     pub change: String,
     /// The name of the run's app: a DNS label chosen by the client.
     pub app: String,
@@ -57,6 +62,8 @@ pub struct RunBody {
 /// The body of `POST /v1/apps/{app}/scale`. Without `service`, it scales all services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ScaleBody {
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(regex(pattern = CHANGE_PATTERN))]
     pub change: String,
     #[serde(default)]
     pub service: Option<String>,
@@ -119,16 +126,21 @@ pub struct RevisionRow {
     pub revision: String,
     /// The time in RFC 3339, by the clock of the machine that accepted the change.
     pub at: String,
+    /// The user who made the change.
     pub author: String,
     /// The machine that accepted the change.
     pub machine: String,
+    /// A description of the change.
     pub summary: String,
+    /// The app's generation.
     pub generation: u32,
 }
 
 /// The body of `POST /v1/apps/{app}/rollback`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RollbackBody {
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(regex(pattern = CHANGE_PATTERN))]
     pub change: String,
     /// A revision from the app's history, or a unique prefix of one.
     pub to: String,
@@ -137,6 +149,8 @@ pub struct RollbackBody {
 /// The body of `POST /v1/apps/{app}/run`, which starts another run of a batch service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DispatchBody {
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(regex(pattern = CHANGE_PATTERN))]
     pub change: String,
     pub service: String,
 }
@@ -144,6 +158,8 @@ pub struct DispatchBody {
 /// The body of `POST /v1/apps/{app}/rollout`. Without `service`, it applies to the only active rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutBody {
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(regex(pattern = CHANGE_PATTERN))]
     pub change: String,
     #[serde(default)]
     pub service: Option<String>,
@@ -163,15 +179,17 @@ pub struct RolloutRow {
     pub service: String,
     /// `going`, `canary`, `paused`, `failed`, `reverting` or `done`.
     pub phase: String,
-    /// The number of tasks at the new revision. `total` is the desired number, and `failed` counts failures during
-    /// monitoring.
+    /// The number of tasks at the new revision.
     pub updated: u32,
+    /// The desired number of tasks.
     pub total: u32,
+    /// The number of tasks that failed while they were monitored.
     pub failed: u32,
     /// Whether this rollout is a rollback.
     pub back: bool,
-    /// The old revision in hexadecimal. `to` is the new one.
+    /// The old revision in hexadecimal.
     pub from: String,
+    /// The new revision in hexadecimal.
     pub to: String,
     /// Why the rollout has stopped, why it cannot replace the next task, or why it fell back to stop-first. In the
     /// phase `going` with `failed` above 0, it is the error of a replacement that could not be prepared.
@@ -235,7 +253,8 @@ pub struct WaitingTask {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MachineReason {
     /// `full`, `too-small`, `port`, `reserved`, `constraint`, `forbidden`, `draining`, `down`, `suspect`, `restarting`,
-    /// `no-executor`, `no-image`, `silent`, `bid`, `fits` or `declined`.
+    /// `no-executor`, `no-image`, `start-rate`, `quota`, `queued`, `hard-limit`, `no-quorum`, `silent`, `bid`, `fits`
+    /// or `declined`.
     pub code: String,
     pub text: String,
     pub count: u32,
@@ -258,8 +277,11 @@ pub struct AppEvent {
     pub at: String,
     /// The machine that recorded the event.
     pub machine: String,
+    /// The kind of the event.
     pub what: String,
+    /// What the event concerns.
     pub subject: String,
+    /// A description for users.
     pub text: String,
     /// A cursor to pass as `after` to any peer. It also yields older events that arrive late. In a list, only the last
     /// event has it.

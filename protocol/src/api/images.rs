@@ -29,6 +29,7 @@ pub struct ImageRow {
 pub struct ImageDetail {
     #[serde(flatten)]
     pub image: ImageRow,
+    /// The image's configuration.
     pub says: ImageConfig,
 }
 

@@ -24,8 +24,11 @@ pub struct Locks {
     pub term: u64,
     /// The revision of the last change. Fencing tokens are revisions.
     pub revision: i64,
+    /// The number of keys in the namespace's store.
     pub keys: u64,
+    /// The size of that store.
     pub bytes: u64,
+    /// The number of its leases.
     pub leases: u64,
 }
 
@@ -76,6 +79,7 @@ pub struct LockEntry {
     pub session: String,
     /// The fencing token. It increases along the queue.
     pub token: i64,
+    /// The value that the client supplied.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub value: String,
     /// The TTL of the lease, or 0 if the entry has no lease.

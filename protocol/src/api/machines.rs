@@ -20,16 +20,21 @@ pub struct MachineRow {
     pub name: String,
     /// The peer id in hexadecimal.
     pub id: String,
-    /// `alive|suspect|down|draining|left|no-executor`.
+    /// `alive`, `suspect`, `down`, `draining`, `left` or `no-executor`.
     pub state: String,
     pub address: Option<String>,
+    /// The CPU capacity, in thousandths of a core.
     pub cpu_millis: u64,
+    /// The memory capacity.
     pub memory_bytes: u64,
+    /// The unreserved CPU capacity.
     pub cpu_millis_free: u64,
+    /// The unreserved memory.
     pub memory_bytes_free: u64,
     /// The size of the disk that tasks write to, or 0 if the machine does not report it.
     #[serde(default)]
     pub disk_bytes: u64,
+    /// The unreserved disk space.
     #[serde(default)]
     pub disk_bytes_free: u64,
     /// GPUs and other countable resources.
@@ -120,9 +125,9 @@ pub struct Rebalance {
 /// A measure of how evenly machines are loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EvennessRow {
-    /// The utilisation of the fullest machine's scarcest resource, in thousandths. `emptiest_permille` is the same for
-    /// the emptiest machine.
+    /// The utilisation of the fullest machine's scarcest resource, in thousandths.
     pub fullest_permille: u64,
+    /// The same for the emptiest machine.
     pub emptiest_permille: u64,
     /// The free GPU capacity that typical tasks cannot use, in thousandths of a GPU.
     pub stranded_gpu_milli: u64,
@@ -168,8 +173,11 @@ pub struct EventRow {
     pub id: u64,
     /// The time in RFC 3339.
     pub at: String,
+    /// The kind of the event.
     pub what: String,
+    /// What the event concerns.
     pub subject: String,
+    /// A description for users.
     pub text: String,
 }
 
@@ -183,7 +191,7 @@ pub struct Doctor {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Check {
     pub name: String,
-    /// `ok|warning|failed`.
+    /// `ok`, `warning` or `failed`.
     pub result: String,
     pub text: String,
 }

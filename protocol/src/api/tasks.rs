@@ -26,9 +26,12 @@ pub struct TaskRow {
     pub slot: String,
     /// The machine's name.
     pub machine: Option<String>,
+    /// The task's state, as `rialto ps` shows it.
     pub state: String,
+    /// The task's IP address, or its machine's if it uses the host network.
     pub address: Option<String>,
     pub ports: Vec<PortRow>,
+    /// The number of this attempt.
     pub attempt: u32,
     /// The start time in RFC 3339.
     pub started_at: Option<String>,
@@ -39,6 +42,7 @@ pub struct TaskRow {
     /// The reason why the task is pending, failed or was lost.
     #[serde(default)]
     pub reason: Option<String>,
+    /// Whether the kernel killed the task for lack of memory.
     #[serde(default)]
     pub oom_killed: bool,
     /// `starting`, `healthy` or `unhealthy`, for a running task with a health check.
@@ -56,6 +60,7 @@ pub struct TaskRow {
     /// The time at which the claim was accepted, in RFC 3339.
     #[serde(default)]
     pub accepted_at: Option<String>,
+    /// The end time in RFC 3339.
     #[serde(default)]
     pub ended_at: Option<String>,
 }
@@ -126,6 +131,7 @@ pub struct StatsRow {
     pub pids_limit: Option<u64>,
     /// The bytes read from disks since the start.
     pub read_bytes: u64,
+    /// The bytes written to disks since the start.
     pub written_bytes: u64,
     /// The bytes received on the task's network. It is absent with the host network.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -24,7 +24,7 @@ pub struct VolumeRow {
     /// The machine that holds it.
     pub machine: String,
     /// `here`, `down` (its machine is down), `given up` (released, or superseded by another volume of this name),
-    /// `gone` (its machine was removed) or [`VOLUME_AWAITED`].
+    /// `gone` (its machine was removed) or `awaited` (its data has not come back after a restore).
     pub state: String,
     /// The time in RFC 3339.
     pub made_at: String,

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use rialto_protocol::api::{AppEvent, AppEvents};
 use rialto_protocol::view::cursor::Cursor;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,11 +26,13 @@ use crate::api::tasks::watch::Watcher;
 
 const SSE: &str = "text/event-stream";
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListOptions {
+    /// Keeps the response open, and sends one event per line.
     #[serde(default, deserialize_with = "switch")]
     follow: bool,
+    /// The `next` cursor or the `id` of the last event that the client has.
     after: Option<String>,
 }
 

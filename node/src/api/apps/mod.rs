@@ -15,13 +15,14 @@ pub mod validate;
 
 use axum::Json;
 use rialto_protocol::api::{
-    App, Apps, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, Tasks, TypedHistory,
+    App, Apps, CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, Tasks, TypedHistory,
 };
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::app::registry_of;
 use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
 use rialto_protocol::view::View;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::api::Shared;
@@ -69,9 +70,11 @@ pub async fn deploy(
     Ok(answer)
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeOptions {
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(required, regex(pattern = CHANGE_PATTERN))]
     change: Option<String>,
 }
 
@@ -105,9 +108,11 @@ pub async fn scale(
     api.change(Request::Scale { change, author: api.user(), app, service, replicas }).await
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RestartOptions {
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(regex(pattern = CHANGE_PATTERN))]
     change: String,
     /// Limits the request to one service. The default is all services of the app.
     service: Option<String>,
@@ -127,9 +132,10 @@ pub async fn restart(
     api.change(Request::Renew { change, author: api.user(), app, service }).await
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HistoryOptions {
+    /// Adds earlier generations and the steward's bookkeeping.
     #[serde(default, deserialize_with = "switch")]
     all: bool,
 }
@@ -158,12 +164,14 @@ pub async fn rollback(
     api.change(Request::Rollback { change, author: api.user(), app, to: to.to_ascii_lowercase() }).await
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WaitOptions {
     /// Limits the request to one service. The default is all services of the app.
     service: Option<String>,
+    /// The condition to wait for.
     until: Until,
+    /// The maximum wait. Default: 60 s.
     timeout_ms: Option<u64>,
 }
 

@@ -8,6 +8,7 @@ use axum::Json;
 use futures::StreamExt;
 use rialto_protocol::api::{Envelope, ImagesBody, Resolved};
 use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
@@ -26,7 +27,7 @@ const CONCURRENT_LOOKUPS_MAX: usize = 16;
 /// The digest of each image name that was looked up in its registry, or the reason why it has none.
 pub type Lookups = BTreeMap<String, Result<String, LookupError>>;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 pub struct ResolveOptions {
     /// Resolves nothing, and fails if a deploy of this spec would be rejected for a missing image.
     #[serde(default, deserialize_with = "switch")]

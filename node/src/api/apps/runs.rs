@@ -4,6 +4,7 @@ use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::{ErrorCode, RunBody};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::AppSpec;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::oneshot;
 
@@ -17,9 +18,10 @@ use crate::api::tasks::logs::follow::{Follow, follow};
 use crate::api::tasks::logs::store::LogRange;
 use crate::api::tasks::progress::Target;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RunOptions {
+    /// Streams the run's states and output until it ends.
     #[serde(default, deserialize_with = "switch")]
     follow: bool,
 }

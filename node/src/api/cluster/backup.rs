@@ -20,6 +20,7 @@ use rialto_protocol::ledger::budget::CHANGED_BYTES_MAX;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::secret::registry_of;
 use rialto_protocol::view::View;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -93,9 +94,10 @@ pub async fn position(api: Shared) -> Result<Json<Vec<(String, u64)>>, Problem> 
 }
 
 /// The query of `GET /v1/backup/locks`.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LocksOptions {
+    /// Reads the local copy without asking a quorum.
     #[serde(default, deserialize_with = "switch")]
     stale: bool,
 }

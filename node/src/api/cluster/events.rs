@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::{EventRow, Events as EventRows};
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::namespace::unqualify;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 
@@ -29,11 +30,13 @@ pub trait Events: Send + Sync + 'static {
     fn changes(&self) -> watch::Receiver<u64>;
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListOptions {
+    /// Keeps the response open, and sends one event per line.
     #[serde(default, deserialize_with = "switch")]
     follow: bool,
+    /// The `id` of the last event that the client has.
     #[serde(default)]
     after: u64,
 }

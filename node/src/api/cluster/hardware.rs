@@ -5,6 +5,7 @@ use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::event;
 use rialto_protocol::view::Eligible;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::api::Shared;
@@ -13,8 +14,8 @@ use crate::api::http::extract::{NoOptions, Options, Segment};
 use crate::api::http::principal::Identity;
 
 /// The response to a confirmation.
-#[derive(Serialize)]
-struct Confirmed {
+#[derive(Serialize, JsonSchema)]
+pub struct Confirmed {
     machine: String,
     /// Whether the hardware had changed and was not confirmed yet.
     changed: bool,

@@ -6,6 +6,7 @@ use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::event::Request;
 use rialto_protocol::view::{LookupError, View};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::api::Shared;
@@ -34,10 +35,14 @@ pub trait Inviter: Send + Sync + 'static {
 }
 
 /// The body of `POST /v1/invitations`.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "InvitationBody")]
 pub struct CreateBody {
+    /// The time until the invitation expires.
     ttl_seconds: u64,
+    /// The number of machines that may join. It excludes `reusable`.
     uses: Option<u32>,
+    /// Lets any number of machines join.
     #[serde(default)]
     reusable: bool,
 }

@@ -10,6 +10,7 @@ use rialto_protocol::api::{DISK_FAULT, Dependents, Envelope, ErrorCode, MachineR
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::event;
 use rialto_protocol::view::{Eligible, View};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::Shared;
@@ -22,13 +23,13 @@ use crate::api::http::validity::catch_up;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The response of `GET /v1/healthz`.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Health {
     pub status: String,
 }
 
 /// The response of `GET /v1/version`.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Version {
     pub version: String,
     /// The highest supported version of the peer protocol.
@@ -37,7 +38,7 @@ pub struct Version {
 }
 
 /// The response to a drain or undrain request.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Drained {
     pub machine: String,
     pub draining: bool,
@@ -118,7 +119,7 @@ pub async fn undrain(
 }
 
 /// The response to overriding the mass-failure guard.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Unfrozen {
     /// The number of replacements that were held back, as seen by this peer.
     pub released: u32,
@@ -131,9 +132,10 @@ pub async fn unfreeze(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelop
     api.answer_with(Unfrozen { released }).await
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveOptions {
+    /// Removes the machine even if it is up.
     #[serde(default, deserialize_with = "switch")]
     force: bool,
     /// For a stolen key: the last sequence number whose records stay valid.
@@ -141,7 +143,7 @@ pub struct RemoveOptions {
 }
 
 /// The response to removing a machine.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Removed {
     pub machine: String,
     pub id: String,

@@ -4,6 +4,7 @@ use axum::Json;
 use rialto_protocol::api::{Envelope, LoginBody, LoginRow, Logins, SecretSet};
 use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::model::secret::{canonical_registry, login_fault, login_name, registry_fault};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::api::Shared;
@@ -18,7 +19,7 @@ pub async fn list(api: Shared) -> Result<Json<Envelope<Logins>>, Problem> {
 }
 
 /// The query of `PUT /v1/logins/{registry}`.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Setting {
     /// Skips checking the credentials with the registry.

@@ -29,6 +29,7 @@ use rialto_protocol::api::{
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::app::NAMESPACE;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::watch;
 
@@ -159,9 +160,10 @@ pub async fn list(api: Shared) -> Result<Json<Envelope<ImageRows>>, Problem> {
     api.answer(|view| Ok(ImageRows { images: view.images() })).await
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportOptions {
+    /// Overrides the name in the archive.
     name: Option<String>,
     /// The name to use if the archive does not name its image.
     fallback: Option<String>,
@@ -217,10 +219,12 @@ pub async fn manifest(api: Shared, Segment(name): Segment) -> Result<Response, P
     Ok(([(header::CONTENT_TYPE.as_str(), media_type), ("digest", digest)], bytes).into_response())
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BlobOptions {
+    /// Fetches the blob from the registry of this image if the machine lacks it.
     image: Option<String>,
+    /// The size of the blob. It is required with `image`.
     bytes: Option<u64>,
 }
 
@@ -243,9 +247,10 @@ pub async fn blob(
     Ok((headers, Body::from_stream(data)).into_response())
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TurnOptions {
+    /// A previously elected peer that did not deliver the blob.
     failed: Option<String>,
 }
 

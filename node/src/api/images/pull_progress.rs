@@ -6,6 +6,7 @@ use axum::Json;
 use futures::stream::{self, StreamExt};
 use rialto_protocol::api::{Envelope, PullRow, Pulls};
 use rialto_protocol::base::ids::PeerId;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::api::Shared;
@@ -16,7 +17,7 @@ use crate::api::http::forward::read;
 /// Maximum number of machines queried, all concurrently. A longer list would not be useful.
 const QUERIES_MAX: usize = 32;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListOptions {
     /// Reports the machines that are starting tasks of this app. The default is this machine.

@@ -13,6 +13,7 @@ use rialto_protocol::event::Request;
 use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::namespace::{qualify, unqualify};
 use rialto_protocol::view::View;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::MissedTickBehavior;
@@ -109,7 +110,7 @@ async fn send(lines: &Lines, line: &PullLine) -> bool {
     lines.send_raw(bytes.into()).await
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveOptions {
     /// Removes the image from this machine only.
@@ -150,9 +151,10 @@ pub async fn remove(
     everywhere(&api, holders, Method::DELETE, &path, || remove_here(&api, name.clone())).await
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CollectOptions {
+    /// Acts on this machine only.
     #[serde(default, deserialize_with = "switch")]
     here: bool,
     /// Also evicts images that no task has used for this long.

@@ -11,6 +11,7 @@ use axum::Json;
 use rialto_locks::node_id;
 use rialto_protocol::api::{Envelope, ErrorCode, Locks};
 use rialto_protocol::base::ids::PeerId;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::api::Shared;
@@ -18,9 +19,10 @@ use crate::api::http::error::Problem;
 use crate::api::http::extract::Options;
 
 /// The query of `POST /v1/locks/force-new-group`.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Force {
+    /// Must be `true`. It confirms that grants which this peer has not seen are lost.
     #[serde(default)]
     lose_leases: bool,
 }

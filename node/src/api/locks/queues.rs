@@ -10,6 +10,7 @@ use rialto_locks::kv::KEY_BYTES_MAX;
 use rialto_locks_service::Group;
 use rialto_locks_service::queue::{self, QueueEntry, QueuePosition};
 use rialto_protocol::api::{Envelope, ErrorCode, LockEntry, LockEntryBody, LockLine, LockQueue, LockQueues};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant, sleep_until};
@@ -28,14 +29,15 @@ const CONCURRENT_LOOKUPS_MAX: usize = 32;
 /// Longer waits are capped to this, which is effectively unlimited.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OneOptions {
+    /// Keeps the response open, and sends one line per change.
     #[serde(default, deserialize_with = "switch")]
     follow: bool,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EndOptions {
     /// The fencing token of the holder to evict. It guards against evicting a successor.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use axum::Json;
 use rialto_protocol::api::{Envelope, ErrorCode, TaskRow, Tasks};
 use rialto_protocol::view::TaskFilter;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
@@ -31,19 +32,23 @@ const WAIT_MS: u64 = 60_000;
 const WAIT_MS_MAX: u64 = 600_000;
 
 /// The condition that a request waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Until {
     Running,
     Finished,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListOptions {
+    /// Selects the tasks of one app.
     app: Option<String>,
+    /// Selects the tasks of one service.
     service: Option<String>,
+    /// Selects the attempts of one slot.
     slot: Option<String>,
+    /// Lists all retained tasks.
     #[serde(default, deserialize_with = "switch")]
     all: bool,
 }
@@ -61,10 +66,12 @@ pub async fn list(api: Shared, Options(options): Options<ListOptions>) -> Result
     .await
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WaitOptions {
+    /// The condition to wait for.
     wait: Option<Until>,
+    /// The maximum wait. Default: 60 s.
     timeout_ms: Option<u64>,
 }
 

@@ -5,6 +5,7 @@ use futures::stream::{self, StreamExt};
 use rialto_protocol::api::{Envelope, Stats, StatsRow};
 use rialto_protocol::base::ids::{PeerId, TaskId};
 use rialto_protocol::view::TaskFilter;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::api::Shared;
@@ -17,10 +18,12 @@ use crate::executor::Usage;
 /// Maximum number of machines queried concurrently.
 const CONCURRENT_QUERIES_MAX: usize = 32;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReadOptions {
+    /// Selects the tasks of one app.
     app: Option<String>,
+    /// Selects the tasks of one service.
     service: Option<String>,
     /// Reports only this machine's tasks.
     #[serde(default, deserialize_with = "switch")]

@@ -14,6 +14,7 @@ use axum::body::Body;
 use axum::http::{Request, header};
 use rialto_protocol::api::{ClusterUsage, Envelope};
 use rialto_protocol::base::ids::PeerId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::http::error::Problem;
@@ -64,7 +65,7 @@ async fn visible(api: &Shared) -> Result<Option<BTreeSet<String>>, Problem> {
 }
 
 /// The body of `POST /v1/usage/measure`.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct MeasureBody {
     /// The IDs of the other machines to include.
     machines: Vec<String>,

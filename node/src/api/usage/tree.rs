@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use rialto_protocol::base::ids::PeerId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -18,7 +19,7 @@ const FAN_OUT: usize = 32;
 const LEAF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sum over some machines.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Totals {
     pub used: Used,
     /// The IDs of the machines that are missing from the sum.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::blob::Digest;
@@ -27,7 +28,8 @@ const ENTRIES_MAX: usize = 4_096;
 const BYTES_MAX: usize = 16 << 20;
 
 /// A message to the gate: the body of `POST /v1/registries/gate`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "GateQuery")]
 pub(crate) struct Query {
     /// Identifies a registry and the credentials for it. A rate limit applies to the whole scope.
     pub scope: String,
@@ -37,8 +39,9 @@ pub(crate) struct Query {
 }
 
 /// The stage of a registry request.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "GateStep")]
 pub(crate) enum Step {
     Begin(Options),
     Succeeded {
@@ -51,8 +54,9 @@ pub(crate) enum Step {
 }
 
 /// The rules for one request.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "GateOptions")]
 pub(crate) struct Options {
     /// Other machines wait for the response instead of sending the same request.
     pub exclusive: bool,
@@ -62,8 +66,9 @@ pub(crate) struct Options {
 }
 
 /// The gate's decision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "decision", rename_all = "snake_case")]
+#[schemars(rename = "GateDecision")]
 pub(crate) enum Decision {
     Proceed,
     /// Another machine is sending the same request.

@@ -83,6 +83,7 @@ const EXPECTED: &str = "
     PATCH  /v1/namespaces/{name}              cluster
     DELETE /v1/namespaces/{name}              cluster
     GET    /v1/namespaces/{name}/rights       cluster
+    GET    /v1/openapi.json                   user
     GET    /v1/pulls                          viewer   peer
     GET    /v1/rebalance                      cluster
     POST   /v1/rebalance                      cluster

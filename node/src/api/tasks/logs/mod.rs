@@ -11,6 +11,7 @@ pub mod store;
 
 use axum::response::Response;
 use rialto_protocol::view::{ClaimAt, TaskFilter};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::api::Shared;
@@ -28,13 +29,17 @@ use store::LogRange;
 /// Maximum value of `tail`.
 const TAIL_MAX: usize = 1_000_000;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReadOptions {
+    /// Keeps the response open until no task can produce more output.
     #[serde(default, deserialize_with = "switch")]
     follow: bool,
+    /// The number of last lines per task.
     tail: Option<usize>,
+    /// The start of the range, in ms since the Unix epoch.
     since: Option<u64>,
+    /// The end of the range, in ms since the Unix epoch.
     until: Option<u64>,
     /// Includes state changes when following.
     #[serde(default, deserialize_with = "switch")]

@@ -3,13 +3,14 @@
 use std::io;
 
 use reqwest::header::{DATE, HeaderMap, RETRY_AFTER};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::executor::images::ImageError;
 use crate::executor::sys::process::wall_ms;
 
 /// A failed registry request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, JsonSchema)]
 #[error("{reason}")]
 pub struct RegistryError {
     pub kind: Kind,
@@ -19,8 +20,9 @@ pub struct RegistryError {
 }
 
 /// The cause of a [`RegistryError`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "RegistryErrorKind")]
 pub enum Kind {
     /// The registry does not have the manifest or blob.
     Missing,
