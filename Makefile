@@ -5,7 +5,7 @@
 # make check        the inner loop: format, lint, unit tests and 50 simulator seeds
 # make test         everything that a change must pass; CI runs this
 # make lab          only the lab tests
-# make examples     the nginx, Redis, PostgreSQL and Spark examples on real peers
+# make examples     the examples on real peers
 # make upgrade      upgrade a cluster from release 0.1.0 under load, one peer at a time
 # make guest        resource limits under cgroup v2, in a virtual machine (GUEST_ACCEL=kvm if available)
 # make fuzz         coverage-guided fuzzing of the parsers, a minute each (FUZZ_SECONDS, FUZZ="TARGET...")
@@ -58,8 +58,9 @@ test: setup
 lab: setup
 	scripts/test lab
 
-examples: setup
-	cargo test --workspace --test lab -- --include-ignored --test-threads 1 lab_programs:: lab_examples:: lab_examples_spark::
+examples:
+	@scripts/setup examples
+	cargo test --workspace --test lab -- --include-ignored --test-threads 1 lab_programs:: lab_examples
 
 upgrade: setup
 	RIALTO_RELEASE_BIN=$$(scripts/build-release) cargo test --workspace --test upgrade -- --ignored --nocapture
@@ -83,7 +84,7 @@ soak: upgrade guest faults
 	$(TARGET)/locks-sim --seeds $(SEEDS)
 	cargo test --workspace --test stories -- --ignored --nocapture
 	cargo test --workspace --lib -- --ignored a_year_of_minutes
-	cargo test --workspace --test lab -- --ignored --nocapture --test-threads 1 --skip lab_soak:: --skip lab_examples_spark::
+	cargo test --workspace --test lab -- --ignored --nocapture --test-threads 1 --skip lab_soak:: --skip lab_examples
 	RIALTO_FLIPS=1000 cargo test --workspace --test lab -- --nocapture flipped_bits
 	ETCD_SEEDS=100 cargo test --workspace --test etcdctl differential
 
