@@ -5,4 +5,5 @@ mod calls;
 mod explain;
 mod fixture;
 mod follow;
+mod openapi;
 mod tokens;

@@ -1,0 +1,59 @@
+//! The OpenAPI description is complete, and the committed copy and the reference page match it.
+
+mod reference;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use rialto_node::api::{openapi, routes};
+use serde_json::Value;
+
+use reference::entries;
+
+const REGENERATE: &str = "RIALTO_WRITE=1 cargo test --workspace --test peer openapi";
+
+/// Lists the operations with their routes, such as `GET /v1/apps`.
+fn operations(document: &Value) -> impl Iterator<Item = (String, &Value)> {
+    entries(&document["paths"]).flat_map(|(path, methods)| {
+        entries(methods).map(move |(method, operation)| (format!("{} {path}", method.to_uppercase()), operation))
+    })
+}
+
+#[test]
+fn the_committed_files_are_up_to_date() {
+    let document = openapi();
+    let json = serde_json::to_string_pretty(&document).unwrap() + "\n";
+    for (file, text) in [("openapi.json", json), ("api-reference.md", reference::render(&document))] {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(file);
+        if std::env::var_os("RIALTO_WRITE").is_some() {
+            fs::write(&path, &text).unwrap();
+        }
+        let is_current = fs::read_to_string(&path).is_ok_and(|found| found == text);
+        assert!(is_current, "docs/{file} is out of date; regenerate it with {REGENERATE}");
+    }
+}
+
+#[test]
+fn every_route_has_one_operation_with_a_summary_and_a_response() {
+    let document = openapi();
+    let served: BTreeSet<String> = routes().iter().map(|(method, path)| format!("{method} {path}")).collect();
+    assert_eq!(operations(&document).map(|(route, _)| route).collect::<BTreeSet<_>>(), served);
+    let mut ids = BTreeSet::new();
+    for (route, operation) in operations(&document) {
+        assert!(ids.insert(operation["operationId"].to_string()), "{route} repeats an operation ID");
+        assert_ne!(operation["summary"], "", "{route}");
+        assert!(["200", "101"].iter().any(|status| operation["responses"][status].is_object()), "{route}");
+    }
+}
+
+/// `schemars` numbers a second type of the same name, and that number would change with the order of the routes.
+#[test]
+fn no_two_types_share_a_name() {
+    let document = openapi();
+    let schemas = &document["components"]["schemas"];
+    for (name, _) in entries(schemas) {
+        let is_numbered = name.strip_suffix('2').is_some_and(|first| schemas.get(first).is_some());
+        assert!(!is_numbered, "rename {name} with #[schemars(rename = \"…\")]");
+    }
+}
