@@ -103,6 +103,8 @@ pub enum Request {
     Depart { peer: PeerId, force: bool, last: Option<u64> },
     /// Starts or ends a drain. A draining machine accepts no tasks and hands over those that it has.
     Drain { on: bool },
+    /// Sets labels of this machine, and removes those without a value.
+    LabelMachine(std::collections::BTreeMap<String, Option<String>>),
     /// Moves running tasks, each through its app's steward.
     Relocate(Vec<Relocation>),
     /// Stops a task on this machine, so that its steward starts it again here or elsewhere.

@@ -274,6 +274,7 @@ impl World {
             life_since: extreme(&mut hostile.rng),
             draining: hostile.rng.chance(0.2),
             switched_off: false,
+            label_overrides: Default::default(),
             restarting_until: hostile.rng.chance(0.3).then_some(u64::MAX),
             executor: Executor::Null,
             network: None,

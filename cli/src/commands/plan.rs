@@ -58,6 +58,9 @@ pub async fn compare(
         Err(error) => return Err(error.into()),
     };
     found.notes.extend(remarks);
+    for (name, service) in &spec.services {
+        found.notes.extend(service.container.mounts.docker_notice().map(|notice| format!("{name}: {notice}")));
+    }
     if spec.services.values().any(|service| service.container.mounts.has_named()) {
         found.notes.extend(plan::volume_notes(app, spec, Some(&client.volumes().await?.data.volumes)));
     }

@@ -14,7 +14,7 @@ use serde::de::{Deserialize, Deserializer, Error};
 /// Maximum number of `allow` entries. Every peer stores them all.
 const ALLOWANCES_MAX: usize = 64;
 /// Maximum number of labels per machine. Every peer stores them all.
-pub const LABELS_MAX: usize = 64;
+pub const LABELS_MAX: usize = rialto_protocol::model::limits::MACHINE_LABELS_MAX;
 /// Maximum length of a label or resource name, in bytes.
 const NAME_MAX: usize = 63;
 /// Maximum length of a label value, in bytes.

@@ -269,7 +269,11 @@ fn start_first_notes(app: &str, spec: &AppSpec) -> Vec<String> {
         let mounts = &service.container.mounts;
         let volumes = mounts.volumes.iter().filter(|volume| !volume.read_only);
         let volumes = volumes.filter_map(|volume| Some(format!("volume {}", volume.name.as_ref()?.of(app))));
-        let binds = mounts.binds.iter().filter(|bind| !bind.read_only).map(|bind| bind.host.clone());
+        let binds = mounts
+            .binds
+            .iter()
+            .filter(|bind| !bind.read_only && !mounts.has_fallback(bind))
+            .map(|bind| bind.host.clone());
         let storage = volumes.chain(binds).next()?;
         Some(format!(
             "{name} uses start-first, so its old and new task can write to {storage} at the same time, which may \

@@ -48,6 +48,7 @@ pub(super) fn machine(life_since: u64) -> Machine {
         life_since,
         draining: false,
         switched_off: false,
+        label_overrides: Default::default(),
         restarting_until: None,
         executor: Executor::Null,
         network: None,

@@ -55,7 +55,7 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
             reader.warn(entry.at, &path, "ignored: Rialto does not build images and uses the named image");
         }
     }
-    // `extends` and `profiles` were applied while loading, and `expose` has no effect.
+    // `extends` and `profiles` were applied while loading.
     level.remove("extends");
     if let Some(entry) = level.remove("profiles") {
         reader.words(entry.value, &join(path, "profiles"), OPTIONS_MAX);
@@ -67,7 +67,9 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
         for item in &items {
             reader.value(item, &path, ports::range);
         }
+        service.metadata.expose = items.iter().filter_map(Node::scalar).map(Into::into).collect();
     }
+    service.metadata.labels = super::metadata::container_labels(reader, &mut level, path);
     if let Some(entry) = level.remove("command") {
         service.command = command(reader, entry.value, &join(path, "command"));
     }
@@ -126,6 +128,7 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     }
     as_in_deploy(reader, &mut level, path, &mut service);
     container::read(reader, &mut level, path, &mut service);
+    super::docker_socket::read(reader, &mut level, at, path, &mut service.container.mounts);
     if let Some(entry) = level.remove("x-rialto") {
         extension::read(reader, entry.value, &join(path, "x-rialto"), &mut service, has_restart);
     }
@@ -282,6 +285,9 @@ fn deploy(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec
     }
     if let Some(entry) = level.remove("mode") {
         workload::mode(reader, entry, &join(path, "mode"), service, has_restart);
+    }
+    if let Some(entry) = level.remove("labels") {
+        service.metadata.deploy_labels = super::metadata::labels(reader, &entry.value, &join(path, "labels"));
     }
     if let Some(entry) = level.remove("update_config") {
         service.rollout.update = rollout::pace(reader, entry.value, &join(path, "update_config"), false);

@@ -11,6 +11,7 @@ use super::autoscale::Autoscale;
 use super::container::Container;
 use super::health::OnUnhealthy;
 use super::kind::{Batch, Dependencies, Mode, cycle};
+use super::metadata::Metadata;
 use super::network::{NetworkMode, PortMode};
 use super::placement::{GANG_MAX, OnHeal, PRIORITY_MAX, Placement, TIME_MS_MAX};
 use super::resources::{CPU_MILLIS, MEMORY_BYTES, Resources};
@@ -143,6 +144,9 @@ pub struct ServiceSpec {
     /// Conditions that other services must meet before this service's tasks start.
     #[serde(default, skip_serializing_if = "Dependencies::is_empty")]
     pub depends_on: Dependencies,
+    /// Labels and exposed ports, which the Docker API reports.
+    #[serde(default, skip_serializing_if = "Metadata::is_empty")]
+    pub metadata: Metadata,
     /// The rolling update policy.
     #[serde(default, skip_serializing_if = "RolloutPolicy::is_usual")]
     pub rollout: RolloutPolicy,
@@ -250,8 +254,8 @@ impl ServiceSpec {
 
     /// A hash of the fields that affect a running container.
     ///
-    /// It excludes the replica count, the schedule, dependencies, and the autoscaling, pull, restart, loss, health,
-    /// placement and rollout policies. Changing only those restarts no task.
+    /// It excludes the replica count, the schedule, dependencies, metadata, and the autoscaling, pull, restart, loss,
+    /// health, placement and rollout policies. Changing only those restarts no task.
     pub fn revision(&self) -> u64 {
         let running = ServiceSpec {
             replicas: 0,
@@ -272,6 +276,7 @@ impl ServiceSpec {
             batch: Batch { deadline_ms: self.batch.deadline_ms, ..Batch::default() },
             schedule: None,
             depends_on: Dependencies::new(),
+            metadata: Metadata::default(),
             rollout: RolloutPolicy::default(),
             ..self.clone()
         };

@@ -119,6 +119,10 @@ pub struct Container {
     /// Keeps standard input open for clients that attach.
     #[serde(skip_serializing_if = "is_default")]
     pub stdin_open: bool,
+    /// Reserves standard input for the first client that attaches with input, and closes it when that input ends. That
+    /// client reads the output from the log.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stdin_once: bool,
     /// Allocates a terminal.
     #[serde(skip_serializing_if = "is_default")]
     pub tty: bool,

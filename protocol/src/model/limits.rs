@@ -2,6 +2,8 @@
 
 /// The maximum number of replicas of one service, and of tasks in one app.
 pub const REPLICAS_MAX: u32 = 100_000;
+/// The maximum number of labels of one machine. Every peer stores them all.
+pub const MACHINE_LABELS_MAX: usize = 64;
 /// The maximum number of services in one app.
 pub const SERVICES_MAX: usize = 1_000;
 /// The maximum number of ports of one service.

@@ -16,6 +16,9 @@ pub struct Machine {
     pub addresses: Vec<String>,
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
+    /// The keys in `labels` that users set at run time, each with the configured value that it hides.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub label_overrides: BTreeMap<String, Option<String>>,
     pub capacity: Resources,
     /// Extra permissions that tasks may have here, such as `privileged`, `cap=NET_ADMIN`, `device=/dev/fuse` or
     /// `seccomp=unconfined`. An entry that ends in `*` matches by prefix.

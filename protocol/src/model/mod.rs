@@ -5,6 +5,7 @@
 //! - Actual state: [`machine`], [`listeners`], [`tls`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`network`], [`volume`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`], [`access`] and [`pool`].
+//! - Docker compatibility: [`metadata`] and `docker_socket`.
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -14,6 +15,7 @@ pub mod autoscale;
 pub mod change;
 pub mod constraint;
 pub mod container;
+pub(crate) mod docker_socket;
 pub mod event_log;
 pub(crate) mod format;
 pub mod hardware;
@@ -22,6 +24,7 @@ pub mod kind;
 pub mod limits;
 pub mod listeners;
 pub mod machine;
+pub mod metadata;
 pub mod namespace;
 pub mod network;
 pub mod placement;

@@ -29,6 +29,9 @@ pub struct Mounts {
     pub volumes: Vec<VolumeMount>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub binds: Vec<Bind>,
+    /// The targets of the bind mounts of the Docker socket that fall back to the read-only Docker API.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub docker_api: Vec<String>,
     /// Configs and secrets.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FileMount>,
@@ -150,8 +153,7 @@ impl Mounts {
 
     /// The permissions that a machine must grant, in the syntax of its `allow` setting.
     pub fn asks(&self) -> impl Iterator<Item = String> {
-        let word = |bind: &Bind| format!("bind={}{}", bind.host, if bind.read_only { ":ro" } else { "" });
-        self.binds.iter().map(word)
+        self.binds.iter().filter(|bind| !self.has_fallback(bind)).map(Bind::ask)
     }
 
     /// Validates the mounts. Returns the invalid field and an error message.
@@ -176,6 +178,9 @@ impl Mounts {
             if let Some(message) = name_fault(name.name()) {
                 return fault("volumes", message);
             }
+        }
+        if let Some(message) = self.docker_fault() {
+            return fault("volumes", message);
         }
         for file in &self.files {
             let wrong = match &file.content {

@@ -5,6 +5,7 @@
 #![recursion_limit = "512"]
 
 mod corpus;
+mod docker;
 mod docs;
 mod expansion;
 mod multiple_files;

@@ -171,6 +171,7 @@ fn machine(at: usize, wall: u64) -> Machine {
         life_since: wall - AGE_MS,
         draining: false,
         switched_off: false,
+        label_overrides: Default::default(),
         restarting_until: None,
         executor: Executor::Null,
         network: None,

@@ -273,6 +273,7 @@ fn machine(host: &Host) -> Machine {
         life_since: 0,
         draining: false,
         switched_off: false,
+        label_overrides: Default::default(),
         restarting_until: None,
         executor: Executor::Null,
         network: None,

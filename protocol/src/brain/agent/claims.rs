@@ -410,7 +410,7 @@ impl Brain {
             environment,
             limits: award.limits.clone(),
             reserved_cpu_millis: claim.need.get(CPU_MILLIS),
-            container: award.container.clone(),
+            container: self.permitted_container(&claim.task.app, &award.container),
             grace_ms: award.grace_ms,
             api: award.api,
             stop_when_isolated_ms: award.stop_when_isolated_ms,

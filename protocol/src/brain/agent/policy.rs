@@ -2,8 +2,9 @@
 
 use crate::base::ids::AppId;
 use crate::brain::Brain;
+use crate::model::container::unallowed;
 use crate::model::policy::HOST_NETWORK;
-use crate::model::{Executor, Machine, Resources, ServiceSpec};
+use crate::model::{Container, Executor, Machine, Resources, ServiceSpec};
 use crate::wire::market::DeclineReason;
 
 impl Brain {
@@ -26,6 +27,18 @@ impl Brain {
         let namespaces = &self.state.index().namespaces;
         let namespace = namespaces.get(&app.namespace).filter(|_| !namespaces.is_single())?;
         namespace.objection(service).map(|objection| DeclineReason::Policy(format!("the service {objection}")))
+    }
+
+    /// A container as it runs on this machine. It keeps the real Docker socket only if both the machine and the
+    /// namespace allow it.
+    pub(in crate::brain) fn permitted_container(&self, app: &AppId, container: &Container) -> Container {
+        let namespace = self.state.index().namespaces.get(&app.namespace);
+        let mut container = container.clone();
+        container.mounts.retain_docker_sockets(|bind| {
+            namespace.is_some_and(|namespace| namespace.policy.allows(&bind.ask()))
+                && unallowed(&[bind.ask()], &self.agent.bidder.allows).is_none()
+        });
+        container
     }
 
     /// The limits that the kernel enforces on a service's tasks.

@@ -32,6 +32,7 @@ impl Brain {
             name: description.name,
             addresses: description.addresses,
             labels: description.labels,
+            label_overrides: Default::default(),
             capacity: description.capacity,
             allows: description.allows,
             protocol: PROTOCOL,
@@ -45,6 +46,7 @@ impl Brain {
             // The subnet step of the same tick corrects this if necessary.
             network: held.and_then(|held| held.network).filter(|_| description.network.is_some()),
         };
+        let machine = super::machine_labels::carry_over(held, machine);
         if held == Some(&machine) && !self.must_prove_skip() {
             self.take_description(&machine);
         } else {

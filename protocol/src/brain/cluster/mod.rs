@@ -4,6 +4,7 @@
 //! - `clocks`: estimates clock offsets from heartbeats.
 //! - `admission`: invitations, and the admission of joining machines.
 //! - `machine_record`: this machine's own record, and the requests that change it.
+//! - `machine_labels`: the labels that users set on this machine while it runs.
 //! - `removal`: permanent removal of a machine.
 //! - `revocation`: revokes invitations, and undoes the admissions that were made without knowledge of that.
 //! - `shutdown`: graceful shutdown, and the wait for other machines after a restart.
@@ -13,6 +14,7 @@
 
 mod admission;
 mod clocks;
+mod machine_labels;
 mod machine_record;
 mod members;
 mod removal;

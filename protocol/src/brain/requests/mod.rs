@@ -4,10 +4,12 @@
 //! the number of copies reached.
 //!
 //! - `rollout`: runs, restarts and rollout commands for a deployed service.
+//! - `docker`: the Docker options that older peers do not know.
 //! - `images`: resolves image names to digests.
 //! - `isolation`: keeps the change records of namespaces apart.
 //! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
 
+mod docker;
 mod images;
 mod isolation;
 mod rollout;
@@ -141,6 +143,7 @@ impl Brain {
             }
             Request::Depart { peer, force, last } => self.depart(id, peer, force, last),
             Request::Drain { on } => self.drain(id, on),
+            Request::LabelMachine(changes) => self.label_machine(id, changes),
             Request::Relocate(all) => {
                 self.relocate(all);
                 self.cx.reply_when_durable(id, Reply::Done);
@@ -237,6 +240,7 @@ impl Brain {
         if spec.services.values().any(|service| service.autoscale.is_some()) {
             self.require_protocol(PROTOCOL_SAFETY, "x-rialto.autoscale")?;
         }
+        let spec = self.with_supported_docker_options(spec)?;
         let spec = self.with_sizes(&app, spec);
         let spec = self.with_digests(&app, self.with_changed_secrets(&app, self.with_restarts(&app, spec)));
         let spec = self.with_addresses(&app, self.with_times(&app, spec));

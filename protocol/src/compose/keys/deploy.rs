@@ -17,7 +17,7 @@ pub const DEPLOY: Level = Level {
             &["vip"],
             "for the addresses of individual tasks, resolve tasks.SERVICE.APP.rialto.internal",
         ),
-        ignored("labels", Dict, "service labels are not used; placement uses machine labels"),
+        supported("labels", Dict, "service labels, reported by the [Docker API](docker-api.md)"),
         supported("mode", Text, "`replicated`, `global` (one task per machine), `replicated-job` or `global-job`"),
         supported("update_config", Map(&UPDATE), "the settings of a rolling update"),
         supported("rollback_config", Map(&UPDATE), "the settings of a rollback"),
