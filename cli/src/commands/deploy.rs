@@ -4,6 +4,7 @@
 //! failed rollout, `readiness` decides when tasks are ready, and `progress` and `tree` report progress.
 
 pub mod file;
+mod problems;
 mod progress;
 mod readiness;
 pub mod rollout;
@@ -17,6 +18,7 @@ use rialto_client::{Client, Wait, new_change};
 use rialto_protocol::api::plan::Plan;
 use rialto_protocol::api::{ErrorCode, PullRow, TaskRow};
 use rialto_protocol::model::AppSpec;
+use rialto_protocol::model::app::RESTARTED_AFTER_SUCCESS;
 use tokio::time::{Instant, sleep};
 
 use super::deadline::Deadline;
@@ -132,6 +134,9 @@ pub async fn wait_until_ready(
                 progress.see(&tasks.tasks, &tasks.remarks, &pulls);
                 if let Some(crash) = readiness.crash(&tasks.tasks) {
                     let failure = Failure::new(Exit::Failed, crash.to_string());
+                    if crash.succeeds {
+                        return Err(failure.hint(RESTARTED_AFTER_SUCCESS));
+                    }
                     let hint = format!(
                         "see `rialto logs {}`; the app stays deployed and the cluster keeps restarting the task",
                         crash.task

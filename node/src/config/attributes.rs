@@ -6,6 +6,7 @@ use std::str::FromStr;
 use crate::executor::devices::DeviceClass;
 use rialto_protocol::model::Resources;
 use rialto_protocol::model::constraint::GPU_MODEL;
+use rialto_protocol::model::host_namespace::HostNamespace;
 use rialto_protocol::model::resources::{
     CPU_MILLIS, DISK_BYTES, GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, GPUS_MAX, MEMORY_BYTES,
 };
@@ -134,11 +135,13 @@ pub fn with_devices(mut resources: Resources, classes: &BTreeMap<String, DeviceC
 
 /// Parses one `allow` entry.
 pub fn allowance(text: &str) -> Result<String, String> {
-    let known = ["cap=", "device=", "bind=/", "seccomp=unconfined"].iter().any(|beginning| text.starts_with(beginning));
+    let beginnings = ["cap=", "device=", "bind=/", "mount=", "seccomp=unconfined"];
+    let known = beginnings.iter().any(|beginning| text.starts_with(beginning)) || HostNamespace::is_permission(text);
     if (known || text == "privileged") && text.len() <= VALUE_MAX && !text.contains(char::is_control) {
         return Ok(text.into());
     }
-    let known = "privileged, cap=NAME, cap=*, seccomp=unconfined, device=/dev/NAME or bind=/PATH";
+    let known = "privileged, cap=NAME, cap=*, seccomp=unconfined, pid=host, ipc=host, uts=host, cgroup=host, \
+                 mount=TYPE:SOURCE, device=/dev/NAME or bind=/PATH";
     Err(format!("{:?} is not a valid allow entry; use {known}", short(text)))
 }
 

@@ -149,6 +149,7 @@ fn as_deployed(then: &ServiceSpec, now: &ServiceSpec) -> ServiceSpec {
     let mut then = then.clone();
     then.address = now.address;
     then.restarts = now.restarts;
+    then.placement.image_architectures.clone_from(&now.placement.image_architectures);
     if let (Some(then), Some(now)) = (&mut then.schedule, &now.schedule) {
         then.since = now.since;
     }

@@ -6,15 +6,17 @@ use super::extension::duration;
 use super::parse::{Reader, join};
 use super::quantity::{memory, shown};
 use super::tree::{Entry, Node, Value};
-use super::{health, keys, secrets, service, suggest, volumes};
+use super::{health, isolation, keys, secrets, service, suggest, volumes};
 use crate::model::ServiceSpec;
 use crate::model::container::{
-    CAPABILITIES, Container, DeviceFile, OPTIONS_MAX, Seccomp, Tmpfs, ULIMITS, Ulimit, path_fault, sysctl_fault,
+    CAPABILITIES, Container, DeviceFile, OPTIONS_MAX, Tmpfs, ULIMITS, Ulimit, path_fault, sysctl_fault,
 };
+use crate::model::filesystem::is_tmpfs_option;
 
 /// Removes the container keys from a service's entries and stores their values in `service`.
 pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str, service: &mut ServiceSpec) {
     let mut container = Container::default();
+    isolation::read(reader, level, path, &mut container);
     let mut take = |key: &str| level.remove(key).map(|entry| (entry.value, join(path, key)));
     if let Some((node, path)) = take("entrypoint")
         && !matches!(node.value, Value::Null)
@@ -58,10 +60,12 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
             _ => reader.items(node, &path, OPTIONS_MAX),
         };
         reader.each_once(&all, &path);
-        container.tmpfs = all.iter().filter_map(|item| reader.value(item, &path, tmpfs)).collect();
-    }
-    if let Some((node, path)) = take("security_opt") {
-        security(reader, node, &path, &mut container);
+        for (tmpfs, options) in all.iter().filter_map(|item| reader.value(item, &path, tmpfs)) {
+            if !options.is_empty() {
+                container.mounts.tmpfs_options.insert(tmpfs.path.clone(), options);
+            }
+            container.tmpfs.push(tmpfs);
+        }
     }
     if let Some((node, path)) = take("ulimits") {
         container.ulimits = ulimits(reader, node, &path);
@@ -101,8 +105,7 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
         service.stop_grace_ms = reader.value(&node, &path, duration);
     }
     if let Some((node, path)) = take("pids_limit") {
-        let read = |text: &str| if text == "-1" { Ok(None) } else { service::pids(text).map(Some) };
-        match reader.value(&node, &path, read).flatten() {
+        match reader.value(&node, &path, service::pids) {
             Some(count) if [0, count].contains(&service.limits.get(service::PIDS)) => {
                 service.limits.set(service::PIDS, count);
             }
@@ -113,12 +116,12 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
     service.container = container;
 }
 
-/// Parses `true` or `false`.
+/// Parses a boolean. Like Compose, it ignores case and accepts the words of YAML 1.1.
 pub fn switch(text: &str) -> Result<bool, String> {
-    match text {
-        "true" => Ok(true),
-        "false" => Ok(false),
-        other => Err(format!("invalid value '{}'; expected true or false", shown(other))),
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "y" | "on" => Ok(true),
+        "false" | "no" | "n" | "off" => Ok(false),
+        _ => Err(format!("invalid value '{}'; expected true or false", shown(text))),
     }
 }
 
@@ -138,12 +141,19 @@ fn capability(text: &str) -> Result<String, String> {
     Err(format!("unknown capability '{}'{}", shown(text), near.unwrap_or_default()))
 }
 
-/// Parses `/run` or `/run:size=64m,mode=755`.
-fn tmpfs(text: &str) -> Result<Tmpfs, String> {
+/// Parses `/run` or `/run:size=64m,mode=755,exec`. Also returns the options that [`Tmpfs`] has no field for.
+fn tmpfs(text: &str) -> Result<(Tmpfs, Vec<String>), String> {
+    /// Options that state a default, or that make no difference in memory.
+    const WITHOUT_EFFECT: [&str; 9] =
+        ["nodev", "defaults", "atime", "noatime", "nodiratime", "relatime", "strictatime", "sync", "async"];
+    let mut others: Vec<String> = Vec::new();
     let (path, options) = text.split_once(':').unwrap_or((text, ""));
     let mut tmpfs = Tmpfs { path: absolute(path)?, ..Tmpfs::default() };
     for option in options.split(',').filter(|option| !option.is_empty()) {
+        let opposite = if option == "rw" { Some("ro") } else { option.strip_prefix("no") };
         match option.split_once('=') {
+            _ if is_tmpfs_option(option) => others.push(option.into()),
+            Some(("size", "0")) => tmpfs.bytes = None,
             Some(("size", size)) => tmpfs.bytes = Some(memory(size)?),
             Some(("mode", mode)) => {
                 let read = u32::from_str_radix(mode, 8).ok().filter(|mode| *mode <= 0o7777);
@@ -151,35 +161,15 @@ fn tmpfs(text: &str) -> Result<Tmpfs, String> {
                     read.ok_or_else(|| format!("invalid mode '{}'; use octal digits, such as 1777", shown(mode)))?,
                 );
             }
-            // Every tmpfs has these options already.
-            None if ["rw", "nosuid", "nodev", "noexec"].contains(&option) => {}
-            _ => return Err(format!("unsupported tmpfs option '{}'; supported options: size, mode", shown(option))),
-        }
-    }
-    Ok(tmpfs)
-}
-
-fn security(reader: &mut Reader, node: Node, path: &str, container: &mut Container) {
-    let items = reader.items(node, path, OPTIONS_MAX);
-    reader.each_once(&items, path);
-    for item in items {
-        let Some(text) = reader.text(&item, path) else { continue };
-        let (key, value) = text.split_once(['=', ':']).unwrap_or((&text, ""));
-        match (key, value) {
-            ("no-new-privileges", "" | "true") => container.gains_privileges = false,
-            ("no-new-privileges", "false") => container.gains_privileges = true,
-            ("seccomp", "unconfined") => container.seccomp = Seccomp::Unconfined,
-            ("seccomp", file) if !file.is_empty() => container.seccomp = Seccomp::File(file.into()),
-            ("apparmor" | "label" | "systempaths" | "credentialspec", _) => {
-                reader.error(item.place, path, format!("the option {key} is not supported"));
-            }
+            None if opposite.is_some_and(is_tmpfs_option) => others.retain(|other| Some(other.as_str()) != opposite),
+            None if WITHOUT_EFFECT.contains(&option) => {}
             _ => {
-                let hint = "use seccomp=FILE, seccomp=unconfined or no-new-privileges:true";
-                let message = format!("unknown security option '{}'", shown(&text));
-                reader.error_with_hint(item.place, path, message, Some(hint.into()));
+                let known = "size, mode, uid, gid, nr_inodes, exec, suid, ro";
+                return Err(format!("unsupported tmpfs option '{}'; supported options: {known}", shown(option)));
             }
         }
     }
+    Ok((tmpfs, others))
 }
 
 fn ulimits(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Ulimit> {

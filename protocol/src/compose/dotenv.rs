@@ -17,9 +17,10 @@ pub struct SyntaxError {
 
 /// Parses an environment file as Compose does, and adds its variables to `variables`.
 ///
-/// Single quotes are literal. Double quotes support `\n`, `\r`, `\t`, `\"`, `\\` and `\$`. Both may span lines. Outside
-/// single quotes, variables are interpolated from `lookup` and then from earlier definitions. A name without `=` takes
-/// its value from `lookup`. With `raw`, everything after `=` is literal.
+/// Single quotes are literal except for `\'`. Double quotes support C's escapes, `\0NNN` and `\$`. Both may span lines,
+/// and another definition may follow on the same line. Outside single quotes, variables are interpolated from `lookup`
+/// and then from earlier definitions. A name without `=` takes its value from `lookup`. With `raw`, everything after `=`
+/// is literal.
 ///
 /// Returns the variables that were referenced but not set, with their line numbers.
 ///
@@ -49,7 +50,10 @@ pub fn parse(
         if variables.len() >= VARIABLES_MAX {
             return Err(wrong("too many variables"));
         }
-        let written = written.strip_prefix("export ").map_or(written, str::trim_start);
+        let written = match written.strip_prefix("export") {
+            Some(after) if after.starts_with([' ', '\t']) => after.trim_start(),
+            _ => written,
+        };
         let end = written.find(['=', ':']).filter(|_| !raw).or_else(|| written.find('=')).unwrap_or(written.len());
         let name = written[..end].trim_end();
         if name.is_empty() || name.contains(|c: char| c.is_whitespace() || c == '\0' || "'\"$".contains(c)) {
@@ -76,15 +80,14 @@ pub fn parse(
                 let opened = here.trim_end().len() - value.len() + 1;
                 let tail = &rest[opened..];
                 let end = closing(tail, quote).ok_or_else(|| wrong("unterminated quote"))?;
-                let after = tail[end + 1..].split_once('\n').map_or((&tail[end + 1..], ""), |both| both);
-                if !after.0.trim().is_empty() && !after.0.trim_start().starts_with('#') {
-                    return Err(wrong("unexpected text after the closing quote"));
-                }
                 line += tail[..end].matches('\n').count() as u32;
-                let value = &tail[..end];
-                (if quote == '"' { unescaped(value) } else { value.to_string() }, quote == '\'', after.1)
+                let value = if quote == '"' { unescaped(&tail[..end]) } else { without_escaped_quotes(&tail[..end]) };
+                (value, quote == '\'', &tail[end + 1..])
             }
-            _ => (uncommented(value).to_string(), false, below),
+            _ => {
+                line += 1;
+                (uncommented(value).to_string(), false, below)
+            }
         };
         let value = if is_literal {
             value
@@ -110,18 +113,17 @@ pub fn parse(
         }
         variables.insert(name.into(), value);
         rest = after;
-        line += 1;
     }
     Ok(unset)
 }
 
-/// Finds the closing quote. In double quotes, a backslash escapes the next character.
+/// Finds the closing quote. A backslash escapes the next character.
 fn closing(text: &str, quote: char) -> Option<usize> {
     let mut escaped = false;
     for (at, c) in text.char_indices() {
         match c {
             _ if escaped => escaped = false,
-            '\\' if quote == '"' => escaped = true,
+            '\\' => escaped = true,
             c if c == quote => return Some(at),
             _ => {}
         }
@@ -129,33 +131,56 @@ fn closing(text: &str, quote: char) -> Option<usize> {
     None
 }
 
-/// Resolves escapes. `\$` becomes `$$`, which interpolation turns into a dollar sign.
-fn unescaped(text: &str) -> String {
-    let mut read = String::with_capacity(text.len());
-    let mut rest = text.chars();
-    while let Some(c) = rest.next() {
-        match c {
-            '\\' => match rest.next() {
-                Some('n') => read.push('\n'),
-                Some('r') => read.push('\r'),
-                Some('t') => read.push('\t'),
-                Some('$') => read.push_str("$$"),
-                Some(c @ ('"' | '\\')) => read.push(c),
-                Some(c) => read.extend(['\\', c]),
-                None => read.push('\\'),
-            },
-            c => read.push(c),
-        }
-    }
-    read
+/// Resolves `\'` in single-quoted text. Other backslashes stay.
+fn without_escaped_quotes(text: &str) -> String {
+    // The text ends before the first quote that is not escaped, so every quote in it is.
+    text.replace("\\'", "'")
 }
 
-/// Removes a trailing comment. A comment needs whitespace before it, so `#ff0000` is a value.
+/// Resolves escapes. `\$` becomes `$$`, which interpolation turns into a dollar sign.
+fn unescaped(text: &str) -> String {
+    const ESCAPES: [(char, &str); 10] = [
+        ('a', "\x07"),
+        ('b', "\x08"),
+        ('f', "\x0c"),
+        ('n', "\n"),
+        ('r', "\r"),
+        ('t', "\t"),
+        ('v', "\x0b"),
+        ('$', "$$"),
+        ('"', "\""),
+        ('\\', "\\"),
+    ];
+    let mut read = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once('\\') {
+        read.push_str(before);
+        rest = after;
+        if let Some((_, meaning)) = ESCAPES.iter().find(|(letter, _)| after.starts_with(*letter)) {
+            read.push_str(meaning);
+            rest = &after[1..];
+            continue;
+        }
+        // Compose drops the zero even if no octal number follows it.
+        let digits = after.strip_prefix('0');
+        let octal = digits.and_then(|digits| digits.get(..3)).filter(|digits| !digits.starts_with('+'));
+        match octal.and_then(|octal| u8::from_str_radix(octal, 8).ok()) {
+            Some(code) => {
+                read.push(char::from(code));
+                rest = &after[4..];
+            }
+            None => {
+                read.push('\\');
+                rest = digits.unwrap_or(after);
+            }
+        }
+    }
+    read + rest
+}
+
+/// Removes a trailing comment. A comment needs a space before it, so `#ff0000` is a value, and so is `#` after a tab.
 fn uncommented(value: &str) -> &str {
-    let bytes = value.as_bytes();
-    let starts = |at: &usize| bytes[*at] == b'#' && bytes[at - 1].is_ascii_whitespace();
-    let end = (1..bytes.len()).find(starts).unwrap_or(bytes.len());
-    value[..end].trim_end()
+    value.split_once(" #").map_or(value, |(value, _)| value).trim_end()
 }
 
 #[cfg(test)]
@@ -215,7 +240,7 @@ mod tests {
         for (text, line) in [
             ("A=1\n\n=2\n", 3),
             ("A='1\n2", 1),
-            ("A=\"1\n2\"\nB=\"x\" y\n", 3),
+            ("A=\"1\n2\"\nB=\"x\" y z\n", 3),
             ("A B=1", 1),
             ("A=1\nB=${ x}", 2),
             ("A=${B:?is needed}", 1),

@@ -74,7 +74,7 @@ fn add(
     name: &str,
     value: Option<String>,
 ) {
-    if name.is_empty() || name.contains(['=', '\0']) || name.chars().any(char::is_whitespace) {
+    if name.is_empty() || name.contains(['=', '\0']) || name.ends_with(char::is_whitespace) {
         reader.error(at, path, format!("invalid variable name '{}'", shown(name)));
         return;
     }
@@ -83,9 +83,7 @@ fn add(
         let message = "the variable has no value here, in the shell or in .env, so it is not set in the task";
         reader.warn(at, &join(path, name), message);
     }
-    if variables.insert(name.to_string(), value).is_some() {
-        reader.error(at, &join(path, name), "this variable is set twice");
-    }
+    variables.insert(name.to_string(), value);
 }
 
 /// Reads the files of `env_file`. Later files override earlier ones.

@@ -104,30 +104,32 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     }
 }
 
-/// Parses a Compose duration, such as `10m`, `1h30m` or `500ms`, into milliseconds.
+/// Parses a Compose duration, such as `10m`, `1h30m` or `1.5s`, and rounds it up to milliseconds.
 pub fn duration(text: &str) -> Result<u64, String> {
     let wrong = || format!("invalid duration '{}'; use a value such as 30s, 10m or 1h30m", shown(text));
-    let (mut rest, mut sum) = (text, 0u64);
+    let is_digit = |c: char| c.is_ascii_digit() || c == '.';
+    let (mut rest, mut nanoseconds) = (if text == "0" { "0s" } else { text }, 0.0);
     if rest.is_empty() {
         return Err(wrong());
     }
     while !rest.is_empty() {
-        let digits = rest.len() - rest.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-        let (number, after) = rest.split_at(digits);
-        let letters = after.len() - after.trim_start_matches(|c: char| c.is_ascii_alphabetic()).len();
-        let (unit, after) = after.split_at(letters);
-        let ms = match unit {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
+        let (number, after) = rest.split_at(rest.find(|c| !is_digit(c)).unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(is_digit).unwrap_or(after.len()));
+        let unit = match unit {
+            "ns" => 1.0,
+            "us" | "µs" | "μs" => 1e3,
+            "ms" => 1e6,
+            "s" => 1e9,
+            "m" => 60e9,
+            "h" => 3_600e9,
+            "d" => 86_400e9,
+            "w" => 604_800e9,
             _ => return Err(wrong()),
         };
-        let number: u64 = number.parse().map_err(|_| wrong())?;
-        sum = number.checked_mul(ms).and_then(|ms| sum.checked_add(ms)).ok_or_else(wrong)?;
+        nanoseconds += (number.parse::<f64>().map_err(|_| wrong())? * unit).round();
         rest = after;
     }
+    let sum = f64::ceil(nanoseconds / 1e6) as u64;
     if sum > TIME_MS_MAX {
         return Err(format!("the duration '{}' exceeds 30 days", shown(text)));
     }
@@ -140,10 +142,16 @@ mod tests {
 
     #[test]
     fn durations_are_read_as_compose_writes_them() {
-        for (text, ms) in [("500ms", Some(500)), ("10m", Some(600_000)), ("1h30m", Some(5_400_000)), ("0s", Some(0))] {
+        for (text, ms) in [
+            ("500ms", Some(500)),
+            ("10m", Some(600_000)),
+            ("1h30m", Some(5_400_000)),
+            ("0", Some(0)),
+            ("1.1s", Some(1_100)),
+        ] {
             assert_eq!(duration(text).ok(), ms, "{text}");
         }
-        for text in ["", "10", "s", "1y", "-1s", "1.5s", "99999999999999999999s", "31d", "10m 5s"] {
+        for text in ["", "10", "s", "1y", "-1s", "1..5s", "99999999999999999999s", "31d", "10m 5s"] {
             assert!(duration(text).is_err(), "{text}");
         }
     }

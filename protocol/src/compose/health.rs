@@ -51,6 +51,13 @@ fn test(reader: &mut Reader, node: Node, path: &str) -> Option<HealthTest> {
         Some("NONE") => Some(HealthTest::Nothing),
         Some("CMD") if words.len() > 1 => Some(HealthTest::Command(words[1..].to_vec())),
         Some("CMD-SHELL") if words.len() == 2 => Some(HealthTest::Shell(words[1].clone())),
+        Some("CMD-SHELL") if words.len() > 2 => {
+            // Docker passes the further words to the shell as its arguments.
+            Some(HealthTest::Command(
+                ["/bin/sh".into(), "-c".into()].into_iter().chain(words.into_iter().skip(1)).collect(),
+            ))
+        }
+        None => None,
         _ => {
             let hint = "use a shell command, [CMD, curl, -f, \"http://localhost\"], [CMD-SHELL, LINE] or [NONE]";
             reader.error_with_hint(place, path, "the list must start with CMD, CMD-SHELL or NONE", Some(hint.into()));

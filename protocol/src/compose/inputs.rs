@@ -31,6 +31,11 @@ pub trait Inputs {
 
     /// Returns an environment variable of the user.
     fn variable(&self, name: &str) -> Option<String>;
+
+    /// Returns the name of the directory that contains a file. It is the default of `${COMPOSE_PROJECT_NAME}`.
+    fn directory_name(&self, _file: &str) -> Option<String> {
+        None
+    }
 }
 
 /// [`Inputs`] without any file or variable.
@@ -74,6 +79,11 @@ impl<'a> Scope<'a> {
             Some(value) => self.expansion.copy(&value),
             None => self.expansion.copy(self.set.get(name)?),
         }
+    }
+
+    /// See [`Inputs::directory_name`].
+    pub fn directory_name(&self, file: &str) -> Option<String> {
+        self.inputs.directory_name(file)
     }
 
     /// Like [`Inputs::read`], within the app's expansion limit.

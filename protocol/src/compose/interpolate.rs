@@ -1,10 +1,13 @@
 //! Variable interpolation: `$NAME`, `${NAME}` and Compose's forms for defaults and required variables.
 
-use super::PROBLEMS_MAX;
+use super::parse::join;
+use super::quantity::shown;
 use super::tree::{Node, Value};
 
 /// The maximum nesting depth of defaults.
 const DEPTH_MAX: u32 = 8;
+/// The maximum number of unset variables that are reported for one value.
+const UNSET_MAX: usize = 256;
 
 /// An interpolation error.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +105,7 @@ fn braced(
 
 fn plain(name: &str, lookup: &dyn Fn(&str) -> Option<String>, unset: &mut Vec<String>) -> String {
     lookup(name).unwrap_or_else(|| {
-        if unset.len() < PROBLEMS_MAX && !unset.iter().any(|known| known == name) {
+        if unset.len() < UNSET_MAX && !unset.iter().any(|known| known == name) {
             unset.push(name.to_string());
         }
         String::new()
@@ -140,11 +143,13 @@ pub enum Diagnostic<'a> {
 }
 
 /// Interpolates every scalar value of a tree, but no key. `budget` is the remaining byte budget for all values.
+/// `report` gets the node and its key path.
 pub fn tree(
     node: &mut Node,
+    path: &str,
     lookup: &dyn Fn(&str) -> Option<String>,
     budget: &mut usize,
-    report: &mut dyn FnMut(&Node, Diagnostic<'_>),
+    report: &mut dyn FnMut(&Node, &str, Diagnostic<'_>),
 ) {
     match &mut node.value {
         Value::Null | Value::Reset => {}
@@ -159,18 +164,22 @@ pub fn tree(
                     *budget -= filled.len();
                     node.value = Value::Scalar(filled);
                 }
-                Ok(_) => report(node, Diagnostic::TooMuch),
-                Err(fault) => report(node, Diagnostic::InterpolationError(&fault)),
+                Ok(_) => report(node, path, Diagnostic::TooMuch),
+                Err(fault) => report(node, path, Diagnostic::InterpolationError(&fault)),
             }
             for name in &unset {
-                report(node, Diagnostic::Unset(name));
+                report(node, path, Diagnostic::Unset(name));
             }
         }
-        Value::List(items) => items.iter_mut().for_each(|item| tree(item, lookup, budget, report)),
-        Value::Map(entries) => entries.iter_mut().for_each(|entry| tree(&mut entry.value, lookup, budget, report)),
+        Value::List(items) => items.iter_mut().for_each(|item| tree(item, path, lookup, budget, report)),
+        Value::Map(entries) => {
+            for entry in entries {
+                tree(&mut entry.value, &join(path, &shown(&entry.key)), lookup, budget, report);
+            }
+        }
         Value::Override(value) => {
             let mut inner = Node { place: node.place, value: std::mem::replace(value, Value::Null) };
-            tree(&mut inner, lookup, budget, report);
+            tree(&mut inner, path, lookup, budget, report);
             **value = inner.value;
         }
     }

@@ -7,7 +7,7 @@ use super::interpolate::{self, Diagnostic, InterpolationError};
 use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{self, Entry, Node, Position, Value};
-use super::{FILE_BYTES_MAX, PROBLEMS_MAX, dotenv, extends, keys, merge};
+use super::{FILE_BYTES_MAX, dotenv, extends, keys, merge, normalize, numbers, volumes_from};
 
 /// The maximum number of files of one app, including included and extended files.
 pub const FILES_MAX: usize = 64;
@@ -18,18 +18,42 @@ const DEPTH_MAX: usize = 8;
 pub fn load(reader: &mut Reader, sources: Vec<Source>) -> Option<Node> {
     let env_files = reader.env_files();
     variables(reader, &sources.first()?.name, &env_files);
-    let mut root = project(reader, sources, 0)?;
+    let outer = reader.scope.clone();
+    let name = project_name(reader, &sources);
+    reader.scope = outer.within(name.map(|name| ("COMPOSE_PROJECT_NAME".into(), name)).into_iter().collect());
+    let base = sources.first()?.name.clone();
+    let root = project(reader, sources, &base, 0);
+    reader.scope = outer;
+    let mut root = root?;
     leave_out(reader, &mut root)?;
     merge::settle(&mut root);
+    normalize::deduplicate(&mut root);
+    normalize::remove_unset(&mut root);
+    volumes_from::resolve(reader, &mut root);
     Some(root)
 }
 
-/// Loads the files of one project: the app itself or an included one.
-fn project(reader: &mut Reader, sources: Vec<Source>, depth: usize) -> Option<Node> {
-    // As in Compose, paths are relative to the first file.
-    let base = sources.first()?.name.clone();
+/// The value that Compose gives `COMPOSE_PROJECT_NAME` if the user does not set it: the last `name` of the files, or
+/// else the name of the first file's directory.
+fn project_name(reader: &Reader, sources: &[Source]) -> Option<String> {
+    let named = |source: &Source| {
+        // Most files have no name, and need not be parsed twice.
+        let may_have_one =
+            source.text.len() <= FILE_BYTES_MAX && source.text.lines().any(|line| line.starts_with("name"));
+        let (documents, _) = may_have_one.then(|| tree::read(&source.text, 0).ok())??;
+        let name = documents.iter().rev().find_map(|root| root.get("name")?.scalar())?;
+        let name = interpolate::fill(name, &|name| reader.scope.variable(name), &mut Vec::new()).ok();
+        name.filter(|name| !name.is_empty())
+    };
+    let name = sources.iter().rev().find_map(named).or_else(|| reader.scope.directory_name(&sources.first()?.name))?;
+    let kept = name.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric() && !"_-".contains(c), "");
+    Some(kept.trim_start_matches(['_', '-']).to_string())
+}
+
+/// Loads the files of one project: the app itself or an included one. Their paths are relative to the file `base`.
+fn project(reader: &mut Reader, sources: Vec<Source>, base: &str, depth: usize) -> Option<Node> {
     let files: Vec<(u16, String)> =
-        sources.into_iter().map(|source| (reader.add_file(source.name, base.clone()), source.text)).collect();
+        sources.into_iter().map(|source| (reader.add_file(source.name, base.into()), source.text)).collect();
     let mut whole: Option<Node> = None;
     for (file, text) in files {
         let mut root = read(reader, &text, file)?;
@@ -52,34 +76,38 @@ pub fn read(reader: &mut Reader, text: &str, file: u16) -> Option<Node> {
         reader.error(start, "", format!("the file is larger than {} KiB", FILE_BYTES_MAX >> 10));
         return None;
     }
-    let mut root = match tree::read(text, file) {
-        Ok(root) => root,
+    let (documents, unquoted) = match tree::read(text, file) {
+        Ok(read) => read,
         Err(broken) => {
             reader.error(broken.place, "", broken.message);
             return None;
         }
     };
-    match &mut root.value {
-        Value::Null => {
-            let hint = "a minimal file:\n    services:\n      web:\n        image: NAME";
-            reader.error_with_hint(start, "", "the file is empty", Some(hint.into()));
+    let mut whole = None;
+    for mut root in documents {
+        numbers::check(reader, &root, &unquoted);
+        let Value::Map(entries) = &mut root.value else {
+            reader.error(root.place, "", format!("expected a mapping, found {}", root.value.kind()));
+            return None;
+        };
+        let own = entries.iter_mut().filter(|entry| !entry.key.starts_with("x-"));
+        // Stop here, because a value that failed to interpolate would cause a second error.
+        if own.map(|entry| fill(reader, &mut entry.value, &entry.key)).filter(|is_filled| !is_filled).count() > 0 {
             return None;
         }
-        Value::Map(entries) => {
-            let own = entries.iter_mut().filter(|entry| !entry.key.starts_with("x-"));
-            // Stop here, because a value that failed to interpolate would cause a second error.
-            if own.map(|entry| fill(reader, &mut entry.value, &entry.key)).filter(|is_filled| !is_filled).count() > 0 {
-                return None;
-            }
-        }
-        other => {
-            let kind = other.kind();
-            reader.error(root.place, "", format!("expected a mapping, found {kind}"));
-            return None;
-        }
+        each_key_once(reader, &root, "");
+        normalize::deduplicate(&mut root);
+        // As in Compose, each document overrides the earlier ones.
+        whole = Some(match whole {
+            Some(base) => merge::merge(base, root, &mut Vec::new()),
+            None => root,
+        });
     }
-    each_key_once(reader, &root, "");
-    Some(root)
+    if whole.is_none() {
+        let hint = "a minimal file:\n    services:\n      web:\n        image: NAME";
+        reader.error_with_hint(start, "", "the file is empty", Some(hint.into()));
+    }
+    whole
 }
 
 /// Reports duplicate keys, which would make merging ambiguous.
@@ -102,53 +130,34 @@ fn each_key_once(reader: &mut Reader, node: &Node, path: &str) {
 
 /// Interpolates a subtree and returns whether that succeeded.
 fn fill(reader: &mut Reader, node: &mut Node, key: &str) -> bool {
-    let mut messages: Vec<(Position, String, Option<&'static str>, bool)> = Vec::new();
-    let mut budget = reader.budget;
-    let lookup = |name: &str| reader.scope.variable(name);
-    interpolate::tree(node, &lookup, &mut budget, &mut |node, what| {
-        messages.push(match what {
-            Diagnostic::Unset(name) => (node.place, unset(name), None, false),
+    let (mut budget, mut is_filled) = (reader.budget, true);
+    let scope = reader.scope.clone();
+    interpolate::tree(node, key, &|name| scope.variable(name), &mut budget, &mut |node, path, what| {
+        let (message, hint) = match what {
+            Diagnostic::Unset(name) => return reader.warn(node.place, path, unset(name)),
             Diagnostic::InterpolationError(InterpolationError::Malformed) => {
                 let hint = "use ${NAME} or ${NAME:-default}; use $$ for a literal dollar sign";
-                (node.place, "invalid ${ expression".into(), Some(hint), true)
+                ("invalid ${ expression".into(), Some(hint))
             }
             Diagnostic::InterpolationError(InterpolationError::TooDeep) => {
-                (node.place, "defaults are nested too deeply".into(), None, true)
+                ("defaults are nested too deeply".into(), None)
             }
             Diagnostic::InterpolationError(InterpolationError::Required { name, message }) => {
                 let because = if message.is_empty() { "it has no value" } else { message.as_str() };
                 let hint = "set it in the shell or in a .env file next to this file";
-                (node.place, format!("the variable {} is required: {}", shown(name), shown(because)), Some(hint), true)
+                (format!("the variable {} is required: {}", shown(name), shown(because)), Some(hint))
             }
-            Diagnostic::TooMuch => (node.place, "the values in the file are too large in total".into(), None, true),
-        });
+            Diagnostic::TooMuch => (String::from("the values in the file are too large in total"), None),
+        };
+        is_filled = false;
+        reader.error_with_hint(node.place, path, message, hint.map(Into::into));
     });
     reader.budget = budget;
-    let is_filled = messages.iter().all(|(.., is_wrong)| !is_wrong);
-    // Finding a key path takes a walk of the tree, so skip the messages that would not be shown.
-    let (errors, warnings): (Vec<_>, Vec<_>) = messages.into_iter().partition(|(.., is_wrong)| *is_wrong);
-    let first = |messages: Vec<_>| messages.into_iter().take(2 * PROBLEMS_MAX);
-    for (place, message, hint, is_wrong) in first(errors).chain(first(warnings)) {
-        let path = path_to(node, place, key).unwrap_or_else(|| key.into());
-        match is_wrong {
-            true => reader.error_with_hint(place, &path, message, hint.map(Into::into)),
-            false => reader.warn(place, &path, message),
-        }
-    }
     is_filled
 }
 
 fn unset(name: &str) -> String {
     format!("the variable {} is not set; using an empty string", shown(name))
-}
-
-/// The key path of the value at a position.
-fn path_to(node: &Node, place: Position, path: &str) -> Option<String> {
-    match &node.value {
-        Value::Map(entries) => entries.iter().find_map(|entry| path_to(&entry.value, place, &join(path, &entry.key))),
-        Value::List(items) => items.iter().find_map(|item| path_to(item, place, path)),
-        _ => (node.place == place).then(|| path.into()),
-    }
 }
 
 /// Loads `.env`, or the files that replace it, for the app files that are read next.
@@ -202,7 +211,7 @@ pub fn env_file(
     let file = reader.add_file(source.name.clone(), source.name);
     match read {
         Ok(names) => {
-            for (line, name) in names.into_iter().take(2 * PROBLEMS_MAX) {
+            for (line, name) in names {
                 reader.warn(Position { file, line, column: 1 }, "", unset(&name));
             }
         }
@@ -228,15 +237,15 @@ fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
     let mut under = BTreeMap::new();
     for item in items {
         let place = item.place;
-        let (paths, env_files) = match item.value {
-            Value::Scalar(_) => (vec![reader.text(&item, "include")?], Vec::new()),
+        let (paths, env_files, directory) = match item.value {
+            Value::Scalar(_) => (vec![reader.text(&item, "include")?], Vec::new(), None),
             _ => {
                 let mut level = reader.level(item, "include", &keys::INCLUDE)?;
                 let mut texts = |reader: &mut Reader, key: &'static str| match level.remove(key) {
                     Some(entry) => reader.one_or_more(entry.value, &join("include", key)),
                     None => Vec::new(),
                 };
-                (texts(reader, "path"), texts(reader, "env_file"))
+                (texts(reader, "path"), texts(reader, "env_file"), texts(reader, "project_directory").pop())
             }
         };
         if paths.is_empty() {
@@ -252,15 +261,23 @@ fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
             }
             sources.push(source);
         }
-        let Some(Source { name: base, .. }) = sources.first() else { continue };
+        let Some(first) = sources.first() else { continue };
+        // Paths are relative to a file's directory, so the file `base` need not exist.
+        let base = match (directory, reader.base(place).rsplit_once('/')) {
+            (None, _) => first.name.clone(),
+            (Some(directory), Some((own, _))) if !directory.starts_with('/') => {
+                format!("{own}/{directory}/compose.yaml")
+            }
+            (Some(directory), _) => format!("{directory}/compose.yaml"),
+        };
         let outer = reader.scope.clone();
         if env_files.is_empty() {
-            variables(reader, base, &[]);
+            variables(reader, &base, &[]);
         } else {
             let found = env_files.iter().filter_map(|path| reader.read_relative(place, path, "include")).collect();
             set(reader, found);
         }
-        let included = project(reader, sources, depth + 1);
+        let included = project(reader, sources, &base, depth + 1);
         reader.scope = outer;
         add(reader, root, included?, place, &mut under);
     }

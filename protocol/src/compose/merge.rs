@@ -82,6 +82,7 @@ fn rule(path: &[&str]) -> Rule {
         ["services", _, rest @ ..] => match rest {
             ["command" | "entrypoint" | "extends" | "provider"] | ["healthcheck", "test"] => Rule::Replace,
             ["environment" | "labels" | "annotations" | "sysctls" | "storage_opt"] => Rule::Dict,
+            ["ulimits", _] => Rule::Replace,
             ["deploy", "labels"] | ["build", "args" | "labels" | "additional_contexts"] => Rule::Dict,
             ["depends_on"] => Rule::Names(started),
             ["networks" | "models"] => Rule::Names(|_| Value::Null),
@@ -206,22 +207,22 @@ fn port(node: &Node) -> Option<String> {
 }
 
 /// The identity of a mount or device: its path in the container.
-fn target(node: &Node) -> Option<String> {
-    match &node.value {
+pub fn target(node: &Node) -> Option<String> {
+    let path = match &node.value {
         Value::Scalar(text) => {
             let mut parts = text.split(':');
             let first = parts.next()?;
-            Some(parts.next().filter(|second| second.starts_with('/')).unwrap_or(first).to_string())
+            parts.next().filter(|second| second.starts_with('/')).unwrap_or(first)
         }
-        _ => node.get("target").and_then(Node::scalar).map(str::to_string),
-    }
+        _ => node.get("target")?.scalar()?,
+    };
+    Some(path.trim_end_matches('/').to_string())
 }
 
-fn source(node: &Node) -> Option<String> {
-    match &node.value {
-        Value::Scalar(text) => Some(text.clone()),
-        _ => node.get("target").or_else(|| node.get("source")).and_then(Node::scalar).map(str::to_string),
-    }
+/// The identity of a config or secret: its target, which defaults to its name.
+pub fn source(node: &Node) -> Option<String> {
+    let name = node.get("target").or_else(|| node.get("source")).unwrap_or(node).scalar()?;
+    Some(name.strip_prefix("/run/secrets/").unwrap_or(name).to_string())
 }
 
 #[cfg(test)]
@@ -243,7 +244,7 @@ mod tests {
     }
 
     fn service(base: &str, over: &str) -> String {
-        let read = |body: &str| tree::read(&format!("services: {{web: {body}}}"), 0).unwrap();
+        let read = |body: &str| tree::read(&format!("services: {{web: {body}}}"), 0).unwrap().0.remove(0);
         let mut merged = merge(read(base), read(over), &mut Vec::new());
         settle(&mut merged);
         shown(merged.get("services").unwrap().get("web").unwrap())
@@ -302,7 +303,7 @@ mod tests {
 
     #[test]
     fn tags_also_work_in_a_single_file() {
-        let mut node = tree::read("a: !reset 1\nb: !override [x]\nc: {d: !reset {e: 1}}\n", 0).unwrap();
+        let mut node = tree::read("a: !reset 1\nb: !override [x]\nc: {d: !reset {e: 1}}\n", 0).unwrap().0.remove(0);
         settle(&mut node);
         assert_eq!(shown(&node), "{b: [x], c: {}}");
     }

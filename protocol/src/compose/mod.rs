@@ -3,7 +3,7 @@
 //! Loading has three steps:
 //!
 //! 1. `tree` parses YAML into nodes that carry their line and column.
-//! 2. `load` builds one tree with `interpolate`, `dotenv`, `extends` and `merge`.
+//! 2. `load` builds one tree with `interpolate`, `dotenv`, `extends`, `merge`, `normalize` and `volumes_from`.
 //! 3. `parse` and `service` walk the tree, with one module per group of keys.
 //!
 //! The table in `keys` gives the support status of every key, and [`describe`] generates the reference from it. The
@@ -24,14 +24,19 @@ mod extension;
 mod health;
 mod inputs;
 mod interpolate;
+mod isolation;
 mod keys;
 mod load;
 mod merge;
 mod metadata;
+mod mount_options;
 mod networks;
+mod normalize;
+mod numbers;
 mod parse;
 mod placement;
 mod ports;
+mod problems;
 mod quantity;
 mod rollout;
 mod schedule;
@@ -41,6 +46,7 @@ mod shell_words;
 mod suggest;
 mod tree;
 mod volumes;
+mod volumes_from;
 mod workload;
 
 use std::fmt;
@@ -58,8 +64,8 @@ pub use secrets::ToSet;
 pub const FILE_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of entries in `devices` and in `generic_resources`.
 pub const RESOURCES_MAX: usize = 32;
-/// The maximum number of errors, and of warnings, that are reported.
-pub const PROBLEMS_MAX: usize = 20;
+/// The maximum number of errors, and of warnings, that are reported. If there are more, the last one says how many.
+pub const PROBLEMS_MAX: usize = 10_000;
 
 /// A parsed app file.
 #[derive(Clone, Debug, PartialEq, Eq)]

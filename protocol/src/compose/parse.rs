@@ -6,10 +6,12 @@ use std::rc::Rc;
 use super::expansion::Expansion;
 use super::inputs::{Inputs, NoInputs, Options, Scope, Source};
 use super::keys::{self, Level};
+use super::mount_options::Backing;
+use super::problems::Problems;
 use super::quantity::shown;
 use super::secrets::ToSet;
 use super::tree::{Entry, Node, Position, Value};
-use super::{AppFile, PROBLEMS_MAX, Problem, depends, load, networks, secrets, service, volumes};
+use super::{AppFile, Problem, depends, load, networks, secrets, service, volumes};
 use crate::model::app::is_dns_label;
 use crate::model::container::OPTIONS_MAX;
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
@@ -25,7 +27,7 @@ const COPIES_MAX: usize = 200_000;
 ///
 /// # Errors
 ///
-/// Returns the errors in file order, at most [`PROBLEMS_MAX`].
+/// Returns the errors in file order, at most [`super::PROBLEMS_MAX`].
 pub fn parse(text: &str, file: &str) -> Result<AppFile, Vec<Problem>> {
     let source = Source { name: file.into(), text: text.into() };
     load_files(vec![source], &Options::default(), &NoInputs)
@@ -35,28 +37,21 @@ pub fn parse(text: &str, file: &str) -> Result<AppFile, Vec<Problem>> {
 ///
 /// # Errors
 ///
-/// Returns the errors in file order, at most [`PROBLEMS_MAX`]. In strict mode, warnings count as errors.
+/// Returns the errors in file order, at most [`super::PROBLEMS_MAX`]. In strict mode, warnings count as errors.
 pub fn load_files(files: Vec<Source>, options: &Options, inputs: &dyn Inputs) -> Result<AppFile, Vec<Problem>> {
     let mut reader = Reader::new(inputs, options);
     let found = load::load(&mut reader, files).and_then(|root| reader.app(root));
     if reader.scope.expansion.is_exceeded() {
         reader.error(Position { file: 0, line: 1, column: 1 }, "", Expansion::message());
     }
-    let in_order = |problems: &mut Vec<(Position, Problem)>| -> Vec<Problem> {
-        problems.sort_by_key(|(place, _)| *place);
-        std::mem::take(problems).into_iter().map(|(_, problem)| problem).collect()
-    };
     if options.strict {
         reader.problems.append(&mut reader.warnings);
-        reader.problems.truncate(PROBLEMS_MAX);
     }
-    let problems = in_order(&mut reader.problems);
+    let problems = reader.problems.in_order();
     match found {
-        Some(app) if problems.is_empty() => Ok(AppFile {
-            warnings: in_order(&mut reader.warnings),
-            conditions: in_order(&mut reader.conditions),
-            ..app
-        }),
+        Some(app) if problems.is_empty() => {
+            Ok(AppFile { warnings: reader.warnings.in_order(), conditions: reader.conditions.in_order(), ..app })
+        }
         _ => Err(problems),
     }
 }
@@ -81,9 +76,9 @@ struct File<'a> {
 /// The parser's state, including the errors and warnings found so far.
 pub struct Reader<'a> {
     files: Vec<File<'a>>,
-    problems: Vec<(Position, Problem)>,
-    warnings: Vec<(Position, Problem)>,
-    conditions: Vec<(Position, Problem)>,
+    problems: Problems,
+    warnings: Problems,
+    conditions: Problems,
     /// Whether the expansion limit was reported. Later problems only follow from it.
     has_overflowed: bool,
     options: &'a Options,
@@ -99,6 +94,8 @@ pub struct Reader<'a> {
     pub volumes: BTreeMap<String, Named>,
     pub configs: Rc<BTreeMap<String, Content>>,
     pub secrets: Rc<BTreeMap<String, Content>>,
+    /// The volumes that `driver_opts` turns into something else.
+    pub backings: BTreeMap<String, Backing>,
     /// The secrets that the client must set.
     pub to_set: ToSet,
     /// The paths `services.NAME.depends_on.OTHER` that have `required: false`.
@@ -113,9 +110,9 @@ impl<'a> Reader<'a> {
     pub fn new(inputs: &'a dyn Inputs, options: &'a Options) -> Self {
         Self {
             files: Vec::new(),
-            problems: Vec::new(),
-            warnings: Vec::new(),
-            conditions: Vec::new(),
+            problems: Problems::default(),
+            warnings: Problems::default(),
+            conditions: Problems::default(),
             has_overflowed: false,
             options,
             scope: Scope::new(inputs),
@@ -125,6 +122,7 @@ impl<'a> Reader<'a> {
             volumes: BTreeMap::new(),
             configs: Rc::default(),
             secrets: Rc::default(),
+            backings: BTreeMap::new(),
             to_set: ToSet::new(),
             optional: BTreeSet::new(),
             awaited: BTreeMap::new(),
@@ -139,36 +137,31 @@ impl<'a> Reader<'a> {
 
     /// Records an error with an optional hint.
     pub fn error_with_hint(&mut self, at: Position, key: &str, message: impl Into<String>, hint: Option<String>) {
-        if !self.overflows(at, key) && self.problems.len() < PROBLEMS_MAX {
+        if !self.overflows(at, key) {
             let problem = self.problem(at, key, message.into(), hint);
-            self.problems.push((at, problem));
+            self.problems.add(at, problem);
         }
     }
 
     /// Records a warning.
     pub fn warn(&mut self, at: Position, key: &str, message: impl Into<String>) {
-        if !self.overflows(at, key) && self.warnings.len() < PROBLEMS_MAX {
+        if !self.overflows(at, key) {
             let problem = self.problem(at, key, message.into(), None);
-            // Several services may read the same environment file.
-            if self.warnings.iter().all(|(_, known)| *known != problem) {
-                self.warnings.push((at, problem));
-            }
+            self.warnings.add(at, problem);
         }
     }
 
     /// Records a permission that a machine must grant.
     pub fn depends(&mut self, at: Position, key: &str, message: impl Into<String>) {
-        if self.conditions.len() < PROBLEMS_MAX {
-            let problem = self.problem(at, key, message.into(), None);
-            self.conditions.push((at, problem));
-        }
+        let problem = self.problem(at, key, message.into(), None);
+        self.conditions.add(at, problem);
     }
 
     /// Returns whether the expansion limit is exceeded. The first problem after that gives the error its position.
     fn overflows(&mut self, at: Position, key: &str) -> bool {
         if self.scope.expansion.is_exceeded() && !std::mem::replace(&mut self.has_overflowed, true) {
-            self.problems.truncate(PROBLEMS_MAX - 1);
-            self.problems.push((at, self.problem(at, key, Expansion::message(), None)));
+            let problem = self.problem(at, key, Expansion::message(), None);
+            self.problems.add(at, problem);
         }
         self.has_overflowed
     }
@@ -258,7 +251,7 @@ impl<'a> Reader<'a> {
             }
         };
         let spec = AppSpec { services, single_run: false };
-        let secrets = std::mem::take(&mut self.to_set);
+        let secrets = secrets::needed(std::mem::take(&mut self.to_set), &spec);
         Some(AppFile { name, spec, secrets, warnings: Vec::new(), conditions: Vec::new() })
     }
 

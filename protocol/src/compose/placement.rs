@@ -1,13 +1,13 @@
-//! Parses `deploy.placement`.
+//! Parses `deploy.placement` and `platform`.
 
 use super::keys;
 use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::Node;
 use crate::model::ServiceSpec;
-use crate::model::constraint::Constraint;
+use crate::model::constraint::{Constraint, ROLE, oci_architecture};
 use crate::model::limits::{CONSTRAINTS_MAX, REPLICAS_MAX};
-use crate::model::placement::ENTRIES_MAX;
+use crate::model::placement::{ENTRIES_MAX, is_architecture};
 
 const LABELS: &str = "node.labels.";
 
@@ -19,6 +19,10 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         let read = |text: &str| text.parse::<Constraint>().map_err(|error| error.to_string());
         let items = reader.items(entry.value, &path, CONSTRAINTS_MAX);
         service.constraints = items.iter().filter_map(|item| reader.value(item, &path, read)).collect();
+        if service.constraints.iter().any(|constraint| constraint.built_in_key() == Some(ROLE)) {
+            let message = "a machine is both manager and worker unless it has the label node.role";
+            reader.depends(entry.at, &path, message);
+        }
     }
     if let Some(entry) = level.remove("preferences") {
         let path = join(path, "preferences");
@@ -40,6 +44,20 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         };
         let most = reader.value(&entry.value, &join(path, "max_replicas_per_node"), read);
         service.placement.max_per_machine = most.unwrap_or(0);
+    }
+}
+
+/// Parses `OS[/ARCHITECTURE[/VARIANT]]` or a bare architecture. Returns the architecture, if it names one.
+pub fn platform(text: &str) -> Result<Option<String>, String> {
+    const BARE: [&str; 7] = ["amd64", "arm64", "arm", "386", "ppc64le", "riscv64", "s390x"];
+    let lower = text.to_ascii_lowercase();
+    match lower.split('/').map(oci_architecture).collect::<Vec<_>>()[..] {
+        ["linux"] => Ok(None),
+        ["linux", architecture] | ["linux", architecture, _] if is_architecture(architecture) => {
+            Ok(Some(architecture.into()))
+        }
+        [architecture] if BARE.contains(&architecture) => Ok(Some(architecture.into())),
+        _ => Err(format!("unsupported platform '{}'; Rialto runs Linux containers, such as linux/amd64", shown(text))),
     }
 }
 

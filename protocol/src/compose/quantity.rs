@@ -3,7 +3,7 @@
 /// The maximum number of cores of one task.
 const CPUS_MAX: u64 = 100_000;
 
-/// Parses a number of cores (`2`, `0.5`, `.25`) into thousandths. A finer value is rejected instead of rounded.
+/// Parses a number of cores (`2`, `0.5`, `.25`) into thousandths. Further digits are dropped.
 ///
 /// # Errors
 ///
@@ -12,17 +12,13 @@ pub fn cpus(text: &str) -> Result<u64, String> {
     let wrong = || format!("invalid number of cores '{}'; use a value such as 0.5 or 2", shown(text));
     let (whole, part) = text.trim().split_once('.').unwrap_or((text.trim(), ""));
     let digits = |s: &str| s.bytes().all(|b| b.is_ascii_digit());
-    if (whole.is_empty() && part.is_empty()) || !digits(whole) || !digits(part) || whole.len() > 9 || part.len() > 9 {
+    if (whole.is_empty() && part.is_empty()) || !digits(whole) || !digits(part) || whole.len() > 9 {
         return Err(wrong());
     }
     let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().map_err(|_| wrong())? };
-    let part = part.trim_end_matches('0');
-    if part.len() > 3 {
-        return Err(format!("'{}' is finer than a thousandth of a core", shown(text)));
-    }
-    let millis: u64 = format!("{part:0<3}").parse().map_err(|_| wrong())?;
+    let millis: u64 = format!("{part:0<3.3}").parse().map_err(|_| wrong())?;
     match whole * 1000 + millis {
-        0 => Err("the number of cores must be above 0; omit the key for no limit".into()),
+        0 => Err("the number of cores must be at least 0.001; omit the key for no limit".into()),
         _ if whole >= CPUS_MAX => Err(format!("more than {CPUS_MAX} cores")),
         millis => Ok(millis),
     }
@@ -64,7 +60,7 @@ pub fn memory(text: &str) -> Result<u64, String> {
 /// The minimum memory that a container needs to start.
 const MEMORY_LIMIT_MIN: u64 = 6 << 20;
 /// The kernel's smallest CPU quota, in thousandths of a core.
-const CPU_LIMIT_MIN: u64 = 10;
+pub(super) const CPU_LIMIT_MIN: u64 = 10;
 
 /// Parses a CPU limit like [`cpus`], with a minimum of 0.01 cores.
 ///

@@ -1,7 +1,7 @@
 //! Parses `configs` and `secrets`, at the top level and in a service. A config's content becomes part of the app spec.
 //! A secret's value never does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::expansion::Expansion;
@@ -9,6 +9,7 @@ use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{Entry, Node, Position, Value};
 use super::{keys, volumes};
+use crate::model::AppSpec;
 use crate::model::container::{OPTIONS_MAX, path_fault};
 use crate::model::volume::{CONFIG_BYTES_MAX, Content, FileMount, Named, name_fault};
 
@@ -36,7 +37,9 @@ impl Kind {
 /// Parses an octal file mode.
 pub fn mode(text: &str) -> Result<u32, String> {
     let digits = text.strip_prefix("0o").unwrap_or(text);
-    let mode = u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o7777);
+    // A number that cannot be octal is decimal, as in Compose.
+    let decimal = || text.parse().ok().filter(|_| !text.starts_with('0'));
+    let mode = u32::from_str_radix(digits, 8).ok().or_else(decimal).filter(|mode| *mode <= 0o7777);
     mode.ok_or_else(|| format!("invalid mode '{}'; use octal digits, such as 0440", shown(text)))
 }
 
@@ -183,6 +186,15 @@ fn target(kind: Kind, name: &str, wanted: Option<&str>) -> String {
         (Kind::Secret, path) => format!("{SECRETS}{path}"),
         (Kind::Config, path) => format!("/{path}"),
     }
+}
+
+/// Drops the app's private secrets that no service mounts. As in Compose, their sources may be missing.
+pub fn needed(mut all: ToSet, spec: &AppSpec) -> ToSet {
+    let files = spec.services.values().flat_map(|service| &service.container.mounts.files);
+    let mounted: BTreeSet<&Named> =
+        files.filter_map(|file| if let Content::Sealed(name) = &file.content { Some(name) } else { None }).collect();
+    all.retain(|name, _| !matches!(name, Named::Own(_)) || mounted.contains(name));
+    all
 }
 
 /// The secrets that the client must set before the deploy, and their sources.

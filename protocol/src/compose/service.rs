@@ -127,6 +127,11 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
         service.replicas = count;
     }
     as_in_deploy(reader, &mut level, path, &mut service);
+    cpu_quota(reader, &mut level, path, &mut service);
+    if let Some(entry) = level.remove("platform") {
+        let architecture = reader.value(&entry.value, &join(path, "platform"), placement::platform);
+        service.placement.architecture = architecture.flatten();
+    }
     container::read(reader, &mut level, path, &mut service);
     super::docker_socket::read(reader, &mut level, at, path, &mut service.container.mounts);
     if let Some(entry) = level.remove("x-rialto") {
@@ -155,10 +160,6 @@ fn as_in_deploy(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, 
         ("mem_reservation", MEMORY_BYTES, quantity::memory, false),
     ] {
         let Some(entry) = level.remove(key) else { continue };
-        // For these keys, 0 means no limit.
-        if entry.value.scalar() == Some("0") {
-            continue;
-        }
         let path = join(path, key);
         let Some(amount) = reader.value(&entry.value, &path, read) else { continue };
         let amounts = if is_limit { &mut service.limits } else { &mut service.reservations };
@@ -196,6 +197,25 @@ fn links(reader: &mut Reader, node: Node, path: &str) {
     }
 }
 
+/// Converts `cpu_quota` and `cpu_period`, in microseconds, to a CPU limit.
+fn cpu_quota(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str, service: &mut ServiceSpec) {
+    const DEFAULT_PERIOD_US: u64 = 100_000;
+    let read = |text: &str| match text.parse::<u32>() {
+        Ok(time @ 1_000..) => Ok(u64::from(time)),
+        _ => Err(format!("invalid time '{}'; expected at least 1000 microseconds", shown(text))),
+    };
+    let period =
+        level.remove("cpu_period").and_then(|entry| reader.value(&entry.value, &join(path, "cpu_period"), read));
+    let Some(entry) = level.remove("cpu_quota") else { return };
+    let path = join(path, "cpu_quota");
+    let Some(quota) = reader.value(&entry.value, &path, read) else { return };
+    let millis = (quota * 1_000 / period.unwrap_or(DEFAULT_PERIOD_US)).max(quantity::CPU_LIMIT_MIN);
+    if ![0, millis].contains(&service.limits.get(CPU_MILLIS)) {
+        reader.error(entry.at, &path, "conflicts with the limit in cpus; set only one");
+    }
+    service.limits.set(CPU_MILLIS, millis);
+}
+
 fn replicas(text: &str) -> Result<u32, String> {
     match text.parse::<u32>() {
         Ok(count) if count <= REPLICAS_MAX => Ok(count),
@@ -213,20 +233,35 @@ fn image(reader: &mut Reader, node: &Node, path: &str) -> Option<String> {
 /// Parses a command: a list of arguments, or a string that is split as a shell would split it.
 pub fn command(reader: &mut Reader, node: Node, path: &str) -> Vec<String> {
     let place = node.place;
-    let words = match node.value {
+    let words: Vec<String> = match node.value {
         Value::List(items) => items.iter().filter_map(|item| reader.text(item, path)).collect(),
         Value::Null => Vec::new(),
-        _ => reader
-            .value(&node, path, |line| {
-                shell_words::split(line).map_err(|unclosed| match unclosed.0 {
-                    '\\' => "the command ends with a lone backslash".to_string(),
-                    quote => format!("the command has an unterminated {quote} quote"),
-                })
-            })
-            .unwrap_or_default(),
+        _ => split_command(reader, &node, path),
     };
+    // Compose users write `[""]` to clear an entrypoint.
+    if words == [""] {
+        return Vec::new();
+    }
     if words.first().is_some_and(String::is_empty) {
         reader.error(place, path, "the program name of a command cannot be empty");
+    }
+    words
+}
+
+fn split_command(reader: &mut Reader, node: &Node, path: &str) -> Vec<String> {
+    let read = |line: &str| {
+        shell_words::split(line).map_err(|unclosed| match unclosed.0 {
+            '\\' => "the command ends with a lone backslash".to_string(),
+            ')' => "the command has an unterminated $(".to_string(),
+            quote => format!("the command has an unterminated {quote} quote"),
+        })
+    };
+    let (words, operator) = reader.value(node, path, read).unwrap_or_default();
+    if let Some(operator) = operator {
+        let message = format!(
+            "the command ends at the unquoted {operator}, as in Docker Compose; quote it, or use sh -c to run a shell"
+        );
+        reader.warn(node.place, path, message);
     }
     words
 }
@@ -269,9 +304,9 @@ fn deploy(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec
         let path = join(path, "restart_policy");
         if let Some(mut level) = reader.level(entry.value, &path, &keys::RESTART_POLICY) {
             let read = |text: &str| match text {
-                "none" => Ok(Restart::No),
+                "none" | "no" => Ok(Restart::No),
                 "on-failure" => Ok(Restart::OnFailure),
-                "any" => Ok(Restart::Always),
+                "any" | "always" | "unless-stopped" => Ok(Restart::Always),
                 other => Err(suggest::none_of(other, &["none", "on-failure", "any"])),
             };
             let condition = level.remove("condition");
@@ -288,6 +323,9 @@ fn deploy(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec
     }
     if let Some(entry) = level.remove("labels") {
         service.metadata.deploy_labels = super::metadata::labels(reader, &entry.value, &join(path, "labels"));
+    }
+    if let Some(entry) = level.remove("endpoint_mode") {
+        endpoint_mode(reader, &entry, &join(path, "endpoint_mode"));
     }
     if let Some(entry) = level.remove("update_config") {
         service.rollout.update = rollout::pace(reader, entry.value, &join(path, "update_config"), false);
@@ -316,6 +354,18 @@ fn deploy(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec
         if limit > 0 && service.reservations.get(name) > limit {
             reader.error(place, &join(&path, word), "the reservation exceeds the limit");
         }
+    }
+}
+
+fn endpoint_mode(reader: &mut Reader, entry: &Entry, path: &str) {
+    let read = |text: &str| match text {
+        "vip" | "dnsrr" => Ok(text == "dnsrr"),
+        other => Err(suggest::none_of(other, &["vip", "dnsrr"])),
+    };
+    if reader.value(&entry.value, path, read) == Some(true) {
+        let message = "ignored: the service's name resolves to one virtual address; tasks.SERVICE resolves to the \
+                       addresses of its tasks";
+        reader.warn(entry.at, path, message);
     }
 }
 

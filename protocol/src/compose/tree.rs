@@ -1,8 +1,9 @@
 //! Parses YAML into a tree of nodes that carry their source position.
 //!
 //! Scalars keep their source text, so `1.10` and `0755` are unchanged. Most values of an app file are strings, whatever
-//! type YAML would infer.
+//! type YAML would infer. As in Compose, an unquoted `True` or `FALSE` in a mapping becomes lower case.
 
+use std::cell::RefCell;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -10,6 +11,12 @@ use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 use serde_saphyr::{Spanned, Tagged};
 
+use super::numbers::{self, Unquoted};
+
+/// The maximum number of nodes in a file, counting each use of an alias with all that it expands to.
+const NODES_MAX: usize = 100_000;
+/// The maximum number of YAML documents in a file.
+const DOCUMENTS_MAX: usize = 64;
 /// The amount of text that weighs as much as one node, in bytes.
 const NODE_BYTES: usize = 128;
 
@@ -79,6 +86,25 @@ impl Value {
 }
 
 impl Node {
+    /// Creates a scalar.
+    pub fn text(place: Position, text: impl Into<String>) -> Self {
+        Self { place, value: Value::Scalar(text.into()) }
+    }
+
+    /// Creates a mapping.
+    pub fn mapping<'a>(place: Position, entries: impl IntoIterator<Item = (&'a str, Node)>) -> Self {
+        let entries = entries.into_iter().map(|(key, value)| Entry { key: key.into(), at: place, value });
+        Self { place, value: Value::Map(entries.collect()) }
+    }
+
+    /// Sets a key of a mapping to a scalar.
+    pub fn set(&mut self, key: &str, text: impl Into<String>) {
+        self.take(key);
+        if let Value::Map(entries) = &mut self.value {
+            entries.push(Entry { key: key.into(), at: self.place, value: Node::text(self.place, text) });
+        }
+    }
+
     /// The text of a scalar.
     pub fn scalar(&self) -> Option<&str> {
         match &self.value {
@@ -110,17 +136,21 @@ pub struct SyntaxError {
     pub message: String,
 }
 
-/// Parses one YAML document as the file with this index. Depth, aliases and expanded size are limited.
-pub fn read(text: &str, file: u16) -> Result<Node, SyntaxError> {
+/// Parses the non-empty YAML documents of the file with this index. Depth and expanded size are limited.
+pub fn read(text: &str, file: u16) -> Result<(Vec<Node>, Unquoted), SyntaxError> {
+    // The library's offsets would not count the byte order mark.
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
-            max_depth: 16,
-            max_events: 60_000,
-            max_nodes: 60_000,
-            max_documents: 1,
-            max_aliases: 1_000,
-            max_anchors: 1_000,
-            max_total_scalar_bytes: 4 * super::FILE_BYTES_MAX,
+            max_depth: 24,
+            max_events: 2 * NODES_MAX,
+            max_nodes: NODES_MAX,
+            max_documents: DOCUMENTS_MAX,
+            max_aliases: NODES_MAX,
+            max_anchors: NODES_MAX,
+            // The other limits bound the expansion, so one anchor may have any number of aliases.
+            enforce_alias_anchor_ratio: false,
+            max_total_scalar_bytes: 16 * super::FILE_BYTES_MAX,
         },
         duplicate_keys: DuplicateKeyPolicy::PassThrough,
         strict_booleans: true,
@@ -128,8 +158,12 @@ pub fn read(text: &str, file: u16) -> Result<Node, SyntaxError> {
         emit_comments: false,
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
     };
-    match serde_saphyr::from_str_with_options::<Spanned<Raw>>(text, options) {
-        Ok(raw) => Ok(node(raw, &Source { text, file })),
+    match serde_saphyr::from_multiple_with_options::<Spanned<Raw>>(text, options) {
+        Ok(documents) => {
+            let source = Source { text, file, unquoted: RefCell::default() };
+            let documents = documents.into_iter().map(|raw| node(raw, &source)).collect();
+            Ok((documents, source.unquoted.into_inner()))
+        }
         Err(error) => {
             let start = Position { file, line: 1, column: 1 };
             let place = error.location().map_or(start, |location| place(location, file));
@@ -142,7 +176,7 @@ fn message(error: &serde_saphyr::Error) -> String {
     use serde_saphyr::Error;
     match error.without_snippet() {
         Error::Budget { breach: BudgetBreach::Documents { .. }, .. } => {
-            "the file contains several YAML documents; use one per file".into()
+            format!("the file contains more than {DOCUMENTS_MAX} YAML documents")
         }
         Error::Budget { breach: BudgetBreach::Depth { .. }, .. } => "lists and mappings are nested too deeply".into(),
         Error::Budget { .. } => "the file is too large or expands too many aliases".into(),
@@ -167,6 +201,17 @@ enum Raw {
 struct Source<'a> {
     text: &'a str,
     file: u16,
+    unquoted: RefCell<Unquoted>,
+}
+
+impl Source<'_> {
+    /// The text of a scalar in the file, with its quotes.
+    fn written(&self, raw: &Spanned<Raw>) -> Option<&str> {
+        let span = raw.defined.span();
+        let start = usize::try_from(span.byte_offset()?).ok()?;
+        let end = start.checked_add(usize::try_from(span.byte_len()?).ok()?)?;
+        self.text.get(start..end)
+    }
 }
 
 fn place(location: serde_saphyr::Location, file: u16) -> Position {
@@ -176,15 +221,10 @@ fn place(location: serde_saphyr::Location, file: u16) -> Position {
 
 /// Converts the library's output. The parser's depth limit bounds the recursion.
 fn node(raw: Spanned<Raw>, source: &Source) -> Node {
-    let written = || {
-        let span = raw.defined.span();
-        let start = usize::try_from(span.byte_offset()?).ok()?;
-        let end = start.checked_add(usize::try_from(span.byte_len()?).ok()?)?;
-        source.text.get(start..end).map(str::to_string)
-    };
+    let written = source.written(&raw);
     let value = match raw.value {
         Raw::Null => Value::Null,
-        Raw::Plain(value) => Value::Scalar(written().unwrap_or(value)),
+        Raw::Plain(value) => Value::Scalar(written.map_or(value, str::to_string)),
         Raw::Text(text) => Value::Scalar(text),
         Raw::List(items) => Value::List(items.into_iter().map(|item| node(item, source)).collect()),
         Raw::Map(entries) => Value::Map(entries.into_iter().map(|(key, value)| entry(key, value, source)).collect()),
@@ -194,7 +234,17 @@ fn node(raw: Spanned<Raw>, source: &Source) -> Node {
 
 /// Converts a mapping entry. Only the tags `!reset` and `!override` have a meaning.
 fn entry(key: Spanned<String>, Tagged(value, tag): Tagged<Spanned<Raw>>, source: &Source) -> Entry {
+    let written = source.written(&value).filter(|_| tag.is_none());
     let mut value = node(value, source);
+    if let Value::Scalar(text) = &mut value.value
+        && written == Some(text.as_str())
+    {
+        if ["True", "TRUE", "False", "FALSE"].contains(&text.as_str()) {
+            text.make_ascii_lowercase();
+        } else if numbers::converted(text).is_some() {
+            source.unquoted.borrow_mut().insert((value.place, text.clone()));
+        }
+    }
     match tag.as_deref() {
         Some("!reset") => value.value = Value::Reset,
         Some("!override") => value.value = Value::Override(Box::new(value.value)),

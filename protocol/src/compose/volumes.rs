@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::container::switch;
 use super::keys::{self, Level};
+use super::mount_options;
 use super::parse::{Reader, join};
 use super::quantity::{memory, shown};
 use super::secrets::mode;
@@ -25,6 +26,11 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
             },
         };
         let named = named(reader, &key, &path, &mut level);
+        if let Some(entry) = level.remove("driver_opts")
+            && let Some(backing) = mount_options::backing(reader, entry.value, &join(&path, "driver_opts"))
+        {
+            reader.backings.insert(key.clone(), backing);
+        }
         if let Some(fault) = name_fault(&key) {
             reader.error(at, &path, fault);
         } else if let Some(named) = named {
@@ -64,6 +70,7 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str, container: &mut C
     let items = reader.items(node, path, OPTIONS_MAX);
     reader.each_once(&items, path);
     for item in items {
+        let Some(item) = mount_options::apply(reader, item, path, container) else { continue };
         match item.value {
             Value::Map(_) => long(reader, item, path, container),
             _ => {
@@ -126,11 +133,9 @@ fn short(text: &str, known: &BTreeMap<String, Named>) -> Result<Mount, String> {
         match option {
             "ro" => read_only = true,
             "nocopy" => no_copy = true,
-            // `rw` is the default, and SELinux labels are ignored.
-            "rw" | "z" | "Z" => {}
-            other => {
-                return Err(format!("unsupported volume option '{}'; supported options: ro, rw, nocopy", shown(other)));
-            }
+            "rw" => read_only = false,
+            // `mount_options` has checked the others.
+            _ => {}
         }
     }
     Ok(match source {
@@ -174,7 +179,7 @@ fn long(reader: &mut Reader, node: Node, path: &str, container: &mut Container) 
     };
     let mount = match (kind.as_str(), source) {
         ("volume", source) => {
-            let name = match source {
+            let name = match source.filter(|(name, _)| !name.is_empty()) {
                 None => None,
                 Some((name, at)) => match known_volume(&name, &reader.volumes) {
                     Ok(named) => Some(named),
@@ -193,7 +198,7 @@ fn long(reader: &mut Reader, node: Node, path: &str, container: &mut Container) 
         },
         ("bind", None) => return reader.error(place, path, "a bind mount needs a source: a path on the machine"),
         ("tmpfs", None) => {
-            let size = of_tmpfs.remove("size");
+            let size = of_tmpfs.remove("size").filter(|entry| entry.value.scalar() != Some("0"));
             let bytes = size.and_then(|entry| reader.value(&entry.value, &join(path, "tmpfs.size"), memory));
             let permissions = of_tmpfs.remove("mode");
             let mode = permissions.and_then(|entry| reader.value(&entry.value, &join(path, "tmpfs.mode"), mode));

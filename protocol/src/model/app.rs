@@ -10,6 +10,7 @@ use super::access::Role;
 use super::autoscale::Autoscale;
 use super::container::Container;
 use super::health::OnUnhealthy;
+use super::host_namespace::HostNamespace;
 use super::kind::{Batch, Dependencies, Mode, cycle};
 use super::metadata::Metadata;
 use super::network::{NetworkMode, PortMode};
@@ -39,6 +40,10 @@ pub const DEFAULT_CPU_MILLIS: u64 = 100;
 pub const DRAIN_MS: u64 = 1_000;
 /// The default memory reservation, 64 MiB. See [`DEFAULT_CPU_MILLIS`].
 pub const DEFAULT_MEMORY_BYTES: u64 = 64 << 20;
+
+/// The hint for a service that keeps exiting with code 0.
+pub const RESTARTED_AFTER_SUCCESS: &str = "Rialto restarts a service without a restart key, unlike Docker Compose; \
+                                           set `restart: \"no\"` on a service that should run once";
 
 /// The current specification of an app, as decoded from its document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -337,6 +342,10 @@ impl ServiceSpec {
         }
         if self.gang && self.replicas > GANG_MAX {
             return Some(("gang", format!("a gang can have at most {GANG_MAX} tasks")));
+        }
+        if self.guard().is_some() && self.container.host_namespaces.contains(&HostNamespace::Pid) {
+            let message = "a task that must not run twice needs its own PID namespace, so that all its processes end";
+            return Some(("pid", message.into()));
         }
         if self.gang && self.container.mounts.has_named() {
             return Some((

@@ -1,11 +1,12 @@
 //! Container options from the Compose file, their validation, and the permissions that they require from a machine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::health::HealthCheck;
+use super::host_namespace::HostNamespace;
 use super::volume::Mounts;
 
 /// The maximum length of each list of options.
@@ -151,6 +152,9 @@ pub struct Container {
     /// The size of `/dev/shm`. Default: 64 MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shm_bytes: Option<u64>,
+    /// The machine's namespaces that the task uses instead of its own.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub host_namespaces: BTreeSet<HostNamespace>,
     /// Runs a small init as PID 1, which reaps orphans and forwards signals.
     #[serde(skip_serializing_if = "is_default")]
     pub init: bool,
@@ -241,6 +245,7 @@ impl Container {
             asks.push("seccomp=unconfined".into());
         }
         asks.extend(self.devices.iter().map(|device| format!("device={}", device.host)));
+        asks.extend(self.host_namespaces.iter().map(|namespace| namespace.ask()));
         asks.extend(self.mounts.asks());
         asks
     }
@@ -308,6 +313,9 @@ impl Container {
             }
             if let Some(message) = sysctl_fault(name) {
                 return fault("sysctls", message);
+            }
+            if let Some(shared) = self.host_namespaces.iter().find(|namespace| namespace.has_sysctl(name)) {
+                return fault("sysctls", format!("{name} affects the whole machine with {}: host", shared.key()));
             }
         }
         for device in &self.devices {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::constraint::{ARCHITECTURE, oci_architecture};
 use super::network::TaskNetwork;
 use super::resources::Resources;
 
@@ -44,6 +45,13 @@ pub struct Machine {
     /// The task network. If `None`, tasks use the host network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<TaskNetwork>,
+}
+
+impl Machine {
+    /// The OCI name of the CPU architecture, such as `amd64`. Machines of release 0.1.0 report none.
+    pub fn architecture(&self) -> Option<&str> {
+        self.labels.get(ARCHITECTURE).map(|name| oci_architecture(name))
+    }
 }
 
 /// The executor that runs a machine's tasks.

@@ -3,7 +3,7 @@
 //! - Desired state: [`app`], with its parts [`container`], [`health`], [`kind`], [`schedule`], [`singleton`],
 //!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
 //! - Actual state: [`machine`], [`listeners`], [`tls`], [`hardware`], [`task`] and [`event_log`].
-//! - Resources: [`resources`], [`network`], [`volume`] and [`secret`].
+//! - Resources: [`resources`], [`network`], [`volume`], [`filesystem`], [`host_namespace`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`], [`access`] and [`pool`].
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
 //! - Queue order: [`rank`].
@@ -17,9 +17,11 @@ pub mod constraint;
 pub mod container;
 pub(crate) mod docker_socket;
 pub mod event_log;
+pub mod filesystem;
 pub(crate) mod format;
 pub mod hardware;
 pub mod health;
+pub mod host_namespace;
 pub mod kind;
 pub mod limits;
 pub mod listeners;

@@ -30,6 +30,18 @@ pub struct Placement {
     /// in another.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub apart_from: Vec<String>,
+    /// The CPU architecture that `platform` requires, such as `arm64`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub architecture: Option<String>,
+    /// The CPU architectures of a registry image. The peer sets them at a deploy if the machines differ in theirs. An
+    /// empty list excludes no machine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub image_architectures: Vec<String>,
+}
+
+/// Whether `name` has the form of an OCI architecture name.
+pub fn is_architecture(name: &str) -> bool {
+    (1..=16).contains(&name.len()) && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
 }
 
 fn is_zero(number: &u32) -> bool {
@@ -44,8 +56,11 @@ impl Placement {
 
     /// Validates the rules. Returns the invalid field and an error message.
     pub fn fault(&self) -> Option<(&'static str, String)> {
-        if self.spread.len() > ENTRIES_MAX || self.apart_from.len() > ENTRIES_MAX {
+        if self.spread.len().max(self.apart_from.len()).max(self.image_architectures.len()) > ENTRIES_MAX {
             return Some(("placement", format!("a list cannot have more than {ENTRIES_MAX} entries")));
+        }
+        if !self.architecture.iter().chain(&self.image_architectures).all(|name| is_architecture(name)) {
+            return Some(("placement.architecture", "invalid architecture; use a name such as amd64 or arm64".into()));
         }
         if let Some(label) = self.spread.iter().find(|label| label.is_empty() || label.len() > LABEL_MAX) {
             return Some(("placement.spread", format!("'{label}' is not a valid label name")));

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::app::ServiceSpec;
 use super::container::{Container, Seccomp, unallowed};
+use super::host_namespace::HostNamespace;
 use super::network::NetworkMode;
 use super::placement::{PRIORITY_MAX, TIME_MS_MAX};
 use super::resources::{CPU_MILLIS, MEMORY_BYTES, Resources};
@@ -163,12 +164,14 @@ fn permission_fault(permission: &str) -> Option<String> {
     let is_known = match permission.split_once('=') {
         Some(("bind" | "device", path)) => path.starts_with('/') || path == "*",
         Some(("cap", name)) => !name.is_empty() && name.chars().all(|c| c.is_ascii_uppercase() || "_*".contains(c)),
-        _ => FIXED.contains(&permission),
+        Some(("mount", source)) => !source.is_empty(),
+        _ => FIXED.contains(&permission) || HostNamespace::is_permission(permission),
     };
     let is_text = permission.len() <= PERMISSION_BYTES_MAX && !permission.contains(char::is_control);
     (!is_known || !is_text).then(|| {
         let shown: String = permission.escape_debug().take(99).collect();
-        format!("unknown permission '{shown}': use bind=PATH, device=PATH, cap=NAME or one of {}", FIXED.join(", "))
+        let known = "bind=PATH, device=PATH, cap=NAME, mount=TYPE:SOURCE, pid=host, ipc=host, uts=host, cgroup=host";
+        format!("unknown permission '{shown}': use {known} or one of {}", FIXED.join(", "))
     })
 }
 

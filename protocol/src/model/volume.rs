@@ -3,10 +3,13 @@
 //! A named volume is stored on one machine, and tasks that use it run only there. Names are unique in a namespace:
 //! `shop/pgdata` belongs to the app `shop`, and `pgdata` is shared between apps.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::container::{OPTIONS_MAX, VALUE_BYTES_MAX, path_fault};
+use super::filesystem::{Filesystem, is_tmpfs_option, subpath_fault};
 use super::namespace::{qualify, stored_fault};
 use crate::base::ids::{AppId, PeerId, VolumeId};
 
@@ -32,6 +35,16 @@ pub struct Mounts {
     /// The targets of the bind mounts of the Docker socket that fall back to the read-only Docker API.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub docker_api: Vec<String>,
+    /// NFS exports and other file systems that the machine mounts for the task.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub filesystems: Vec<Filesystem>,
+    /// By path in the container, the file or directory of a volume or file system to mount instead of its root.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub subpaths: BTreeMap<String, String>,
+    /// By path in the container, further options of a tmpfs: `exec`, `suid`, `ro`, `uid=N`, `gid=N`, `nr_inodes=N` and
+    /// `size=N%`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tmpfs_options: BTreeMap<String, Vec<String>>,
     /// Configs and secrets.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FileMount>,
@@ -153,7 +166,21 @@ impl Mounts {
 
     /// The permissions that a machine must grant, in the syntax of its `allow` setting.
     pub fn asks(&self) -> impl Iterator<Item = String> {
-        self.binds.iter().filter(|bind| !self.has_fallback(bind)).map(Bind::ask)
+        let binds = self.binds.iter().filter(|bind| !self.has_fallback(bind)).map(Bind::ask);
+        binds.chain(self.filesystems.iter().map(Filesystem::ask))
+    }
+
+    /// Validates the file systems, subpaths and tmpfs options.
+    fn options_fault(&self) -> Option<String> {
+        let lengths = [self.filesystems.len(), self.subpaths.len(), self.tmpfs_options.len()];
+        if lengths.into_iter().chain(self.tmpfs_options.values().map(Vec::len)).any(|length| length > OPTIONS_MAX) {
+            return Some(format!("a list cannot have more than {OPTIONS_MAX} entries"));
+        }
+        if !self.tmpfs_options.values().flatten().all(|option| is_tmpfs_option(option)) {
+            return Some("unsupported tmpfs option".into());
+        }
+        let of_subpaths = || self.subpaths.values().find_map(|subpath| subpath_fault(subpath));
+        self.filesystems.iter().find_map(Filesystem::fault).or_else(of_subpaths)
     }
 
     /// Validates the mounts. Returns the invalid field and an error message.
@@ -179,7 +206,7 @@ impl Mounts {
                 return fault("volumes", message);
             }
         }
-        if let Some(message) = self.docker_fault() {
+        if let Some(message) = self.docker_fault().or_else(|| self.options_fault()) {
             return fault("volumes", message);
         }
         for file in &self.files {

@@ -7,6 +7,7 @@ use crate::api::{HOLD_PREFIX, HoldWarning, MachineRow, ResourceRow, Status, Type
 use crate::base::ids::PeerId;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::{Held, Loss, Pace, State};
+use crate::model::constraint::ARCHITECTURE;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, GPUS, MEMORY_BYTES};
 use crate::model::{ClaimState, Executor, Resources};
 use crate::steward::slot::last_machine;
@@ -137,7 +138,7 @@ impl View<'_> {
             disk_bytes: machine.capacity.get(DISK_BYTES),
             disk_bytes_free: machine.capacity.free(used, DISK_BYTES),
             resources: countable(&machine.capacity, used),
-            labels: machine.labels.clone(),
+            labels: machine.labels.clone().into_iter().filter(|(name, _)| name != ARCHITECTURE).collect(),
             version: machine.version.clone(),
             age_seconds: self.now.wall.saturating_sub(machine.life_since) / 1000,
             clock_offset_ms: self.brain.clock_offset_ms(self.now, peer, right_ms),
@@ -182,6 +183,7 @@ impl View<'_> {
                 .remarks_within(reach)
                 .into_iter()
                 .chain(self.health_warnings(reach))
+                .chain(self.exit_warning(reach))
                 .chain(self.namesakes())
                 .chain(self.floods())
                 .chain(self.floor_warning())
@@ -218,6 +220,12 @@ impl View<'_> {
             format!("{name} exceeds its write budget: {refused} of its recent messages were rejected and not forwarded")
         };
         self.brain.over_budget(self.now).map(flood).collect()
+    }
+
+    /// Whether the machines have more than one CPU architecture.
+    pub fn has_mixed_architectures(&self) -> bool {
+        let mut all = self.brain.index().machines.iter().filter_map(|(_, machine)| machine.architecture());
+        all.next().is_some_and(|first| all.any(|other| other != first))
     }
 
     /// Warnings about machines that share a name.

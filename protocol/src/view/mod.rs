@@ -10,6 +10,7 @@ mod dependents;
 mod disks;
 mod endpoints;
 mod events;
+mod exits;
 pub mod explain;
 mod hardware;
 mod health;

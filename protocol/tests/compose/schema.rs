@@ -6,6 +6,9 @@ use std::fs;
 use rialto_protocol::compose::{self, describe};
 use serde_json::{Map, Value, json};
 
+const DEDUPLICATED: &str =
+    "annotations args tags labels cap_add cap_drop configs secrets devices dns expose links ports tmpfs volumes";
+
 fn schema() -> Option<Value> {
     let text = fs::read_to_string(super::corpus()?.join("compose-spec.schema.json")).ok()?;
     Some(serde_json::from_str(&text).unwrap())
@@ -234,6 +237,12 @@ fn files_that_the_schema_rejects_are_rejected() {
     for place in &found {
         let before = at(&mut whole.clone(), place).clone();
         for change in changes(&before) {
+            // Compose removes the duplicates of these lists before it applies the schema.
+            let is_longer = |list: &Vec<Value>| before.as_array().is_some_and(|before| list.len() > before.len());
+            let is_merged = place.last().is_some_and(|key| DEDUPLICATED.split(' ').any(|known| known == key));
+            if is_merged && change.as_array().is_some_and(is_longer) {
+                continue;
+            }
             let mut file = whole.clone();
             *at(&mut file, place) = change;
             if is_valid(&schema, &schema, &file) {

@@ -10,6 +10,7 @@ use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::container::{SECCOMP_BYTES_MAX, Seccomp};
 use serde_json::json;
 
+use super::problems::grouped;
 use crate::args::AppFiles;
 use crate::exit::{Exit, Failure};
 use crate::human;
@@ -68,11 +69,11 @@ pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
 
 /// Prints warnings on stderr.
 pub fn warn(warnings: &[Problem]) {
-    warnings.iter().for_each(|warning| report(format!("warning: {warning}")));
+    grouped(warnings).iter().for_each(|group| report(format!("warning: {group}")));
 }
 
 fn refused(first: &str, problems: &[Problem]) -> Failure {
-    let messages: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    let messages = grouped(problems);
     let count = human::count(problems.len() as u64, "error");
     let failure = Failure::new(Exit::Refused, format!("{first} has {count}\n{}", messages.join("\n")));
     failure.with(json!({ "mistakes": as_json(problems) }))
@@ -119,6 +120,10 @@ impl Inputs for LocalFiles {
 
     fn variable(&self, name: &str) -> Option<String> {
         env::var(name).ok()
+    }
+
+    fn directory_name(&self, file: &str) -> Option<String> {
+        Some(directory_of(Path::new(file)).ok()?.file_name()?.to_string_lossy().into_owned())
     }
 }
 
@@ -187,6 +192,11 @@ fn text(path: &Path) -> io::Result<String> {
         true => io::stdin().lock().take(most).read_to_end(&mut bytes)?,
         false => File::open(path)?.take(most).read_to_end(&mut bytes)?,
     };
+    let is_yaml = path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml");
+    if let Some(text) = from_utf16(&bytes) {
+        let refusal = || io::Error::new(io::ErrorKind::InvalidData, "1:1: the file is UTF-16; save it as UTF-8");
+        return if is_yaml && bytes.len() <= FILE_BYTES_MAX { Ok(text) } else { Err(refusal()) };
+    }
     match String::from_utf8(bytes) {
         Ok(text) => Ok(text),
         // The cut may have split a character. Let the loader reject the file for its size.
@@ -202,12 +212,26 @@ fn text(path: &Path) -> io::Result<String> {
     }
 }
 
-fn name_from_dir(path: &Path) -> Result<String, Failure> {
+/// Decodes text with a UTF-16 byte order mark, as Windows PowerShell writes it. Compose accepts that for YAML only.
+fn from_utf16(bytes: &[u8]) -> Option<String> {
+    let decode: fn([u8; 2]) -> u16 = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return None,
+    };
+    String::from_utf16(&bytes[2..].chunks_exact(2).map(|pair| decode([pair[0], pair[1]])).collect::<Vec<_>>()).ok()
+}
+
+fn directory_of(path: &Path) -> io::Result<PathBuf> {
     let dir = match path.parent() {
         Some(parent) if path != Path::new("-") && !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    let whole = dir.canonicalize()?;
+    dir.canonicalize()
+}
+
+fn name_from_dir(path: &Path) -> Result<String, Failure> {
+    let whole = directory_of(path)?;
     let name = compose::label_like(&whole.file_name().unwrap_or_default().to_string_lossy());
     crate::args::app(&name).map_err(|_| {
         let message = format!("cannot derive an app name from the directory {}", whole.display());

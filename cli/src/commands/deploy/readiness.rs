@@ -33,10 +33,15 @@ pub struct Crash {
     pub task: String,
     times: usize,
     state: String,
+    /// Whether it exited with code 0 every time.
+    pub succeeds: bool,
 }
 
 impl fmt::Display for Crash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.succeeds {
+            return write!(f, "{} keeps exiting with code 0: it ended {} times", self.task, self.times);
+        }
         write!(f, "{} keeps crashing: it ended {} times; last state: {}", self.task, self.times, self.state)
     }
 }
@@ -83,7 +88,8 @@ impl Readiness {
         let (task, rows) = ended.into_iter().find(|(_, rows)| rows.len() >= CRASHES)?;
         let last = rows.iter().max_by_key(|row| row.attempt)?;
         let why = last.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        Some(Crash { task: task.into(), times: rows.len(), state: format!("{}{why}", state(last)) })
+        let succeeds = rows.iter().all(|row| row.exit_code == Some(0));
+        Some(Crash { task: task.into(), times: rows.len(), state: format!("{}{why}", state(last)), succeeds })
     }
 }
 

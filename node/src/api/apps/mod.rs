@@ -5,6 +5,7 @@
 //! - `rollouts` controls rolling updates, and `runs` starts one-off runs.
 //! - `events` streams an app's events, and `explain` reports why its tasks are pending.
 
+mod architectures;
 pub mod events;
 pub mod explain;
 mod missing_images;
@@ -59,6 +60,7 @@ pub async fn deploy(
         false => api.resolved(&app, spec, resolve, &mut lookups).await?,
     };
     api.check_images(&app, &spec, lookups).await?;
+    let spec = api.with_architectures(&app, spec).await?;
     let wanted = spec.clone();
     let shown = api.read(move |view| view.unallowed_folder(&wanted));
     if let Some((service, why)) = shown.await? {

@@ -20,9 +20,9 @@ use crate::api::http::extract::{self, Options, Segment, switch};
 use crate::executor::images::LookupError;
 
 /// Overall timeout for registry lookups. It is short because the user's deploy waits for them.
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent registry lookups.
-const CONCURRENT_LOOKUPS_MAX: usize = 16;
+pub(super) const CONCURRENT_LOOKUPS_MAX: usize = 16;
 
 /// The digest of each image name that was looked up in its registry, or the reason why it has none.
 pub type Lookups = BTreeMap<String, Result<String, LookupError>>;

@@ -41,6 +41,7 @@ pub async fn run(
     }
     // A registry can be slow, so check that the app name is free only afterwards.
     let (spec, remarks) = api.resolved(&app, spec, false, &mut Default::default()).await?;
+    let spec = api.with_architectures(&app, spec).await?;
     check_placeable(&api, &spec).await.map_err(|problem| remarks.into_iter().fold(problem, Problem::hint))?;
     // Start watching before the deploy, to recognize the claims of an earlier app with the same name.
     let watcher = api.watch(&app).await?;

@@ -74,6 +74,10 @@ pub trait Images: Send + Sync + 'static {
     fn look_up(&self, name: String) -> BoxFuture<'_, Result<String, LookupError>> {
         Box::pin(async move { self.resolve(name).await.map_err(|error| LookupError::Unreachable(error.to_string())) })
     }
+    /// Returns the CPU architectures of a registry image, by its digest if that is known. `None` means unknown.
+    fn architectures(&self, _name: String, _digest: Option<String>) -> BoxFuture<'_, Option<Vec<String>>> {
+        Box::pin(async { None })
+    }
     /// Lists the pulls in progress as (name, bytes received, total bytes).
     fn pulls(&self) -> Vec<(String, u64, u64)>;
     /// Checks that a registry accepts the credentials.

@@ -27,6 +27,7 @@
 //! | `namespaces` | A separate store for each namespace |
 //! | `gc` | Leases, garbage collection and eviction |
 
+mod architectures;
 mod blob;
 mod credential_helper;
 mod docker_archive;
@@ -48,7 +49,7 @@ mod manifest;
 mod name;
 mod names;
 mod namespaces;
-mod platform;
+pub(crate) mod platform;
 mod progress;
 mod pull;
 mod pull_election;

@@ -18,6 +18,7 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask};
 use nix::unistd::execvp;
+use rialto_protocol::model::host_namespace::HostNamespace;
 
 use super::unknown_calls::Filter;
 use super::{device_bpf, init, prepared_mounts, spec};
@@ -174,8 +175,7 @@ fn describe(
     process: Process,
 ) -> Result<oci::Spec, ContainerError> {
     use oci::LinuxNamespaceType as Namespace;
-    let kinds = [Namespace::Pid, Namespace::Mount, Namespace::Ipc, Namespace::Uts, Namespace::Cgroup];
-    let own = kinds.map(|kind| oci::LinuxNamespaceBuilder::default().typ(kind).build());
+    let own = spec::namespaces(&plan.container).map(|kind| oci::LinuxNamespaceBuilder::default().typ(kind).build());
     // Join an existing user namespace: the library would need systemd to create one.
     let of_users =
         users.map(|users| oci::LinuxNamespaceBuilder::default().typ(Namespace::User).path(users.path()).build());
@@ -217,7 +217,7 @@ fn describe(
         }))
         .build()?;
     linux.set_seccomp(spec::calls(&plan.container, plan.remap.is_some())?);
-    let spec = oci::SpecBuilder::default()
+    let mut spec = oci::SpecBuilder::default()
         .version("1.0.2")
         .root(oci::RootBuilder::default().path(root).readonly(plan.container.read_only).build()?)
         .hostname(&plan.hostname)
@@ -225,6 +225,9 @@ fn describe(
         .process(first_process(plan, process)?)
         .linux(linux)
         .build()?;
+    if plan.container.host_namespaces.contains(&HostNamespace::Uts) {
+        spec.set_hostname(None).set_domainname(None);
+    }
     Ok(spec)
 }
 
@@ -351,6 +354,11 @@ fn mounts(plan: &Plan, prepared: &PreparedMounts, users: Option<&Users>) -> Resu
         let mount = oci::MountBuilder::default().typ("bind").source(from).destination(at);
         mount.options(options.iter().map(|option| option.to_string()).collect::<Vec<_>>()).build()
     };
+    if plan.container.host_namespaces.contains(&HostNamespace::Ipc) {
+        let shm = Path::new("/dev/shm");
+        mounts.retain(|mount| mount.destination() != shm);
+        mounts.push(bound(shm, shm, &["bind", "rprivate", "nosuid", "nodev"])?);
+    }
     match users {
         None => mounts.push(of("sysfs", "/sys", sys)?),
         // The shim creates the mounts that need the host's root user.

@@ -11,7 +11,8 @@ use libcontainer::oci_spec::runtime as oci;
 use nix::errno::Errno;
 use nix::sys::stat::{major, minor};
 use rialto_protocol::model::Container;
-use rialto_protocol::model::container::{CAPABILITIES, Seccomp};
+use rialto_protocol::model::container::{CAPABILITIES, DeviceFile, Seccomp};
+use rialto_protocol::model::host_namespace::HostNamespace;
 
 use super::container::ContainerError;
 use super::docker_seccomp;
@@ -153,10 +154,29 @@ pub fn calls(container: &Container, remapped: bool) -> Result<Option<oci::LinuxS
     }
 }
 
+/// Returns the namespaces to create for a task. The shim has already entered the network namespace.
+pub fn namespaces(container: &Container) -> impl Iterator<Item = oci::LinuxNamespaceType> {
+    use oci::LinuxNamespaceType as Namespace;
+    let shareable = [
+        (HostNamespace::Pid, Namespace::Pid),
+        (HostNamespace::Ipc, Namespace::Ipc),
+        (HostNamespace::Uts, Namespace::Uts),
+        (HostNamespace::Cgroup, Namespace::Cgroup),
+    ];
+    let own = shareable.into_iter().filter(|(shared, _)| !container.host_namespaces.contains(shared));
+    own.map(|(_, kind)| kind).chain([Namespace::Mount])
+}
+
 /// Returns the tmpfs mounts that a service requests.
 pub fn mounts(container: &Container) -> Result<Vec<oci::Mount>, OciSpecError> {
     let mounts = container.tmpfs.iter().map(|tmpfs| {
-        let mut options: Vec<String> = ["nosuid", "nodev", "noexec"].map(str::to_owned).to_vec();
+        let mut options = container.mounts.tmpfs_options.get(&tmpfs.path).cloned().unwrap_or_default();
+        for (allowance, restriction) in [("suid", "nosuid"), ("dev", "nodev"), ("exec", "noexec")] {
+            match options.iter().any(|option| option == allowance) {
+                true => options.retain(|option| option != allowance),
+                false => options.push(restriction.into()),
+            }
+        }
         options.push(format!("mode={:o}", tmpfs.mode.unwrap_or(0o1777)));
         options.extend(tmpfs.bytes.map(|bytes| format!("size={bytes}")));
         let mount = oci::MountBuilder::default().typ("tmpfs").source("tmpfs").destination(&tmpfs.path);
@@ -169,23 +189,38 @@ pub fn mounts(container: &Container) -> Result<Vec<oci::Mount>, OciSpecError> {
 pub fn devices(container: &Container) -> Result<Vec<oci::LinuxDevice>, ContainerError> {
     let mut devices = Vec::new();
     for device in &container.devices {
-        devices.push(node(&device.host, &device.container)?);
+        devices.extend(nodes(device)?);
     }
     if container.privileged {
-        let is_there = |path: &String| container.devices.iter().any(|device| device.container == *path);
+        let is_there =
+            |path: &String| container.devices.iter().any(|device| Path::new(path).starts_with(&device.container));
         // Skip a device that was just unplugged.
-        let found = machine_devices().into_iter().filter(|path| !is_there(path));
+        let found = machine_devices(Path::new("/dev")).into_iter().filter(|path| !is_there(path));
         devices.extend(found.filter_map(|path| node(&path, &path).ok()));
     }
     Ok(devices)
 }
 
-/// Lists the host's device files, except those that every container has its own copy of.
-fn machine_devices() -> Vec<String> {
+/// Returns a requested device. As in Docker, a directory such as `/dev/dri` stands for the devices below it.
+fn nodes(device: &DeviceFile) -> Result<Vec<oci::LinuxDevice>, ContainerError> {
+    let host = Path::new(&device.host);
+    let below = if host.is_dir() { machine_devices(host) } else { Vec::new() };
+    if below.is_empty() {
+        return Ok(vec![node(&device.host, &device.container)?]);
+    }
+    let inside = |path: &str| {
+        let relative = Path::new(path).strip_prefix(host).unwrap_or(Path::new(""));
+        Path::new(&device.container).join(relative).display().to_string()
+    };
+    below.iter().map(|path| node(path, &inside(path))).collect()
+}
+
+/// Lists the host's device files below `top`, except those that every container has its own copy of.
+fn machine_devices(top: &Path) -> Vec<String> {
     const OWN: [&str; 11] =
         ["null", "zero", "full", "random", "urandom", "tty", "console", "ptmx", "pts", "shm", "mqueue"];
     let own = OWN.map(|name| Path::new("/dev").join(name));
-    let (mut files, mut dirs, mut left) = (Vec::new(), vec![PathBuf::from("/dev")], ENTRIES_MAX);
+    let (mut files, mut dirs, mut left) = (Vec::new(), vec![PathBuf::from(top)], ENTRIES_MAX);
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten().take(left) {
             left -= 1;
@@ -209,9 +244,9 @@ pub fn device_rules(container: &Container) -> Result<Vec<oci::LinuxDeviceCgroup>
     }
     let mut rules = vec![rule(false, "rwm").build()?];
     for device in &container.devices {
-        let node = node(&device.host, &device.container)?;
-        let built = rule(true, &device.access).typ(node.typ()).major(node.major()).minor(node.minor()).build()?;
-        rules.push(built);
+        for node in nodes(device)? {
+            rules.push(rule(true, &device.access).typ(node.typ()).major(node.major()).minor(node.minor()).build()?);
+        }
     }
     Ok(rules)
 }

@@ -49,6 +49,7 @@ use event_loop::EventLoop;
 use lease::LeaseTimer;
 use output::Outputs;
 use rialto_protocol::model::Container;
+use rialto_protocol::model::host_namespace::HostNamespace;
 
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -107,6 +108,10 @@ fn run(dir: &TaskDir) -> io::Result<()> {
                 lease: task.lease,
             };
             let (code, expired) = event_loop.run();
+            // Without a PID namespace of their own, the other processes outlive the first.
+            if plan.container.host_namespaces.contains(&HostNamespace::Pid) {
+                kill_all(&hierarchies, &plan);
+            }
             // Release the volumes before reporting the exit.
             drop(task.held);
             let oom_killed = hierarchies.oom_kills(&plan.cgroup) > 0;
@@ -281,7 +286,9 @@ fn first_process(plan: &Plan, root: &std::path::Path) -> Result<FirstProcess, St
             process.environment.push(start + value);
         }
     };
-    unless_set("HOSTNAME", &plan.hostname);
+    if !plan.container.host_namespaces.contains(&HostNamespace::Uts) {
+        unless_set("HOSTNAME", &plan.hostname);
+    }
     if plan.container.tty {
         unless_set("TERM", "xterm");
     }
@@ -304,7 +311,7 @@ fn sanitize(mut environment: Vec<String>) -> Vec<String> {
     environment
 }
 
-/// Kills the processes of a container that failed to start.
+/// Kills the remaining processes of a container.
 fn kill_all(hierarchies: &Hierarchies, plan: &Plan) {
     for pid in hierarchies.processes(&plan.cgroup) {
         let _ = nix::sys::signal::kill(Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);

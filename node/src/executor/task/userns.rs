@@ -195,6 +195,9 @@ pub fn unsupported_option(container: &Container) -> Option<String> {
     if container.privileged {
         return Some(format!("cannot run a privileged task: {why}"));
     }
+    if let Some(shared) = container.host_namespaces.first() {
+        return Some(format!("cannot run a task with {}: {why}", shared.ask()));
+    }
     let added = container.cap_add.iter().find(|name| HOST_CAPABILITIES.contains(&name.as_str()));
     added.map(|name| format!("cannot grant the capability {name}, which applies to the whole host: {why}"))
 }

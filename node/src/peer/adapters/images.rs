@@ -96,6 +96,13 @@ impl api::Images for ImagesForApi {
         })
     }
 
+    fn architectures(&self, name: String, digest: Option<String>) -> BoxFuture<'_, Option<Vec<String>>> {
+        Box::pin(async move {
+            let found = self.store().ok()?.architectures(&name, digest.as_deref()).await?;
+            Some(found.into_iter().collect())
+        })
+    }
+
     fn enter(&self, registry: String, login: LoginBody) -> BoxFuture<'_, Result<(), ImageError>> {
         Box::pin(async move {
             let login = Login { user: login.user, password: login.password };

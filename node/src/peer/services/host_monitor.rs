@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use rialto_protocol::Event;
 use rialto_protocol::event::{Description, Request};
+use rialto_protocol::model::constraint::ARCHITECTURE;
 use rialto_protocol::model::hardware::Host;
 use rialto_protocol::model::{Executor, Range, Resources};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use crate::config::Config;
+use crate::executor::images::platform;
 use crate::handle::Handle;
 use crate::machine::{self, Load};
 
@@ -49,10 +51,12 @@ impl Describe {
 
     /// Returns the current description. Addresses can change while the peer runs.
     pub fn now(&self) -> Description {
+        let mut labels = self.config.labels.clone();
+        labels.entry(ARCHITECTURE.into()).or_insert_with(|| platform::architecture().into());
         Description {
             name: self.config.name.clone(),
             addresses: machine::addresses(&self.config, self.listen),
-            labels: self.config.labels.clone(),
+            labels,
             capacity: self.capacity.clone(),
             allows: self.config.allow.clone(),
             version: env!("CARGO_PKG_VERSION").into(),

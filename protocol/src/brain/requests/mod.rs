@@ -9,6 +9,7 @@
 //! - `isolation`: keeps the change records of namespaces apart.
 //! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
 
+mod compose_keys;
 mod docker;
 mod images;
 mod isolation;
@@ -239,6 +240,9 @@ impl Brain {
         }
         if spec.services.values().any(|service| service.autoscale.is_some()) {
             self.require_protocol(PROTOCOL_SAFETY, "x-rialto.autoscale")?;
+        }
+        if let Some(feature) = spec.services.values().find_map(compose_keys::unknown_to_release) {
+            self.require_protocol(PROTOCOL_SAFETY, &feature)?;
         }
         let spec = self.with_supported_docker_options(spec)?;
         let spec = self.with_sizes(&app, spec);

@@ -73,6 +73,9 @@ impl Brain {
         if let Some(unmet) = constraint::unmet(&service.constraints, &machine.name, &machine.labels) {
             return Some(FilterReason::Unfit(DeclineReason::Constraint(unmet.to_string())));
         }
+        if let Some(unmet) = self.unmet_architecture(app, machine, service) {
+            return Some(FilterReason::Unfit(DeclineReason::Constraint(unmet)));
+        }
         if let Some(reason) = self.unfit_for_namespace(app, machine).or_else(|| self.forbidden_by_policy(app, service))
         {
             return Some(FilterReason::Unfit(reason));

@@ -15,6 +15,7 @@
 //! - `explain`: reports the reasons for placement decisions.
 //! - `timers`: the time at which each app is reconciled next.
 
+mod architecture;
 mod assignment;
 mod auctions;
 mod autoscale;

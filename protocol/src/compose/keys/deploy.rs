@@ -2,7 +2,7 @@
 
 use super::Shape::{Dict, List, Map, OneOf, Text};
 use super::resources::RESOURCES;
-use super::{Level, ignored, only, supported};
+use super::{Level, ignored, supported};
 
 pub const DEPLOY: Level = Level {
     name: "deploy",
@@ -12,11 +12,7 @@ pub const DEPLOY: Level = Level {
         supported("resources", Map(&RESOURCES), ""),
         supported("placement", Map(&PLACEMENT), ""),
         supported("restart_policy", Map(&RESTART_POLICY), "overrides `restart`"),
-        only(
-            "endpoint_mode",
-            &["vip"],
-            "for the addresses of individual tasks, resolve tasks.SERVICE.APP.rialto.internal",
-        ),
+        supported("endpoint_mode", Text, "`vip`; `dnsrr` is ignored with a warning, and `tasks.SERVICE` replaces it"),
         supported("labels", Dict, "service labels, reported by the [Docker API](docker-api.md)"),
         supported("mode", Text, "`replicated`, `global` (one task per machine), `replicated-job` or `global-job`"),
         supported("update_config", Map(&UPDATE), "the settings of a rolling update"),
@@ -28,7 +24,11 @@ pub const PLACEMENT: Level = Level {
     name: "deploy.placement",
     path: "services.NAME.deploy.placement",
     keys: &[
-        supported("constraints", List(&Text), "`node.hostname` or `node.labels.NAME`, with `==` or `!=`"),
+        supported(
+            "constraints",
+            List(&Text),
+            "`node.hostname`, `node.labels.NAME`, `node.role`, `node.platform.os` or `node.platform.arch`, with `==` or `!=`",
+        ),
         supported("preferences", List(&Map(&PREFERENCE)), ""),
         supported("max_replicas_per_node", Text, ""),
     ],

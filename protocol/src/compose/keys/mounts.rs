@@ -10,13 +10,29 @@ pub const VOLUME: Level = Level {
         supported("external", Either(&[Switch, Map(&VOLUME_EXTERNAL)]), "`true`: the volume must exist already"),
         supported("name", Text, "a namespace-wide name; apps that use the same name share it"),
         only("driver", &["local"], "volumes are local to a machine"),
-        rejected(
-            "driver_opts",
-            "volumes are local directories; use a bind mount for a file system that the machines have mounted",
-        ),
+        supported("driver_opts", Map(&DRIVER_OPTIONS), "a host path or a file system instead of a managed volume"),
         ignored("labels", Dict, "labels are not used"),
     ],
 };
+
+pub const DRIVER_OPTIONS: Level = Level {
+    name: "driver_opts",
+    path: "volumes.NAME.driver_opts",
+    keys: &[
+        supported(
+            "type",
+            Text,
+            "`nfs`, `nfs4`, `cifs`, `smb3`, `ext4`, `xfs` or `btrfs`; `tmpfs` is ignored with a warning",
+        ),
+        supported("o", Text, "mount options, such as `addr=SERVER,nfsvers=4`; with `bind`, the device is a host path"),
+        supported("device", Text, "`:/EXPORT`, `//SERVER/SHARE`, a block device or a host path"),
+        ignored("size", Text, "volumes have no size limit"),
+    ],
+};
+
+/// How a bind mount differs from one with propagation.
+pub const NO_PROPAGATION: &str = "the task sees the host's mounts as they are when it starts, and the host never sees \
+                                  the task's";
 
 pub const CONFIG: Level = Level {
     name: "a config",
@@ -80,7 +96,7 @@ pub const MOUNT_VOLUME: Level = Level {
     path: "services.NAME.volumes.volume",
     keys: &[
         supported("nocopy", Switch, "do not initialise the volume from the image"),
-        rejected("subpath", "mount the whole volume"),
+        supported("subpath", Text, "a file or directory in the volume; a missing one is created as a directory"),
         ignored("labels", Dict, "labels are not used"),
     ],
 };
@@ -90,8 +106,12 @@ pub const MOUNT_BIND: Level = Level {
     path: "services.NAME.volumes.bind",
     keys: &[
         supported("create_host_path", Switch, "`true`: create the directory if it is missing"),
-        rejected("propagation", "later mounts are never propagated"),
-        rejected("recursive", "submounts are always included as they are on the host"),
+        ignored("propagation", Text, NO_PROPAGATION),
+        ignored(
+            "recursive",
+            OneOf(&["enabled", "disabled", "writable", "readonly"]),
+            "submounts are always included, and are read-only in a read-only mount",
+        ),
         ignored("selinux", OneOf(&["z", "Z"]), "files are not relabelled"),
     ],
 };

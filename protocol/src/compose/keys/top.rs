@@ -37,7 +37,7 @@ pub const INCLUDE: Level = Level {
     keys: &[
         supported("path", OneOrMore, "several files are merged, and later files take precedence"),
         supported("env_file", OneOrMore, "variables for the included files, instead of the `.env` next to them"),
-        rejected("project_directory", "paths are always relative to the file that contains them"),
+        supported("project_directory", Text, "the directory that the included paths are relative to"),
     ],
 };
 

@@ -196,14 +196,14 @@ fn errors_have_a_position_and_a_hint() {
     insta::assert_snapshot!("tabs", refused("services:\n\tweb: 1\n"));
     insta::assert_snapshot!("twice", refused("services:\n  web:\n    image: a\n    image: b\n"));
     insta::assert_snapshot!("anchor", refused("services:\n  web: *nowhere\n"));
-    insta::assert_snapshot!("documents", refused("services: {}\n---\nservices: {}\n"));
+    insta::assert_snapshot!("documents", refused(&"---\nservices: {}\n".repeat(65)));
     insta::assert_snapshot!(
         "ports",
         service(
             "ports: [8000-8010:80, '127.0.0.1:80:80', 0, 70000, 80/sctp, web, '81:81', '81:82', {published: 5}, {target: 5, mode: many}, [1]]"
         )
     );
-    insta::assert_snapshot!("environment", service("environment: {A: , 'B C': 1, D: [1], E: $HOME, F: '${F:-x}'}"));
+    insta::assert_snapshot!("environment", service("environment: {A: , 'B ': 1, D: [1], E: $HOME, F: '${F:-x}'}"));
     insta::assert_snapshot!("environment_list", service("environment: [A, =1, B=1, B=2]"));
     insta::assert_snapshot!("command", service("command: echo 'a"));
     insta::assert_snapshot!("command_list", service("command: ['', [a]]"));
@@ -217,7 +217,7 @@ fn errors_have_a_position_and_a_hint() {
     insta::assert_snapshot!(
         "placement",
         service(
-            "deploy: {placement: {constraints: [node.role == manager, node.labels.a, [x]], preferences: [{spread: zone}, {}], max_replicas_per_node: -1}}"
+            "deploy: {placement: {constraints: [node.id == 2ivku8, node.labels.a, [x]], preferences: [{spread: zone}, {}], max_replicas_per_node: -1}}"
         )
     );
     insta::assert_snapshot!(
@@ -243,8 +243,10 @@ fn errors_have_a_position_and_a_hint() {
 fn bounds_hold() {
     let long = format!("services:\n  web:\n    image: {}\n", "a".repeat(FILE_BYTES_MAX));
     insta::assert_snapshot!("too_long", refused(&long));
-    let many: String = (0..50).map(|n| format!("k{n}: 1\n")).collect();
-    assert_eq!(parse(&many, "f").unwrap_err().len(), PROBLEMS_MAX);
+    let errors = |count: usize| parse(&(0..count).map(|n| format!("k{n}: 1\n")).collect::<String>(), "f").unwrap_err();
+    assert_eq!(errors(500).len(), 501, "each key is unknown, and services is missing");
+    let most = errors(PROBLEMS_MAX + 5);
+    assert_eq!((most.len(), most[PROBLEMS_MAX - 1].message.as_str()), (PROBLEMS_MAX, "7 more problems are not shown"));
     let deep = "[".repeat(5_000);
     refused(&deep);
     let mut bomb = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
@@ -313,7 +315,7 @@ proptest! {
     #[test]
     fn any_words_survive_quoting(words in proptest::collection::vec("[^\u{0}]{0,12}", 0..6)) {
         let line: Vec<String> = words.iter().map(|w| format!("'{}'", w.replace('\'', "'\\''"))).collect();
-        prop_assert_eq!(super::shell_words::split(&line.join(" ")).unwrap(), words);
+        prop_assert_eq!(super::shell_words::split(&line.join(" ")).unwrap().0, words);
     }
 }
 
@@ -420,15 +422,15 @@ fn container_keys_are_read_as_in_compose() {
     for body in [
         "cap_add: [NET_ROW]",
         "tmpfs: run",
-        "tmpfs: /run:uid=5",
-        "security_opt: [apparmor:x]",
+        "tmpfs: /run:uid=me",
+        "security_opt: [armor:x]",
         "ulimits: {nofile: {soft: 2, hard: 1}}",
         "ulimits: {files: 1}",
         "sysctls: {vm.swappiness: 1}",
         "devices: [fuse]",
         "privileged: perhaps",
         "healthcheck: {test: [curl, x]}",
-        "healthcheck: {test: x, retries: 0}",
+        "healthcheck: {test: x, retries: many}",
         "healthcheck: {test: x}\n    x-rialto: {health: \"tcp://:80\"}",
         "x-rialto: {health: \"ftp://:80\"}",
         "working_dir: ../x",
@@ -482,7 +484,6 @@ fn invalid_mounts_are_rejected_with_the_reason() {
     for (mount, reason) in [
         ("data:/x", "is not defined in the top-level volumes"),
         ("./here:/x", "use 'configs:' for files"),
-        ("/a:/x:rwx", "unsupported volume option"),
         ("/a:b:c:d", "invalid volume"),
         ("relative", "must be an absolute path"),
         ("{type: npipe, target: /x}", "unsupported mount type"),

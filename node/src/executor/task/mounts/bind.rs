@@ -128,12 +128,17 @@ pub fn place(from: &Path, source: Source, read_only: bool, users: Option<&Users>
             open(AT_FDCWD, &real, OFlag::empty())?.into()
         }
     };
+    place_open(&found, read_only, users.filter(|_| source != Source::Machine), to)
+}
+
+/// Like [`place`], for a file or directory that is already open. With `users`, the mount is idmapped.
+pub(super) fn place_open(found: &File, read_only: bool, users: Option<&Users>, to: &Path) -> io::Result<()> {
     match found.metadata()?.is_dir() {
         true => fs::create_dir(to)?,
         false => drop(File::create_new(to)?),
     }
     let attributes = libc::MOUNT_ATTR_NODEV | if read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
-    detached::show(&found, to, attributes, libc::MS_PRIVATE, users.filter(|_| source != Source::Machine))
+    detached::show(found, to, attributes, libc::MS_PRIVATE, users)
 }
 
 #[cfg(test)]

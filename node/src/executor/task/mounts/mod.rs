@@ -7,12 +7,16 @@
 //! |---|---|
 //! | `bind` | Checks and mounts host paths |
 //! | `detached` | The detached mount system calls |
+//! | `filesystem` | Mounts NFS exports and other file systems |
 //! | `populate` | Copies image content into a new volume |
+//! | `subpath` | Opens a part of a volume |
 //! | `volume_lock` | Locks volumes that are in use |
 
 mod bind;
 pub mod detached;
+mod filesystem;
 mod populate;
+mod subpath;
 mod volume_lock;
 
 use std::collections::BTreeMap;
@@ -112,7 +116,11 @@ pub fn find(
     if let Image::Layers(image) = image {
         for path in &image.volumes {
             let same = |mounted: &Mounted| clean(&mounted.at) == clean(path);
-            if !found.iter().any(same) && rialto_protocol::model::container::path_fault(path).is_none() {
+            let is_filesystem = mounts.filesystems.iter().any(|filesystem| clean(&filesystem.path) == clean(path));
+            if !found.iter().any(same)
+                && !is_filesystem
+                && rialto_protocol::model::container::path_fault(path).is_none()
+            {
                 let from = anonymous(dir, found.len())?;
                 let at = path.clone();
                 found.push(Mounted { from, at, read_only: false, fill: true, source: Source::Volume });
@@ -195,19 +203,33 @@ pub fn lay(
         bind::place(&name.from, name.source, true, users, &place)?;
         name.from = place;
     }
+    let subpaths = &plan.container.mounts.subpaths;
     for (number, mounted) in plan.mounts.iter().enumerate() {
         let Mounted { from, at, read_only, fill, source } = mounted;
         let context = |what: &str, error: io::Error| io::Error::new(error.kind(), format!("{what} {at}: {error}"));
+        let subpath = subpaths.get(at).filter(|_| *source == Source::Volume);
         if *source == Source::Volume {
             let volume = from.parent().ok_or(io::ErrorKind::InvalidInput)?;
-            let ready = || if *fill { populate::fill(root, at, from, plan.remap) } else { Ok(()) };
+            let ready = || if *fill && subpath.is_none() { populate::fill(root, at, from, plan.remap) } else { Ok(()) };
             held.push(
                 volume_lock::shared(volume, ready).map_err(|error| context("cannot prepare the volume at", error))?,
             );
         }
         let place = places.join(number.to_string());
-        bind::place(from, *source, *read_only, users, &place).map_err(|error| context("cannot mount", error))?;
+        let placed = match subpath {
+            Some(part) => subpath::open(from, part).and_then(|part| bind::place_open(&part, *read_only, users, &place)),
+            None => bind::place(from, *source, *read_only, users, &place),
+        };
+        placed.map_err(|error| context("cannot mount", error))?;
         all.push(Mounted { from: place, ..mounted.clone() });
+    }
+    for (number, wanted) in plan.container.mounts.filesystems.iter().enumerate() {
+        let (whole, place) = (places.join(format!("filesystem-{number}")), places.join(format!("part-{number}")));
+        filesystem::mount(wanted, &whole)?;
+        let part = subpath::open(&whole, subpaths.get(&wanted.path).map_or(".", String::as_str))?;
+        bind::place_open(&part, wanted.read_only, None, &place)?;
+        let (at, read_only) = (wanted.path.clone(), wanted.read_only || wanted.options.iter().any(|one| one == "ro"));
+        all.push(Mounted { from: place, at, read_only, fill: false, source: Source::Machine });
     }
     let dir = plan.bench.join("files");
     fs::create_dir_all(&dir)?;

@@ -1,0 +1,17 @@
+//! Finds the constraints, namespaces and mount options that peers of release 0.1.0 would misread.
+
+use crate::model::ServiceSpec;
+
+/// Names the first such setting of a service, as the subject of an error message.
+pub(super) fn unknown_to_release(service: &ServiceSpec) -> Option<String> {
+    let mounts = &service.container.mounts;
+    let used = [
+        (!mounts.filesystems.is_empty(), "a volume with driver_opts"),
+        (!mounts.subpaths.is_empty(), "mounting a part of a volume"),
+        (!mounts.tmpfs_options.is_empty(), "a tmpfs option other than size and mode"),
+    ];
+    let mount = used.into_iter().find(|(is_used, _)| *is_used).map(|(_, feature)| feature.to_string());
+    let namespace = service.container.host_namespaces.first().map(|namespace| format!("{}: host", namespace.key()));
+    let key = service.constraints.iter().find_map(|constraint| constraint.built_in_key());
+    mount.or(namespace).or(key.map(|key| format!("the constraint {key}")))
+}

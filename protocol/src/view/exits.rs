@@ -1,0 +1,52 @@
+//! Reports services that are restarted again and again although they succeed.
+
+use super::{Reach, View};
+use crate::ledger::index::ClaimEntry;
+use crate::model::app::RESTARTED_AFTER_SUCCESS;
+use crate::model::{ClaimState, Restart};
+
+/// A task that ends within this time probably ran a one-time job, in ms.
+const BRIEF_MS: u64 = 600_000;
+/// The number of successful exits in a row that cause the warning.
+const EXITS: usize = 2;
+
+/// Whether the latest attempts of one slot exited with code 0 soon after they started.
+fn keeps_succeeding(claims: &[ClaimEntry], revision: impl FnOnce() -> u64, now_wall: u64) -> bool {
+    let is_brief = |entry: &ClaimEntry| {
+        let claim = &entry.claim;
+        claim.started_at.is_none_or(|start| claim.ended_at.unwrap_or(now_wall).saturating_sub(start) < BRIEF_MS)
+    };
+    if claims.len() < EXITS {
+        return false;
+    }
+    let (mut ended, live): (Vec<&ClaimEntry>, Vec<&ClaimEntry>) =
+        claims.iter().partition(|entry| entry.claim.state.has_ended());
+    ended.sort_by_key(|entry| std::cmp::Reverse(entry.claim.attempt));
+    let Some(latest) = ended.get(..EXITS) else { return false };
+    let succeeded = |entry: &ClaimEntry| entry.claim.state == ClaimState::Exited && entry.claim.exit_code == Some(0);
+    latest.iter().all(|entry| succeeded(entry) && is_brief(entry))
+        && live.into_iter().all(is_brief)
+        && latest[0].claim.revision == revision()
+}
+
+impl View<'_> {
+    /// One warning that names the services whose tasks keep exiting with code 0.
+    pub(super) fn exit_warning(&self, reach: Reach) -> Option<String> {
+        const NAMES_MAX: usize = 10;
+        let mut names = self.services_within(reach).filter_map(|(document, name)| {
+            let service = document.spec.services.get(name)?;
+            let slots = self.brain.index().slots(&document.app, name)?;
+            let loops = service.restart == Restart::Always
+                && service.replicas > 0
+                && slots.values().any(|claims| keeps_succeeding(claims, || service.revision(), self.now.wall));
+            loops.then(|| self.titled(&document.app.namespace, format!("{}.{name}", document.app.name)))
+        });
+        let mut shown: Vec<String> = names.by_ref().take(NAMES_MAX).collect();
+        if let more @ 1.. = names.count() {
+            shown.push(format!("{more} more"));
+        }
+        let verb = if shown.len() == 1 { "keeps" } else { "keep" };
+        (!shown.is_empty())
+            .then(|| format!("{} {verb} exiting with code 0: {RESTARTED_AFTER_SUCCESS}", shown.join(", ")))
+    }
+}
