@@ -23,6 +23,7 @@ pub use crate::executor::network::Overlay;
 pub use crate::executor::userns::Remap;
 use crate::machine;
 pub use attributes::Gpus;
+pub(crate) use attributes::check_label;
 pub use layer::Layer;
 pub use size::Size;
 pub use values::{Address, Advertise, Cpus, ExecutorKind, TaskRange, TimeLimit, UsernsRemap};

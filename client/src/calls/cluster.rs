@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use hyper::Method;
 use rialto_protocol::api::{
-    ClusterUsage, DISK_FAULT, Dependents, Doctor, Envelope, InviteBody, Invited, Machines, ObjectKind, Rebalance,
-    Status, TypedStatus,
+    ClusterUsage, DISK_FAULT, Dependents, Doctor, Envelope, InviteBody, Invited, MachineLabels, MachineRow, Machines,
+    ObjectKind, Rebalance, Status, TypedStatus,
 };
 use rialto_protocol::view::snapshot::Snapshot;
 
@@ -52,6 +52,12 @@ impl Client {
     /// Lists the machines (`GET /v1/machines`).
     pub async fn machines(&self) -> Result<Envelope<Machines>, Error> {
         self.call_json(Call::get("/v1/machines")).await
+    }
+
+    /// Sets the labels that have a value and removes the others (`PATCH /v1/machines/{machine}/labels`).
+    pub async fn label_machine(&self, machine: &str, labels: &MachineLabels) -> Result<Envelope<MachineRow>, Error> {
+        let path = format!("/v1/machines/{}/labels", escaped(machine));
+        self.call_json(Call::with(Method::PATCH, path, labels)).await
     }
 
     /// Drains a machine, or undrains it if `on` is false (`POST /v1/machines/{machine}/drain` or `undrain`).

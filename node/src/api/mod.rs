@@ -26,11 +26,13 @@
 //! | `cluster` | Machines, invitations, status, backups, rebalancing, local events, doctor and metrics |
 //! | `usage` | Each namespace's allocation and measured use |
 //! | `dependents` | The users of an object that is about to be removed |
+//! | `docker` | The read-only part of the Docker Engine API |
 //! | `volumes`, `secrets` | Volumes and secrets |
 
 mod apps;
 mod cluster;
 mod dependents;
+mod docker;
 mod hard_limits;
 mod http;
 mod images;
@@ -138,6 +140,7 @@ struct Api {
     meter: usage::Meter,
     validity: Arc<Validity>,
     followers: Followers,
+    docker: docker::Cache,
     /// Held from reading a namespace until writing it, so that concurrent changes at this peer lose nothing.
     namespace_edits: tokio::sync::Mutex<()>,
 }
@@ -215,10 +218,12 @@ pub fn router(state: State) -> Router {
         meter: usage::Meter::default(),
         validity: validity.clone(),
         followers: Followers::default(),
+        docker: docker::Cache::default(),
         namespace_edits: Default::default(),
     });
     let api = Shared::new(api, Arc::new(Caller::anonymous()));
-    let (routes, rules) = routes::build(&api);
+    let (routes, mut rules) = routes::build(&api);
+    let routes = docker::add_routes(routes, &mut rules);
     let authorizer = Arc::new(Authorizer { rules, validity: validity.clone() });
     routes
         .method_not_allowed_fallback(wrong_method)

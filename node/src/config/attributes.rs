@@ -169,7 +169,8 @@ pub fn labels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<(String,
     Ok(read.into_iter().collect())
 }
 
-fn check_label(key: &str, value: &str) -> Result<(), String> {
+/// Validates one label.
+pub fn check_label(key: &str, value: &str) -> Result<(), String> {
     let sound = |c: char| c.is_ascii_alphanumeric() || "._-/".contains(c);
     if !(1..=NAME_MAX).contains(&key.len()) || !key.chars().all(sound) {
         let key = short(key);

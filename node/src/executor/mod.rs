@@ -55,7 +55,7 @@ pub use daemon::messages::{Command, ExecutorEvent};
 pub use daemon::sessions::Sessions;
 pub use daemon::stats::Usage;
 pub(crate) use daemon::stats::UsageSample;
-pub(crate) use daemon::workload::WorkloadSocket;
+pub(crate) use daemon::workload::{WorkloadApi, WorkloadSocket};
 pub use daemon::{Executor, deadlines, logs};
 pub use enter::enter_main;
 pub use shim::shim_main;

@@ -14,6 +14,14 @@ pub struct Machines {
     pub machines: Vec<MachineRow>,
 }
 
+/// The body of `PATCH /v1/machines/{machine}/labels`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct MachineLabels {
+    /// The labels to change. `null` removes a label, and the machine's other labels stay.
+    pub labels: BTreeMap<String, Option<String>>,
+}
+
 /// One row of `rialto machine ls`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MachineRow {

@@ -2,6 +2,7 @@
 //!
 //! Each submodule adds methods to [`View`] for one subject. [`cursor`] tracks a reader's position in an event log.
 
+mod app_claims;
 mod apps;
 mod autoscale;
 mod awaited;
@@ -43,6 +44,7 @@ use crate::ledger::Document;
 use crate::model::ClaimState;
 use crate::model::app::NAMESPACE;
 
+pub use app_claims::AppClaims;
 pub use endpoints::{Endpoint, Endpoints};
 pub use lookup::{Eligible, LookupError};
 use reach::Reach;

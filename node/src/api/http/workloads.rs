@@ -1,6 +1,8 @@
-//! Serves the API to tasks that have a workload identity, each on its own socket.
+//! Serves the API to tasks that have a workload identity, and the Docker API to tasks that mount the Docker
+//! socket. Each task has its own sockets.
 
 use std::future::ready;
+use std::sync::LazyLock;
 
 use axum::Router;
 use axum::http::Extensions;
@@ -13,7 +15,7 @@ use tokio_util::task::TaskTracker;
 use super::auth::Transport;
 use super::caller::Credential;
 use super::listeners::{Service, serve};
-use crate::executor::WorkloadSocket;
+use crate::executor::{WorkloadApi, WorkloadSocket};
 
 /// Maximum number of open connections per task. Further ones wait in the socket's backlog.
 const CONNECTIONS_MAX: usize = 64;
@@ -25,15 +27,20 @@ pub async fn serve_workloads(
     closing: CancellationToken,
 ) {
     let serving = TaskTracker::new();
+    let docker = LazyLock::new(|| crate::api::docker::only(router.clone()));
     while let Some(Some(socket)) = closing.run_until_cancelled(sockets.recv()).await {
-        serving.spawn(serve_workload(router.clone(), socket, closing.child_token()));
+        let router = match socket.api {
+            WorkloadApi::Rialto => router.clone(),
+            WorkloadApi::Docker => Router::clone(&docker),
+        };
+        serving.spawn(serve_workload(router, socket, closing.child_token()));
     }
     serving.close();
     serving.wait().await;
 }
 
 async fn serve_workload(router: Router, socket: WorkloadSocket, closing: CancellationToken) {
-    let WorkloadSocket { listener, workload, ended } = socket;
+    let WorkloadSocket { listener, workload, ended, .. } = socket;
     let listener = match listener.set_nonblocking(true).and_then(|()| UnixListener::from_std(listener)) {
         Ok(listener) => listener,
         Err(error) => return tracing::warn!(%error, task = workload.task, "cannot serve the task's API socket"),

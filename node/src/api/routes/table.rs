@@ -110,6 +110,10 @@ fn machine_routes() -> Section {
             .for_peers()
             .returns::<Reply<cluster::machines::Drained>>()
             .about("End a machine's drain. The machine must be reachable."),
+        patch("/v1/machines/{machine}/labels", CLUSTER, cluster::labels::change)
+            .for_peers()
+            .returns::<Reply<rialto_protocol::api::MachineRow>>()
+            .about("Set or remove labels of a machine. The machine must be reachable."),
         post("/v1/machines/{machine}/confirm", CLUSTER, cluster::hardware::confirm)
             .for_peers()
             .returns::<Reply<cluster::hardware::Confirmed>>()

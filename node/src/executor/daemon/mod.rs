@@ -12,12 +12,14 @@
 //! | `deadlines` | Lease deadlines on their way to shims |
 //! | `sessions`, `logs`, `stats` | Exec, attach and copy; logs; resource usage |
 //! | `etc`, `resolv_conf` | The files that tasks see in `/etc` |
+//! | `docker_socket` | The socket of the read-only Docker API |
 //! | `workload` | The API sockets of tasks with a workload identity |
 //! | `null` | An executor that runs nothing |
 
 mod adopt;
 pub(super) mod config;
 pub mod deadlines;
+mod docker_socket;
 mod etc;
 mod health;
 pub mod logs;

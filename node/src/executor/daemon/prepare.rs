@@ -58,6 +58,7 @@ impl Supervisor {
     }
 
     fn check_host(&self, spec: &TaskSpec) -> Result<(), String> {
+        let spec = &*super::docker_socket::without_missing_socket(spec);
         let (config, container) = (&self.config, &spec.container);
         if let Some(unsupported) = config.remap.and_then(|_| userns::unsupported_option(container)) {
             return Err(unsupported);

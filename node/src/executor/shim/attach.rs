@@ -31,6 +31,20 @@ pub struct AttachedClients {
     pending: Vec<u8>,
     /// The task's terminal, if it has one.
     terminal: Option<OwnedFd>,
+    mode: InputMode,
+}
+
+/// Who may write to the task's standard input, and when it closes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum InputMode {
+    /// Any client may write, and the input stays open for the next one.
+    Shared,
+    /// The first client that offers input will own it.
+    Reserved,
+    /// One client owns the input. That client reads the output from the log, so slow reading cannot cut its input off.
+    Owned,
+    /// The owner has finished. The input closes once the task has accepted all of it.
+    Closing,
 }
 
 struct AttachedClient {
@@ -38,15 +52,18 @@ struct AttachedClient {
     decoder: Decoder,
     out: Vec<u8>,
     sends_input: bool,
+    owns_input: bool,
     gone: bool,
 }
 
 impl AttachedClients {
-    pub fn new(input: Option<OwnedFd>, terminal: Option<OwnedFd>) -> io::Result<Self> {
+    /// With `is_once`, the input closes when that of the first client ends.
+    pub fn new(input: Option<OwnedFd>, terminal: Option<OwnedFd>, is_once: bool) -> io::Result<Self> {
         if let Some(input) = &input {
             fcntl(input.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         }
-        Ok(Self { clients: Vec::new(), input: input.map(File::from), pending: Vec::new(), terminal })
+        let mode = if is_once { InputMode::Reserved } else { InputMode::Shared };
+        Ok(Self { clients: Vec::new(), input: input.map(File::from), pending: Vec::new(), terminal, mode })
     }
 
     /// Adds a client that arrived through the control socket.
@@ -56,6 +73,7 @@ impl AttachedClients {
             decoder: Decoder::default(),
             out: Vec::new(),
             sends_input: false,
+            owns_input: false,
             gone: false,
         });
     }
@@ -79,7 +97,7 @@ impl AttachedClients {
             Stream::Stderr => Frame::ErrorOutput(bytes),
         };
         let encoded = frame.encode();
-        self.clients.iter_mut().for_each(|client| client.send(&encoded));
+        self.clients.iter_mut().filter(|client| !client.owns_input).for_each(|client| client.send(&encoded));
     }
 
     /// Reads from all clients and forwards their input. Returns the signals that they sent for the task.
@@ -94,25 +112,39 @@ impl AttachedClients {
                 }
             }
         }
+        if clients.iter().any(|client| client.owns_input && client.gone) {
+            self.end_input();
+        }
         clients.retain(|client| !client.gone);
         self.clients = clients;
         self.write_input();
+        if self.mode == InputMode::Closing && self.pending.is_empty() {
+            self.input = None;
+        }
         signals
     }
 
     fn take(&mut self, client: &mut AttachedClient, frame: Frame, signals: &mut Vec<i32>) {
         match frame {
             Frame::Open(Open::Attach { input, size }) => {
-                client.sends_input = input;
+                client.sends_input = input && matches!(self.mode, InputMode::Shared | InputMode::Reserved);
+                if input && self.mode == InputMode::Reserved {
+                    (self.mode, client.owns_input) = (InputMode::Owned, true);
+                }
                 size.iter().for_each(|size| self.resize(*size));
             }
             Frame::Resize(size) => self.resize(size),
             Frame::Input(bytes) if client.sends_input && self.input.is_some() => self.pending.extend(bytes),
             Frame::Signal(number) => signals.push(i32::from(number.min(64))),
-            // The task's input stays open for the next client.
+            Frame::InputEnd if client.owns_input => self.end_input(),
             Frame::Input(_) | Frame::InputEnd => {}
             _ => client.gone = true,
         }
+    }
+
+    /// Handles the end of the owner's input. A terminal has no end of file, so it stays open for other clients.
+    fn end_input(&mut self) {
+        self.mode = if self.terminal.is_some() { InputMode::Shared } else { InputMode::Closing };
     }
 
     fn resize(&self, size: Size) {

@@ -1,10 +1,10 @@
 //! The server side of a shim's control socket. Its clients are daemons of any version and log followers.
 
-use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::io::{self, IoSlice, Read, Write};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 
-use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use nix::sys::socket::{ControlMessage, MsgFlags, getsockopt, sendmsg, sockopt::PeerCredentials};
 
 use crate::executor::task::control::{LINE_BYTES_MAX, Request, Response, State, line};
 use crate::executor::task::dir::VERSION;
@@ -19,6 +19,8 @@ pub struct ControlServer {
     state: State,
     /// The task has exited, and the exit is about to be reported.
     pub over: bool,
+    /// The task's socket for the Docker API. The daemon accepts its connections.
+    pub docker_socket: Option<UnixListener>,
 }
 
 struct ControlClient {
@@ -41,7 +43,7 @@ pub enum Action {
 
 impl ControlServer {
     pub fn new(listener: UnixListener) -> Self {
-        Self { listener, clients: Vec::new(), state: State::Starting, over: false }
+        Self { listener, clients: Vec::new(), state: State::Starting, over: false, docker_socket: None }
     }
 
     /// Returns the descriptors to poll, starting with the listener.
@@ -85,6 +87,10 @@ impl ControlServer {
             for request in client.receive() {
                 if self.over && matches!(request, Request::Attach) {
                     client.send(&line(&Response::Refused { reason: "the task is not running".into() }));
+                    continue;
+                }
+                if let (Request::DockerSocket, Some(socket)) = (&request, &self.docker_socket) {
+                    client.pass(socket);
                     continue;
                 }
                 actions.extend(client.respond(request, &self.state));
@@ -157,6 +163,7 @@ impl ControlClient {
             Request::Renew { until_ms } => (Response::Done, Some(Action::Renew { until_ms })),
             Request::Kill { signal } if (1..=64).contains(&signal) => (Response::Done, Some(Action::Kill { signal })),
             Request::Kill { signal } => (Response::Refused { reason: format!("invalid signal number {signal}") }, None),
+            Request::DockerSocket => (Response::Refused { reason: "the task has no Docker socket".into() }, None),
             Request::Unknown => {
                 (Response::Refused { reason: "the task's shim does not support this request".into() }, None)
             }
@@ -172,6 +179,13 @@ impl ControlClient {
             self.awaits = None;
             self.send(&line(&Response::Output { end }));
         }
+    }
+
+    /// Sends a copy of a socket's descriptor.
+    fn pass(&mut self, socket: &UnixListener) {
+        let (done, descriptors) = (line(&Response::Done), [socket.as_raw_fd()]);
+        let (data, rights) = ([IoSlice::new(&done)], [ControlMessage::ScmRights(&descriptors)]);
+        self.gone |= sendmsg::<()>(self.stream.as_raw_fd(), &data, &rights, MsgFlags::MSG_NOSIGNAL, None).is_err();
     }
 
     /// Sends a response without blocking. A client that does not read is disconnected.

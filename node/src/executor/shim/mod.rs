@@ -93,6 +93,7 @@ fn run(dir: &TaskDir) -> io::Result<()> {
     dir.reserve_exit()?;
     let hierarchies = Hierarchies::find()?;
     let mut control = ControlServer::new(listener);
+    control.docker_socket = plan.docker_api.is_some().then(|| dir.listen_docker()).transpose()?;
 
     let exit = match start(dir, &plan, secrets, &mut shim_info, &hierarchies) {
         Ok(task) => {
@@ -206,7 +207,7 @@ fn start(
         [&stdout_in, &stderr_in].into_iter().try_for_each(own)?;
         Streams { stdin, stdout: stdout_in, stderr: stderr_in }
     };
-    let attached = AttachedClients::new(input, terminal).map_err(describe)?;
+    let attached = AttachedClients::new(input, terminal, plan.container.stdin_once).map_err(describe)?;
     hierarchies.hold(&plan.cgroup).map_err(|error| format!("cannot create the task's cgroup: {error}"))?;
     let made = container::create(dir, plan, &root, &prepared, users.as_ref(), process, streams);
     let mut created = made.map_err(|error| format!("cannot create the container: {error}"))?;

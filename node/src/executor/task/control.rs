@@ -45,6 +45,8 @@ pub enum Request {
     },
     /// Attaches to the task's streams. After `done`, the connection carries [`rialto_protocol::api::session`] frames.
     Attach,
+    /// Requests the task's socket for the Docker API. `done` carries its descriptor as ancillary data.
+    DockerSocket,
     #[serde(other)]
     Unknown,
 }

@@ -16,7 +16,7 @@ use nix::sys::signal::Signal;
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::access::Role;
 use rialto_protocol::model::health::HealthCheck;
-use rialto_protocol::model::{Container, Health};
+use rialto_protocol::model::{Container, Health, TaskSpec};
 use rialto_storage::state_file::{self, Integrity};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -31,6 +31,9 @@ pub const VERSION: u32 = 1;
 
 /// The name of the socket in [`TaskDir::api`].
 pub const API_SOCKET: &str = "rialto.sock";
+
+/// The name of the socket of the read-only Docker API.
+const DOCKER_SOCKET: &str = "docker.sock";
 
 /// The space reserved for `exit.json`. It is enough for a reason of a few sentences.
 const EXIT_BYTES: usize = 4_096;
@@ -85,6 +88,9 @@ pub struct Plan {
     /// The identity with which the task calls the API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload: Option<Workload>,
+    /// The identity with which the task calls the read-only Docker API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub docker_api: Option<Workload>,
 }
 
 /// A task's workload identity.
@@ -94,6 +100,13 @@ pub struct Workload {
     /// The task's name, `APP.SERVICE.SLOT`.
     pub task: String,
     pub role: Role,
+}
+
+impl Workload {
+    /// The identity of a task with this role.
+    pub(crate) fn of(spec: &TaskSpec, role: Role) -> Self {
+        Self { namespace: spec.task.app.namespace.clone(), task: spec.task.to_string(), role }
+    }
 }
 
 /// A task's lease (`lease.json`). The daemon writes it on each renewal, before it notifies the shim.
@@ -315,6 +328,19 @@ impl TaskDir {
         Ok(listener)
     }
 
+    /// Returns the path of the socket of the read-only Docker API.
+    pub(crate) fn docker_socket(&self) -> PathBuf {
+        self.0.join(DOCKER_SOCKET)
+    }
+
+    /// Binds the socket of the read-only Docker API, with the same access as [`TaskDir::listen_api`].
+    pub(crate) fn listen_docker(&self) -> io::Result<UnixListener> {
+        let _ = fs::remove_file(self.docker_socket());
+        let listener = self.with_short_path(DOCKER_SOCKET, UnixListener::bind)?;
+        fs::set_permissions(self.docker_socket(), fs::Permissions::from_mode(0o666))?;
+        Ok(listener)
+    }
+
     /// Connects to the control socket. Fails if no shim is running.
     pub fn connect(&self) -> io::Result<UnixStream> {
         self.with_short_path("control.sock", UnixStream::connect)
@@ -393,6 +419,7 @@ impl TaskDir {
         for dir in ["upper", "work", "volumes", "api"] {
             let _ = remove_tree(&self.0.join(dir));
         }
+        let _ = fs::remove_file(self.docker_socket());
         let _ = fs::remove_file(self.0.join("control.sock"));
     }
 

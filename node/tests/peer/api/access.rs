@@ -76,6 +76,7 @@ const EXPECTED: &str = "
     POST   /v1/machines/{machine}/confirm     cluster  peer
     POST   /v1/machines/{machine}/declare-off cluster
     POST   /v1/machines/{machine}/drain       cluster  peer
+    PATCH  /v1/machines/{machine}/labels      cluster  peer
     POST   /v1/machines/{machine}/undrain     cluster  peer
     GET    /v1/namespaces                     user
     POST   /v1/namespaces                     cluster

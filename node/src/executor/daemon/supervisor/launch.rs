@@ -15,6 +15,7 @@ use rialto_protocol::model::{Guard, Subnet, TaskSpec};
 use tracing::warn;
 
 use super::{SecretFiles, Supervisor};
+use crate::executor::daemon::docker_socket;
 use crate::executor::daemon::logs::LOG_BYTES_MAX;
 use crate::executor::daemon::shim_client::ShimClient;
 use crate::executor::daemon::{etc, resolv_conf};
@@ -55,6 +56,7 @@ impl Supervisor {
         image: Image,
         secrets: &SecretFiles,
     ) -> io::Result<ShimClient> {
+        let spec = &*docker_socket::without_missing_socket(spec);
         let etc = refresh_etc(&self.config.data);
         let dir = self.dir(claim);
         dir.create()?;
@@ -77,6 +79,7 @@ impl Supervisor {
             plan.names = Some(resolv_conf::write(dir.path(), spec, &plan.hostname, address)?);
         }
         self.add_workload(claim, spec, &mut plan)?;
+        docker_socket::add_to_plan(&dir, spec, &mut plan);
         dir.write_plan(&plan)?;
         if plan.leased {
             let none = || io::Error::other("the task needs a lease and has none");
@@ -101,6 +104,7 @@ impl Supervisor {
             .spawn()?;
         // Reap the shim even if this executor is dropped.
         self.runtime.spawn(async move { shim.wait().await });
+        self.serve_docker_api(claim, &plan);
         ShimClient::over(connection)
     }
 
@@ -145,6 +149,7 @@ impl Supervisor {
             listens: spec.listens.clone(),
             leased: spec.guard == Some(Guard::Lease),
             workload: None,
+            docker_api: None,
         }
     }
 }

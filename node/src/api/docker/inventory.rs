@@ -1,0 +1,217 @@
+//! The services and tasks of one namespace, with the names, IDs and labels that they have in the Docker API.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use rialto_protocol::api::MachineRow;
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::metadata::exposed_ports;
+use rialto_protocol::model::{Claim, ClaimState, Range, ServiceSpec};
+use rialto_protocol::view::{AppClaims, View};
+use serde::Deserialize;
+
+/// The network of the tasks that use their machine's address.
+pub const HOST_NETWORK: &str = "host";
+/// The label by which `docker stack` groups services.
+const STACK_LABEL: &str = "com.docker.stack.namespace";
+
+pub type Labels = BTreeMap<String, String>;
+/// An image's name and digest.
+pub type ImageKey = (String, Option<String>);
+pub type Images = BTreeMap<ImageKey, Arc<Image>>;
+
+/// The part of an image's configuration that containers inherit and that holds no secrets.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Image {
+    exposed_ports: Vec<String>,
+    labels: Labels,
+}
+
+/// The data that is copied from the brain.
+pub struct Snapshot {
+    cluster: Cluster,
+    apps: Vec<AppClaims>,
+}
+
+pub struct Cluster {
+    pub id: String,
+    pub namespace: String,
+    pub machines: Vec<MachineRow>,
+    /// The address range of the task network.
+    pub range: Option<Range>,
+}
+
+pub struct Inventory {
+    pub cluster: Cluster,
+    pub services: Vec<Service>,
+    pub images: Images,
+    /// Whether the configuration of every image in use is known.
+    pub is_complete: bool,
+}
+
+pub struct Service {
+    pub id: String,
+    /// `APP_SERVICE`, as in a stack.
+    pub name: String,
+    pub spec: ServiceSpec,
+    pub labels: Labels,
+    pub container_labels: Labels,
+    pub networks: Vec<String>,
+    /// The tasks, with those that run first.
+    pub tasks: Vec<Task>,
+}
+
+/// A task and its container.
+pub struct Task {
+    pub id: String,
+    /// The task's ID followed by a hash of its labels and ports. In Docker those change only with a new container, so
+    /// clients read them again only for a new ID.
+    pub container_id: String,
+    pub container_name: String,
+    pub labels: Labels,
+    pub claim: Claim,
+    pub node_id: String,
+    pub address: Option<IpAddr>,
+    pub networks: Vec<String>,
+    /// The ports that the task listens on and their protocols, each with its published port.
+    pub ports: BTreeMap<(u16, String), Option<u16>>,
+}
+
+impl Snapshot {
+    pub fn read(view: View<'_>, namespace: String) -> Self {
+        let machines = view.machines().into_iter().filter(|machine| machine.state != "left").collect();
+        let range = view.network_machines().own.map(|(range, _)| range);
+        Self {
+            cluster: Cluster { id: view.cluster_id().hex(), namespace, machines, range },
+            apps: view.apps_with_claims(),
+        }
+    }
+
+    /// The images of the services that have a running task.
+    pub fn images(&self) -> BTreeSet<ImageKey> {
+        let running = self.apps.iter().flat_map(|app| {
+            let claims = app.claims.iter().filter(|(_, claim)| claim.state == ClaimState::Running);
+            claims.filter_map(|(_, claim)| app.spec.services.get(&claim.task.service))
+        });
+        running.filter(|spec| spec.image != "host").map(image_key).collect()
+    }
+}
+
+fn image_key(spec: &ServiceSpec) -> ImageKey {
+    (spec.image.clone(), spec.image_digest.clone())
+}
+
+impl Inventory {
+    pub fn new(snapshot: Snapshot, images: Images) -> Self {
+        let is_complete = snapshot.images().iter().all(|key| images.contains_key(key));
+        let Snapshot { cluster, apps } = snapshot;
+        let unknown = Image::default();
+        let mut services = Vec::new();
+        for app in &apps {
+            for (name, spec) in &app.spec.services {
+                let image = images.get(&image_key(spec)).map_or(&unknown, |image| &**image);
+                let mut service = Service::new(&cluster, &app.name, name, spec);
+                let claims = app.claims.iter().filter(|(_, claim)| claim.task.service == *name);
+                service.tasks =
+                    claims.map(|(owner, claim)| Task::new(&cluster, &service, image, owner, claim)).collect();
+                service.tasks.sort_by_key(|task| !task.is_running());
+                services.push(service);
+            }
+        }
+        Self { cluster, services, images, is_complete }
+    }
+
+    pub fn tasks(&self) -> impl Iterator<Item = (&Service, &Task)> {
+        self.services.iter().flat_map(|service| service.tasks.iter().map(move |task| (service, task)))
+    }
+}
+
+impl Cluster {
+    /// A stable ID for an object of the namespace, of 64 hexadecimal digits.
+    pub fn id_of(&self, kind: &str, name: &str) -> String {
+        blake3::hash(format!("{} {} {kind} {name}", self.id, self.namespace).as_bytes()).to_hex().to_string()
+    }
+
+    /// The prefix length of the addresses in a network.
+    pub fn prefix_length(&self, network: &str) -> u8 {
+        // The task half of the range has a prefix that is one bit longer.
+        self.range.filter(|_| network != HOST_NETWORK).map_or(32, |range| range.tasks().1 - 1)
+    }
+}
+
+/// The IP address of a machine.
+pub fn address_of(machine: &MachineRow) -> Option<IpAddr> {
+    Some(machine.address.as_ref()?.parse::<SocketAddr>().ok()?.ip())
+}
+
+impl Service {
+    fn new(cluster: &Cluster, app: &str, name: &str, spec: &ServiceSpec) -> Self {
+        let full_name = format!("{app}_{name}");
+        let mut labels = spec.metadata.deploy_labels.clone();
+        labels.insert(STACK_LABEL.into(), app.into());
+        let mut container_labels = spec.metadata.labels.clone();
+        container_labels.insert(STACK_LABEL.into(), app.into());
+        container_labels.insert("com.docker.compose.project".into(), app.into());
+        container_labels.insert("com.docker.compose.service".into(), name.into());
+        Self {
+            id: cluster.id_of("service", &format!("{app}/{name}"))[..25].into(),
+            name: full_name,
+            spec: spec.clone(),
+            labels,
+            container_labels,
+            networks: super::networks::of_service(app, spec),
+            tasks: Vec::new(),
+        }
+    }
+}
+
+impl Task {
+    fn new(cluster: &Cluster, service: &Service, image: &Image, owner: &PeerId, claim: &Claim) -> Self {
+        let (id, node_id, task) = (claim.id.hex(), owner.hex(), &claim.task);
+        let mut labels = image.labels.clone();
+        labels.extend(service.container_labels.clone());
+        labels.insert("com.docker.compose.container-number".into(), task.slot.clone());
+        labels.insert("com.docker.swarm.node.id".into(), node_id.clone());
+        labels.insert("com.docker.swarm.service.name".into(), service.name.clone());
+        let ports = ports(&service.spec, image, claim);
+        let hash = blake3::hash(format!("{labels:?} {ports:?}").as_bytes()).to_hex();
+        let (address, networks) = match claim.address {
+            Some(address) => (Some(address.into()), service.networks.clone()),
+            None => {
+                let machine = cluster.machines.iter().find(|machine| machine.id == node_id);
+                (machine.and_then(address_of), vec![HOST_NETWORK.into()])
+            }
+        };
+        Self {
+            container_id: format!("{id}{}", &hash[..32]),
+            container_name: format!("{}-{}-{}", task.app.name, task.service, task.slot),
+            address: address.filter(|_| !claim.state.has_ended()),
+            claim: claim.clone(),
+            id,
+            labels,
+            node_id,
+            networks,
+            ports,
+        }
+    }
+
+    /// Whether the task runs and is not about to stop. A proxy must stop using a task while it drains.
+    pub fn is_running(&self) -> bool {
+        self.claim.state == ClaimState::Running
+    }
+}
+
+fn ports(spec: &ServiceSpec, image: &Image, claim: &Claim) -> BTreeMap<(u16, String), Option<u16>> {
+    let exposed = exposed_ports(&spec.metadata.expose).chain(exposed_ports(&image.exposed_ports));
+    let mut ports: BTreeMap<_, _> = exposed.map(|(port, protocol)| ((port, protocol.to_string()), None)).collect();
+    // On the host network, a service without `ports` gets one port. It matters only if the service names no other.
+    if ports.is_empty() || spec.ports.iter().any(|port| port.container > 0) {
+        for port in &claim.ports {
+            let own = if claim.address.is_some() { port.container } else { port.host };
+            ports.insert((own, port.protocol.clone()), Some(port.host));
+        }
+    }
+    ports
+}
