@@ -67,7 +67,7 @@ fn third_party_files_pass_or_report_the_position_of_each_error() {
             );
         }
     }
-    assert!(passed >= 4 && refused >= 10, "{passed} passed, {refused} were refused");
+    assert!(passed >= 10 && refused >= 1, "{passed} passed, {refused} were refused");
 }
 
 #[test]

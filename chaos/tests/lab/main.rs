@@ -10,6 +10,7 @@ mod lab_backup;
 mod lab_clients;
 mod lab_clones;
 mod lab_commands;
+mod lab_compose_options;
 mod lab_container_access;
 mod lab_corruption;
 mod lab_dns;

@@ -155,7 +155,6 @@ fn unescaped(text: &str) -> String {
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('\\') {
         read.push_str(before);
-        rest = after;
         if let Some((_, meaning)) = ESCAPES.iter().find(|(letter, _)| after.starts_with(*letter)) {
             read.push_str(meaning);
             rest = &after[1..];

@@ -21,31 +21,8 @@ impl Inputs for ReferencedFiles {
 }
 
 /// The keys for which each file is rejected. Files that are not listed must parse.
-const REFUSED: [(&str, &[&str]); 17] = [
-    ("angular_compose.yaml", &["services.web.build", "services.web.volumes"]),
-    ("aspnet-mssql_compose.yaml", &["services.web.build"]),
-    ("elasticsearch-logstash-kibana_compose.yaml", &["services.logstash.volumes"]),
-    ("flask-redis_compose.yaml", &["services.web.build", "services.web.volumes"]),
-    ("nginx-aspnet-mysql_compose.yaml", &["services.backend.build", "services.proxy.build"]),
-    ("nginx-flask-mysql_compose.yaml", &["services.backend.build", "services.proxy.build"]),
-    ("nginx-golang-postgres_compose.yaml", &["services.backend.build", "services.proxy.volumes.source"]),
-    ("nginx-nodejs-redis_compose.yaml", &["services.web1.build", "services.web2.build", "services.nginx.build"]),
-    ("pihole-cloudflared-DoH_compose.yaml", &["services.cloudflared.networks.dns-net.ipv4_address"]),
-    ("prometheus-grafana_compose.yaml", &["services.grafana.volumes", "services.prometheus.volumes"]),
-    (
-        "react-express-mysql_compose.yaml",
-        &["services.backend.build", "services.backend.volumes", "services.frontend.build", "services.frontend.volumes"],
-    ),
-    ("react-nginx_compose.yaml", &["services.frontend.build"]),
-    ("sparkjava-mysql_compose.yaml", &["services.backend.build"]),
-    ("spring-postgres_compose.yaml", &["services.backend.build"]),
-    ("vuejs_compose.yaml", &["services.web.build", "services.web.volumes"]),
-    (
-        "wasmedge-mysql-nginx_compose.yml",
-        &["services.backend.platform", "services.backend.runtime", "services.frontend.volumes"],
-    ),
-    ("wordpress-mysql_compose.yaml", &[]),
-];
+const REFUSED: [(&str, &[&str]); 1] =
+    [("wasmedge-mysql-nginx_compose.yml", &["services.backend.platform", "services.backend.runtime"])];
 
 #[test]
 fn corpus_files_parse_or_are_rejected_for_the_expected_keys() {

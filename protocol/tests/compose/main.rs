@@ -11,6 +11,7 @@ mod expansion;
 mod multiple_files;
 mod mutations;
 mod schema;
+mod syntax;
 
 use std::path::{Path, PathBuf};
 

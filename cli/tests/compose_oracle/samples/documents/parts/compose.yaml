@@ -1,0 +1,2 @@
+services:
+  part: {image: web, env_file: part.env}
