@@ -173,7 +173,7 @@ pub struct Run {
     /// Set an environment variable; a name without a value copies it from your environment.
     #[arg(short, long, value_name = "K=V", action = ArgAction::Append, value_parser = variable)]
     pub env: Vec<Variable>,
-    /// Publish a port, such as `80`, `8080:80` or `5353:53/udp`.
+    /// Publish a port, such as `80`, `8080:80`, `127.0.0.1:8080:80` or `5353:53/udp`.
     #[arg(short, long, value_name = "PORT", action = ArgAction::Append, value_parser = compose::port)]
     pub publish: Vec<PortSpec>,
     /// Network mode; `host` shares the machine's network namespace.

@@ -147,7 +147,7 @@ impl Run {
 }
 
 fn fixed_port() -> PortSpec {
-    PortSpec { container: 80, host: Some(7_999), mode: PortMode::Host, protocol: "tcp".into(), name: None }
+    PortSpec { container: 80, host: Some(7_999), mode: PortMode::Host, protocol: "tcp".into(), ..PortSpec::default() }
 }
 
 fn running(world: &World) -> usize {

@@ -232,8 +232,13 @@ impl Workload {
             web.replicas = replicas.min((self.machines as u32 / 2).max(1));
             self.next_port += 1;
             let host = Some(self.next_port);
-            web.ports =
-                vec![PortSpec { container: 80, host, mode: PortMode::Host, protocol: "tcp".into(), name: None }];
+            web.ports = vec![PortSpec {
+                container: 80,
+                host,
+                mode: PortMode::Host,
+                protocol: "tcp".into(),
+                ..PortSpec::default()
+            }];
         } else if self.rng.chance(0.5) {
             web.ports = vec![PortSpec { container: 81, host: None, protocol: "tcp".into(), ..PortSpec::default() }];
         }

@@ -1,7 +1,7 @@
 //! `rialto port`: lists the published ports of running tasks.
 
 use rialto_client::Client;
-use rialto_protocol::api::{ErrorCode, MachineRow, TaskRow, listed};
+use rialto_protocol::api::{ErrorCode, MachineRow, PortRow, TaskRow, listed};
 use serde::Serialize;
 
 use crate::args::Port;
@@ -15,7 +15,7 @@ struct Row {
     task: String,
     container: u16,
     protocol: String,
-    /// The machine's address, or `*` for a port published on every machine.
+    /// The address in `ports`, else the machine's address, or `*` for a port published on every machine.
     address: String,
     host: u16,
 }
@@ -79,15 +79,20 @@ fn host_of(address: &str) -> Option<String> {
     Some(host.trim_start_matches('[').trim_end_matches(']').to_string())
 }
 
+/// Returns a row for each port, also for those of a range.
 fn rows(row: &TaskRow, address: &str) -> Vec<Row> {
-    let of = |port: &rialto_protocol::api::PortRow| Row {
+    let of = |port: &PortRow, offset: u16| Row {
         task: row.task.clone(),
-        container: if port.container == 0 { port.host } else { port.container },
+        container: (if port.container == 0 { port.host } else { port.container }).saturating_add(offset),
         protocol: port.protocol.clone(),
-        address: if port.ingress { "*".to_string() } else { address.to_string() },
-        host: port.host,
+        address: match port.host_ip {
+            Some(ip) => ip.to_string(),
+            None if port.ingress => "*".to_string(),
+            None => address.to_string(),
+        },
+        host: port.host.saturating_add(offset),
     };
-    row.ports.iter().map(of).collect()
+    row.ports.iter().flat_map(|port| (0..=port.following).map(move |offset| of(port, offset))).collect()
 }
 
 fn line(row: &Row, one: bool) -> String {

@@ -1,8 +1,11 @@
 //! `rialto ps`: lists tasks.
 
+use std::net::IpAddr;
+
 use futures::{StreamExt, TryStreamExt, stream};
 use rialto_client::{Client, Error};
 use rialto_protocol::api::{Envelope, ErrorCode, TaskRow, Tasks};
+use rialto_protocol::model::ports::numbers_text;
 use serde_json::json;
 
 use super::watch;
@@ -115,13 +118,15 @@ pub fn state(row: &TaskRow) -> String {
 
 fn ports(row: &TaskRow) -> String {
     let shown = row.ports.iter().map(|port| {
-        let mut text = if port.container == 0 || port.container == port.host {
-            port.host.to_string()
-        } else {
-            format!("{}:{}", port.host, port.container)
+        let mut text = match port.host_ip {
+            Some(IpAddr::V4(ip)) => format!("{ip}:"),
+            Some(IpAddr::V6(ip)) => format!("[{ip}]:"),
+            None if port.ingress => "*:".into(),
+            None => String::new(),
         };
-        if port.ingress {
-            text = format!("*:{text}");
+        text += &numbers_text(port.host, port.following);
+        if port.container != 0 && port.container != port.host {
+            text += &format!(":{}", numbers_text(port.container, port.following));
         }
         if port.protocol != "tcp" {
             text += &format!("/{}", port.protocol);
@@ -144,6 +149,8 @@ mod tests {
             container,
             protocol: protocol.into(),
             ingress: host == 8080,
+            host_ip: None,
+            following: 0,
         };
         let row = TaskRow {
             task: "shop.web.1".into(),

@@ -140,7 +140,7 @@ pub struct StatsRow {
     pub sent_bytes: Option<u64>,
 }
 
-/// One published port.
+/// One published port or port range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PortRow {
     pub name: Option<String>,
@@ -150,6 +150,16 @@ pub struct PortRow {
     /// Whether the port is published on every machine.
     #[serde(default)]
     pub ingress: bool,
+    /// The only address at which the port is published.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_ip: Option<std::net::IpAddr>,
+    /// The number of consecutive ports that follow `host` and `container` in a range.
+    #[serde(default, skip_serializing_if = "is_single")]
+    pub following: u16,
+}
+
+fn is_single(following: &u16) -> bool {
+    *following == 0
 }
 
 /// One line of a streamed run or log (`application/x-ndjson`).

@@ -15,7 +15,7 @@ use crate::model::filesystem::is_tmpfs_option;
 
 /// Removes the container keys from a service's entries and stores their values in `service`.
 pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str, service: &mut ServiceSpec) {
-    let mut container = Container::default();
+    let mut container = Container { gpus: service.container.gpus.take(), ..Container::default() };
     isolation::read(reader, level, path, &mut container);
     let mut take = |key: &str| level.remove(key).map(|entry| (entry.value, join(path, key)));
     if let Some((node, path)) = take("entrypoint")

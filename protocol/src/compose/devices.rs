@@ -1,49 +1,119 @@
-//! Parses reservations of GPUs and other countable resources: `devices` and `generic_resources`.
+//! Parses requests for GPUs and other countable resources: `devices`, `gpus`, `runtime` and `generic_resources`.
+
+use std::collections::BTreeMap;
 
 use super::parse::{Reader, join};
 use super::quantity::shown;
-use super::tree::Node;
+use super::tree::{Entry, Node, Position, Value};
 use super::{RESOURCES_MAX, keys};
-use crate::model::Resources;
+use crate::model::gpus::GpuSelection;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_SHARE, GPU_WHOLE, GPUS, GPUS_MAX, MEMORY_BYTES};
+use crate::model::{Resources, ServiceSpec};
+use crate::placement::score::Demand;
 
+/// The capabilities for which Docker chooses a GPU driver.
+const GPU_CAPABILITIES: [&str; 8] = ["gpu", "nvidia", "compute", "compat32", "graphics", "utility", "video", "display"];
 /// The maximum amount of one countable resource.
 const COUNT_MAX: u64 = 1_000_000_000;
 
-/// Parses `devices`, which reserves whole GPUs: `[{capabilities: [gpu], count: 2}]`.
-pub fn devices(reader: &mut Reader, node: Node, path: &str, amounts: &mut Resources) {
-    read_devices(reader, node, path, amounts, false);
+/// Parses `devices`, which requests GPUs: `[{capabilities: [gpu], count: 2}]`.
+pub fn devices(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec) {
+    read_devices(reader, node, path, service, false);
 }
 
-/// Parses `gpus`, which is like `devices` with the `gpu` capability implied.
-pub fn gpus_of(reader: &mut Reader, node: Node, path: &str, amounts: &mut Resources) {
-    read_devices(reader, node, path, amounts, true);
+/// Parses the keys of a service that request GPUs: `gpus` and `runtime`. Call it after `deploy` and `environment`.
+pub fn of_service(
+    reader: &mut Reader,
+    level: &mut BTreeMap<&'static str, Entry>,
+    path: &str,
+    service: &mut ServiceSpec,
+) {
+    if let Some(Entry { at, value, .. }) = level.remove("gpus") {
+        let path = join(path, "gpus");
+        if matches!(value.value, Value::List(_)) {
+            read_devices(reader, value, &path, service, true);
+        } else if let Some(request) = reader.value(&value, &path, count) {
+            add(reader, at, &path, service, request);
+        }
+    }
+    let Some(entry) = level.remove("runtime") else { return };
+    let path = join(path, "runtime");
+    let has_request = service.container.gpus.is_some() || Demand::of(&service.reservations).wants_gpus();
+    // Images for CUDA set the variable to `all`.
+    let visible = service.environment.get("NVIDIA_VISIBLE_DEVICES").map_or("all", String::as_str);
+    let read = |runtime: &str| match runtime {
+        "runc" | "io.containerd.runc.v2" => Ok(None),
+        "nvidia" if has_request || matches!(visible, "" | "none" | "void") => Ok(None),
+        "nvidia" => {
+            GpuSelection::of(visible.split(',')).map(Some).map_err(|why| format!("NVIDIA_VISIBLE_DEVICES: {why}"))
+        }
+        other => Err(format!("the runtime '{}' is not supported; use runc, or nvidia for GPUs", shown(other))),
+    };
+    if let Some(selection) = reader.value(&entry.value, &path, read).flatten() {
+        add(reader, entry.at, &path, service, Request::Selected(selection));
+    }
 }
 
-fn read_devices(reader: &mut Reader, node: Node, path: &str, amounts: &mut Resources, gpu_implied: bool) {
+/// One request for GPUs.
+enum Request {
+    Count(u64),
+    Selected(GpuSelection),
+}
+
+fn read_devices(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec, gpu_implied: bool) {
     for item in reader.items(node, path, RESOURCES_MAX) {
         let place = item.place;
         let Some(mut level) = reader.level(item, path, &keys::DEVICE) else { continue };
-        let is_gpu = match level.remove("capabilities") {
-            Some(entry) => {
-                // Other capabilities, such as `nvidia` or `compute`, may appear next to `gpu`.
-                let words = reader.words(entry.value, &join(path, "capabilities"), RESOURCES_MAX);
-                words.iter().any(|word| word == "gpu")
-            }
-            None => gpu_implied,
-        };
+        let driver = level.remove("driver").and_then(|entry| reader.text(&entry.value, &join(path, "driver")));
+        let mut words = |key: &'static str| Some(reader.words(level.remove(key)?.value, &join(path, key), GPUS_MAX));
+        let (capabilities, ids) = (words("capabilities").unwrap_or_default(), words("device_ids").unwrap_or_default());
+        let is_gpu = gpu_implied
+            || driver.is_some_and(|driver| driver == "nvidia")
+            || capabilities.iter().any(|word| GPU_CAPABILITIES.contains(&word.as_str()))
+            || ids.iter().any(|id| id.contains("/gpu="));
         if !is_gpu {
             let hint = "set capabilities: [gpu], or use generic_resources for other devices";
             reader.error_with_hint(place, path, "only GPU devices can be reserved here", Some(hint.into()));
             continue;
         }
-        let Some(count) = level.remove("count") else {
-            reader.error(place, &join(path, "count"), "the number of GPUs is required");
-            continue;
+        let request = match (level.remove("count"), ids.is_empty()) {
+            (Some(entry), true) => reader.value(&entry.value, &join(path, "count"), count),
+            (None, true) => Some(Request::Selected(GpuSelection::All)),
+            (None, false) => GpuSelection::of(ids.iter().map(String::as_str))
+                .map(Request::Selected)
+                .map_err(|message| reader.error(place, &join(path, "device_ids"), message))
+                .ok(),
+            (Some(entry), false) => {
+                reader.error(entry.at, &join(path, "count"), "conflicts with device_ids; set only one");
+                None
+            }
         };
-        if let Some(count) = reader.value(&count.value, &join(path, "count"), gpus) {
-            amounts.set(GPUS, amounts.get(GPUS).saturating_add(count));
+        if let Some(request) = request {
+            add(reader, place, path, service, request);
         }
+    }
+}
+
+/// Adds a request to the service's earlier ones.
+fn add(reader: &mut Reader, at: Position, path: &str, service: &mut ServiceSpec, request: Request) {
+    match (request, &mut service.container.gpus) {
+        (Request::Count(count), _) => {
+            service.reservations.set(GPUS, service.reservations.get(GPUS).saturating_add(count))
+        }
+        (Request::Selected(GpuSelection::Ids(more)), Some(GpuSelection::Ids(ids))) => ids.extend(more),
+        (Request::Selected(_), Some(GpuSelection::All)) => {}
+        (Request::Selected(selection), held) => *held = Some(selection),
+    }
+    if service.container.gpus.is_some() && service.reservations.get(GPUS) > 0 {
+        reader.error(at, path, "a number of GPUs cannot be combined with 'all' or device_ids; keep one request");
+    }
+}
+
+/// Parses a number of GPUs. Compose writes `all` as -1.
+fn count(text: &str) -> Result<Request, String> {
+    match text {
+        "all" | "-1" => Ok(Request::Selected(GpuSelection::All)),
+        _ => gpus(text).map(Request::Count).map_err(|message| format!("{message}, or all")),
     }
 }
 

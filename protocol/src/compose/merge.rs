@@ -190,7 +190,7 @@ fn sequence(place: super::tree::Position, value: Value) -> Vec<Node> {
     }
 }
 
-/// The identity of a port: its numbers and protocol.
+/// The identity of a port: its address, numbers and protocol.
 fn port(node: &Node) -> Option<String> {
     match &node.value {
         Value::Scalar(text) => {
@@ -199,8 +199,9 @@ fn port(node: &Node) -> Option<String> {
         }
         Value::Map(_) => {
             let text = |key: &str| node.get(key).and_then(Node::scalar);
-            let published = text("published").map(|port| format!("{port}:")).unwrap_or_default();
-            Some(format!("{published}{}/{}", text("target")?, text("protocol").unwrap_or("tcp")))
+            let prefix = |key: &str| text(key).map(|part| format!("{part}:")).unwrap_or_default();
+            let (address, published) = (prefix("host_ip"), prefix("published"));
+            Some(format!("{address}{published}{}/{}", text("target")?, text("protocol").unwrap_or("tcp")))
         }
         _ => None,
     }

@@ -1,6 +1,7 @@
-//! Parses `ports` in the short syntax (`8080:80/udp`) and the long syntax (`target`, `published`, …).
+//! Parses `ports` in the short syntax (`127.0.0.1:8080:80/udp`) and the long syntax (`target`, `published`, …).
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use super::keys;
@@ -8,93 +9,138 @@ use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{Entry, Node, Value};
 use crate::model::app::is_dns_label;
-use crate::model::limits::PORTS_MAX;
+use crate::model::limits::{PORT_NUMBERS_MAX, PORTS_MAX};
+use crate::model::ports::{address_fault, includes, size_fault};
 use crate::model::{PortMode, PortSpec};
 
+/// One parsed entry.
+struct Parsed {
+    port: PortSpec,
+    /// Whether the entry offers a range of host ports for one container port.
+    has_choice: bool,
+}
+
 /// Parses the ports of a service.
+///
+/// Up to [`PORTS_MAX`] ports get an entry each, which peers of release 0.1.0 understand. More ports stay ranges.
 pub fn read(reader: &mut Reader, node: Node, path: &str) -> Vec<PortSpec> {
     let place = node.place;
-    let items = reader.items(node, path, PORTS_MAX);
     let mut ports: Vec<PortSpec> = Vec::new();
-    for item in items {
+    for item in reader.items(node, path, PORT_NUMBERS_MAX) {
         let at = item.place;
-        let read = match item.value {
-            Value::Map(_) => long(reader, item, path).into_iter().collect(),
-            _ => reader.value(&item, path, short).unwrap_or_default(),
+        let parsed = match item.value {
+            Value::Map(_) => long(reader, item, path),
+            _ => reader.value(&item, path, short),
         };
-        for port in read {
-            match ports.iter().find_map(|other| clash(other, &port)) {
-                Some(clash) => reader.error(at, path, clash),
-                None => ports.push(port),
-            }
+        let Some(Parsed { port, has_choice }) = parsed else { continue };
+        if let Some(host) = port.host.filter(|_| has_choice) {
+            reader.warn(at, path, format!("all tasks are published on port {host}, the first of the host range"));
+        }
+        if ports.len() <= PORTS_MAX
+            && let Err(clash) = add(&mut ports, port)
+        {
+            reader.error(at, path, clash);
         }
     }
-    if ports.len() > PORTS_MAX {
-        reader.error(place, path, format!("a service may have at most {PORTS_MAX} ports"));
+    if let Some(message) = size_fault(&ports) {
+        reader.error(place, path, message);
     }
-    ports
+    match ports.iter().map(PortSpec::count).sum::<usize>() <= PORTS_MAX {
+        true => ports.iter().flat_map(PortSpec::each).collect(),
+        false => ports,
+    }
+}
+
+/// Adds an entry unless an earlier one covers it. An entry that continues the last one extends its range.
+fn add(ports: &mut Vec<PortSpec>, port: PortSpec) -> Result<(), String> {
+    if ports.iter().any(|other| covers(other, &port)) {
+        return Ok(());
+    }
+    ports.retain(|other| !covers(&port, other));
+    if let Some(clash) = ports.iter().find_map(|other| clash(other, &port)) {
+        return Err(clash);
+    }
+    match ports.last_mut() {
+        Some(last) if is_continued_by(last, &port) => last.following += port.following + 1,
+        _ => ports.push(port),
+    }
+    Ok(())
+}
+
+/// Whether `wide` publishes everything that `narrow` does, as `80:80` does for `[::]:80:80`.
+fn covers(wide: &PortSpec, narrow: &PortSpec) -> bool {
+    let Some(offset) = narrow.container.checked_sub(wide.container) else { return false };
+    usize::from(offset) + narrow.count() <= wide.count()
+        && wide.host.map(|host| host.saturating_add(offset)) == narrow.host
+        && (&wide.protocol, wide.mode) == (&narrow.protocol, narrow.mode)
+        && (narrow.name.is_none() || narrow.name == wide.name)
+        && includes(wide.host_ip, narrow.host_ip)
+}
+
+fn is_continued_by(last: &PortSpec, next: &PortSpec) -> bool {
+    let after = |first: u16| usize::from(first) + last.count();
+    after(last.container) == usize::from(next.container)
+        && last.host.map(after) == next.host.map(usize::from)
+        && (&last.protocol, last.mode, last.host_ip) == (&next.protocol, next.mode, next.host_ip)
+        && last.name.is_none()
+        && next.name.is_none()
 }
 
 fn clash(one: &PortSpec, other: &PortSpec) -> Option<String> {
     if one.name.is_some() && one.name == other.name {
         return Some(format!("two ports are named {}", one.name.as_deref().unwrap_or_default()));
     }
-    if one.protocol != other.protocol {
-        return None;
-    }
-    match (one.host, other.host) {
-        (Some(a), Some(b)) if a == b => Some(format!("duplicate host port {a}")),
-        _ if one.container == other.container && one.host == other.host => {
-            Some(format!("duplicate port {}", one.container))
-        }
-        _ => None,
-    }
+    let (one, other) = (one.host_ports()?, other.host_ports()?);
+    one.overlaps(&other).then(|| format!("duplicate host port {}", one.first.max(other.first)))
 }
 
-/// Parses one port in the short syntax: `80` or `8080:80`, optionally followed by `/tcp` or `/udp`.
+/// Parses one entry in the short syntax: `[[ADDRESS:]HOST:]CONTAINER`, optionally followed by `/tcp` or `/udp`. The
+/// ports may be ranges.
 ///
 /// # Errors
 ///
 /// Returns a message that describes the expected syntax.
 pub fn port(text: &str) -> Result<PortSpec, String> {
-    match <[PortSpec; 1]>::try_from(short(text)?) {
-        Ok([port]) => Ok(port),
-        Err(_) => Err(format!("'{}' is a port range; list each port separately", shown(text))),
-    }
+    short(text).map(|parsed| parsed.port)
 }
 
-/// Parses the short syntax and expands ranges such as `8000-8010:80-90`.
-fn short(text: &str) -> Result<Vec<PortSpec>, String> {
-    let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+fn short(text: &str) -> Result<Parsed, String> {
+    let (rest, protocol) = text.split_once('/').unwrap_or((text, ""));
     let protocol = self::protocol(protocol)?;
-    let (host, container) = match numbers.rsplit_once(':') {
-        Some((host, container)) => (Some(host), container),
-        None => (None, numbers),
-    };
-    let host = host.map(|host| host.strip_prefix("0.0.0.0:").unwrap_or(host));
-    if host.is_some_and(|host| host.contains(':') || host.contains('.')) {
-        return Err(format!(
-            "'{}': host addresses are not supported; remove the address to publish on all addresses",
-            shown(text)
-        ));
-    }
-    let containers = range(container)?;
-    let hosts = host.map(range).transpose()?;
-    if hosts.as_ref().is_some_and(|hosts| hosts.len() != containers.len()) {
+    let (rest, container) = rest.rsplit_once(':').unwrap_or(("", rest));
+    let (ip, host) = rest.rsplit_once(':').unwrap_or(("", rest));
+    let (containers, hosts) = (range(container)?, published(host)?);
+    let (container, following) = (*containers.start(), containers.end() - containers.start());
+    let has_choice = hosts.as_ref().is_some_and(|hosts| hosts.len() != containers.len());
+    if has_choice && following > 0 {
         return Err(format!("'{}': the two port ranges differ in length", shown(text)));
     }
-    let of = |(at, container): (usize, u16)| {
-        let host = hosts.as_ref().map(|hosts| hosts.start() + at as u16);
-        PortSpec { container, host, protocol: protocol.clone(), ..PortSpec::default() }
-    };
-    Ok(containers.enumerate().map(of).collect())
+    let (host, host_ip) = (hosts.map(|hosts| *hosts.start()), address(ip)?);
+    Ok(Parsed { port: PortSpec { container, host, protocol, host_ip, following, ..PortSpec::default() }, has_choice })
 }
 
 fn protocol(text: &str) -> Result<String, String> {
-    match text {
-        "tcp" | "udp" => Ok(text.to_string()),
-        other => Err(format!("invalid protocol '{}'; expected tcp or udp", shown(other))),
+    match text.to_ascii_lowercase().as_str() {
+        "" | "tcp" => Ok("tcp".into()),
+        "udp" => Ok("udp".into()),
+        _ => Err(format!("invalid protocol '{}'; expected tcp or udp", shown(text))),
     }
+}
+
+/// Parses a host address. An empty one and `0.0.0.0` mean all addresses.
+fn address(text: &str) -> Result<Option<IpAddr>, String> {
+    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    match bare.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
+        Ok(ip) if ip == Ipv4Addr::UNSPECIFIED => Ok(None),
+        Ok(ip) => address_fault(ip).map_or(Ok(Some(ip)), Err),
+        Err(_) if text.is_empty() => Ok(None),
+        Err(_) => Err(format!("invalid host address '{}'; use an IP address such as 127.0.0.1 or [::1]", shown(text))),
+    }
+}
+
+/// Parses the host ports. The machine picks them if the text is empty or 0.
+fn published(text: &str) -> Result<Option<RangeInclusive<u16>>, String> {
+    if matches!(text, "" | "0") { Ok(None) } else { range(text).map(Some) }
 }
 
 fn number(text: &str) -> Result<u16, String> {
@@ -112,27 +158,29 @@ pub fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
         return Ok(number..=number);
     };
     match (number(from), number(to)) {
-        (Ok(from), Ok(to)) if from <= to && usize::from(to - from) < PORTS_MAX => Ok(from..=to),
-        (Ok(from), Ok(to)) if from <= to => {
-            Err(format!("'{}': a service may have at most {PORTS_MAX} ports", shown(text)))
-        }
+        (Ok(from), Ok(to)) if from <= to => Ok(from..=to),
         _ => Err(format!("invalid port range '{}'; use a range such as 8000-8010", shown(text))),
     }
 }
 
-fn long(reader: &mut Reader, node: Node, path: &str) -> Option<PortSpec> {
+fn long(reader: &mut Reader, node: Node, path: &str) -> Option<Parsed> {
     let place = node.place;
     let level = reader.level(node, path, &keys::PORT)?;
     if !level.contains_key("target") {
         reader.error(place, path, "the port has no target");
     }
-    Some(PortSpec {
-        container: part(reader, &level, path, "target", number)?,
-        host: part(reader, &level, path, "published", number),
+    let container = part(reader, &level, path, "target", number)?;
+    let hosts = part(reader, &level, path, "published", published).flatten();
+    let port = PortSpec {
+        container,
+        host: hosts.as_ref().map(|hosts| *hosts.start()),
         protocol: part(reader, &level, path, "protocol", protocol).unwrap_or_else(|| "tcp".into()),
         name: part(reader, &level, path, "name", name),
         mode: part(reader, &level, path, "mode", mode).unwrap_or_default(),
-    })
+        host_ip: part(reader, &level, path, "host_ip", address).flatten(),
+        following: 0,
+    };
+    Some(Parsed { port, has_choice: hosts.is_some_and(|hosts| hosts.len() > 1) })
 }
 
 /// Parses one key of the long syntax. Returns `None` if it is absent or invalid.

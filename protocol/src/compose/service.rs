@@ -12,7 +12,7 @@ use super::{
 use crate::model::container::OPTIONS_MAX;
 use crate::model::limits::{PORTS_MAX, REPLICAS_MAX, SERVICES_MAX, is_image_name};
 use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES};
-use crate::model::{NetworkMode, PortSpec, PullPolicy, Resources, Restart, ServiceSpec};
+use crate::model::{NetworkMode, PortSpec, PullPolicy, Restart, ServiceSpec};
 
 /// The resource name of the process limit.
 pub const PIDS: &str = "pids";
@@ -169,16 +169,7 @@ fn as_in_deploy(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, 
             _ => reader.error(entry.at, &path, "conflicts with deploy.resources; set only one"),
         }
     }
-    if let Some(entry) = level.remove("gpus") {
-        let path = join(path, "gpus");
-        match entry.value.value {
-            Value::List(_) => devices::gpus_of(reader, entry.value, &path, &mut service.reservations),
-            _ => {
-                let hint = "use gpus: [{count: 2}]";
-                reader.error_with_hint(entry.at, &path, "the number of GPUs is required", Some(hint.into()));
-            }
-        }
-    }
+    devices::of_service(reader, level, path, service);
 }
 
 /// Validates `links`. Services resolve by name without them, and aliases are not supported.
@@ -343,12 +334,12 @@ fn deploy(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec
     let path = join(path, "resources");
     let Some(mut level) = reader.level(entry.value, &path, &keys::RESOURCES) else { return };
     if let Some(entry) = level.remove("limits") {
-        service.limits = amounts(reader, entry.value, &join(&path, "limits"), true);
+        amounts(reader, entry.value, &join(&path, "limits"), true, service);
     }
     let Some(entry) = level.remove("reservations") else { return };
     let path = join(&path, "reservations");
     let place = entry.value.place;
-    service.reservations = amounts(reader, entry.value, &path, false);
+    amounts(reader, entry.value, &path, false, service);
     for (name, word) in [(CPU_MILLIS, "cpus"), (MEMORY_BYTES, "memory")] {
         let limit = service.limits.get(name);
         if limit > 0 && service.reservations.get(name) > limit {
@@ -380,18 +371,17 @@ fn max_attempts(reader: &mut Reader, entry: &Entry, path: &str, service: &mut Se
     }
 }
 
-fn amounts(reader: &mut Reader, node: Node, path: &str, limits: bool) -> Resources {
-    let mut amounts = Resources::default();
+fn amounts(reader: &mut Reader, node: Node, path: &str, limits: bool, service: &mut ServiceSpec) {
     let level = if limits { &keys::LIMITS } else { &keys::RESERVATIONS };
-    let Some(level) = reader.level(node, path, level) else { return amounts };
+    let Some(level) = reader.level(node, path, level) else { return };
     for (key, entry) in level {
         match key {
             "devices" => {
-                devices::devices(reader, entry.value, &join(path, key), &mut amounts);
+                devices::devices(reader, entry.value, &join(path, key), service);
                 continue;
             }
             "generic_resources" => {
-                devices::generic(reader, entry.value, &join(path, key), &mut amounts);
+                devices::generic(reader, entry.value, &join(path, key), &mut service.reservations);
                 continue;
             }
             _ => {}
@@ -405,10 +395,10 @@ fn amounts(reader: &mut Reader, node: Node, path: &str, limits: bool) -> Resourc
         };
         let amount = reader.value(&entry.value, &join(path, key), read);
         if let Some(amount) = amount {
+            let amounts = if limits { &mut service.limits } else { &mut service.reservations };
             amounts.set(dimension, amount);
         }
     }
-    amounts
 }
 
 /// Parses a process limit.

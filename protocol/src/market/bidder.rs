@@ -10,6 +10,7 @@
 mod capacity;
 mod claims;
 mod earmarks;
+mod gpus;
 mod ports;
 mod reclaim;
 #[cfg(test)]

@@ -9,13 +9,16 @@ use serde::{Deserialize, Serialize};
 use super::access::Role;
 use super::autoscale::Autoscale;
 use super::container::Container;
+use super::gpus::SELECTED_SHARE;
 use super::health::OnUnhealthy;
 use super::host_namespace::HostNamespace;
 use super::kind::{Batch, Dependencies, Mode, cycle};
 use super::metadata::Metadata;
 use super::network::{NetworkMode, PortMode};
 use super::placement::{GANG_MAX, OnHeal, PRIORITY_MAX, Placement, TIME_MS_MAX};
-use super::resources::{CPU_MILLIS, MEMORY_BYTES, Resources};
+pub use super::ports::PortSpec;
+use super::ports::reserved;
+use super::resources::{CPU_MILLIS, GPU_SHARE, MEMORY_BYTES, Resources};
 use super::rollout::RolloutPolicy;
 use super::schedule::Schedule;
 use super::singleton::Singleton;
@@ -205,23 +208,6 @@ pub enum OnLost {
     Retry(u32),
 }
 
-/// One entry of `ports:`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct PortSpec {
-    /// The container port from the app file. It is 0 for the implicit port of a service without `ports`.
-    pub container: u16,
-    /// The fixed host port. If `None`, the machine picks one from 20000–29999, which is open on that machine only.
-    #[serde(default)]
-    pub host: Option<u16>,
-    /// Whether a fixed host port is published on every machine or only on the task's.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub mode: PortMode,
-    /// `tcp` or `udp`.
-    pub protocol: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub name: Option<String>,
-}
-
 impl ServiceSpec {
     /// The resources that a machine reserves for one task, including fixed host ports. CPU and memory come from the
     /// reservations, else from the limits, else from the defaults.
@@ -232,8 +218,11 @@ impl ServiceSpec {
         let mut need = self.reservations.clone();
         need.set(CPU_MILLIS, amount(CPU_MILLIS, DEFAULT_CPU_MILLIS));
         need.set(MEMORY_BYTES, amount(MEMORY_BYTES, DEFAULT_MEMORY_BYTES));
-        for host in self.ports.iter().filter(|port| self.takes(port)).filter_map(|port| port.host) {
+        for host in reserved(self.ports.iter().filter(|port| self.takes(port)).filter_map(PortSpec::host_ports)) {
             need.set(Resources::port(host), 1);
+        }
+        if self.container.gpus.is_some() && need.get(GPU_SHARE) == 0 {
+            need.set(GPU_SHARE, SELECTED_SHARE);
         }
         need
     }
@@ -244,6 +233,7 @@ impl ServiceSpec {
     }
 
     /// The service's ingress ports, which are published on every machine, as (host port, protocol, container port).
+    /// A range appears as its first port.
     pub fn ingress(&self) -> impl Iterator<Item = (u16, &str, u16)> {
         let open = self.ports.iter().filter(|port| !self.takes(port));
         open.filter_map(|port| Some((port.host?, port.protocol.as_str(), port.container)))

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::gpus::GpuSelection;
 use super::health::HealthCheck;
 use super::host_namespace::HostNamespace;
 use super::volume::Mounts;
@@ -163,6 +164,10 @@ pub struct Container {
     pub privileged: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DeviceFile>,
+    /// The GPUs that the task uses, if it names them instead of reserving a number of GPUs. The reservation `gpu_milli`
+    /// then applies to each of them. It defaults to 100.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<GpuSelection>,
     /// A name (`SIGQUIT`, `QUIT`) or a number. Default: the image's stop signal, else SIGTERM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
@@ -272,6 +277,9 @@ impl Container {
         }
         if self.working_dir.as_deref().is_some_and(|path| path_fault(path).is_some()) {
             return fault("working_dir", "the working directory must be an absolute path without '..'".into());
+        }
+        if let Some(message) = self.gpus.as_ref().and_then(GpuSelection::fault) {
+            return fault("gpus", message);
         }
         for tmpfs in &self.tmpfs {
             if let Some(message) = path_fault(&tmpfs.path) {

@@ -6,8 +6,12 @@ pub const REPLICAS_MAX: u32 = 100_000;
 pub const MACHINE_LABELS_MAX: usize = 64;
 /// The maximum number of services in one app.
 pub const SERVICES_MAX: usize = 1_000;
-/// The maximum number of ports of one service.
+/// The maximum number of ports and port ranges of one service.
 pub const PORTS_MAX: usize = 100;
+/// The maximum number of ports in all ranges of one service.
+pub const PORT_NUMBERS_MAX: usize = 20_000;
+/// The maximum number of host ports that one task reserves on its machine. Its claim lists each of them.
+pub const RESERVED_PORTS_MAX: usize = 1_000;
 /// The maximum number of constraints of one service.
 pub const CONSTRAINTS_MAX: usize = 32;
 

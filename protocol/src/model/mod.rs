@@ -3,7 +3,8 @@
 //! - Desired state: [`app`], with its parts [`container`], [`health`], [`kind`], [`schedule`], [`singleton`],
 //!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
 //! - Actual state: [`machine`], [`listeners`], [`tls`], [`hardware`], [`task`] and [`event_log`].
-//! - Resources: [`resources`], [`network`], [`volume`], [`filesystem`], [`host_namespace`] and [`secret`].
+//! - Resources: [`resources`], [`gpus`], [`network`], [`ports`], [`volume`], [`filesystem`],
+//!   [`host_namespace`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`], [`access`] and [`pool`].
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
 //! - Queue order: [`rank`].
@@ -19,6 +20,7 @@ pub(crate) mod docker_socket;
 pub mod event_log;
 pub mod filesystem;
 pub(crate) mod format;
+pub mod gpus;
 pub mod hardware;
 pub mod health;
 pub mod host_namespace;
@@ -32,6 +34,7 @@ pub mod network;
 pub mod placement;
 pub mod policy;
 pub mod pool;
+pub mod ports;
 pub mod rank;
 pub mod resources;
 pub mod rollout;

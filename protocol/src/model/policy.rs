@@ -77,7 +77,8 @@ impl Policy {
             return Some(Forbidden::Access(ask.into()));
         }
         let is_allowed = |port: &u16| self.ports.iter().any(|(first, last)| (first..=last).contains(&port));
-        if let Some(port) = service.ports.iter().filter_map(|port| port.host).find(|port| !is_allowed(port)) {
+        let mut fixed = service.ports.iter().filter_map(|port| port.host_ports()).flat_map(|ports| ports.numbers());
+        if let Some(port) = fixed.find(|port| !is_allowed(port)) {
             return Some(Forbidden::Port(port));
         }
         let (lowest, highest) = self.priorities;

@@ -9,6 +9,7 @@ use super::access::Role;
 use super::app::PullPolicy;
 use super::container::Container;
 use super::health::Health;
+pub use super::ports::PortBinding;
 use super::resources::Resources;
 use super::singleton::Guard;
 use crate::base::ids::{BidId, ClaimId, PeerId, TaskId, VolumeId};
@@ -55,22 +56,6 @@ impl ClaimState {
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
-}
-
-/// One port of a running task.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PortBinding {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub name: Option<String>,
-    /// The host port. An `ingress` port is open on every machine.
-    pub host: u16,
-    /// Whether the port is published on every machine, not only on the task's.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub ingress: bool,
-    /// The container port from the app file, or 0 if the file has none.
-    pub container: u16,
-    /// `tcp` or `udp`.
-    pub protocol: String,
 }
 
 /// The value of a `claim` record: a machine's durable commitment to run one task, and the task's status. Only that

@@ -48,8 +48,10 @@ pub struct ServiceNet {
     pub address: Option<Ipv4Addr>,
     /// The sorted addresses of the tasks that serve requests, on all machines.
     pub tasks: Vec<Ipv4Addr>,
-    /// The ports that every machine publishes, as (published port, protocol, task port).
+    /// The single ports that every machine publishes on all addresses, as (published port, protocol, task port).
     pub ingress: Vec<(u16, String, u16)>,
+    /// The other ingress ports: ranges, and ports at one address.
+    pub other_ingress: Vec<PortBinding>,
 }
 
 /// A task on this machine.
@@ -97,8 +99,13 @@ impl View<'_> {
                 if service.address.is_none() && service.ingress().next().is_none() {
                     continue;
                 }
-                let ingress =
-                    service.ingress().map(|(port, protocol, own)| (port, protocol.to_string(), own)).collect();
+                let (mut ingress, mut other_ingress) = (Vec::new(), Vec::new());
+                for port in service.ports.iter().filter(|port| !service.takes(port)) {
+                    match port.host {
+                        Some(host) if port.is_plain() => ingress.push((host, port.protocol.clone(), port.container)),
+                        host => other_ingress.extend(host.map(|host| port.bind(host, true))),
+                    }
+                }
                 let tasks = self.answering(app, name).into_iter().filter_map(|entry| entry.claim.address);
                 let mut tasks: Vec<Ipv4Addr> = tasks.collect();
                 tasks.sort_unstable();
@@ -108,7 +115,13 @@ impl View<'_> {
                     continue;
                 }
                 let net = apps.entry(key(app)).or_default();
-                net.services.push(ServiceNet { name: name.clone(), address: service.address, tasks, ingress });
+                net.services.push(ServiceNet {
+                    name: name.clone(),
+                    address: service.address,
+                    tasks,
+                    ingress,
+                    other_ingress,
+                });
             }
         }
         apps

@@ -1,7 +1,7 @@
 //! The part of the task network's desired state that separates namespaces.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::View;
 use super::network::is_selected;
@@ -41,6 +41,10 @@ pub struct HostPort {
     pub protocol: String,
     /// The task's address and port, or `None` if the task listens on the machine's network.
     pub backend: Option<(Ipv4Addr, u16)>,
+    /// The only address at which the port is published.
+    pub ip: Option<IpAddr>,
+    /// The number of consecutive ports that follow `port` in a range.
+    pub following: u16,
 }
 
 impl View<'_> {
@@ -95,6 +99,8 @@ impl View<'_> {
                         port: port.host,
                         protocol: port.protocol.clone(),
                         backend: claim.address.map(|address| (address, port.container)),
+                        ip: port.host_ip.filter(|_| claim.address.is_some()),
+                        following: port.following,
                     });
                 }
             }

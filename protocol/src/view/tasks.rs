@@ -216,6 +216,9 @@ impl View<'_> {
             container: port.container,
             protocol: port.protocol.clone(),
             ingress: port.ingress,
+            // A task on the host network chooses its address itself.
+            host_ip: port.host_ip.filter(|_| claim.address.is_some()),
+            following: port.following,
         });
         TaskRow {
             machine: Some(self.brain.state().machine_name(&entry.owner)),

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::model::access::Role;
 use crate::model::constraint::Constraint;
+use crate::model::gpus::GpuSelection;
 use crate::model::rank::Rank;
 use crate::model::{Container, Guard, NetworkMode, OnLost, PortSpec, PullPolicy, Resources, ServiceRef};
 
@@ -43,6 +44,9 @@ pub struct Solicit {
     /// The ingress ports. On a machine without a task network, only one task can use each of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
+    /// The GPUs to which the share in `need` applies. Without a selection, the machine chooses one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<GpuSelection>,
     /// Whether the tasks are a gang, placed all together or not at all. Reservations then last longer.
     #[serde(default)]
     pub gang: bool,

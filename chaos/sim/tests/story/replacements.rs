@@ -42,7 +42,7 @@ fn start_first(web: &mut ServiceSpec) {
 }
 
 fn fixed_port() -> PortSpec {
-    PortSpec { container: 80, host: Some(8_443), mode: PortMode::Host, protocol: "tcp".into(), name: None }
+    PortSpec { container: 80, host: Some(8_443), mode: PortMode::Host, protocol: "tcp".into(), ..PortSpec::default() }
 }
 
 fn changed(web: &ServiceSpec, change: impl FnOnce(&mut ServiceSpec)) -> ServiceSpec {

@@ -2,7 +2,8 @@
 
 use rialto_protocol::model::app::{DependencyFault, is_dns_label};
 use rialto_protocol::model::constraint::{Constraint, VALUES_MAX};
-use rialto_protocol::model::limits::{CONSTRAINTS_MAX, PORTS_MAX, REPLICAS_MAX, is_image_name};
+use rialto_protocol::model::limits::{CONSTRAINTS_MAX, REPLICAS_MAX, is_image_name};
+use rialto_protocol::model::ports::{address_fault, size_fault};
 use rialto_protocol::model::resources::{
     CPU_MILLIS, GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, GPUS_MAX, MEMORY_BYTES, PORT_PREFIX,
 };
@@ -109,6 +110,9 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
     check_ports(&service.ports)?;
     check_constraints(&service.constraints)?;
     check_reservations(&service.reservations)?;
+    if service.container.gpus.is_some() && service.reservations.get(GPUS) > 0 {
+        return fault(".container.gpus", "a service either selects its GPUs or reserves a number of them".into());
+    }
     check_limits(&service.limits)?;
     if let Some((field, message)) = service.placement_fault().or_else(|| service.guard_fault()) {
         return fault(&format!(".{field}"), message);
@@ -125,8 +129,8 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
 }
 
 fn check_ports(ports: &[PortSpec]) -> Result<(), Fault> {
-    if ports.len() > PORTS_MAX {
-        return Err((".ports".into(), format!("{} ports exceed the limit of {PORTS_MAX}", ports.len())));
+    if let Some(message) = size_fault(ports) {
+        return Err((".ports".into(), message));
     }
     for (n, port) in ports.iter().enumerate() {
         let fault = |field: &str, message: String| Err((format!(".ports[{n}].{field}"), message));
@@ -136,7 +140,13 @@ fn check_ports(ports: &[PortSpec]) -> Result<(), Fault> {
         if port.host == Some(0) {
             return fault("host", "host port 0 is not valid; omit the host port to have one assigned".into());
         }
-        let same = |other: &PortSpec| port.host.is_some() && other.host == port.host && other.protocol == port.protocol;
+        if port.host.unwrap_or_default().max(port.container).checked_add(port.following).is_none() {
+            return fault("following", "the range ends after port 65535".into());
+        }
+        if let Some(message) = port.host_ip.and_then(address_fault) {
+            return fault("host_ip", message);
+        }
+        let same = |other: &PortSpec| port.host_ports().zip(other.host_ports()).is_some_and(|(a, b)| a.overlaps(&b));
         if ports[..n].iter().any(same) {
             return fault("host", format!("host port {} is listed twice", port.host.unwrap_or_default()));
         }
@@ -197,7 +207,7 @@ fn check_reservations(reservations: &Resources) -> Result<(), Fault> {
             }
             name if name.starts_with(GPU_PREFIX) => {
                 return fault(
-                    "a task cannot select a specific GPU; reserve `gpu` or `gpu_milli`, and the machine assigns one"
+                    "a specific GPU cannot be reserved here; reserve `gpu` or `gpu_milli`, or set `container.gpus`"
                         .into(),
                 );
             }
@@ -296,6 +306,7 @@ mod tests {
             (|s| drop(s.environment.insert("A".into(), "\0".into())), ".environment.A"),
             (|s| s.ports = vec![port(80, "sctp")], ".ports[0].protocol"),
             (|s| s.ports = vec![port(0, "tcp")], ".ports[0].host"),
+            (|s| s.ports = vec![PortSpec { following: 9, ..port(65_530, "tcp") }], ".ports[0].following"),
             (|s| s.ports = vec![port(80, "tcp"), port(80, "tcp")], ".ports[1].host"),
             (|s| s.limits.set("cpu_millis", u64::MAX), ".limits.cpu_millis"),
             (|s| s.reservations.set("Kühe", 1), ".reservations.K\\u{fc}he"),

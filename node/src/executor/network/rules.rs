@@ -316,6 +316,7 @@ mod tests {
                 address: Some(ip("10.216.0.9")),
                 tasks: tasks.clone(),
                 ingress: vec![(8080, "tcp".into(), 80)],
+                other_ingress: Vec::new(),
             }],
             members: BTreeMap::from([(networks[0].clone(), tasks.into_iter().collect())]),
             here: here

@@ -22,6 +22,7 @@ use crate::ledger::store_op::Local;
 use crate::market::bidder::{BidResponse, Images, LocalClaim, NetworkAllocation, Reservation, Waiting};
 use crate::model::app::registry_of;
 use crate::model::container::unallowed;
+use crate::model::ports::reserved;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
 use crate::model::{Claim, ClaimState, Guard, OnLost, PortBinding, Resources, ServiceSpec, TaskSpec};
 use crate::steward::{array, cron};
@@ -91,7 +92,9 @@ impl Brain {
         {
             return BidResponse::Decline(Decline { auction: solicit.auction, reason });
         }
-        let solicit = &match self.within_start_rate(solicit) {
+        let bound = self.agent.bidder.bind_selected_gpus(solicit);
+        let bound = bound.map(|bound| bound.map_or_else(|| solicit.clone(), Arc::new));
+        let solicit = &match bound.and_then(|bound| self.within_start_rate(&bound)) {
             Ok(solicit) => solicit,
             Err(reason) => return BidResponse::Decline(Decline { auction: solicit.auction, reason }),
         };
@@ -281,7 +284,8 @@ impl Brain {
 
     fn claim_for(&mut self, award: &Award, slot: &Slot, mut need: Resources, doors: NetworkAllocation) -> Claim {
         let NetworkAllocation { address, ports } = doors;
-        ports.iter().filter(|port| !port.ingress).for_each(|port| need.set(Resources::port(port.host), 1));
+        let own = ports.iter().filter(|port| !port.ingress).map(PortBinding::host_ports);
+        reserved(own).for_each(|port| need.set(Resources::port(port), 1));
         // The older of two duplicates survives. A clock that was set back must not make this claim the older one.
         let others = self.state.index().slots(&award.app, &award.service).and_then(|slots| slots.get(&slot.slot));
         let last = others.into_iter().flatten().map(|entry| entry.claim.accepted_at).max();

@@ -70,7 +70,11 @@ impl Brain {
             return;
         }
         let request = solicit.auction;
-        let (status, after) = match self.earmark_for(&task, prepare) {
+        let earmarked = self.agent.bidder.bind_selected_gpus(solicit).and_then(|bound| match bound {
+            Some(solicit) => self.earmark_for(&task, &Prepare { solicit, ..prepare.clone() }),
+            None => self.earmark_for(&task, prepare),
+        });
+        let (status, after) = match earmarked {
             Ok((in_place, after)) => {
                 let (revision, until_ms) = (award.revision, self.cx.now().ms + LIFETIME_MS);
                 let (job, is_done) = self.job_for(&task, award, until_ms);

@@ -245,6 +245,12 @@ impl Brain {
             self.require_protocol(PROTOCOL_SAFETY, &feature)?;
         }
         let spec = self.with_supported_docker_options(spec)?;
+        if spec.services.values().flat_map(|service| &service.ports).any(|port| !port.is_plain()) {
+            self.require_protocol(PROTOCOL_SAFETY, "a host address or a large range in ports")?;
+        }
+        if spec.services.values().any(|service| service.container.gpus.is_some()) {
+            self.require_protocol(PROTOCOL_SAFETY, "selecting GPUs with 'all' or by ID")?;
+        }
         let spec = self.with_sizes(&app, spec);
         let spec = self.with_digests(&app, self.with_changed_secrets(&app, self.with_restarts(&app, spec)));
         let spec = self.with_addresses(&app, self.with_times(&app, spec));

@@ -6,7 +6,6 @@
 //! reaches the same result, and a joining machine never displaces one that runs tasks. The loser picks another subnet
 //! and restarts any tasks that it has started.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use super::ResourceState;
@@ -16,6 +15,7 @@ use crate::brain::Brain;
 use crate::brain::context::Context;
 use crate::brain::state::State;
 use crate::model::app::NAMESPACE;
+use crate::model::ports::{Holders, HostPorts};
 use crate::model::{AppSpec, Executor, NetworkMode, Range, Subnet, TaskNetwork};
 use crate::wire::StopReason;
 
@@ -109,24 +109,20 @@ impl Brain {
 
     /// Describes a conflict over a published port, either within the app or with another app.
     pub(in crate::brain) fn port_clash(&self, app: &AppId, spec: &AppSpec) -> Option<String> {
-        let mut seen: Vec<(u16, &str, &str)> = Vec::new();
-        for (name, service) in &spec.services {
-            for (port, protocol, _) in service.ingress() {
-                if let Some((.., other)) = seen.iter().find(|(number, kind, _)| (*number, *kind) == (port, protocol)) {
-                    return Some(format!(
-                        "port {port}/{protocol} is published by both {other} and {name}; change one of them"
-                    ));
-                }
-                seen.push((port, protocol, name));
-            }
-        }
         let mine: Vec<_> =
             spec.services.iter().flat_map(|(name, one)| ports(one).map(move |port| (name, port))).collect();
         if mine.is_empty() {
             // Fast path: most apps publish no port, and there may be thousands of apps.
             return None;
         }
-        let tunnel = mine.iter().find(|(_, (port, protocol, _))| (*port, *protocol) == (TUNNEL_PORT, "udp"));
+        let mut seen = Holders::default();
+        for (name, (port, _)) in mine.iter().filter(|(_, (_, everywhere))| *everywhere) {
+            if let Some(other) = seen.of(port) {
+                return Some(format!("port {port} is published by both {other} and {name}; change one of them"));
+            }
+            seen.add(port.clone(), name);
+        }
+        let tunnel = mine.iter().find(|(_, (port, _))| port.overlaps(&HostPorts::one(TUNNEL_PORT, "udp")));
         if let Some((name, _)) = tunnel.filter(|_| app.namespace != crate::model::app::NAMESPACE) {
             return Some(format!(
                 "port {TUNNEL_PORT}/udp of {name} is reserved for the tunnels between machines; choose another port"
@@ -135,16 +131,15 @@ impl Brain {
         for (other, published) in self.publishers().filter(|(other, _)| *other != app) {
             for (theirs, service) in &published.services {
                 // Two ports conflict only if at least one is published on every machine.
-                for &(name, (number, protocol, everywhere)) in &mine {
-                    let clash = ports(service)
-                        .any(|(port, kind, all)| (port, kind) == (number, protocol) && (all || everywhere));
-                    if clash {
+                let taken: Vec<_> = ports(service).collect();
+                for (name, (port, everywhere)) in &mine {
+                    if taken.iter().any(|(taken, all)| (*all || *everywhere) && taken.overlaps(port)) {
                         let by = match other.namespace == app.namespace {
                             true => format!("app {} (service {theirs})", other.name),
                             false => OTHER_NAMESPACE.into(),
                         };
                         return Some(format!(
-                            "port {number}/{protocol} of {name} is already published by {by}; choose another port"
+                            "port {port} of {name} is already published by {by}; choose another port"
                         ));
                     }
                 }
@@ -168,15 +163,17 @@ impl Brain {
             let services = spec.services.iter().filter(|(_, service)| service.network_mode == NetworkMode::Task);
             services.flat_map(move |(name, service)| {
                 let publisher = [app.namespace.as_str(), app.name.as_str(), name.as_str()];
-                ports(service).map(move |(port, kind, everywhere)| (everywhere, (port, kind), publisher))
+                ports(service).map(move |(port, everywhere)| (everywhere, port, publisher))
             })
         });
         let (open, lent): (Vec<_>, Vec<_>) = published.partition(|(everywhere, ..)| *everywhere);
-        let mut holders = BTreeMap::new();
-        let warnings = open.into_iter().chain(lent).filter_map(|(everywhere, (port, kind), publisher)| {
-            let holder = match everywhere {
-                true => *holders.entry((port, kind)).or_insert(publisher),
-                false => *holders.get(&(port, kind))?,
+        let mut holders = Holders::default();
+        let warnings = open.into_iter().chain(lent).filter_map(|(everywhere, port, publisher)| {
+            let Some(holder) = holders.of(&port).copied() else {
+                if everywhere {
+                    holders.add(port, publisher);
+                }
+                return None;
             };
             let is_shown = only.is_none_or(|only| holder[0] == only || publisher[0] == only);
             (holder != publisher && is_shown).then(|| {
@@ -185,9 +182,7 @@ impl Brain {
                     None if namespace != NAMESPACE => format!("{app}.{service} in namespace {namespace}"),
                     _ => format!("{app}.{service}"),
                 });
-                format!(
-                    "port {port}/{kind} is published by {one} and {other}: connections go to {one}; change one of them"
-                )
+                format!("port {port} is published by {one} and {other}: connections go to {one}; change one of them")
             })
         });
         warnings.take(WARNINGS_MAX).collect()
@@ -209,10 +204,9 @@ const OTHER_NAMESPACE: &str = "another namespace";
 /// Maximum number of virtual addresses tried for one service.
 const PROBES_MAX: u64 = 4_096;
 
-/// A service's fixed host ports: number, protocol, and whether the port is published on every machine.
-fn ports(service: &crate::model::ServiceSpec) -> impl Iterator<Item = (u16, &str, bool)> {
-    let fixed = service.ports.iter();
-    fixed.filter_map(|port| Some((port.host?, port.protocol.as_str(), !service.takes(port))))
+/// A service's fixed host ports, each with whether it is published on every machine.
+fn ports(service: &crate::model::ServiceSpec) -> impl Iterator<Item = (HostPorts, bool)> {
+    service.ports.iter().filter_map(move |port| Some((port.host_ports()?, !service.takes(port))))
 }
 
 /// A stable hash of `bytes` under a context string.
@@ -226,6 +220,7 @@ fn number(context: &str, bytes: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::sync::Arc;
 
     use super::*;

@@ -280,6 +280,7 @@ impl Brain {
             apart_from: self.apart_from(app, name, spec),
             volumes: spec.container.mounts.names(app).collect(),
             ports: spec.ingress().map(|(port, ..)| port).collect(),
+            gpus: spec.container.gpus.clone(),
             gang: false,
             presses: false,
             victims: Vec::new(),

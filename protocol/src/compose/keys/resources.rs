@@ -1,7 +1,7 @@
 //! The keys of resource limits and reservations.
 
 use super::Shape::{Dict, List, Map, Text, Words};
-use super::{Level, ignored, rejected, supported};
+use super::{Level, ignored, supported};
 
 pub const RESOURCES: Level = Level {
     name: "deploy.resources",
@@ -28,7 +28,7 @@ pub const RESERVATIONS: Level = Level {
     keys: &[
         supported("cpus", Text, ""),
         supported("memory", Text, ""),
-        supported("devices", List(&Map(&DEVICE)), "whole GPUs"),
+        supported("devices", List(&Map(&DEVICE)), "[GPUs](devices.md)"),
         supported(
             "generic_resources",
             List(&Map(&GENERIC)),
@@ -42,10 +42,14 @@ pub const DEVICE: Level = Level {
     path: "services.NAME.deploy.resources.reservations.devices",
     keys: &[
         supported("capabilities", Words, "`[gpu]`"),
-        supported("count", Text, "the number of GPUs"),
-        ignored("driver", Text, "each machine declares its own GPUs"),
-        ignored("options", Dict, "each machine declares its own GPUs"),
-        rejected("device_ids", "use count; the machine chooses the GPUs"),
+        supported(
+            "count",
+            Text,
+            "a number of exclusive GPUs, or `all` (the default) to share every GPU of the machine",
+        ),
+        supported("driver", Text, "has no effect, because each machine knows the driver of its GPUs"),
+        ignored("options", Dict, "a GPU has no driver options"),
+        supported("device_ids", Words, "the numbers, UUIDs or CDI names of GPUs to share"),
     ],
 };
 

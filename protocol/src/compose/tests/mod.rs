@@ -1,5 +1,7 @@
 //! Tests of the Compose parser on single files.
 
+mod gpus;
+mod ports;
 mod positions;
 
 use proptest::prelude::*;
@@ -200,7 +202,7 @@ fn errors_have_a_position_and_a_hint() {
     insta::assert_snapshot!(
         "ports",
         service(
-            "ports: [8000-8010:80, '127.0.0.1:80:80', 0, 70000, 80/sctp, web, '81:81', '81:82', {published: 5}, {target: 5, mode: many}, [1]]"
+            "ports: [8000-8010:80-81, 'localhost:80:80', 0, 70000, 80/sctp, web, '81:81', '81:82', {published: 5}, {target: 5, mode: many}, [1]]"
         )
     );
     insta::assert_snapshot!("environment", service("environment: {A: , 'B ': 1, D: [1], E: $HOME, F: '${F:-x}'}"));
@@ -229,7 +231,7 @@ fn errors_have_a_position_and_a_hint() {
     insta::assert_snapshot!(
         "resources",
         service(
-            "deploy: {resources: {reservations: {devices: [{capabilities: [tpu]}, {capabilities: [gpu]}, {capabilities: [gpu], count: all, driver: nvidia}], generic_resources: [{}, {discrete_resource_spec: {kind: 'gpu_milli:0', value: 1}}, {discrete_resource_spec: {kind: gpu_milli, value: 1001}}, {discrete_resource_spec: {kind: cpus, value: 1}}]}}}"
+            "deploy: {resources: {reservations: {devices: [{capabilities: [tpu]}, {capabilities: [gpu], count: some, driver: nvidia}], generic_resources: [{}, {discrete_resource_spec: {kind: 'gpu_milli:0', value: 1}}, {discrete_resource_spec: {kind: gpu_milli, value: 1001}}, {discrete_resource_spec: {kind: cpus, value: 1}}]}}}"
         )
     );
     insta::assert_snapshot!("replicas", service("deploy: {replicas: 100001}"));

@@ -22,7 +22,7 @@ impl Bidder {
         if solicit.stop_when_isolated_ms.is_some_and(|most_ms| most_ms <= self.isolated_ms) {
             return Err(DeclineReason::Isolated);
         }
-        if solicit.need.has_gpus() {
+        if solicit.need.has_gpus() && solicit.gpus.is_none() {
             return Err(DeclineReason::Unsupported("requesting a GPU by its index".into()));
         }
         if let Some(unmet) = constraint::unmet(&solicit.constraints, &self.name, &self.labels) {
@@ -99,6 +99,8 @@ impl Bidder {
         };
         if !self.capacity.has_gpus() {
             reservation.score += self.score(&solicit.need);
+        } else if solicit.need.has_gpus() {
+            reservation.score += self.score_selected_gpus(&solicit.need, taken);
         } else {
             let ask = Demand::of(&solicit.need);
             let names: Vec<&str> = self.capacity.gpus(taken).map(|(name, _)| name).collect();

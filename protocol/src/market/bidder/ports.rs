@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use super::Bidder;
+use crate::model::ports::{numbers, reserved};
 use crate::model::{NetworkMode, PortBinding, PortMode, PortSpec, Resources, Subnet};
 use crate::wire::market::DeclineReason;
 
@@ -39,7 +40,7 @@ impl Bidder {
                 // publishes.
                 let own = wanted.iter().filter(|port| port.container > 0);
                 let (open, lent): (Vec<&PortSpec>, Vec<&PortSpec>) = own.partition(|port| ingress(port));
-                let open = open.into_iter().map(|port| bind(port, port.host.unwrap_or_default(), true));
+                let open = open.into_iter().map(|port| port.bind(port.host.unwrap_or_default(), true));
                 let mut ports: Vec<PortBinding> = open.collect();
                 ports.extend(self.ports(lent.into_iter(), start, taken)?);
                 // Keep the order of the app file, because the task is told its first port.
@@ -84,8 +85,9 @@ impl Bidder {
 
     /// Whether a port that the task publishes is already in use on the host network.
     fn lacks_a_port(&self, wanted: &[PortSpec], taken: &BTreeSet<u16>) -> bool {
-        let everywhere = wanted.iter().filter(|port| port.mode == PortMode::Ingress).filter_map(|port| port.host);
-        everywhere.into_iter().any(|host| taken.contains(&host) || self.used.get(&Resources::port(host)) > 0)
+        let everywhere = wanted.iter().filter(|port| port.mode == PortMode::Ingress);
+        reserved(everywhere.filter_map(PortSpec::host_ports))
+            .any(|host| taken.contains(&host) || self.used.get(&Resources::port(host)) > 0)
     }
 
     fn ports<'a>(
@@ -94,28 +96,35 @@ impl Bidder {
         start: u16,
         taken: &mut BTreeSet<u16>,
     ) -> Option<Vec<PortBinding>> {
-        let fixed: BTreeSet<u16> = wanted.clone().filter_map(|port| port.host).collect();
+        let fixed: BTreeSet<u16> =
+            wanted.clone().filter_map(PortSpec::host_ports).flat_map(|ports| ports.numbers()).collect();
         let mut candidates = PORTS.cycle().skip(usize::from(start) % PORTS.len()).take(PORTS.len());
         let mut bindings = Vec::new();
         for port in wanted {
             let is_free = |number: &u16| {
                 let port = Resources::port(*number);
-                !taken.contains(number) && self.used.get(&port) + self.reserved.get(&port) == 0
+                !taken.contains(number)
+                    && !fixed.contains(number)
+                    && self.used.get(&port) + self.reserved.get(&port) == 0
             };
             let host = match port.host {
                 Some(host) => host,
-                None => candidates.find(|number| !fixed.contains(number) && is_free(number))?,
+                None => {
+                    // The number of consecutive free ports that end at the candidate.
+                    let mut free = 0;
+                    let last = candidates.find(|number| {
+                        let before = if number == PORTS.start() { 0 } else { free };
+                        free = if is_free(number) { before + 1 } else { 0 };
+                        free == port.count()
+                    })?;
+                    last - port.following
+                }
             };
-            taken.insert(host);
-            bindings.push(bind(port, host, false));
+            taken.extend(numbers(host, port.following));
+            bindings.push(port.bind(host, false));
         }
         Some(bindings)
     }
-}
-
-fn bind(port: &PortSpec, host: u16, ingress: bool) -> PortBinding {
-    let PortSpec { name, container, protocol, .. } = port.clone();
-    PortBinding { name, host, ingress, container, protocol }
 }
 
 #[cfg(test)]
@@ -124,7 +133,7 @@ mod tests {
     use crate::model::Range;
 
     fn port(container: u16, host: Option<u16>, mode: PortMode) -> PortSpec {
-        PortSpec { container, host, mode, protocol: "tcp".into(), name: None }
+        PortSpec { container, host, mode, protocol: "tcp".into(), ..PortSpec::default() }
     }
 
     #[test]
@@ -155,6 +164,16 @@ mod tests {
         assert_eq!(bidder.doors(NetworkMode::Task, &[], 0, &mut taken), Some(NetworkAllocation::default()));
         bidder.used.set(Resources::port(8080), 1);
         assert_eq!(bidder.ports_free(&[81, 8080]), Err(DeclineReason::Full("port:8080".into())));
+    }
+
+    #[test]
+    fn a_picked_range_is_consecutive_and_free() {
+        let mut bidder = Bidder { subnet: Some(Range::DEFAULT.subnet(1)), ..Bidder::default() };
+        bidder.used.set(Resources::port(20_100), 1);
+        let wanted = [PortSpec { following: 499, ..port(80, None, PortMode::Ingress) }];
+        let mut taken = BTreeSet::new();
+        let mut first = || bidder.doors(NetworkMode::Task, &wanted, 9_900, &mut taken).unwrap().ports[0].host;
+        assert_eq!([first(), first()], [20_101, 20_601]);
     }
 
     #[test]

@@ -177,3 +177,32 @@ fn a_victim_with_several_successors_is_counted_once() {
     assert_eq!(bidder.ended(&old).len(), 3, "all may start");
     assert!(!bidder.has_room(&Resources::of(2_001, 1)) && bidder.has_room(&Resources::of(2_000, 1)));
 }
+
+#[test]
+fn selected_gpus_are_shared_and_exclude_whole_reservations() {
+    use crate::model::gpus::GpuSelection;
+
+    let mut bidder = Bidder { capacity: Resources::of(9000, 9000), ..Default::default() };
+    let bid = |bidder: &mut Bidder, auction: u64, ids: &str| {
+        let mut wanted = Solicit::clone(&solicit(auction, 1));
+        wanted.gpus = GpuSelection::of(ids.split(',')).ok();
+        wanted.need.set("gpu_milli", 100);
+        let bound = Arc::new(bidder.bind_selected_gpus(&wanted)?.unwrap());
+        let (images, id) = (Images { known: true, present: true, name: "host" }, BidId([auction as u8; 16]));
+        let BidResponse::Bid(bid) = bidder.solicited(Now::default(), STEWARD, &bound, 150, images, id) else {
+            panic!("no bid for {ids}")
+        };
+        let need = bidder.reservation(&id).unwrap().need_of(0);
+        Ok::<_, DeclineReason>(([need.get("gpu_milli:0"), need.get("gpu_milli:1")], bid.score))
+    };
+    assert_eq!(bid(&mut bidder, 1, "all"), Err(DeclineReason::TooSmall("gpu_milli".into())));
+    (0..2).for_each(|gpu| bidder.capacity.set(format!("gpu_milli:{gpu}"), 1000));
+    bidder.labels.insert("gpu_uuid.1".into(), "GPU-b".into());
+    assert_eq!(bid(&mut bidder, 2, "2"), Err(DeclineReason::Constraint("device_ids: 2".into())));
+    let (first, second) = (bid(&mut bidder, 3, "GPU-b").unwrap(), bid(&mut bidder, 4, "all").unwrap());
+    assert_eq!((first.0, second.0), ([0, 100], [100, 100]));
+    assert!(second.1 < first.1, "a machine with idle GPUs wins");
+    let mut whole = Resources::of(1, 1);
+    whole.set("gpu", 1);
+    assert!(!matches!(ask_for(&mut bidder, 5, 1, whole), BidResponse::Bid(_)));
+}
