@@ -35,6 +35,7 @@ mod lab;
 mod machine;
 mod probe;
 mod processes;
+mod python;
 
 use std::time::Duration;
 
@@ -50,6 +51,7 @@ pub use lab::{Lab, can_build};
 pub use machine::Machine;
 pub use probe::{NetworkHandle, Service, until};
 pub use processes::resident_bytes;
+pub use python::python_sdk;
 
 /// An error of the lab itself. The test decides whether it means that a peer misbehaved.
 #[derive(Debug, thiserror::Error)]

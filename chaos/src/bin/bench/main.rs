@@ -11,6 +11,7 @@ mod idle;
 mod namespaces;
 mod placement;
 mod propagation;
+mod python;
 mod reclaim;
 mod results;
 mod revocation;
@@ -27,7 +28,7 @@ use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 13] = [
+const PARTS: [&str; 14] = [
     "run",
     "place",
     "stream",
@@ -41,6 +42,7 @@ const PARTS: [&str; 13] = [
     "tenants",
     "namespaces",
     "reclaim",
+    "python",
 ];
 
 /// Measures Rialto on real peers.
@@ -50,7 +52,7 @@ struct Arguments {
     #[arg(long)]
     quick: bool,
     /// Run only these parts: run, place, stream, graph, rest, crowd, death, exit, revoke, names, tenants, namespaces,
-    /// reclaim.
+    /// reclaim, python.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
 }
@@ -118,6 +120,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("reclaim") {
         reclaim::measure(&mut results, arguments.samples(2, 10))?;
+    }
+    if arguments.wants("python") {
+        python::measure(&mut results, arguments.samples(2_000, 10_000), arguments.samples(2, 10))?;
     }
     results.print();
     Ok(())

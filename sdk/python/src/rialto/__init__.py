@@ -1,0 +1,67 @@
+"""The Python SDK for Rialto. Start with `connect`; docs/python.md in the repository is the manual."""
+
+from .apps import App, Endpoint
+from .cluster import Cluster, connect
+from .errors import (
+    ApiError,
+    BrokenPool,
+    Busy,
+    ConfigError,
+    Conflict,
+    Denied,
+    Invalid,
+    LockHeld,
+    LockLost,
+    NotFound,
+    RemoteError,
+    RialtoError,
+    StaleEpoch,
+    TaskFailed,
+    TaskLost,
+    Unavailable,
+    WorkerLost,
+)
+from .executor import Executor
+from .framework import Event, Framework, FrameworkState, NamedTask
+from .locks import Election, Leader, Lock
+from .logs import Output
+from .specs import ServiceOptions, service
+from .tasks import Run, Task, TaskStatus
+
+__all__ = [
+    "ApiError",
+    "App",
+    "BrokenPool",
+    "Busy",
+    "Cluster",
+    "ConfigError",
+    "Conflict",
+    "Denied",
+    "Election",
+    "Endpoint",
+    "Event",
+    "Executor",
+    "Framework",
+    "FrameworkState",
+    "Invalid",
+    "Leader",
+    "Lock",
+    "LockHeld",
+    "LockLost",
+    "NamedTask",
+    "NotFound",
+    "Output",
+    "RemoteError",
+    "RialtoError",
+    "Run",
+    "ServiceOptions",
+    "StaleEpoch",
+    "Task",
+    "TaskFailed",
+    "TaskLost",
+    "TaskStatus",
+    "Unavailable",
+    "WorkerLost",
+    "connect",
+    "service",
+]

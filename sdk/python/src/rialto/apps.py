@@ -1,0 +1,103 @@
+"""Handles for apps, and the discovery of their tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from . import _records
+from ._transport import Request, Transport, path
+from .logs import Output, read_output, read_text
+from .tasks import TaskStatus, new_change
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    """A healthy task of a service. `ports` are the container's, and are reachable at `address`."""
+
+    task: str
+    machine: str
+    address: str
+    ports: tuple[int, ...]
+
+
+def list_tasks(transport: Transport, name: str | None) -> list[TaskStatus]:
+    """Returns the tasks of an app or of `APP.SERVICE`, or all tasks."""
+    app, _, service = (name or "").partition(".")
+    rows = transport.get(path("tasks"), app=app or None, service=service or None)["tasks"]
+    return [_records.parse(TaskStatus, row) for row in rows]
+
+
+def discover(transport: Transport, name: str) -> list[Endpoint]:
+    """Returns the healthy tasks of an app or of `APP.SERVICE`."""
+    return [
+        Endpoint(task.task, task.machine, task.address, tuple(port["container"] for port in task.ports))
+        for task in list_tasks(transport, name)
+        # A running task with a reason is on a machine that does not respond.
+        if task.state == "running" and not task.reason and not task.lost and task.health in (None, "healthy")
+        if task.machine and task.address
+    ]
+
+
+class App:
+    """A deployed app. Its changes return once the cluster has stored them; `wait` waits for their effect."""
+
+    def __init__(self, transport: Transport, name: str) -> None:
+        self._transport = transport
+        self.name = name
+
+    def __repr__(self) -> str:
+        return f"<App {self.name}>"
+
+    def services(self) -> dict[str, dict[str, Any]]:
+        """Returns the services in the form that `Cluster.deploy` takes."""
+        return dict(self._transport.get(path("apps", self.name))["spec"]["services"])
+
+    def tasks(self) -> list[TaskStatus]:
+        """Returns the live, pending and recently finished tasks."""
+        return list_tasks(self._transport, self.name)
+
+    def wait(
+        self,
+        until: Literal["running", "finished"] = "running",
+        *,
+        service: str | None = None,
+        timeout: float | None = None,
+    ) -> list[TaskStatus]:
+        """Waits until the latest revision runs and is healthy, or until the jobs have finished. Returns the tasks."""
+        what = f"{self.name} to be {until}"
+        response = self._transport.wait(path("apps", self.name, "wait"), timeout, what, until=until, service=service)
+        return [_records.parse(TaskStatus, row) for row in response["tasks"]]
+
+    def scale(self, replicas: int, service: str | None = None) -> None:
+        """Sets the number of tasks of one service, or of all."""
+        self._change("scale", replicas=replicas, service=service)
+
+    def restart(self, service: str | None = None) -> None:
+        """Restarts the tasks of one service, or of all, as a rollout."""
+        query = {"change": new_change(), "service": service}
+        self._transport.call(Request("POST", path("apps", self.name, "restart"), query))
+
+    def history(self) -> list[dict[str, Any]]:
+        """Returns the revisions, oldest first."""
+        return list(self._transport.get(path("apps", self.name, "history"))["revisions"])
+
+    def rollback(self, revision: str) -> None:
+        """Returns to a revision from `history`."""
+        self._change("rollback", to=revision)
+
+    def remove(self) -> None:
+        """Stops the tasks and removes the app."""
+        self._transport.call(Request("DELETE", path("apps", self.name), {"change": new_change()}))
+
+    def logs(self) -> str:
+        """Returns the output of all tasks so far."""
+        return read_text(self._transport, self.name)
+
+    def follow(self) -> Iterator[Output]:
+        """Yields the output of all tasks, including later ones."""
+        return read_output(self._transport, self.name, follow=True)
+
+    def _change(self, action: str, **fields: object) -> None:
+        self._transport.call(Request("POST", path("apps", self.name, action), body={"change": new_change(), **fields}))

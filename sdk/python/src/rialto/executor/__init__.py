@@ -1,0 +1,17 @@
+"""A `concurrent.futures.Executor` whose workers are tasks.
+
+| Module | Purpose |
+|---|---|
+| `_pool` | The public interface, and the size of the framework's group of workers |
+| `_calls` | The queue of calls, its division into batches, and retries |
+| `_link` | The connection to one worker |
+| `_shipping` | The source code that is sent to each worker |
+| `_worker` | The program that runs the calls in the container |
+
+Each worker's container only sleeps. The pool starts `_worker` in it through an exec session and talks to it over its
+standard streams, so the pool needs no route to the task network.
+"""
+
+from ._pool import Executor, Settings
+
+__all__ = ["Executor", "Settings"]

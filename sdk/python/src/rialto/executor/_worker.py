@@ -1,0 +1,144 @@
+"""The program that runs calls in a worker's container. It is sent as source, and imports nothing from the SDK.
+
+Each message on standard input and output is a pickle that follows its length. The first request holds the sources of
+modules. Every later one is a batch: a list of `(function, arguments)`, both pickled. A function of `None` repeats the
+previous one. A reply is `(outcomes, returned, seconds)`: the outcomes of the next calls, the number of calls at the end
+of the batch that will not run here, and the batch's duration so far. A batch is complete when the replies account for
+all its calls.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib.abc
+import importlib.util
+import linecache
+import os
+import pickle
+import struct
+import sys
+import threading
+import time
+import traceback
+from collections import deque
+from collections.abc import Callable
+from importlib.machinery import ModuleSpec
+from types import FunctionType, ModuleType
+from typing import Any, BinaryIO
+
+LENGTH = struct.Struct("<Q")
+# After this time, a batch reports its outcomes and returns its remaining calls, which other workers can then take.
+BATCH_SECONDS = 0.1
+# A batch also ends when its outcomes reach this size.
+BATCH_BYTES_MAX = 1 << 20
+
+# For each module's name: whether it is a package, and its source.
+Sources = dict[str, tuple[bool, str]]
+# A pickled result and `None`, or a pickled exception and its traceback. An exception that cannot be pickled is empty.
+Outcome = tuple[bytes, str | None]
+
+
+def encode(message: object) -> bytes:
+    data = pickle.dumps(message, pickle.HIGHEST_PROTOCOL)
+    return LENGTH.pack(len(data)) + data
+
+
+class _Importer(importlib.abc.MetaPathFinder, importlib.abc.Loader):
+    """Imports the modules that the pool has sent."""
+
+    def __init__(self, sources: Sources) -> None:
+        self._sources = sources
+
+    def find_spec(self, name: str, path: object, target: object = None) -> ModuleSpec | None:
+        if name not in self._sources:
+            return None
+        return importlib.util.spec_from_loader(name, self, is_package=self._sources[name][0])
+
+    def exec_module(self, module: ModuleType) -> None:
+        is_package, source = self._sources[module.__name__]
+        file = module.__file__ = module.__name__.replace(".", "/") + ("/__init__.py" if is_package else ".py")
+        # Tracebacks read their lines from this cache.
+        linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)
+        exec(compile(source, file, "exec", dont_inherit=True), module.__dict__)
+
+
+class _Worker:
+    """Runs batches on the main thread. A second thread cuts a batch short while one of its calls is slow."""
+
+    def __init__(self, replies: BinaryIO) -> None:
+        self._replies = replies
+        self._dumps: Callable[[object], bytes] = importlib.import_module("cloudpickle").dumps
+        self._lock = threading.Lock()
+        self._calls: deque[tuple[bytes, bytes]] = deque()
+        self._outcomes: list[Outcome] = []
+        self._function = b""
+        self._began = 0.0
+        self._has_batch = threading.Event()
+        threading.Thread(target=self._watch, daemon=True).start()
+
+    def run(self, batch: list[tuple[bytes | None, bytes]]) -> None:
+        with self._lock:
+            for function, arguments in batch:
+                self._function = function or self._function
+                self._calls.append((self._function, arguments))
+            self._began = time.monotonic()
+            if len(batch) > 1:
+                self._has_batch.set()
+            call = self._calls.popleft()
+        size = 0
+        while True:
+            outcome = self._call(*call)
+            size += len(outcome[0])
+            with self._lock:
+                self._outcomes.append(outcome)
+                if not self._calls or size >= BATCH_BYTES_MAX:
+                    return self._reply()
+                call = self._calls.popleft()
+
+    def _watch(self) -> None:
+        while self._has_batch.wait():
+            time.sleep(max(0.0, self._began + BATCH_SECONDS - time.monotonic()))
+            with self._lock:
+                if time.monotonic() >= self._began + BATCH_SECONDS:
+                    self._reply()
+
+    def _reply(self) -> None:
+        self._has_batch.clear()
+        if self._outcomes or self._calls:
+            self._replies.write(encode((self._outcomes, len(self._calls), time.monotonic() - self._began)))
+            self._replies.flush()
+            self._outcomes = []
+            self._calls.clear()
+
+    def _call(self, function: bytes, arguments: bytes) -> Outcome:
+        try:
+            args, kwargs = pickle.loads(arguments)
+            return self._dumps((_plain_function(function) or pickle.loads(function))(*args, **kwargs)), None
+        except BaseException as error:
+            frames = error.__traceback__ and error.__traceback__.tb_next
+            text = "".join(traceback.format_exception(type(error), error, frames))
+            try:
+                return self._dumps(error), text
+            except Exception:
+                return b"", text
+
+
+@functools.lru_cache(maxsize=4)
+def _plain_function(pickled: bytes) -> Callable[..., Any] | None:
+    """Returns a function for reuse. Other callables have state, so each call needs its own copy of them."""
+    function = pickle.loads(pickled)
+    return function if isinstance(function, FunctionType) else None
+
+
+def _receive(requests: BinaryIO) -> Any:
+    header = requests.read(LENGTH.size)
+    return pickle.loads(requests.read(LENGTH.unpack(header)[0])) if header else None
+
+
+def main(requests: BinaryIO, replies: BinaryIO) -> None:
+    sys.meta_path.insert(0, _Importer(_receive(requests)))
+    worker = _Worker(replies)
+    while batch := _receive(requests):
+        worker.run(batch)
+    # Threads that the calls have left behind must not keep the process alive.
+    os._exit(0)

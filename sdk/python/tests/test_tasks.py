@@ -1,0 +1,62 @@
+"""Runs, apps and discovery."""
+
+import os
+
+import pytest
+
+import rialto
+
+
+def test_a_run_reports_its_output_and_exit_code(cluster):
+    task = cluster.run("host", ["sh", "-c", "echo $WORD; echo oops >&2; exit 3"], environment={"WORD": "hi"}, cpus=0.5)
+    assert {(output.stream, output.data) for output in task.follow()} == {("stdout", b"hi\n"), ("stderr", b"oops\n")}
+    assert task.wait() == task.poll() == 3
+    assert sorted(task.logs().split()) == ["hi", "oops"]
+
+
+def test_a_run_can_be_entered_and_killed(cluster):
+    task = cluster.run("host", ["sleep", "600"], memory="64m", spec={"container": {"init": True}})
+    data = os.urandom(3 << 20)
+    echoed = task.exec(["sh", "-c", "cat; echo $X >&2; exit 4"], input=data, environment={"X": "y"})
+    assert (echoed.returncode, echoed.stdout == data, echoed.stderr) == (4, True, b"y\n")
+    assert task.exec(["true"], input=data).returncode == 0
+    assert task.poll() is None
+    with pytest.raises(TimeoutError):
+        task.wait(0.05)
+    with pytest.raises(TimeoutError):
+        task.exec(["sleep", "600"], timeout=0.2)
+    task.kill()
+    assert task.wait() == 128 + 15
+    with pytest.raises(rialto.Conflict):
+        task.exec(["true"])
+
+
+def test_a_run_that_cannot_start_says_why(cluster):
+    with pytest.raises(rialto.ApiError, match="cpu") as raised:
+        cluster.run("host", ["true"], cpus=5000)
+    assert raised.value.code == "unplaceable"
+    with pytest.raises(rialto.Invalid):
+        cluster.run("host", ["true"], name="not a name")
+    assert cluster.run("host", ["no-such-program"]).wait() == 127
+
+
+def test_an_app_is_deployed_discovered_scaled_and_removed(cluster, until):
+    web = rialto.service(
+        "host", ["sh", "-c", "echo up; sleep 600"], ports=[80], spec={"stop_grace_ms": 1, "drain_ms": 0}
+    )
+    app = cluster.deploy("shop", {"web": web})
+    assert [task.task for task in app.wait()] == ["shop.web.1"]
+    assert next(app.follow()).data == b"up\n"
+    app.scale(2)
+    app.wait()
+    endpoints = cluster.discover("shop.web")
+    assert [(endpoint.task, endpoint.ports) for endpoint in endpoints] == [("shop.web.1", (80,)), ("shop.web.2", (80,))]
+    address = cluster.task("shop.web.2").exec(["printenv", "RIALTO_ADDRESS"]).stdout.decode().strip()
+    assert endpoints[1].address == address
+    app.rollback(app.history()[0]["revision"])
+    assert app.services()["web"]["replicas"] == 1
+    app.restart()
+    app.remove()
+    until(lambda: not cluster.discover("shop"))
+    with pytest.raises(rialto.NotFound):
+        app.services()
