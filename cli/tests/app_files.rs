@@ -97,7 +97,7 @@ fn an_invalid_file_reports_line_column_and_cause() {
         ("services:\n  web:\n    imgae: host\n", "3:5", "did you mean 'image'?"),
         ("services:\n  web:\n    image: host\n    ports: ['99999']\n", "4:13", "port"),
         ("services:\n  web:\n    image: host\n    deploy: {replicas: many}\n", "4:24", "replicas"),
-        ("services:\n  web:\n    image: host\n    volumes: ['./site:/srv']\n", "4:15", "configs:"),
+        ("services:\n  web:\n    image: host\n    volumes: ['~ada/site:/srv']\n", "4:15", "~/PATH"),
         ("services:\n  web: [\n", "2:8", "unclosed bracket"),
     ] {
         let file = dir.path().join("compose.yaml");

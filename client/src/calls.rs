@@ -3,6 +3,7 @@
 mod apps;
 mod cluster;
 mod events;
+mod files;
 mod images;
 mod locks;
 mod rights;

@@ -3,6 +3,7 @@
 //! Tests run in parallel, each in its own lab. A test whose name starts with `timed_` asserts a latency or a rate, and
 //! runs alone. See [`permit`].
 
+mod builder;
 mod faulty_registry;
 mod images;
 mod lab_autoscale;
@@ -29,6 +30,7 @@ mod lab_histories;
 mod lab_invalid_input;
 mod lab_join;
 mod lab_kinds;
+mod lab_local_paths;
 mod lab_lock_namespaces;
 mod lab_locks;
 mod lab_logs;

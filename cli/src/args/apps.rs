@@ -66,6 +66,12 @@ pub struct Deploy {
     /// Resolve image tags again instead of keeping the digests that the app already uses.
     #[arg(long)]
     pub resolve: bool,
+    /// Build every service that has `build`, even if its `image` is available.
+    #[arg(long, conflicts_with = "no_build")]
+    pub build: bool,
+    /// Build nothing; services keep the images that an earlier deploy built.
+    #[arg(long)]
+    pub no_build: bool,
     /// Show values that look like credentials in the plan instead of masking them.
     #[arg(long)]
     pub show_secrets: bool,

@@ -86,11 +86,12 @@ the service to 0 first, or use the program's own backup tool.")]
         #[arg(value_name = "FILE|-", default_value = "-")]
         file: PathBuf,
     },
-    /// Replace the contents of a volume with a tar archive.
+    /// Replace the contents of a volume with a tar archive or a directory.
     #[command(after_help = "\
 Examples:
   rialto volume restore shop/pgdata pgdata.tar
   zstd -d < pgdata.tar.zst | rialto volume restore shop/pgdata -
+  rialto volume restore shop/dir-uploads ./uploads
 
 The contents are replaced atomically once the whole archive has arrived, so an interrupted restore
 changes nothing. No task may use the volume during the restore. A missing volume is created on the
@@ -98,7 +99,7 @@ connected peer's machine, or on `--machine`.")]
     Restore {
         #[command(flatten)]
         volume: OneVolume,
-        /// File to read, or `-` for stdin.
+        /// Archive or directory to read, or `-` for stdin.
         #[arg(value_name = "FILE|-", default_value = "-")]
         file: PathBuf,
     },

@@ -16,7 +16,7 @@ use crate::args::Cp;
 use crate::exit::{self, Exit, Failure};
 
 /// The prefix of extended attributes in PAX headers, as GNU tar writes them.
-const ATTRIBUTE: &str = "SCHILY.xattr.";
+pub(super) const ATTRIBUTE: &str = "SCHILY.xattr.";
 /// The number of chunks buffered between the archive thread and the connection.
 const CHUNKS_MAX: usize = 8;
 
@@ -150,7 +150,7 @@ fn unpack(archive: impl Read, to: &Path, kept: bool) -> io::Result<()> {
 }
 
 /// Returns the extended attributes of an entry that a copy preserves.
-fn attributes(entry: &mut tar::Entry<'_, impl Read>) -> Vec<(String, Vec<u8>)> {
+pub(super) fn attributes(entry: &mut tar::Entry<'_, impl Read>) -> Vec<(String, Vec<u8>)> {
     if !matches!(entry.header().entry_type(), EntryType::Regular | EntryType::Directory) {
         return Vec::new();
     }
@@ -225,7 +225,7 @@ fn pack(from: &str, mut sink: ChunkWriter) -> io::Result<()> {
 
 /// Adds a file, or a directory recursively. `links` maps each hard-linked inode to its first path.
 fn add(
-    archive: &mut Builder<ChunkWriter>,
+    archive: &mut Builder<impl Write>,
     from: &Path,
     found: &fs::Metadata,
     as_path: &Path,
@@ -238,11 +238,7 @@ fn add(
     if found.is_dir() {
         add_attributes(archive, from)?;
         archive.append_data(&mut header, as_path, io::empty())?;
-        for entry in fs::read_dir(from).map_err(with_path)? {
-            let (name, path) = entry.map(|entry| (entry.file_name(), entry.path())).map_err(with_path)?;
-            add(archive, &path, &fs::symlink_metadata(&path)?, &as_path.join(name), links)?;
-        }
-        return Ok(());
+        return add_content(archive, from, as_path, links);
     }
     if found.nlink() > 1 {
         match links.entry((found.dev(), found.ino())) {
@@ -268,7 +264,22 @@ fn add(
     Ok(())
 }
 
-fn add_attributes(archive: &mut Builder<ChunkWriter>, from: &Path) -> io::Result<()> {
+/// Adds the entries of a directory.
+pub(super) fn add_content(
+    archive: &mut Builder<impl Write>,
+    dir: &Path,
+    as_path: &Path,
+    links: &mut HashMap<(u64, u64), PathBuf>,
+) -> io::Result<()> {
+    let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", dir.display()));
+    for entry in fs::read_dir(dir).map_err(with_path)? {
+        let (name, path) = entry.map(|entry| (entry.file_name(), entry.path())).map_err(with_path)?;
+        add(archive, &path, &fs::symlink_metadata(&path)?, &as_path.join(name), links)?;
+    }
+    Ok(())
+}
+
+fn add_attributes(archive: &mut Builder<impl Write>, from: &Path) -> io::Result<()> {
     // The file system may not support extended attributes.
     let names = xattr::list(from).into_iter().flatten().filter_map(|name| name.into_string().ok());
     let named: Vec<(String, Vec<u8>)> = (names.filter(|name| is_preserved(name)))

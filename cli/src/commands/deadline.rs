@@ -9,6 +9,8 @@ use crate::exit::{Exit, Failure};
 
 /// The time after the deadline in which a command may finish its last request and report what it was waiting for.
 const GRACE: Duration = Duration::from_millis(1_500);
+/// The interval at which a transfer is checked for progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time by which a command must end.
 pub struct Deadline {
@@ -49,6 +51,21 @@ impl Deadline {
         let result = wait();
         self.began.set(self.began.get() + before.elapsed());
         result
+    }
+
+    /// Stops the clock while a transfer advances, so that `--timeout` bounds a stall but not the size of the data.
+    pub async fn excluding_progress<T>(&self, position: impl Fn() -> u64, transfer: impl Future<Output = T>) -> T {
+        let mut transfer = std::pin::pin!(transfer);
+        loop {
+            let (before, start) = (Instant::now(), position());
+            let done = tokio::time::timeout(PROGRESS_INTERVAL, &mut transfer).await;
+            if position() != start {
+                self.began.set(self.began.get() + before.elapsed());
+            }
+            if let Ok(result) = done {
+                return result;
+            }
+        }
     }
 
     async fn passed(&self) {

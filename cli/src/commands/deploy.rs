@@ -1,9 +1,14 @@
 //! `rialto deploy`: submits an app and waits until it runs.
 //!
-//! `file` loads the Compose files and `secrets` stores their secrets. While the command waits, `rollout` detects a
+//! `file` loads the Compose files, `paths` transfers the local paths that they mount, `build` builds their images, and
+//! `secrets` stores their secrets.
+//!
+//! While the command waits, `rollout` detects a
 //! failed rollout, `readiness` decides when tasks are ready, and `progress` and `tree` report progress.
 
+pub mod build;
 pub mod file;
+pub mod paths;
 mod problems;
 mod progress;
 mod readiness;
@@ -29,6 +34,8 @@ use crate::exit::{Exit, Failure};
 use crate::name::Name;
 use crate::output::{Output, report};
 use crate::prompt;
+use build::Selection;
+use paths::LocalPaths;
 use progress::Progress;
 use readiness::Readiness;
 use rollout::{RolloutState, RolloutTracker};
@@ -37,19 +44,30 @@ use rollout::{RolloutState, RolloutTracker};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Deadline) -> Result<(), Failure> {
-    let file::LoadedApp { app, mut spec, secrets, warnings, .. } = deadline.excluding(|| file::read(&deploy.files))?;
-    file::warn(&warnings);
-    let secrets = secrets::load(&secrets, &app)?;
-    let plan = plan::compare(client, &app, &mut spec, &secrets, deploy.resolve).await?;
+    let mut loaded = deadline.excluding(|| file::read(&deploy.files))?;
+    file::warn(&loaded.warnings);
+    let secrets = secrets::load(&loaded.secrets, &loaded.app)?;
+    let mut paths = LocalPaths::compare(client, &mut loaded).await?;
+    let selection = match (deploy.build, deploy.no_build) {
+        (true, _) => Selection::All,
+        (_, true) => Selection::None,
+        _ => Selection::Needed,
+    };
+    let mut built = build::run(client, &mut loaded, selection, deadline).await?;
+    let file::LoadedApp { app, mut spec, .. } = loaded;
+    let mut plan = plan::compare(client, &app, &mut spec, &secrets, deploy.resolve).await?;
+    plan.notes.splice(0..0, paths.notes.drain(..).chain(built.notes.drain(..)));
     show(&plan, deploy.show_secrets);
     // The peer checks the images of every deploy, but secrets are set before that.
     if !secrets.is_empty() && spec.services.values().any(|service| service.image != "host") {
         client.check_images(&app, spec.clone()).await?;
     }
     // An empty plan needs no confirmation.
-    if !plan.is_empty() {
+    if !plan.is_empty() || paths.has_seeds() {
         deadline.excluding(|| prompt::confirm(&format!("deploy {app}?"), deploy.yes))?;
     }
+    built.import(client, deadline).await?;
+    paths.transfer(client, &app, &spec, deadline).await?;
     let readiness = match deploy.detach {
         true => None,
         false => Some(track_readiness(client, &app, &spec).await?),
@@ -71,6 +89,15 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
         wait_until_ready(client, name, &spec, readiness, Some(&tracker), deadline).await?;
     }
     out.data(&changed, String::new)
+}
+
+/// Returns the spec of an app, or `None` if the app is not deployed.
+pub async fn deployed_spec(client: &Client, app: &str) -> Result<Option<AppSpec>, Failure> {
+    match client.app(app).await {
+        Ok(answer) => Ok(Some(answer.data.spec)),
+        Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Prints the whole plan on a terminal, and only its notes otherwise.

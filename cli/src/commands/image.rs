@@ -1,6 +1,6 @@
 //! `rialto image`: lists, inspects and removes images. `import` and `pull` add them.
 
-mod import;
+pub(super) mod import;
 mod pull;
 
 use rialto_client::Client;

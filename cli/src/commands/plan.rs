@@ -9,7 +9,9 @@ use rialto_protocol::model::AppSpec;
 use serde_json::json;
 
 use super::deploy::file::{self, LoadedApp};
+use super::deploy::paths::LocalPaths;
 use super::deploy::secrets::{self, Secrets};
+use super::deploy::{build, deployed_spec};
 use crate::args;
 use crate::exit::Failure;
 use crate::output::{Output, one_line};
@@ -17,9 +19,16 @@ use crate::{credentials, human};
 
 /// Compares the Compose files with the deployed app.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
-    let LoadedApp { app, mut spec, secrets, warnings, .. } = file::read(&plan.files)?;
+    let mut loaded = file::read(&plan.files)?;
+    let mut notes = LocalPaths::compare(client, &mut loaded).await?.notes;
+    if !loaded.builds.is_empty() {
+        let deployed = deployed_spec(client, &loaded.app).await?;
+        notes.extend(build::describe(&mut loaded, deployed.as_ref()));
+    }
+    let LoadedApp { app, mut spec, secrets, warnings, .. } = loaded;
     let (secrets, unread) = secrets::load_available(&secrets, &app);
     let mut found = compare(client, &app, &mut spec, &secrets, plan.resolve).await?;
+    found.notes.splice(0..0, notes);
     found.notes.extend(unread);
     file::warn(&warnings);
     let data = json!({"plan": found, "app": spec, "warnings": file::as_json(&warnings)});
@@ -28,8 +37,12 @@ pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(),
 
 /// Validates the Compose files without a peer.
 pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
-    let LoadedApp { app, spec, warnings, conditions, .. } = file::read(&plan.files)?;
+    let mut loaded = file::read(&plan.files)?;
+    let mut notes = LocalPaths::offline(&mut loaded)?.notes;
+    notes.extend(build::describe(&mut loaded, None));
+    let LoadedApp { app, spec, warnings, conditions, .. } = loaded;
     let mut found = plan::plan(&app, None, &spec);
+    found.notes.splice(0..0, notes);
     found.notes.extend(plan::volume_notes(&app, &spec, None));
     file::warn(&warnings);
     file::warn(&conditions);

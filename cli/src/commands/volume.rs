@@ -9,6 +9,7 @@ use rialto_protocol::api::session::Open;
 use rialto_protocol::api::{ErrorCode, ObjectKind, VOLUME_AWAITED, VolumeRow};
 
 use super::cp::{push, receive};
+use super::deploy::paths::seed::Seed;
 use super::in_use::Removal;
 use crate::args::{OneVolume, Volume};
 use crate::exit::{Exit, Failure};
@@ -113,6 +114,7 @@ fn partial(file: &Path) -> PathBuf {
 
 async fn restore(client: &Client, volume: &OneVolume, file: &Path) -> Result<(), Failure> {
     let OneVolume { name, machine } = volume;
+    let seed = (file != Path::new("-") && file.is_dir()).then(|| Seed::read(file)).transpose()?;
     let archive: Box<dyn io::Read + Send> = match file == Path::new("-") {
         true => Box::new(io::stdin()),
         false => {
@@ -136,14 +138,19 @@ async fn restore(client: &Client, volume: &OneVolume, file: &Path) -> Result<(),
         }
         Err(error) => return Err(error.into()),
     }
-    let open = Open::Write { path: "/".into(), kept: true };
-    let (reader, writer) = client.volume_session(name, machine.as_deref(), open).await?;
-    push(reader, writer, move |mut sink| {
-        let mut archive = archive;
-        io::copy(&mut archive, &mut sink)?;
-        sink.flush()
-    })
-    .await?;
+    if let Some(seed) = seed {
+        let bar = seed.progress_bar(name);
+        seed.copy(client, name, machine.as_deref(), &bar).await?;
+    } else {
+        let open = Open::Write { path: "/".into(), kept: true };
+        let (reader, writer) = client.volume_session(name, machine.as_deref(), open).await?;
+        push(reader, writer, move |mut sink| {
+            let mut archive = archive;
+            io::copy(&mut archive, &mut sink)?;
+            sink.flush()
+        })
+        .await?;
+    }
     if awaited.is_some() {
         client.release_volume(name).await?;
         report(format!("volume {name} has its data back; its tasks can start"));

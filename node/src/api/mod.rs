@@ -22,6 +22,7 @@
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
 //! | `images` | Image import, pull and transfer; registry credentials |
+//! | `files` | Copies of shipped content, and the placement of volumes before a deploy |
 //! | `locks` | The lock group, its sessions and its queues |
 //! | `cluster` | Machines, invitations, status, backups, rebalancing, local events, doctor and metrics |
 //! | `usage` | Each namespace's allocation and measured use |
@@ -33,6 +34,7 @@ mod apps;
 mod cluster;
 mod dependents;
 mod docker;
+mod files;
 mod hard_limits;
 mod http;
 mod images;

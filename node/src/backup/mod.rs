@@ -10,6 +10,8 @@ mod envelope;
 pub mod passphrase;
 mod sections;
 
+use std::collections::BTreeMap;
+
 use rialto_locks::store::StoreBackup;
 use rialto_protocol::backup::LedgerBackup;
 use rialto_protocol::base::ids::ClusterId;
@@ -46,6 +48,16 @@ pub struct Backup {
     /// Secrets, external configs and registry logins.
     pub secrets: Vec<PlainSecret>,
     pub locks: StoreBackup,
+    pub files: ShippedFiles,
+}
+
+/// The content that ships with apps.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShippedFiles {
+    /// The namespace and the image name of each version.
+    pub names: Vec<(String, String)>,
+    /// Their manifests, configurations and layers, by digest.
+    pub blobs: BTreeMap<String, serde_bytes::ByteBuf>,
 }
 
 /// Where and when a backup was taken.

@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Backup, BackupError, FILE_BYTES_MAX};
+use super::{Backup, BackupError, FILE_BYTES_MAX, ShippedFiles};
 
 /// The version of every section that exists so far.
 const VERSION: u32 = 1;
@@ -16,6 +16,8 @@ const ORIGIN: &str = "origin";
 const LEDGER: &str = "ledger";
 const SECRETS: &str = "secrets";
 const LOCKS: &str = "locks";
+/// Present only if any app has shipped content.
+const FILES: &str = "files";
 /// The maximum length of a section name in a message, in characters.
 const NAME_CHARS_MAX: usize = 64;
 
@@ -42,18 +44,23 @@ impl Section {
 
 /// Splits a backup into its sections.
 pub fn of(backup: &Backup) -> Result<Vec<Section>, BackupError> {
-    let Backup { origin, ledger, secrets, locks } = backup;
-    Ok(vec![
+    let Backup { origin, ledger, secrets, locks, files } = backup;
+    let mut sections = vec![
         Section::required(ORIGIN, origin)?,
         Section::required(LEDGER, ledger)?,
         Section::required(SECRETS, secrets)?,
         Section::required(LOCKS, locks)?,
-    ])
+    ];
+    if !files.names.is_empty() {
+        sections.push(Section::required(FILES, files)?);
+    }
+    Ok(sections)
 }
 
 /// Assembles a backup from its sections. Also returns the titles of the skipped ones.
 pub fn read(mut sections: Vec<Section>) -> Result<(Backup, Vec<String>), BackupError> {
-    let is_known = |one: &Section| one.version == VERSION && [ORIGIN, LEDGER, SECRETS, LOCKS].contains(&&*one.name);
+    let is_known =
+        |one: &Section| one.version == VERSION && [ORIGIN, LEDGER, SECRETS, LOCKS, FILES].contains(&&*one.name);
     let unknown: Vec<Section> = sections.extract_if(.., |section| !is_known(section)).collect();
     if let Some(needed) = unknown.iter().find(|section| section.required) {
         return Err(BackupError::UnknownSection(needed.title()));
@@ -63,6 +70,10 @@ pub fn read(mut sections: Vec<Section>) -> Result<(Backup, Vec<String>), BackupE
         ledger: contents(&sections, LEDGER)?,
         secrets: contents(&sections, SECRETS)?,
         locks: contents(&sections, LOCKS)?,
+        files: match sections.iter().any(|section| section.name == FILES) {
+            true => contents(&sections, FILES)?,
+            false => ShippedFiles::default(),
+        },
     };
     Ok((backup, unknown.iter().map(Section::title).collect()))
 }

@@ -427,7 +427,11 @@ impl Peer {
 fn names(images: &crate::executor::images::Images) -> Vec<String> {
     let of = |store: &crate::executor::images::Images| {
         let stored = |name: &str| rialto_protocol::model::namespace::qualify(store.namespace(), name);
-        store.list().iter().map(|image| stored(&image.name)).collect::<Vec<_>>()
+        let names = store.list().into_iter().map(|image| image.name);
+        names
+            .filter(|name| !rialto_protocol::model::shipped::is_shipped(name))
+            .map(|name| stored(&name))
+            .collect::<Vec<_>>()
     };
     images.with_others().iter().flat_map(of).collect()
 }

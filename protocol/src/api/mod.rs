@@ -5,6 +5,7 @@
 mod apps;
 mod backup;
 mod dependents;
+mod files;
 mod images;
 mod invitations;
 mod locks;
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 pub use apps::*;
 pub use backup::*;
 pub use dependents::*;
+pub use files::*;
 pub use images::*;
 pub use invitations::*;
 pub use locks::*;

@@ -54,7 +54,7 @@ fn level(level: &'static Level, text: &mut String, seen: &mut Vec<&'static str>)
         let _ = writeln!(text, "| `{}` | {status} | {} |", key.name, note.replace('|', "\\|"));
     }
     text.push('\n');
-    for key in level.keys.iter().filter(|key| key.support == Support::Supported && key.name != "build") {
+    for key in level.keys.iter().filter(|key| key.support == Support::Supported) {
         within(key.shape, text, seen);
     }
 }

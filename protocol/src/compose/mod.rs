@@ -11,6 +11,7 @@
 //! variables through [`Inputs`].
 
 mod autoscale;
+pub mod build;
 mod container;
 mod depends;
 pub mod describe;
@@ -27,6 +28,7 @@ mod interpolate;
 mod isolation;
 mod keys;
 mod load;
+pub mod local_paths;
 mod merge;
 mod metadata;
 mod mount_options;
@@ -75,6 +77,8 @@ pub struct AppFile {
     pub spec: AppSpec,
     /// The secrets that the client must set before the deploy, and their sources.
     pub secrets: ToSet,
+    /// The images that the client builds, by service.
+    pub builds: std::collections::BTreeMap<String, build::Build>,
     /// Warnings, such as ignored keys.
     pub warnings: Vec<Problem>,
     /// The permissions that a machine must grant to run the app.

@@ -98,6 +98,8 @@ pub struct Reader<'a> {
     pub backings: BTreeMap<String, Backing>,
     /// The secrets that the client must set.
     pub to_set: ToSet,
+    /// The images that the client builds, by `services.NAME`.
+    pub builds: BTreeMap<String, super::build::Build>,
     /// The paths `services.NAME.depends_on.OTHER` that have `required: false`.
     pub optional: BTreeSet<String>,
     /// The position of each `services.NAME.depends_on.OTHER`.
@@ -124,6 +126,7 @@ impl<'a> Reader<'a> {
             secrets: Rc::default(),
             backings: BTreeMap::new(),
             to_set: ToSet::new(),
+            builds: BTreeMap::new(),
             optional: BTreeSet::new(),
             awaited: BTreeMap::new(),
             restarted: BTreeMap::new(),
@@ -252,7 +255,9 @@ impl<'a> Reader<'a> {
         };
         let spec = AppSpec { services, single_run: false };
         let secrets = secrets::needed(std::mem::take(&mut self.to_set), &spec);
-        Some(AppFile { name, spec, secrets, warnings: Vec::new(), conditions: Vec::new() })
+        let build_of = |name: &String| Some((name.clone(), self.builds.remove(&join("services", name))?));
+        let builds = spec.services.keys().filter_map(build_of).collect();
+        Some(AppFile { name, spec, secrets, builds, warnings: Vec::new(), conditions: Vec::new() })
     }
 
     /// The value of `COMPOSE_PROJECT_NAME`, converted to a DNS label because Compose allows more characters.

@@ -25,22 +25,14 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     let misspelt = matches!(&node.value, Value::Map(entries) if entries.iter().any(is_image));
     let mut level = reader.level(node, path, &keys::SERVICE)?;
     let build = level.remove("build");
+    if let Some(build) = &build {
+        let text = |key: &str| level.get(key).and_then(|entry| entry.value.scalar());
+        let read = super::build::read(reader, &build.value, &join(path, "build"), text("image"), text("pull_policy"));
+        reader.builds.insert(path.into(), read);
+    }
     match (level.remove("image"), build) {
-        (Some(image), build) => {
-            service.image = self::image(reader, &image.value, &join(path, "image")).unwrap_or_default();
-            if let Some(build) = build {
-                let path = join(path, "build");
-                check_build(reader, &build, &path);
-                reader.warn(build.at, &path, "ignored: Rialto does not build images and uses the named image");
-            }
-        }
-        (None, Some(build)) => {
-            let path = join(path, "build");
-            check_build(reader, &build, &path);
-            let hint = "build the image elsewhere, import it with 'rialto image import' or push it to a registry, and set \
-                 image";
-            reader.error_with_hint(build.at, &path, "Rialto does not build images", Some(hint.into()));
-        }
+        (Some(image), _) => service.image = self::image(reader, &image.value, &join(path, "image")).unwrap_or_default(),
+        (None, Some(_)) => service.image = super::build::UNNAMED.into(),
         // A misspelt `image` key has already been reported.
         (None, None) if misspelt => {}
         (None, None) => {
@@ -51,9 +43,6 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     if let Some(entry) = level.remove("pull_policy") {
         let path = join(path, "pull_policy");
         service.pull = reader.value(&entry.value, &path, pull_policy).unwrap_or_default();
-        if entry.value.scalar() == Some("build") {
-            reader.warn(entry.at, &path, "ignored: Rialto does not build images and uses the named image");
-        }
     }
     // `extends` and `profiles` were applied while loading.
     level.remove("extends");
@@ -140,16 +129,15 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     if let Some((field, message)) = service.placement_fault().or_else(|| service.guard_fault()) {
         reader.error(at, &join(path, field), message);
     }
-    for ask in service.container.asks() {
+    for ask in service
+        .container
+        .asks()
+        .into_iter()
+        .filter(|ask| !ask.strip_prefix("bind=").is_some_and(super::local_paths::is_local))
+    {
         reader.depends(at, path, format!("runs only on machines that allow {ask}"));
     }
     Some(service)
-}
-
-fn check_build(reader: &mut Reader, build: &Entry, path: &str) {
-    if let Some(key) = keys::SERVICE.key("build") {
-        keys::check(reader, &build.value, path, key.shape);
-    }
 }
 
 /// Parses the short keys that duplicate settings under `deploy`. Both forms may be present if they agree.

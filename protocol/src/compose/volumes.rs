@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::container::switch;
 use super::keys::{self, Level};
+use super::local_paths::Origin;
 use super::mount_options;
 use super::parse::{Reader, join};
 use super::quantity::{memory, shown};
@@ -74,8 +75,8 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str, container: &mut C
         match item.value {
             Value::Map(_) => long(reader, item, path, container),
             _ => {
-                let known = reader.volumes.clone();
-                if let Some(mount) = reader.value(&item, path, |text| short(text, &known)) {
+                let (known, origin) = (reader.volumes.clone(), Origin::at(reader, item.place));
+                if let Some(mount) = reader.value(&item, path, |text| short(text, &known, &origin)) {
                     mount.put(container);
                 }
             }
@@ -103,14 +104,9 @@ fn absolute(text: &str) -> Result<String, String> {
     path_fault(text).map_or_else(|| Ok(text.to_string()), Err)
 }
 
-fn host_path(text: &str) -> Result<String, String> {
-    if text.starts_with(['.', '~']) {
-        let message =
-            format!("the relative path '{}' is not supported, because the task may run on any machine", shown(text));
-        let hint = "use 'configs:' for files, a named volume for data, or an absolute path that the machines allow";
-        return Err(format!("{message}: {hint}"));
-    }
-    absolute(text)
+/// Parses the source of a bind mount. The client resolves a source that is not absolute.
+fn host_path(text: &str, origin: &Origin) -> Result<String, String> {
+    if text.is_empty() || text.starts_with('/') { absolute(text) } else { origin.locate(text) }
 }
 
 fn known_volume(name: &str, known: &BTreeMap<String, Named>) -> Result<Named, String> {
@@ -119,7 +115,7 @@ fn known_volume(name: &str, known: &BTreeMap<String, Named>) -> Result<Named, St
 }
 
 /// Parses `TARGET`, `SOURCE:TARGET` or `SOURCE:TARGET:MODE`.
-fn short(text: &str, known: &BTreeMap<String, Named>) -> Result<Mount, String> {
+fn short(text: &str, known: &BTreeMap<String, Named>, origin: &Origin) -> Result<Mount, String> {
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, options) = match parts[..] {
         [target] => (None, target, ""),
@@ -141,7 +137,7 @@ fn short(text: &str, known: &BTreeMap<String, Named>) -> Result<Mount, String> {
     Ok(match source {
         None => Mount::Volume(VolumeMount { path, name: None, read_only, no_copy }),
         Some(host) if host.starts_with(['/', '.', '~']) => {
-            Mount::Bind(Bind { host: host_path(host)?, path, read_only, create: true })
+            Mount::Bind(Bind { host: host_path(host, origin)?, path, read_only, create: true })
         }
         Some(name) => Mount::Volume(VolumeMount { path, name: Some(known_volume(name, known)?), read_only, no_copy }),
     })
@@ -189,7 +185,7 @@ fn long(reader: &mut Reader, node: Node, path: &str, container: &mut Container) 
             let no_copy = flag(reader, &mut of_volume, "nocopy").unwrap_or_default();
             Mount::Volume(VolumeMount { path: target, name, read_only, no_copy })
         }
-        ("bind", Some((host, at))) => match host_path(&host) {
+        ("bind", Some((host, at))) => match host_path(&host, &Origin::at(reader, at)) {
             Ok(host) => {
                 let create = flag(reader, &mut of_bind, "create_host_path").unwrap_or(true);
                 Mount::Bind(Bind { host, path: target, read_only, create })

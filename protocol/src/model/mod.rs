@@ -4,7 +4,7 @@
 //!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
 //! - Actual state: [`machine`], [`listeners`], [`tls`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`gpus`], [`network`], [`ports`], [`volume`], [`filesystem`],
-//!   [`host_namespace`] and [`secret`].
+//!   [`host_namespace`], [`shipped`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`], [`access`] and [`pool`].
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
 //! - Queue order: [`rank`].
@@ -40,6 +40,7 @@ pub mod resources;
 pub mod rollout;
 pub mod schedule;
 pub mod secret;
+pub mod shipped;
 pub mod singleton;
 pub mod task;
 pub mod tls;

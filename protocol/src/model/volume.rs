@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::container::{OPTIONS_MAX, VALUE_BYTES_MAX, path_fault};
 use super::filesystem::{Filesystem, is_tmpfs_option, subpath_fault};
 use super::namespace::{qualify, stored_fault};
+use super::shipped::ShippedMount;
 use crate::base::ids::{AppId, PeerId, VolumeId};
 
 /// The maximum length of a volume, config or secret name without its app prefix, in bytes.
@@ -48,6 +49,9 @@ pub struct Mounts {
     /// Configs and secrets.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FileMount>,
+    /// Files and directories that ship with the app.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shipped: Vec<ShippedMount>,
 }
 
 /// The name of a volume, config or secret, with its scope.
@@ -186,7 +190,10 @@ impl Mounts {
     /// Validates the mounts. Returns the invalid field and an error message.
     pub fn fault(&self) -> Option<(String, String)> {
         let fault = |field: &str, message: String| Some((field.to_string(), message));
-        if [self.volumes.len(), self.binds.len(), self.files.len()].into_iter().any(|length| length > OPTIONS_MAX) {
+        if [self.volumes.len(), self.binds.len(), self.files.len(), self.shipped.len()]
+            .into_iter()
+            .any(|length| length > OPTIONS_MAX)
+        {
             return fault("volumes", format!("a list cannot have more than {OPTIONS_MAX} entries"));
         }
         let volumes = self.volumes.iter().map(|volume| ("volumes", &volume.path));
@@ -196,6 +203,9 @@ impl Mounts {
             if let Some(message) = path_fault(path) {
                 return fault(field, message);
             }
+        }
+        if let Some(message) = self.shipped.iter().find_map(|shipped| shipped.fault(self)) {
+            return fault("volumes", message);
         }
         let mounted = self.volumes.iter().map(|volume| &volume.path).chain(self.binds.iter().map(|bind| &bind.path));
         if mounted.into_iter().any(|path| path.trim_matches('/').is_empty()) {

@@ -76,6 +76,11 @@ impl View<'_> {
 
     /// The images on live machines, one row per name and digest.
     pub fn images(&self) -> Vec<ImageRow> {
+        self.stored_images().into_iter().filter(|row| !crate::model::shipped::is_shipped(&row.name)).collect()
+    }
+
+    /// Like [`View::images`], and also lists shipped content.
+    pub fn stored_images(&self) -> Vec<ImageRow> {
         let mut rows: BTreeMap<(String, String), ImageRow> = BTreeMap::new();
         for (name, machines) in self.brain.index().images_in(self.namespace) {
             for (peer, image) in machines {

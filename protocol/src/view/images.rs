@@ -46,7 +46,7 @@ impl View<'_> {
     }
 }
 
-fn ranked(peers: impl IntoIterator<Item = PeerId>, ring: u64, count: usize) -> Vec<PeerId> {
+pub(super) fn ranked(peers: impl IntoIterator<Item = PeerId>, ring: u64, count: usize) -> Vec<PeerId> {
     let mut peers: Vec<PeerId> = peers.into_iter().collect();
     peers.sort_by_cached_key(|peer| std::cmp::Reverse((rendezvous(ring, peer.ring()), *peer)));
     peers.truncate(count);

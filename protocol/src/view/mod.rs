@@ -28,12 +28,14 @@ mod rebalance;
 mod rights;
 mod roles;
 mod shares;
+mod shipped;
 pub mod snapshot;
 mod tasks;
 mod tls;
 mod tokens;
 mod usage;
 mod versions;
+mod volume_groups;
 
 use std::sync::Arc;
 
@@ -49,6 +51,7 @@ pub use endpoints::{Endpoint, Endpoints};
 pub use lookup::{Eligible, LookupError};
 use reach::Reach;
 pub use shares::NamespaceShare;
+pub use shipped::{Retention, ShippedVersion};
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
 

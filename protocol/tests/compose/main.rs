@@ -8,6 +8,7 @@ mod corpus;
 mod docker;
 mod docs;
 mod expansion;
+mod local_paths;
 mod multiple_files;
 mod mutations;
 mod schema;

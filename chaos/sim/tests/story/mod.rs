@@ -14,6 +14,7 @@ mod handover;
 mod hard_limits;
 mod invitations;
 mod kinds;
+mod local_paths;
 mod losses;
 mod market;
 mod membership;

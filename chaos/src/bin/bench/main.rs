@@ -16,6 +16,7 @@ mod reclaim;
 mod results;
 mod revocation;
 mod runs;
+mod shipping;
 mod stream;
 mod tenants;
 
@@ -28,11 +29,12 @@ use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 14] = [
+const PARTS: [&str; 15] = [
     "run",
     "place",
     "stream",
     "graph",
+    "ship",
     "rest",
     "crowd",
     "death",
@@ -51,7 +53,7 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, place, stream, graph, rest, crowd, death, exit, revoke, names, tenants, namespaces,
+    /// Run only these parts: run, place, stream, graph, ship, rest, crowd, death, exit, revoke, names, tenants, namespaces,
     /// reclaim, python.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
@@ -90,6 +92,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("graph") {
         graph::measure(&mut results, arguments.samples(3, 10))?;
+    }
+    if arguments.wants("ship") {
+        shipping::measure(&mut results, arguments.samples(1, 5))?;
     }
     if arguments.wants("rest") {
         idle::measure(&mut results, Duration::from_secs(arguments.samples(10, 60) as u64))?;

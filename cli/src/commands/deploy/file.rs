@@ -1,10 +1,12 @@
 //! Finds and loads an app's Compose files and the files that they refer to.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 
+use rialto_protocol::compose::build::Build;
 use rialto_protocol::compose::{self, AppFile, FILE_BYTES_MAX, Inputs, Options, Problem, ReadError, Source, ToSet};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::container::{SECCOMP_BYTES_MAX, Seccomp};
@@ -28,7 +30,12 @@ const STDIN: &str = "stdin";
 #[derive(Debug)]
 pub struct LoadedApp {
     pub app: String,
+    /// Its local paths and built images are not resolved yet.
     pub spec: AppSpec,
+    /// The absolute directory of the first file.
+    pub dir: PathBuf,
+    /// The images to build, by service.
+    pub builds: BTreeMap<String, Build>,
     /// The secrets to set before the deploy.
     pub secrets: ToSet,
     /// Settings that Rialto ignores. `conditions` holds those that a machine has to allow.
@@ -36,9 +43,12 @@ pub struct LoadedApp {
     pub conditions: Vec<Problem>,
 }
 
-/// Loads a single Compose file with default options.
+/// Loads a single Compose file with default options, for a simulation.
 pub fn read_one(path: &Path) -> Result<(String, AppSpec), Failure> {
-    let read = read(&AppFiles { file: vec![path.into()], ..AppFiles::default() })?;
+    let mut read = read(&AppFiles { file: vec![path.into()], ..AppFiles::default() })?;
+    super::paths::LocalPaths::offline(&mut read)?;
+    // No simulated machine has the content, and it has no effect on placement.
+    read.spec.services.values_mut().for_each(|service| service.container.mounts.shipped.clear());
     Ok((read.app, read.spec))
 }
 
@@ -58,13 +68,14 @@ pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
     let first = paths[0].clone();
     let read =
         compose::load_files(sources, &options, &LocalFiles).map_err(|problems| refused(&shown(&first), &problems))?;
-    let AppFile { name, mut spec, secrets, warnings, conditions } = read;
+    let AppFile { name, mut spec, secrets, builds, warnings, conditions } = read;
     embed_seccomp_profiles(&mut spec, &first)?;
     let app = match files.app.clone().or(name) {
         Some(name) => name,
         None => name_from_dir(&first)?,
     };
-    Ok(LoadedApp { app, spec, secrets, warnings, conditions })
+    super::build::name_images(&app, &mut spec, &builds);
+    Ok(LoadedApp { app, spec, dir: directory_of(&first)?, builds, secrets, warnings, conditions })
 }
 
 /// Prints warnings on stderr.
@@ -128,7 +139,7 @@ impl Inputs for LocalFiles {
 }
 
 /// Normalizes a path lexically, as Compose does, so that each file has one name: `a/../b` is `b`.
-fn direct(path: &Path) -> PathBuf {
+pub(super) fn direct(path: &Path) -> PathBuf {
     let mut direct = PathBuf::new();
     for part in path.components() {
         if part == Component::ParentDir && direct.file_name().is_some() {

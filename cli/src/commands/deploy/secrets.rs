@@ -75,7 +75,8 @@ pub async fn set(client: &Client, secrets: Secrets) -> Result<(), Failure> {
     Ok(())
 }
 
-fn source(content: &Content) -> Result<Vec<u8>, Failure> {
+/// Reads the value of a secret.
+pub fn source(content: &Content) -> Result<Vec<u8>, Failure> {
     match content {
         Content::File(name) => secret::read(Path::new(name)),
         Content::Text(text) => Ok(text.clone().into_bytes()),

@@ -69,16 +69,22 @@ fn open(path: &Path) -> Result<Source, Failure> {
 
 /// Returns the image as a tar stream that is produced on demand.
 fn archive(source: Source) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+    stream(move |pieces| match source {
+        Source::Archive(mut file) => copy(&mut file, pieces),
+        Source::Pipe => copy(&mut io::stdin().lock(), pieces),
+        Source::Directory(dir) => pack(&dir, pieces),
+    })
+}
+
+/// Returns the bytes that `write` produces, as a request body with a bounded buffer.
+pub fn stream(
+    write: impl FnOnce(&mut Pieces) -> io::Result<()> + Send + 'static,
+) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
     let (sender, receiver) = mpsc::channel(PIECES_MAX);
     // File reads block, so they run on another thread.
     tokio::task::spawn_blocking(move || {
         let mut pieces = Pieces { sender, piece: Vec::new() };
-        let made = match source {
-            Source::Archive(mut file) => copy(&mut file, &mut pieces),
-            Source::Pipe => copy(&mut io::stdin().lock(), &mut pieces),
-            Source::Directory(dir) => pack(&dir, &mut pieces),
-        };
-        match made.and_then(|()| pieces.flush()) {
+        match write(&mut pieces).and_then(|()| pieces.flush()) {
             Ok(()) => {}
             // The peer stopped reading. Its response gives the reason.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
@@ -109,7 +115,7 @@ fn pack(dir: &Path, to: &mut Pieces) -> io::Result<()> {
 }
 
 /// A blocking writer that passes chunks to the request body.
-struct Pieces {
+pub struct Pieces {
     sender: mpsc::Sender<io::Result<Bytes>>,
     piece: Vec<u8>,
 }

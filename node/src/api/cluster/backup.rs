@@ -75,11 +75,13 @@ pub async fn create(
         );
     }
     let secrets = retry(|| secrets(&api, &versions)).await?;
+    let (files, warnings) = super::backup_files::collect(&api, allow_stale).await?;
+    summary.warnings.extend(warnings);
     summary.taken_at = rfc3339(origin.taken_at);
     (summary.apps, summary.volumes) = (ledger.apps() as u64, ledger.volumes() as u64);
     summary.logins = secrets.iter().filter(|secret| registry_of(unqualify(&secret.name).1).is_some()).count() as u64;
     (summary.secrets, summary.lock_keys) = (secrets.len() as u64 - summary.logins, locks.key_count() as u64);
-    let seal = move || Backup { origin, ledger, secrets, locks }.seal(Key::new(passphrase.as_bytes())?);
+    let seal = move || Backup { origin, ledger, secrets, locks, files }.seal(Key::new(passphrase.as_bytes())?);
     let file = spawn_blocking(seal).await.map_err(internal)?.map_err(|error: BackupError| internal(error))?;
     let summary = serde_json::to_string(&summary).map_err(internal)?;
     let headers =

@@ -6,6 +6,7 @@
 //! `tls` serves the root certificate, and `labels` changes a machine's labels.
 
 pub mod backup;
+mod backup_files;
 mod disk;
 pub mod doctor;
 pub mod events;

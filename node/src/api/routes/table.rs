@@ -11,7 +11,8 @@ use super::route::{Section, delete, get, patch, post, put};
 use crate::api::http::authorize::Access;
 use crate::api::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, ServerSentEvents, Session};
 use crate::api::{
-    apps, cluster, dependents, hard_limits, images, locks, namespaces, openapi, secrets, tasks, tokens, usage, volumes,
+    apps, cluster, dependents, files, hard_limits, images, locks, namespaces, openapi, secrets, tasks, tokens, usage,
+    volumes,
 };
 
 /// Needs no credentials.
@@ -41,6 +42,7 @@ pub fn sections() -> Vec<Section> {
         task_routes(),
         image_routes(),
         volume_routes(),
+        file_routes(),
         secret_routes(),
         lock_routes(),
         peer_routes(),
@@ -302,6 +304,22 @@ fn volume_routes() -> Section {
             .about("Copy a volume's data. The session reads or writes the path `/` as a tar archive."),
     ];
     Section { name: "Volumes", introduction, routes }
+}
+
+fn file_routes() -> Section {
+    let introduction = "`rialto deploy` uses these routes for [local paths](local-paths.md). Shipped content is an image \
+        named `rialto-files/APP/PATH:DIGEST`. `POST /v1/images` uploads it, and may omit the blobs that the peer has.";
+    let routes = vec![
+        post("/v1/files/missing", DEPLOYER, files::missing).about("List the blobs that this peer lacks."),
+        post("/v1/files/{name}/copies", DEPLOYER, files::copies)
+            .for_peers()
+            .about("Store shipped content on three machines. The response follows when the copies are durable."),
+        post("/v1/apps/{app}/volumes", DEPLOYER, files::place_volumes).about(
+            "Choose machines for an app's new volumes. It creates nothing. The response lists the volumes that the \
+             client fills, and those that must be created together.",
+        ),
+    ];
+    Section { name: "Local paths", introduction, routes }
 }
 
 fn secret_routes() -> Section {

@@ -6,6 +6,7 @@
 //! | `supervisor` | One job per task: prepares the image, starts the shim, follows it to the exit |
 //! | `prepare` | Obtains a replacement's image, secrets and mounts ahead of its start |
 //! | `task_table` | The phase, last report and stop request of each task |
+//! | `shipped` | Mounts the content that ships with an app |
 //! | `shim_client` | The client side of a shim's control socket |
 //! | `adopt` | Takes over the tasks of an earlier run |
 //! | `health`, `port_readiness` | Health checks, and readiness of tasks without a check |
@@ -30,6 +31,7 @@ mod prepare;
 mod resolv_conf;
 pub(super) mod sessions;
 mod shim_client;
+mod shipped;
 pub(super) mod stats;
 mod supervisor;
 mod task_table;

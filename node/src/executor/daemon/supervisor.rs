@@ -239,6 +239,7 @@ impl Supervisor {
         spec: &TaskSpec,
     ) -> Result<(Image, Option<Lease>, SecretFiles, SemaphorePermit<'_>), String> {
         let secrets = self.open_secrets(spec).await?;
+        self.images.ensure_shipped(spec, self.fetch.as_ref()).await?;
         let (image, lease) = match spec.image.as_str() {
             HOST => (Image::Host, None),
             name => {

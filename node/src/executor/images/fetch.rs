@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt};
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::shipped::is_shipped;
 
 use super::blob::Digest;
 use super::logins::log_in;
@@ -49,6 +50,11 @@ pub trait Fetch: Send + Sync {
 
     /// Returns the peers that have a blob as part of any image.
     fn having<'a>(&'a self, _: &'a Digest) -> BoxFuture<'a, Vec<PeerId>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Returns the other peers that have an image.
+    fn holders<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Vec<PeerId>> {
         Box::pin(async { Vec::new() })
     }
 
@@ -114,6 +120,9 @@ impl Source<'_> {
 impl Images {
     /// Returns the registries to try for an image. With `is_last_resort`, a short name may come from Docker Hub.
     pub(super) fn endpoints(&self, reference: &Reference, is_last_resort: bool) -> Result<Vec<Endpoint>, ImageError> {
+        if reference.registry.is_none() && is_shipped(&reference.repository) {
+            return Ok(Vec::new());
+        }
         let registries = &self.0.registries;
         let has_none = reference.registry.is_none() && registries.default.is_none();
         match has_none && is_last_resort && self.0.uses_docker_hub {

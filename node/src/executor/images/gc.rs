@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use rialto_protocol::model::shipped::is_shipped;
+
 use super::blob::Digest;
 use super::layer_sums::DAMAGED;
 use super::layers::possible_names;
@@ -180,6 +182,7 @@ impl Images {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+        let _ = fs::remove_file(self.writable_copy(name));
         File::open(self.path("names"))?.sync_all()?;
         self.notify_change();
         Ok(())
@@ -191,6 +194,7 @@ impl Images {
         let droppable = self.names().into_iter().filter_map(|name| {
             let (used, Entry { info, origin }) = (self.last_use(&name)?, self.entry(&name)?);
             let comes_again = match origin {
+                _ if is_shipped(&info.name) => false,
                 Origin::Import => false,
                 Origin::Registry(_) => true,
                 // This copy is stored by digest because an import has its name. The machine that imported it keeps the

@@ -11,6 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Instant;
 
 use nix::libc;
+use rialto_protocol::model::shipped::is_shipped;
 
 use super::blob::{Digest, Hashing, receive};
 use super::docker_archive::{self, Saved};
@@ -217,7 +218,9 @@ impl Importer {
         let manifest = Manifest::read(&bytes)?;
         images.check_size(&manifest)?;
         for blob in manifest.blobs() {
-            if !self.blobs.contains(&blob.digest) {
+            // An upload of shipped content omits the blobs that the store has.
+            let is_stored = || fs::hard_link(images.blob_file(&blob.digest), self.place(&blob.digest)).is_ok();
+            if !(self.blobs.contains(&blob.digest) || (is_shipped(&name) && is_stored())) {
                 return Err(ImageError::Invalid(format!("the layout lacks blob {}", blob.digest)));
             }
             let size = fs::metadata(self.place(&blob.digest))?.len();
@@ -236,7 +239,7 @@ impl Importer {
             fs::rename(self.place(digest), images.blob_file(digest))?;
         }
         // Importing an image again replaces its damaged layers.
-        for layer in images.layer_names(&config.layers) {
+        for layer in images.layer_names(&config.layers).into_iter().filter(|_| !is_shipped(&name)) {
             images.verify_layer(&layer, Instant::now())?;
         }
         let installed = images.install(&name, &[], &bytes, Origin::Import, false);

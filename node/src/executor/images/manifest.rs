@@ -90,7 +90,7 @@ impl Manifest {
     pub fn config(&self, bytes: &[u8]) -> Result<Config, ImageError> {
         let image: ImageConfiguration = document("configuration", bytes)?;
         let (wanted, found) = (architecture(), image.architecture().to_string());
-        if found != wanted {
+        if found != wanted && found != rialto_protocol::model::shipped::ARCHITECTURE {
             return Err(ImageError::Invalid(format!("the image is built for {found}, but this machine is {wanted}")));
         }
         let ids = image.rootfs().diff_ids().iter();

@@ -8,6 +8,7 @@
 //! images/unsettled/ID         marks a layer that is not yet synced; it is deleted at the next start
 //! images/partial/HEX          partly downloaded blobs
 //! images/incoming/            temporary files; emptied at each start
+//! images/copies/NAME          the writable copy of a shipped file
 //! images/namespaces/NAME/     the store of another namespace, with the same layout
 //! ```
 //!
@@ -25,6 +26,7 @@
 //! | `layers`, `unpack`, `tar_entries`, `implicit_dirs`, `lower_links` | Unpacking layers |
 //! | `integrity`, `layer_sums`, `repair` | Detecting and repairing damaged files |
 //! | `namespaces` | A separate store for each namespace |
+//! | `shipped` | Files and directories that ship with apps |
 //! | `gc` | Leases, garbage collection and eviction |
 
 mod architectures;
@@ -57,6 +59,7 @@ mod registry;
 mod registry_config;
 mod repair;
 mod resolve;
+mod shipped;
 pub(in crate::executor) mod tar_entries;
 mod throttle;
 mod unpack;
@@ -70,6 +73,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Instant, SystemTime};
 
 use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::shipped::is_shipped;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -97,6 +101,7 @@ use pull::Pull;
 pub use pull_election::PullElection;
 use registry::Connections;
 pub use registry_config::{Host, Registries};
+pub(crate) use shipped::blobs_in;
 pub(crate) use throttle::Coordinator;
 
 /// The default size limit of one image, compressed or unpacked.
@@ -345,7 +350,10 @@ impl Images {
         is_pinned: bool,
     ) -> Result<ImageInfo, ImageError> {
         let manifest = Manifest::read(manifest_bytes)?;
-        self.unpack_all(&manifest, &self.config_of(&manifest)?)?;
+        match is_shipped(name) {
+            true => Self::check_shipped(name, manifest_bytes, &manifest)?,
+            false => self.unpack_all(&manifest, &self.config_of(&manifest)?)?,
+        }
         for document in indexes.iter().map(Vec::as_slice).chain([manifest_bytes]) {
             self.keep(&self.blob_file(&Digest::of(document)), document)?;
         }
@@ -366,6 +374,9 @@ impl Images {
         // With the digest, the name may be too long for a file. Then only running tasks keep the image.
         if check_name(&entry.info.name).is_ok() {
             self.write_name(&entry)?;
+        }
+        if is_shipped(&entry.info.name) {
+            self.sync_entries()?;
         }
         Ok(entry.info)
     }

@@ -7,6 +7,7 @@ use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::shipped::is_shipped;
 use rialto_protocol::model::{PullPolicy, TaskSpec};
 
 use super::blob::Digest;
@@ -261,6 +262,9 @@ impl Images {
                     return Ok(());
                 }
                 self.obtain(layer, sources, progress).await?;
+                if is_shipped(sources.image) {
+                    return Ok(());
+                }
                 progress.is(layer, LayerState::Unpacking);
                 match unpack().await {
                     // The store already had the blob, but it was damaged.

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::shipped::is_shipped;
 
 use super::blob::Digest;
 use super::fetch::{Fetch, Sources};
@@ -27,11 +28,13 @@ impl Images {
         Ok(self.is_complete(name))
     }
 
-    /// Returns whether all blobs and unpacked layers of an image are present.
+    /// Returns whether all blobs and unpacked layers of an image are present. Shipped content needs only blobs.
     pub(crate) fn is_complete(&self, name: &str) -> bool {
         self.named(name).is_some_and(|resolved| {
             resolved.manifest.blobs().all(|blob| self.has_blob(&blob.digest))
-                && self.config_of(&resolved.manifest).is_ok_and(|config| self.has_layers(&config.layers))
+                && self
+                    .config_of(&resolved.manifest)
+                    .is_ok_and(|config| is_shipped(name) || self.has_layers(&config.layers))
         })
     }
 

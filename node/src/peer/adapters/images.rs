@@ -324,6 +324,15 @@ impl Fetch for FetchByMesh {
         })
     }
 
+    fn holders<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Vec<PeerId>> {
+        let (image, namespace) = (image.to_owned(), self.forward.namespace.clone());
+        Box::pin(async move {
+            let read =
+                self.handle.read(move |brain, now| brain.view(now).in_namespace(&namespace).image_holders(&image));
+            read.await.into_iter().flatten().map(|(peer, _)| peer).filter(|peer| *peer != self.me).collect()
+        })
+    }
+
     fn turn<'a>(&'a self, digest: &'a Digest, failed: Option<PeerId>) -> BoxFuture<'a, Option<PeerId>> {
         Box::pin(async move {
             let ring = digest.ring();
@@ -379,7 +388,7 @@ pub async fn announce(images: Images, machine: String, handle: Handle) {
             let rows = brain
                 .view(now)
                 .in_namespace(&namespace)
-                .images()
+                .stored_images()
                 .into_iter()
                 .filter(|row| row.machines.contains(&name));
             rows.map(|row| (row.name, row.digest)).collect::<BTreeSet<_>>()

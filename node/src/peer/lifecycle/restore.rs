@@ -24,8 +24,9 @@ use tokio::sync::mpsc;
 
 use super::bootstrap::LEDGER_FILE;
 use super::data_dir::DataDir;
-use crate::backup::{Backup, BackupError, Envelope, FILE_BYTES_MAX, PlainSecret, passphrase};
+use crate::backup::{Backup, BackupError, Envelope, FILE_BYTES_MAX, PlainSecret, ShippedFiles, passphrase};
 use crate::driver::clock;
+use crate::executor::images::Images;
 use crate::identity::{ClusterMembership, Identity, random};
 use crate::sealing::SecretKey;
 use crate::store::{Done, Job, Store};
@@ -188,8 +189,23 @@ fn found_cluster(data_dir: &DataDir, id: &str, backup: &Backup, wall: u64) -> Re
     write_ledger(data_dir, identity.clone(), founding.into_drafts())?;
     let locks = rialto_locks::Store::from_backup(&backup.locks, wall);
     rialto_locks_service::bootstrap_with(data_dir.path(), node_id(&identity.peer().0), &locks)?;
+    write_files(data_dir, &backup.files)?;
     membership.save(data_dir.path())?;
     finish(data_dir)
+}
+
+/// Puts the shipped content into the image stores. The peer announces it when it starts.
+fn write_files(data_dir: &DataDir, files: &ShippedFiles) -> Result<(), AnyError> {
+    if files.names.is_empty() {
+        return Ok(());
+    }
+    let images = Images::open(data_dir.path())?;
+    for (namespace, name) in &files.names {
+        images
+            .in_namespace(namespace)?
+            .restore_shipped(name, |digest| files.blobs.get(digest).map(|blob| &blob[..]))?;
+    }
+    Ok(())
 }
 
 /// Encrypts the secrets with a new key that only the founder can open.

@@ -98,7 +98,7 @@ impl Repairer {
             let view = brain.view(now).in_namespace(images.namespace());
             let short = name.split_once('@').map_or(name.as_str(), |(short, _)| short);
             let rows: Vec<ImageRow> =
-                view.images().into_iter().filter(|row| row.name == name || row.name == short).collect();
+                view.stored_images().into_iter().filter(|row| row.name == name || row.name == short).collect();
             let others = rows.iter().flat_map(|row| &row.machines).filter(|machine| **machine != own);
             let holders = others.filter_map(|machine| Some(view.machine(machine)?.0)).collect();
             (rows.into_iter().filter(|row| row.name == name).collect(), holders)

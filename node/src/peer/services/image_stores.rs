@@ -7,7 +7,7 @@ use std::time::Duration;
 use rialto_protocol::base::ids::PeerId;
 use tokio_util::sync::CancellationToken;
 
-use super::{image_repair, short_names};
+use super::{image_repair, shipped, short_names};
 use crate::executor::images::{Fetch, Images};
 use crate::handle::Handle;
 use crate::peer::adapters::images::{FetchByMesh, announce, collect, relieve};
@@ -32,6 +32,9 @@ impl ImageStores {
     pub async fn run(self) {
         let (images, handle, closing) = (self.images.clone(), self.handle.clone(), self.closing.clone());
         tokio::spawn(short_names::run(images, self.me, handle, self.fetch.clone(), closing));
+        let (images, machine, handle) = (self.images.clone(), self.machine.clone(), self.handle.clone());
+        let keeper = shipped::Keeper { images, me: self.me, machine, handle, fetch: self.fetch.clone() };
+        tokio::spawn(self.closing.clone().run_until_cancelled_owned(keeper.run()));
         self.serve(&self.images);
         self.closing.run_until_cancelled(self.serve_others()).await;
     }

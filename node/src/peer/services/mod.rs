@@ -2,6 +2,7 @@
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
 //! - `cpu_monitor` reports the CPU use of autoscaled tasks.
+//! - `shipped` keeps three copies of the content that ships with apps, and deletes old versions.
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
@@ -27,6 +28,7 @@ mod lock_monitor;
 pub mod locks;
 mod rights;
 pub mod secrets;
-pub mod short_names;
+pub mod shipped;
+mod short_names;
 pub mod task_network;
 pub mod tls;

@@ -35,6 +35,7 @@ const EXPECTED: &str = "
     POST   /v1/apps/{app}/run                 deployer
     POST   /v1/apps/{app}/scale               deployer
     GET    /v1/apps/{app}/secrets             viewer
+    POST   /v1/apps/{app}/volumes             deployer
     GET    /v1/apps/{app}/wait                viewer
     POST   /v1/backup                         cluster
     GET    /v1/backup/locks                   cluster  peer
@@ -46,6 +47,8 @@ const EXPECTED: &str = "
     GET    /v1/doctor                         cluster
     GET    /v1/events                         viewer
     GET    /v1/explain/{name}                 viewer   peer
+    POST   /v1/files/missing                  deployer
+    POST   /v1/files/{name}/copies            deployer peer
     GET    /v1/healthz                        anyone   peer
     GET    /v1/images                         viewer
     POST   /v1/images                         deployer

@@ -8,6 +8,7 @@
 //! - `images`: resolves image names to digests.
 //! - `isolation`: keeps the change records of namespaces apart.
 //! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
+//! - `shipped`: refuses a spec whose shipped content no machine has.
 
 mod compose_keys;
 mod docker;
@@ -15,6 +16,7 @@ mod images;
 mod isolation;
 mod rollout;
 mod secret_versions;
+mod shipped;
 
 use std::sync::Arc;
 
@@ -251,6 +253,7 @@ impl Brain {
         if spec.services.values().any(|service| service.container.gpus.is_some()) {
             self.require_protocol(PROTOCOL_SAFETY, "selecting GPUs with 'all' or by ID")?;
         }
+        self.check_shipped(&app, &spec)?;
         let spec = self.with_sizes(&app, spec);
         let spec = self.with_digests(&app, self.with_changed_secrets(&app, self.with_restarts(&app, spec)));
         let spec = self.with_addresses(&app, self.with_times(&app, spec));
@@ -353,6 +356,7 @@ impl Brain {
         if let Some(clash) = self.port_clash(&app, &spec) {
             return Err(RequestError::Invalid(clash));
         }
+        self.check_shipped(&app, &spec)?;
         let spec = self.with_addresses(&app, self.with_times(&app, self.with_sizes(&app, spec)));
         self.change(request, change, by, app, &Edit::Again(spec), "rolled back")
     }

@@ -1,40 +1,40 @@
-//! Keys for building and developing images, and other ignored subtrees. They are validated but have no effect.
+//! The keys of `build`, and ignored subtrees that are only validated.
 
 use super::Shape::{Any, Dict, Either, List, Map, Named, Needs, OneOrMore, Text, Words};
 use super::service::{HOOK, ULIMIT};
-use super::{Level, Shape, ignored};
+use super::{Level, Shape, ignored, supported};
 
 /// The shape of `build`.
 pub const BUILD_SHAPE: Shape = Either(&[Text, Map(&BUILD)]);
 
-const BUILD: Level = Level {
+pub const BUILD: Level = Level {
     name: "build",
     path: "services.NAME.build",
     keys: &[
-        ignored("context", Text, ""),
-        ignored("dockerfile", Text, ""),
-        ignored("dockerfile_inline", Text, ""),
-        ignored("entitlements", List(&Text), ""),
-        ignored("args", Dict, ""),
-        ignored("ssh", Dict, ""),
-        ignored("labels", Dict, ""),
-        ignored("cache_from", List(&Text), ""),
-        ignored("cache_to", List(&Text), ""),
-        ignored("no_cache", Text, ""),
-        ignored("additional_contexts", Dict, ""),
-        ignored("network", Text, ""),
-        ignored("provenance", Text, ""),
-        ignored("sbom", Text, ""),
-        ignored("pull", Text, ""),
-        ignored("target", Text, ""),
-        ignored("shm_size", Text, ""),
-        ignored("extra_hosts", HOSTS, ""),
-        ignored("isolation", Text, ""),
-        ignored("privileged", Text, ""),
-        ignored("secrets", List(&Either(&[Text, Map(&BUILD_SECRET)])), ""),
-        ignored("tags", List(&Text), ""),
-        ignored("ulimits", Named(&Either(&[Text, Map(&ULIMIT)])), ""),
-        ignored("platforms", List(&Text), ""),
+        supported("context", Text, "a directory or a Git URL; default `.`"),
+        supported("dockerfile", Text, "relative to the context"),
+        supported("dockerfile_inline", Text, ""),
+        ignored("entitlements", List(&Text), "the build gets no extra privileges"),
+        supported("args", Dict, "an argument without a value takes it from the shell or `.env`"),
+        supported("ssh", Dict, ""),
+        supported("labels", Dict, ""),
+        supported("cache_from", List(&Text), ""),
+        ignored("cache_to", List(&Text), "the builder keeps its cache locally"),
+        supported("no_cache", Text, ""),
+        supported("additional_contexts", Dict, "directories, URLs and images, but not `service:NAME`"),
+        supported("network", Text, ""),
+        ignored("provenance", Text, "Rialto stores no attestations"),
+        ignored("sbom", Text, "Rialto stores no attestations"),
+        supported("pull", Text, ""),
+        supported("target", Text, ""),
+        supported("shm_size", Text, ""),
+        supported("extra_hosts", HOSTS, ""),
+        ignored("isolation", Text, "it applies only to Windows"),
+        ignored("privileged", Text, "the build gets no extra privileges"),
+        supported("secrets", List(&Either(&[Text, Map(&BUILD_SECRET)])), "top-level secrets from a file or a variable"),
+        ignored("tags", List(&Text), "Rialto tags the image with its ID"),
+        ignored("ulimits", Named(&Either(&[Text, Map(&ULIMIT)])), "the builder uses its own limits"),
+        ignored("platforms", List(&Text), "the image is built for the builder's platform"),
     ],
 };
 
@@ -45,11 +45,11 @@ const BUILD_SECRET: Level = Level {
     name: "a build secret",
     path: "services.NAME.build.secrets",
     keys: &[
-        ignored("source", Text, ""),
-        ignored("target", Text, ""),
-        ignored("uid", Text, ""),
-        ignored("gid", Text, ""),
-        ignored("mode", Text, ""),
+        supported("source", Text, ""),
+        supported("target", Text, "the ID in the Dockerfile"),
+        ignored("uid", Text, "set it in the Dockerfile's `RUN --mount`"),
+        ignored("gid", Text, "set it in the Dockerfile's `RUN --mount`"),
+        ignored("mode", Text, "set it in the Dockerfile's `RUN --mount`"),
     ],
 };
 

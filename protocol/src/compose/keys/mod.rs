@@ -14,6 +14,7 @@ use super::parse::{Reader, join};
 use super::suggest;
 use super::tree::{Entry, Node, Value};
 
+pub use build::{BUILD, BUILD_SHAPE};
 pub use deploy::{DEPLOY, PLACEMENT, PREFERENCE, RESTART_POLICY, UPDATE};
 pub use mounts::{
     CONFIG, DRIVER_OPTIONS, FILE, MOUNT, MOUNT_BIND, MOUNT_TMPFS, MOUNT_VOLUME, NO_PROPAGATION, SECRET, SECRET_FILE,

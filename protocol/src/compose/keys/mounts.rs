@@ -80,7 +80,11 @@ pub const MOUNT: Level = Level {
     path: "services.NAME.volumes",
     keys: &[
         supported("type", OneOf(&["volume", "bind", "tmpfs"]), ""),
-        supported("source", Text, "a volume of this file, or an absolute host path that machines allow"),
+        supported(
+            "source",
+            Text,
+            "a volume of this file, a [local path](local-paths.md), or an absolute path that machines allow",
+        ),
         supported("target", Text, ""),
         supported("read_only", Switch, ""),
         supported("volume", Map(&MOUNT_VOLUME), ""),

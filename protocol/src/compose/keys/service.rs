@@ -26,7 +26,7 @@ pub const SERVICE: Level = Level {
         supported(
             "pull_policy",
             Text,
-            "`missing` (default), `always` (resolve the tag at each deploy) or `never` (use no registry)",
+            "`missing` (default), `always` (resolve the tag at each deploy), `never` (use no registry) or `build`",
         ),
         supported("command", Command, "replaces the image's command; a string is split into arguments without a shell"),
         supported(
@@ -107,7 +107,7 @@ pub const SERVICE: Level = Level {
             "`all`, or the same as `deploy.resources.reservations.devices`",
         ),
         supported("x-rialto", Map(&EXTENSION), "settings that Compose lacks"),
-        supported("build", BUILD_SHAPE, "ignored with a warning if `image` is set, and rejected otherwise"),
+        supported("build", BUILD_SHAPE, "built with docker, podman or buildah; see [Building images](build.md)"),
         supported("cpu_quota", Text, "a CPU limit, as a share of `cpu_period`"),
         supported("cpu_period", Text, "only its ratio to `cpu_quota` counts"),
         supported("pid", OrNothing(&Text), "`host`, which the machine must allow; not `service:NAME`"),

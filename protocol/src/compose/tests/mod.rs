@@ -485,7 +485,7 @@ volumes:
 fn invalid_mounts_are_rejected_with_the_reason() {
     for (mount, reason) in [
         ("data:/x", "is not defined in the top-level volumes"),
-        ("./here:/x", "use 'configs:' for files"),
+        ("~ada/here:/x", "only ~ and ~/PATH are supported"),
         ("/a:b:c:d", "invalid volume"),
         ("relative", "must be an absolute path"),
         ("{type: npipe, target: /x}", "unsupported mount type"),
@@ -567,7 +567,7 @@ secrets:
 #[test]
 fn ignored_keys_warn_and_strict_mode_rejects_them() {
     for (body, key, expected) in [
-        ("build: .", "build", "uses the named image"),
+        ("build: {tags: [a]}", "build.tags", "tags the image with its ID"),
         ("container_name: x", "container_name", "tasks are named APP.SERVICE.NUMBER"),
         ("logging: {driver: x}", "logging", "rialto logs"),
         (
@@ -599,18 +599,6 @@ fn required_permissions_are_not_errors() {
 }
 
 #[test]
-fn build_without_an_image_is_rejected_with_a_hint() {
-    let messages = refused("services:\n  web:\n    build: {context: ., target: x}\n");
-    assert!(
-        messages.starts_with(
-            "compose.yaml:3:5: services.web.build: Rialto does not build images\n  hint: build the image elsewhere"
-        ),
-        "{messages}"
-    );
-    assert!(refused("services: {web: {image: a, build: {contxt: .}}}").contains("did you mean 'context'?"));
-}
-
-#[test]
 fn pull_policies_are_read() {
     for (text, pull) in [
         ("missing", PullPolicy::Missing),
@@ -619,6 +607,7 @@ fn pull_policies_are_read() {
         ("daily", PullPolicy::Always),
         ("every_12h30m", PullPolicy::Always),
         ("never", PullPolicy::Never),
+        ("build", PullPolicy::Missing),
     ] {
         assert_eq!(service(&format!("pull_policy: {text}")).pull, pull, "{text}");
     }
@@ -627,8 +616,6 @@ fn pull_policies_are_read() {
         let message = refused(&format!("services: {{web: {{image: host, pull_policy: {wrong}}}}}"));
         assert!(message.contains("services.web.pull_policy") && message.contains("always"), "{message}");
     }
-    let built = read("services: {web: {image: host, pull_policy: build}}");
-    assert!(messages(&built.warnings).contains("does not build images"), "{}", messages(&built.warnings));
 }
 
 #[test]

@@ -67,8 +67,10 @@ impl Supervisor {
         let (wanted, app) = (&spec.container.mounts, &spec.task.app.name);
         let (store, allows) = (&self.volumes, &self.config.provisions.allows);
         mounts::require_direct_binds(spec, &[])?;
-        let mounted = mounts::find(wanted, app, &spec.volumes, &image, &dir, store, allows, &self.config.hide, remap)?;
+        let mut mounted =
+            mounts::find(wanted, app, &spec.volumes, &image, &dir, store, allows, &self.config.hide, remap)?;
         mounts::require_direct_binds(spec, &mounted)?;
+        crate::executor::daemon::shipped::mount(&self.images, spec, &dir, &mut mounted)?;
         let units = self.units_for(claim, spec)?;
         let (files, variables) = devices::files(&self.config.provisions.devices, &units);
         let mut plan = Plan { mounts: mounted, units, ..self.plan(claim, spec, image, etc) };

@@ -92,6 +92,7 @@ impl Source {
             ledger: self.brain.view(self.now).backup(),
             secrets: vec![secret("@registry/r.example", r#"{"user":"u","password":"p"}"#), secret("key", "hush")],
             locks: locks.backup(),
+            files: Default::default(),
         }
     }
 }

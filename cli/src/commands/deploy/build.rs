@@ -1,0 +1,193 @@
+//! Builds the images of services that have `build`, and imports them.
+//!
+//! A built image is named `REPOSITORY:build-ID`. Changed sources therefore give a new revision, and a rollback still
+//! finds the earlier image. `builder` runs docker, podman or buildah.
+
+mod builder;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use rialto_client::Client;
+use rialto_protocol::compose::build::{Build, is_remote};
+use rialto_protocol::model::{AppSpec, PullPolicy};
+
+use super::file::LoadedApp;
+use super::paths::locate;
+use crate::commands::deadline::Deadline;
+use crate::commands::image::import::import;
+use crate::exit::{Exit, Failure};
+use crate::output::{one_line, report};
+use builder::Builder;
+
+/// Separates the repository of a built image from its ID.
+const TAG: &str = ":build-";
+/// The number of digits of an image's ID in its tag.
+const ID_DIGITS: usize = 12;
+
+/// Which services a deploy builds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Selection {
+    All,
+    /// Those that have no other source for their image.
+    Needed,
+    None,
+}
+
+/// The images that were built.
+#[derive(Default)]
+pub struct Built {
+    builder: Option<Builder>,
+    /// The builder's ID of each image, by its name in the cluster.
+    images: BTreeMap<String, String>,
+    pub notes: Vec<String>,
+}
+
+/// Names the images of the services that have only `build`, as Compose does.
+pub fn name_images(app: &str, spec: &mut AppSpec, builds: &BTreeMap<String, Build>) {
+    for (name, service) in &mut spec.services {
+        if builds.get(name).is_some_and(|build| build.image.is_none()) {
+            service.image = format!("{app}-{name}").to_ascii_lowercase();
+            service.pull = PullPolicy::Never;
+        }
+    }
+}
+
+/// Describes the builds for a plan, which runs none. Services keep the built images of the `deployed` spec.
+pub fn describe(loaded: &mut LoadedApp, deployed: Option<&AppSpec>) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (service, build) in loaded.builds.clone() {
+        let earlier = earlier_build(loaded, deployed, &service);
+        let context = one_line(&build.context);
+        notes.push(match earlier.is_some() || is_required(&build) {
+            true => format!("a deploy builds {service} from {context}, and restarts it if the image changes"),
+            false => format!("a deploy builds {service} from {context} if its image is not available, or with --build"),
+        });
+        earlier.into_iter().for_each(|image| use_image(loaded, &service, &image));
+    }
+    notes
+}
+
+/// Builds the selected images and puts their names into the spec. It changes nothing in the cluster.
+pub async fn run(
+    client: &Client,
+    loaded: &mut LoadedApp,
+    which: Selection,
+    deadline: &Deadline,
+) -> Result<Built, Failure> {
+    let mut built = Built::default();
+    if loaded.builds.is_empty() {
+        return Ok(built);
+    }
+    let deployed = super::deployed_spec(client, &loaded.app).await?;
+    let mut done: Vec<(Build, String)> = Vec::new();
+    for (service, build) in loaded.builds.clone() {
+        let earlier = earlier_build(loaded, deployed.as_ref(), &service);
+        if which == Selection::None {
+            match earlier {
+                Some(image) => use_image(loaded, &service, &image),
+                None if build.image.is_some() => {}
+                None => {
+                    let message = format!("{service} has not been built yet");
+                    return Err(Failure::new(Exit::Refused, message).hint("deploy without --no-build"));
+                }
+            }
+            continue;
+        }
+        let is_required = which == Selection::All || earlier.is_some() || is_required(&build);
+        let is_fallback = !is_required && has_dockerfile(&loaded.dir, &build);
+        if !(is_required || (is_fallback && !is_available(client, loaded, deployed.as_ref(), &service).await?)) {
+            continue;
+        }
+        let builder = match built.builder.take().map_or_else(|| deadline.excluding(Builder::find), Ok) {
+            Ok(builder) => &*built.builder.insert(builder),
+            // The image may still be pulled or imported later.
+            Err(failure) if is_fallback => {
+                built.notes.push(format!("{service} is not built: {}", failure.message));
+                continue;
+            }
+            Err(failure) => {
+                return Err(Failure { message: format!("cannot build {service}: {}", failure.message), ..failure });
+            }
+        };
+        let Some(named) = loaded.spec.services.get(&service).map(|service| service.image.clone()) else { continue };
+        let id = match done.iter().find(|(other, _)| *other == build) {
+            Some((_, id)) => id.clone(),
+            None => deadline.excluding(|| builder.build(&service, &build, &loaded.dir, &named))?,
+        };
+        let image = format!("{}{TAG}{}", repository(&named), id.chars().take(ID_DIGITS).collect::<String>());
+        use_image(loaded, &service, &image);
+        built.images.insert(image, id.clone());
+        done.push((build, id));
+    }
+    Ok(built)
+}
+
+impl Built {
+    /// Imports the images that the cluster does not have yet.
+    pub async fn import(self, client: &Client, deadline: &Deadline) -> Result<(), Failure> {
+        let Some(builder) = self.builder else { return Ok(()) };
+        let held = client.images().await?.data.images;
+        for (name, id) in self.images.iter().filter(|(name, _)| held.iter().all(|row| row.name != **name)) {
+            let dir = tempfile::tempdir()?;
+            let archive = dir.path().join("image.tar");
+            deadline.excluding(|| builder.export(id, &archive))?;
+            import(client, &archive, Some(name.clone())).await?;
+            report(format!("imported {name}"));
+        }
+        Ok(())
+    }
+}
+
+fn is_required(build: &Build) -> bool {
+    build.image.is_none() || build.is_forced
+}
+
+/// Whether a build could run. Published Compose files often keep `build` although they come without the sources.
+fn has_dockerfile(dir: &Path, build: &Build) -> bool {
+    let names = build.dockerfile.as_deref().map_or(vec!["Dockerfile", "Containerfile"], |name| vec![name]);
+    let has_file = |context: &Path| names.iter().any(|name| context.join(name).is_file());
+    is_remote(&build.context) || build.inline.is_some() || locate(dir, &build.context).is_ok_and(|at| has_file(&at))
+}
+
+/// Whether the service already runs its named image, a machine has that image, or its registry has it.
+async fn is_available(
+    client: &Client,
+    loaded: &LoadedApp,
+    deployed: Option<&AppSpec>,
+    name: &str,
+) -> Result<bool, Failure> {
+    let Some(service) = loaded.spec.services.get(name) else { return Ok(false) };
+    let resolved = client.image_digests(&loaded.app, loaded.spec.clone(), false).await?.data;
+    let image = resolved.images.get(name).unwrap_or(&service.image);
+    let before = deployed.and_then(|spec| spec.services.get(name));
+    let is_pinned = before.is_some_and(|before| before.image == *image && before.image_digest.is_some());
+    let is_held = client.images().await?.data.images.iter().any(|row| is_same(&row.name, image));
+    Ok(image == "host" || is_pinned || is_held || resolved.digests.contains_key(name))
+}
+
+/// The image that an earlier deploy built for a service.
+fn earlier_build(loaded: &LoadedApp, deployed: Option<&AppSpec>, service: &str) -> Option<String> {
+    let (now, before) = (&loaded.spec.services.get(service)?.image, &deployed?.services.get(service)?.image);
+    before.strip_prefix(repository(now))?.starts_with(TAG).then(|| before.clone())
+}
+
+/// Gives a built image to its service, and to the services without `build` that name the same image.
+fn use_image(loaded: &mut LoadedApp, service: &str, image: &str) {
+    let Some(named) = loaded.spec.services.get(service).map(|service| service.image.clone()) else { return };
+    for (name, spec) in &mut loaded.spec.services {
+        if name == service || (is_same(&spec.image, &named) && !loaded.builds.contains_key(name)) {
+            (spec.image, spec.pull) = (image.into(), PullPolicy::Never);
+        }
+    }
+}
+
+fn is_same(one: &str, other: &str) -> bool {
+    one.strip_suffix(":latest").unwrap_or(one) == other.strip_suffix(":latest").unwrap_or(other)
+}
+
+/// An image name without its tag and digest.
+fn repository(image: &str) -> &str {
+    let image = image.split_once('@').map_or(image, |(name, _)| name);
+    image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(image, |(repository, _)| repository)
+}

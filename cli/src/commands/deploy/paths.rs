@@ -1,0 +1,264 @@
+//! Turns the mounted paths beside the Compose file into shipped content and volumes.
+//!
+//! [`LocalPaths`] reads the paths and changes nothing, so an error leaves the app untouched. `ship` packs and uploads
+//! content, `seed` fills new volumes, and `walk` reads directories for both.
+
+pub mod seed;
+mod ship;
+mod walk;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::{env, fs, io};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use rialto_client::Client;
+use rialto_protocol::api::{ErrorCode, VOLUME_AWAITED, VolumeRow};
+use rialto_protocol::compose::local_paths::{self, Role, is_local};
+use rialto_protocol::model::AppSpec;
+
+use super::file::{LoadedApp, direct};
+use crate::commands::deadline::Deadline;
+use crate::exit::{Exit, Failure};
+use crate::output::{one_line, report};
+use seed::Seed;
+use ship::Shipment;
+
+/// The work that an app's local paths need before its deploy.
+#[derive(Default)]
+pub struct LocalPaths {
+    shipments: Vec<Shipment>,
+    /// The directories to copy, by volume.
+    seeds: BTreeMap<String, Seed>,
+    /// What each path becomes.
+    pub notes: Vec<String>,
+}
+
+/// A directory that is a volume.
+struct Directory {
+    source: String,
+    path: PathBuf,
+    volume: String,
+}
+
+impl LocalPaths {
+    /// Replaces the local paths in the app's spec, as for a first deploy.
+    pub fn offline(loaded: &mut LoadedApp) -> Result<Self, Failure> {
+        let (mut paths, directories) = Self::resolve(loaded, &[], None)?;
+        for Directory { source, path, volume } in directories {
+            let content = if path.exists() { "filled once from the local directory" } else { "empty at first" };
+            paths.note(format!("{source} becomes the volume {volume}, {content}"));
+        }
+        Ok(paths)
+    }
+
+    /// Replaces the local paths in the app's spec, and compares them with the cluster.
+    pub async fn compare(client: &Client, loaded: &mut LoadedApp) -> Result<Self, Failure> {
+        if sources(&loaded.spec).is_empty() {
+            return Ok(Self::default());
+        }
+        let mut volumes = client.volumes().await?.data.volumes;
+        volumes.retain(|row| ["here", "down", VOLUME_AWAITED].contains(&row.state.as_str()));
+        let deployed = super::deployed_spec(client, &loaded.app).await?;
+        let (mut paths, directories) = Self::resolve(loaded, &volumes, deployed.as_ref())?;
+        for directory in directories {
+            let row = volumes.iter().find(|row| row.name == directory.volume);
+            paths.compare_directory(client, directory, row).await?;
+        }
+        Ok(paths)
+    }
+
+    fn resolve(
+        loaded: &mut LoadedApp,
+        volumes: &[VolumeRow],
+        deployed: Option<&AppSpec>,
+    ) -> Result<(Self, Vec<Directory>), Failure> {
+        let LoadedApp { app, spec, dir, .. } = loaded;
+        for (source, may_create) in sources(spec) {
+            check(&source, &locate(dir, &source)?, may_create)?;
+        }
+        let inspect = |source: &str| {
+            let path = locate(dir, source).unwrap_or_default();
+            (path.to_string_lossy().into_owned(), path.is_file())
+        };
+        let own = format!("{app}/");
+        let existing: BTreeSet<String> =
+            volumes.iter().filter_map(|row| row.name.strip_prefix(&own)).map(String::from).collect();
+        let (mut paths, mut directories) = (Self::default(), Vec::new());
+        for (source, role) in local_paths::resolve(spec, &inspect, &existing) {
+            let path = locate(dir, &source)?;
+            let (holes, writes) = match role {
+                Role::Volume { name } => {
+                    directories.push(Directory { source, path, volume: format!("{own}{name}") });
+                    continue;
+                }
+                Role::Within { volume, subpath } => {
+                    paths.note(format!("{source} is {subpath} in the volume {own}{volume}"));
+                    continue;
+                }
+                Role::Shipped { holes } => (holes, String::new()),
+                Role::WritableFile { volume: Some(name) } => {
+                    (Vec::new(), format!("; tasks write to a copy in the volume {own}{name} (add :ro if none writes)"))
+                }
+                _ => (Vec::new(), "; tasks write to a separate copy on each machine".into()),
+            };
+            let shipment = Shipment::read(&source, &path, &holes).map_err(|error| refused(&source, &error))?;
+            local_paths::set_digest(spec, &source, &shipment.digest);
+            let services = deployed.into_iter().flat_map(|spec| spec.services.values());
+            let mut before = services.flat_map(|service| &service.container.mounts.shipped);
+            let has_changed = before.any(|old| old.source == source && old.digest != shipment.digest);
+            paths.note(match (path.exists(), has_changed) {
+                (false, _) => format!("{source} does not exist, so tasks see an empty directory"),
+                (true, true) => format!("{source} has changed and ships with the app ({}){writes}", shipment.size()),
+                (true, false) => format!("{source} ships with the app ({}){writes}", shipment.size()),
+            });
+            paths.shipments.push(shipment);
+        }
+        Ok((paths, directories))
+    }
+
+    async fn compare_directory(
+        &mut self,
+        client: &Client,
+        Directory { source, path, volume }: Directory,
+        row: Option<&VolumeRow>,
+    ) -> Result<(), Failure> {
+        let is_new = match row {
+            None => true,
+            // An interrupted copy leaves an empty volume that no service mounts.
+            Some(row) => row.state == "here" && row.services.is_empty() && seed::is_empty(client, &volume).await?,
+        };
+        if is_new && path.exists() {
+            let seed = Seed::read(&path).map_err(|error| refused(&source, &error))?;
+            if let Some(link) = &seed.escaping_link {
+                let hint = format!(
+                    "mount the link's target instead, or keep the link as it is with `rialto volume restore {volume} {}`",
+                    quoted(&path)
+                );
+                return Err(refused(&source, &walk::escapes(link)).hint(hint));
+            }
+            self.note(format!("{source} becomes the volume {volume}, filled once with {}", seed.size()));
+            self.seeds.insert(volume, seed);
+            return Ok(());
+        }
+        let Some(row) = row.filter(|_| !is_new) else {
+            self.note(format!("{source} does not exist and becomes the empty volume {volume}"));
+            return Ok(());
+        };
+        let state = match row.state == "here" && path.exists() {
+            true => seed::has_changed(client, &volume, &path).await,
+            false => Ok(false),
+        };
+        let dir = quoted(&path);
+        self.note(match state {
+            Ok(false) => format!("{source} is the volume {volume}, which a deploy never overwrites"),
+            Ok(true) => format!(
+                "{source} has changed locally, and a deploy never overwrites its volume {volume}. To copy it in, stop \
+                 the volume's services and run `rialto volume restore {volume} {dir}`. To copy the volume out, run \
+                 `rialto volume backup {volume} | tar -x -C {dir}`"
+            ),
+            Err(reason) => format!("{source} is the volume {volume}; cannot compare them: {reason}"),
+        });
+        Ok(())
+    }
+
+    fn note(&mut self, text: String) {
+        self.notes.push(one_line(&text));
+    }
+
+    /// Whether a deploy copies local data into a volume.
+    pub fn has_seeds(&self) -> bool {
+        !self.seeds.is_empty()
+    }
+
+    /// Creates and fills the volumes that must exist in advance, and uploads the shipped content.
+    pub async fn transfer(
+        self,
+        client: &Client,
+        app: &str,
+        spec: &AppSpec,
+        deadline: &Deadline,
+    ) -> Result<(), Failure> {
+        self.create_volumes(client, app, spec).await?;
+        for (volume, seed) in self.seeds {
+            seed.fill_new(client, &volume, deadline).await?;
+        }
+        for shipment in self.shipments {
+            shipment.upload(client, app, deadline).await?;
+        }
+        Ok(())
+    }
+
+    async fn create_volumes(&self, client: &Client, app: &str, spec: &AppSpec) -> Result<(), Failure> {
+        let mounted = spec.services.values().flat_map(|service| &service.container.mounts.volumes);
+        let names: BTreeSet<_> = mounted.filter_map(|volume| volume.name.as_ref()).collect();
+        if names.len() < 2 && self.seeds.is_empty() {
+            return Ok(());
+        }
+        let seeded = self.seeds.keys().cloned().collect();
+        let machines: Vec<(String, Option<String>)> = match client.place_volumes(app, spec.clone(), seeded).await {
+            Ok(answer) => answer.data.machines.into_iter().map(|(volume, machine)| (volume, Some(machine))).collect(),
+            // A peer of release 0.1.0 does not place volumes, so it stores them itself.
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => {
+                self.seeds.keys().map(|volume| (volume.clone(), None)).collect()
+            }
+            Err(error) => return Err(error.into()),
+        };
+        for (volume, machine) in machines {
+            let row = client.make_volume(&volume, machine.as_deref()).await?.data;
+            report(format!("created volume {volume} on {}", row.machine));
+        }
+        Ok(())
+    }
+}
+
+/// The local paths that a spec mounts, each with whether it may be missing.
+fn sources(spec: &AppSpec) -> BTreeSet<(String, bool)> {
+    let binds = spec.services.values().flat_map(|service| &service.container.mounts.binds);
+    binds.filter(|bind| is_local(&bind.host)).map(|bind| (bind.host.clone(), bind.create)).collect()
+}
+
+/// The absolute form of a path that is relative to `dir` or to `~`.
+pub fn locate(dir: &Path, source: &str) -> Result<PathBuf, Failure> {
+    let Some(rest) = source.strip_prefix('~') else { return Ok(direct(&dir.join(source))) };
+    let home = env::home_dir().filter(|home| home.is_absolute());
+    let home = home.ok_or_else(|| Failure::new(Exit::Refused, format!("cannot expand {source}: HOME is not set")))?;
+    Ok(direct(&home.canonicalize().unwrap_or(home).join(rest.trim_start_matches('/'))))
+}
+
+/// Accepts a file, a directory, or a missing path that stands for an empty directory.
+fn check(source: &str, path: &Path, may_create: bool) -> Result<(), Failure> {
+    match fs::metadata(path) {
+        Ok(found) if found.is_file() || found.is_dir() => Ok(()),
+        Ok(_) => Err(refused(source, &io::Error::other("it is neither a file nor a directory"))
+            .hint("for a socket or a device of the machine that runs the task, use its absolute path")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && may_create && !path.is_symlink() => Ok(()),
+        Err(error) => Err(refused(source, &error)),
+    }
+}
+
+fn refused(source: &str, error: &io::Error) -> Failure {
+    let failure = Failure::new(Exit::Refused, one_line(&format!("cannot mount {source}: {error}")));
+    match error.kind() {
+        io::ErrorKind::FileTooLarge => failure.hint(
+            "mount a writable directory, which becomes a volume without a limit, or an absolute path on the machines",
+        ),
+        _ => failure,
+    }
+}
+
+/// A path as one word of a shell command.
+fn quoted(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    match text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        true => text.into_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+/// A progress bar for `bytes` bytes. It is drawn only on a terminal.
+fn progress_bar(title: &str, bytes: u64) -> ProgressBar {
+    let template = "{prefix} {bar:30} {binary_bytes:>11} of {binary_total_bytes:<11} {eta}";
+    let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+    ProgressBar::new(bytes).with_style(style).with_prefix(one_line(title))
+}

@@ -1,0 +1,74 @@
+//! `rialto plan --offline` on apps with local paths: what each path becomes, and the errors.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+/// The user `nobody`, for whom permissions apply.
+const NOBODY: u32 = 65_534;
+
+fn project() -> TempDir {
+    let dir = tempfile::Builder::new().permissions(Permissions::from_mode(0o755)).tempdir().unwrap();
+    fs::create_dir(dir.path().join("conf")).unwrap();
+    fs::write(dir.path().join("conf/app.conf"), "a = 1").unwrap();
+    dir
+}
+
+/// Plans a service with these keys, and returns the exit code and the output.
+fn plan(dir: &Path, keys: &str) -> (i32, String) {
+    fs::write(dir.join("compose.yaml"), format!("name: shop\nservices: {{web: {{{keys}}}}}")).unwrap();
+    // An open descriptor lets another user run the program, whatever the permissions of its directories.
+    let mut command = Command::new("/proc/self/fd/0");
+    command.stdin(File::open(env!("CARGO_BIN_EXE_rialto")).unwrap());
+    if nix::unistd::geteuid().is_root() {
+        command.uid(NOBODY).gid(NOBODY);
+    }
+    let output = command.current_dir(dir).env_clear().env("HOME", dir).args(["plan", "--offline"]).output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[test]
+fn the_plan_says_what_each_path_becomes() {
+    let dir = project();
+    for (mount, note) in [
+        ("'./conf:/c:ro'", "./conf ships with the app (1 file, 5 B)"),
+        ("'~/conf/app.conf:/c:ro'", "~/conf/app.conf ships with the app"),
+        ("'./conf/app.conf:/c'", "tasks write to a copy in the volume shop/file-conf--app.conf"),
+        ("'./conf:/c'", "./conf becomes the volume shop/dir-conf, filled once"),
+        ("'./state:/s'", "./state becomes the volume shop/dir-state, empty at first"),
+        ("'./state:/s:ro'", "./state does not exist, so tasks see an empty directory"),
+        ("'./state:/s', './state/db:/d'", "./state/db is db in the volume shop/dir-state"),
+    ] {
+        let (code, text) = plan(dir.path(), &format!("image: host, volumes: [{mount}]"));
+        assert!(code == 0 && text.contains(note), "{mount}: {text}");
+    }
+    let (code, text) = plan(dir.path(), "build: .");
+    assert!(code == 0 && text.contains("a deploy builds web from .") && text.contains("\"shop-web\""), "{text}");
+}
+
+#[test]
+fn a_path_that_cannot_ship_is_refused_with_the_cause() {
+    let refuses = |cause: &str, prepare: &dyn Fn(&Path)| {
+        let dir = project();
+        prepare(&dir.path().join("conf/bad"));
+        let (code, text) = plan(dir.path(), "image: host, volumes: ['./conf:/c:ro']");
+        assert!(code == 4 && text.contains("cannot mount ./conf: ") && text.contains(cause), "{cause}: {text}");
+    };
+    refuses("exceeds the limit of 512", &|path| File::create(path).unwrap().set_len(513 << 20).unwrap());
+    refuses("bad: Permission denied", &|path| {
+        File::create(path).unwrap().set_permissions(Permissions::from_mode(0o000)).unwrap();
+    });
+    refuses("points to ../compose.yaml", &|path| symlink("../compose.yaml", path).unwrap());
+    refuses("points to /nowhere", &|path| symlink("/nowhere", path).unwrap());
+    refuses("points to here/../compose.yaml", &|path| {
+        symlink(".", path.with_file_name("here")).unwrap();
+        symlink("here/../compose.yaml", path).unwrap();
+    });
+    let required = "image: host, volumes: [{type: bind, source: ./x, target: /x, bind: {create_host_path: false}}]";
+    let (code, text) = plan(project().path(), required);
+    assert!(code == 4 && text.contains("cannot mount ./x: No such file"), "{text}");
+}

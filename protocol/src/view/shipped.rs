@@ -1,0 +1,124 @@
+//! Queries about shipped content: which versions the cluster keeps, and which machines keep them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::View;
+use super::images::ranked;
+use crate::base::ids::PeerId;
+use crate::membership::State;
+use crate::model::Executor;
+use crate::model::namespace::{qualify, unqualify};
+use crate::model::shipped::{COPIES, app_and_path, digest_in};
+
+/// The number of versions of each path that are kept for rollbacks, in addition to the deployed one.
+const EARLIER_MAX: usize = 10;
+
+/// One version of a shipped path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShippedVersion {
+    pub namespace: String,
+    /// The name of the image that holds it.
+    pub name: String,
+    pub retention: Retention,
+    /// The reachable machines that have it.
+    pub holders: Vec<PeerId>,
+    /// The machines that must fetch it to complete its copies.
+    pub wanted_on: Vec<PeerId>,
+    /// Whether it is deployed although another version is newer, as after a rollback.
+    pub is_revived: bool,
+}
+
+/// The reason for keeping a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Retention {
+    /// A deployed service mounts it.
+    Deployed,
+    /// A rollback may need it.
+    Earlier,
+    /// It may be deleted.
+    Expired,
+}
+
+impl View<'_> {
+    /// The shipped content of all namespaces, most needed first.
+    pub fn shipped_versions(&self) -> Vec<ShippedVersion> {
+        let (mut unseen, remembered) = self.shipped_uses();
+        let mut paths: BTreeMap<(&str, &str), Vec<(u64, &str)>> = BTreeMap::new();
+        for (stored, holders) in &self.brain.index().images {
+            let (namespace, name) = unqualify(stored);
+            let at = holders.values().map(|image| image.at).max().unwrap_or(0);
+            if let Some((_, path)) = app_and_path(name) {
+                paths.entry((namespace, path)).or_default().push((at, name));
+            }
+        }
+        let mut versions = Vec::new();
+        for ((namespace, _), mut all) in paths {
+            all.sort_unstable_by(|one, other| other.cmp(one));
+            let mut earlier = 0;
+            for (_, name) in all {
+                let stored = qualify(namespace, name);
+                let has_history = app_and_path(name).is_some_and(|(app, _)| remembered.contains(&(namespace, app)));
+                let retention = match unseen.remove(&stored) {
+                    true => Retention::Deployed,
+                    false if has_history && earlier < EARLIER_MAX => Retention::Earlier,
+                    false => Retention::Expired,
+                };
+                let is_revived = retention == Retention::Deployed && earlier > 0;
+                earlier += usize::from(retention != Retention::Deployed);
+                versions.push(ShippedVersion { is_revived, ..self.shipped_version(&stored, retention) });
+            }
+        }
+        versions.extend(unseen.iter().map(|stored| self.shipped_version(stored, Retention::Deployed)));
+        versions.sort_by_key(|version| version.retention);
+        versions
+    }
+
+    /// The reachable machines that have shipped content of this namespace, and those that must fetch it.
+    pub fn shipped_copies(&self, name: &str) -> (Vec<PeerId>, Vec<PeerId>) {
+        let holders: Vec<PeerId> = self.image_holders(name).into_iter().map(|(peer, _)| peer).collect();
+        let machines = self.brain.index().machines.iter();
+        let others = machines.filter(|(peer, machine)| {
+            machine.executor == Executor::Container
+                && self.brain.members().state(peer) == State::Alive
+                && !holders.contains(peer)
+        });
+        // All versions of a path prefer the same machines, which then fetch only the layers that have changed.
+        let path = app_and_path(name).filter(|_| digest_in(name).is_some() && !holders.is_empty());
+        let wanted_on = path.map_or_else(Vec::new, |(_, path)| {
+            let ring =
+                blake3::hash(path.as_bytes()).as_bytes()[..8].iter().fold(0, |ring, byte| ring << 8 | u64::from(*byte));
+            ranked(others.map(|(peer, _)| *peer), ring, COPIES.saturating_sub(holders.len()))
+        });
+        (holders, wanted_on)
+    }
+
+    fn shipped_version(&self, stored: &str, retention: Retention) -> ShippedVersion {
+        let (namespace, name) = unqualify(stored);
+        let (holders, mut wanted_on) = View { namespace, ..*self }.shipped_copies(name);
+        if retention == Retention::Expired {
+            wanted_on.clear();
+        }
+        ShippedVersion {
+            namespace: namespace.into(),
+            name: name.into(),
+            retention,
+            holders,
+            wanted_on,
+            is_revived: false,
+        }
+    }
+
+    /// The stored names of the deployed content, and the namespaces and names of the apps that have a history.
+    fn shipped_uses(&self) -> (BTreeSet<String>, BTreeSet<(&str, &str)>) {
+        let (mut deployed, mut remembered) = (BTreeSet::new(), BTreeSet::new());
+        for (app, document) in self.brain.documents().iter().filter(|(_, document)| !document.is_empty()) {
+            remembered.insert((app.namespace.as_str(), app.name.as_str()));
+            let services = document.spec.services.values().filter(|_| !document.deleted);
+            let mounts = services.flat_map(|service| &service.container.mounts.shipped);
+            deployed.extend(mounts.map(|mount| qualify(&app.namespace, &mount.image(&app.name))));
+        }
+        (deployed, remembered)
+    }
+}

@@ -1,0 +1,114 @@
+//! The roles of mounted local paths, and the options of `build`.
+
+use std::collections::BTreeSet;
+
+use rialto_protocol::compose::local_paths::{self, Role};
+use rialto_protocol::compose::{self, AppFile, Inputs, Options, ReadError, Source};
+use rialto_protocol::model::Mounts;
+use rialto_protocol::model::volume::Content;
+
+/// An included file in `parts/`, and one variable.
+struct Included(&'static str);
+
+impl Inputs for Included {
+    fn read(&self, _: &str, path: &str) -> Result<Source, ReadError> {
+        let source = || Source { name: format!("/work/shop/{path}"), text: self.0.into() };
+        path.starts_with("parts/").then(source).ok_or(ReadError::Missing)
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        (name == "SET").then(|| "yes".into())
+    }
+}
+
+fn load(text: &str, included: &'static str) -> AppFile {
+    let source = Source { name: "/work/shop/compose.yaml".into(), text: text.into() };
+    compose::load_files(vec![source], &Options::default(), &Included(included)).unwrap()
+}
+
+/// Resolves the mounts of the services `a` and `b`, and describes each service's mounts. Paths with a dot are files.
+fn resolved(a: &str, b: &str, volumes: &[&str]) -> ([Vec<String>; 2], Vec<Role>) {
+    let mut spec = load(&format!("services: {{a: {{image: a, volumes: [{a}]}}, b: {{image: b, {b}}}}}"), "").spec;
+    let inspect = |source: &str| (source.replacen('.', "/work/shop", 1), source[1..].contains('.'));
+    let volumes: BTreeSet<String> = volumes.iter().map(ToString::to_string).collect();
+    let roles = local_paths::resolve(&mut spec, &inspect, &volumes);
+    roles.keys().for_each(|source| local_paths::set_digest(&mut spec, source, &"0".repeat(64)));
+    let describe = |mounts: &Mounts| {
+        assert_eq!((mounts.fault(), mounts.binds.len()), (None, 0));
+        let mode = |read_only| if read_only { "ro" } else { "rw" };
+        let shipped =
+            mounts.shipped.iter().map(|one| format!("{} {} ships {}", one.path, mode(one.read_only), one.source));
+        let stored = mounts.volumes.iter().map(|one| {
+            let subpath = mounts.subpaths.get(&one.path).map_or("", |subpath| &subpath[..subpath.len().min(4)]);
+            format!("{} {} {}:{subpath}", one.path, mode(one.read_only), one.name.as_ref().unwrap().of("shop"))
+        });
+        shipped.chain(stored).collect::<Vec<_>>()
+    };
+    (["a", "b"].map(|name| describe(&spec.services[name].container.mounts)), roles.into_values().collect())
+}
+
+#[test]
+fn paths_are_normalized_and_relative_to_the_first_file() {
+    let app = load(
+        "include: [parts/db.yaml]
+services: {web: {image: a, volumes: ['./a/../b/:/1', '.:/2', '../x:/3', '~/y/.:/4', {type: bind, source: c, target: /5}]}}",
+        "services: {db: {image: a, volumes: ['./data:/1', '../b:/2', '../../z:/3']}}",
+    );
+    let sources = |name: &str| app.spec.services[name].container.mounts.binds.iter().map(|bind| bind.host.clone());
+    assert_eq!(sources("web").collect::<Vec<_>>(), ["./b", ".", "../x", "~/y", "./c"]);
+    assert_eq!(sources("db").collect::<Vec<_>>(), ["./parts/data", "./b", "../z"]);
+    assert_eq!(app.conditions, [], "no machine has to allow a local path");
+}
+
+#[test]
+fn services_see_the_same_files_through_equal_and_nested_paths() {
+    let (mounts, _) = resolved("'./data:/d', './conf:/c:ro'", "volumes: ['./data:/d:ro', './data/a.b:/f']", &[]);
+    assert_eq!(mounts[0], ["/c ro ships ./conf", "/d rw shop/dir-data:"]);
+    assert_eq!(mounts[1], ["/d ro shop/dir-data:", "/f rw shop/dir-data:a.b"]);
+
+    // A read-only parent still ships, so that its changes roll out. The volume appears inside it.
+    let (mounts, roles) = resolved("'./site:/s:ro'", "volumes: ['./site/up:/u']", &[]);
+    assert_eq!(mounts[0], ["/s ro ships ./site", "/s/up ro shop/dir-site--up:"]);
+    assert_eq!(roles[0], Role::Shipped { holes: vec!["up".into()] });
+}
+
+#[test]
+fn data_stays_in_its_volume_when_mounts_change() {
+    let (mounts, _) = resolved("'./data:/d'", "volumes: ['./data/db:/db']", &["dir-data--db"]);
+    assert_eq!(mounts[0], ["/d rw shop/dir-data:", "/d/db rw shop/dir-data--db:"]);
+    assert_eq!(mounts[1], ["/db rw shop/dir-data--db:"]);
+    let (mounts, _) = resolved("'./data/db:/db'", "volumes: ['./data/etc:/e:ro']", &["dir-data"]);
+    assert_eq!(mounts, [["/db rw shop/dir-data:db"], ["/e ro ships ./data/etc"]]);
+}
+
+#[test]
+fn a_writable_file_ties_only_a_single_task_to_a_machine() {
+    let replicated = "scale: 2, volumes: ['./b.conf:/b']";
+    let (mounts, _) = resolved("'./a.json:/a'", replicated, &[]);
+    assert_eq!(mounts[0], ["/a rw ships ./a.json", "/a rw shop/file-a.json:0000"]);
+    assert_eq!(mounts[1], ["/b rw ships ./b.conf"]);
+    assert_eq!(resolved("", replicated, &["file-b.conf"]).0[1].len(), 2, "its data is already in a volume");
+}
+
+#[test]
+fn build_keys_become_options_of_the_builder() {
+    let app = load(
+        "include: [parts/db.yaml]
+services:
+  web:
+    image: web:1
+    pull_policy: build
+    build: {dockerfile: D, target: t, no_cache: true, args: [A=1=2, SET, UNSET], extra_hosts: {h: 10.0.0.1}, secrets: [s]}
+secrets: {s: {environment: SET}}",
+        "services: {db: {build: ./db}}",
+    );
+    let (web, db) = (&app.builds["web"], &app.builds["db"]);
+    let options = ["--target=t", "--no-cache", "--build-arg=A=1=2", "--build-arg=SET=yes", "--add-host=h:10.0.0.1"];
+    assert_eq!(web.options, options);
+    assert_eq!(web.secrets, [("s".to_string(), Content::Text("yes".into()))]);
+    assert_eq!((web.context.as_str(), web.dockerfile.as_deref(), web.is_forced), (".", Some("D"), true));
+    assert_eq!((db.context.as_str(), &db.image), ("./parts/db", &None));
+    assert_eq!(app.warnings, []);
+    let misspelt = compose::parse("services: {web: {build: {contxt: .}}}", "f").unwrap_err();
+    assert!(misspelt[0].to_string().contains("did you mean 'context'?"), "{misspelt:?}");
+}
