@@ -10,6 +10,7 @@ mod containers;
 mod contexts;
 mod help;
 mod images;
+mod inspect;
 mod locks;
 mod logins;
 mod machines;
@@ -17,6 +18,7 @@ mod namespaces;
 #[cfg(test)]
 mod reference;
 mod rollouts;
+mod run;
 mod scheduling;
 mod tokens;
 mod volumes;
@@ -25,10 +27,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgAction, Args as Group, Parser, Subcommand, ValueEnum};
+use clap::{Args as Group, Parser, Subcommand, ValueEnum};
 use rialto_protocol::compose;
-use rialto_protocol::model::access::Role;
-use rialto_protocol::model::{NetworkMode, PortSpec};
 
 use crate::human;
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Until, Wait};
@@ -37,12 +37,13 @@ pub use containers::{Attach, Cp, Exec, Port, Stats};
 pub use contexts::{ConnectOptions, Context};
 pub use help::parse;
 pub use images::Image;
-use images::image;
+pub use inspect::{App, Inspect, InspectKind};
 pub use locks::{Elect, Lock, Locks};
 pub use logins::{Login, Logout};
 pub use machines::{Invite, InviteAction, Machine};
 pub use namespaces::{Namespace, NamespaceSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};
+pub use run::{Gpus, Run};
 pub use scheduling::{Explain, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use volumes::{OneVolume, Secret, Volume};
@@ -89,10 +90,13 @@ pub enum Format {
 
 #[derive(Debug, Subcommand)]
 pub enum CliCommand {
-    Run(Run),
+    Run(Box<Run>),
     Deploy(Deploy),
     Plan(Plan),
     Ps(Ps),
+    #[command(subcommand)]
+    App(App),
+    Inspect(Inspect),
     Logs(Logs),
     Exec(Exec),
     Attach(Attach),
@@ -143,65 +147,6 @@ pub enum CliCommand {
     Context(Context),
     Version(Version),
     Completion(Completion),
-}
-
-/// Run a one-off command on any machine.
-#[derive(Debug, Group)]
-#[command(after_help = "\
-Examples:
-  rialto run host true                          # one of the machine's own programs, in a container
-  rialto run host -- sh -c 'echo hello'         # everything after -- is the command
-  rialto run --memory 512m -e N=5 web:1 work    # an imported image
-  rialto run -d host sleep 1h                   # print the task's name and return
-
-The command prints the task's output and exits with its exit code. Ctrl-C or SIGTERM stops the task
-and waits for it; a second signal exits at once. The task is also stopped when stdout is closed.")]
-pub struct Run {
-    /// Name of the run [default: `run-` and a random suffix].
-    #[arg(long)]
-    pub name: Option<String>,
-    /// CPU cores to reserve, which is also the limit, such as `0.5` or `2`.
-    ///
-    /// Without this flag, 0.1 cores are reserved and there is no limit.
-    #[arg(long, value_name = "N", value_parser = compose::cpus_limit)]
-    pub cpus: Option<u64>,
-    /// Memory to reserve, which is also the limit, such as `512m` or `2g`.
-    ///
-    /// Without this flag, 64 MiB are reserved and there is no limit.
-    #[arg(long, value_name = "SIZE", value_parser = compose::memory_limit)]
-    pub memory: Option<u64>,
-    /// Set an environment variable; a name without a value copies it from your environment.
-    #[arg(short, long, value_name = "K=V", action = ArgAction::Append, value_parser = variable)]
-    pub env: Vec<Variable>,
-    /// Publish a port, such as `80`, `8080:80`, `127.0.0.1:8080:80` or `5353:53/udp`.
-    #[arg(short, long, value_name = "PORT", action = ArgAction::Append, value_parser = compose::port)]
-    pub publish: Vec<PortSpec>,
-    /// Network mode; `host` shares the machine's network namespace.
-    #[arg(long, value_name = "bridge|host", value_parser = compose::network_mode)]
-    pub network: Option<NetworkMode>,
-    /// Stop the task and exit with 125 this long after the command starts.
-    ///
-    /// The task then has its grace period of ten seconds to end.
-    #[arg(long, value_name = "TIME", value_parser = human::duration, conflicts_with = "detach")]
-    pub timeout: Option<Duration>,
-    /// Start the task again up to N times if its machine is lost.
-    ///
-    /// Use this only if the command is safe to run twice. It also allows tasks of a higher priority to preempt the run.
-    /// Without retries, a lost machine gives exit code 125.
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    pub retries: u32,
-    /// Give the task the API at `RIALTO_SOCKET` with this role: `viewer`, `deployer` or `admin`.
-    #[arg(long, value_name = "ROLE")]
-    pub api_role: Option<Role>,
-    /// Print the task's name and return without waiting.
-    #[arg(short, long)]
-    pub detach: bool,
-    /// Imported or registry image, or `host` for the machine's own programs, read-only.
-    #[arg(value_parser = image)]
-    pub image: String,
-    /// Command and arguments [default: the image's command].
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "CMD")]
-    pub command: Vec<String>,
 }
 
 /// An environment variable from `--env`. Without a value, it is copied from the caller's environment.
@@ -439,7 +384,8 @@ pub struct Completion {
     pub shell: clap_complete::Shell,
 }
 
-fn variable(text: &str) -> Result<Variable, String> {
+/// Parses `NAME=VALUE` or `NAME`.
+pub fn variable(text: &str) -> Result<Variable, String> {
     let (name, value) = match text.split_once('=') {
         Some((name, value)) => (name, Some(value.to_string())),
         None => (text, None),

@@ -5,6 +5,7 @@
 //! of a password cannot be recognised.
 
 use rialto_protocol::api::plan::Plan;
+use serde_json::Value;
 
 const MASK: &str = "********";
 /// A name that contains one of these names a credential.
@@ -58,6 +59,21 @@ pub fn masked(plan: &Plan) -> Plan {
         shown.notes.push("values that look like credentials are masked; --show-secrets shows them".into());
     }
     shown
+}
+
+/// Masks the credentials in a service's spec. `field` is the path of `value` within the spec.
+pub fn masked_json(field: &str, value: Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let masked = |(key, value): (String, Value)| {
+                let value = masked_json(format!("{field}.{key}").trim_start_matches('.'), value);
+                (key, value)
+            };
+            Value::Object(fields.into_iter().map(masked).collect())
+        }
+        value if mask(field, &value.to_string()).ends_with(MASK) => MASK.into(),
+        value => value,
+    }
 }
 
 /// Masks the values in the description of a conflict, which has the form `FIELD is VALUE, and …`.

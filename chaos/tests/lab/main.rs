@@ -15,7 +15,10 @@ mod lab_compose_options;
 mod lab_container_access;
 mod lab_corruption;
 mod lab_dns;
+mod lab_docker_api;
+mod lab_docker_habits;
 mod lab_examples;
+mod lab_examples_https;
 mod lab_examples_load;
 mod lab_examples_python;
 mod lab_examples_spark;
@@ -79,6 +82,18 @@ pub fn at_most(limit: Duration, command: &Command) -> Command {
     timed.arg(limit.as_secs().to_string()).arg(command.get_program()).args(command.get_args());
     timed.env_remove("RIALTO_API").env_remove("RIALTO_SOCKET");
     timed
+}
+
+/// Finds a program that `scripts/setup` installs from conda-forge, or else one in `PATH`. Reports a skip if it is missing.
+pub fn tool(name: &str) -> Option<PathBuf> {
+    let installed = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).with_file_name("tools").join("bin");
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories = std::iter::once(installed).chain(std::env::split_paths(&path));
+    let found = directories.map(|directory| directory.join(name)).find(|program| program.exists());
+    if found.is_none() {
+        rialto_test_support::skip_without_external_data(format!("{name} is missing; scripts/setup installs it"));
+    }
+    found
 }
 
 /// `count` machines without peers.

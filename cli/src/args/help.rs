@@ -10,7 +10,7 @@ use super::Args;
 
 /// The headings of `rialto --help` and the commands under each, in display order.
 pub(super) const HEADINGS: &[(&str, &[&str])] = &[
-    ("Apps", &["deploy", "plan", "scale", "restart", "stop", "rm", "down", "wait"]),
+    ("Apps", &["deploy", "plan", "app", "inspect", "scale", "restart", "stop", "rm", "down", "wait"]),
     ("Revisions", &["history", "rollback", "rollout"]),
     ("Tasks", &["run", "job", "ps", "logs", "exec", "attach", "cp", "port", "stats", "usage"]),
     ("Images and data", &["image", "login", "logout", "volume", "secret"]),

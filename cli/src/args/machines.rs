@@ -6,7 +6,7 @@ use clap::{Args as Group, Subcommand};
 
 use crate::human;
 
-/// List, drain and remove machines.
+/// List, label, drain and remove machines.
 #[derive(Debug, Subcommand)]
 #[command(
     visible_alias = "machines",
@@ -27,6 +27,25 @@ The CLOCK column appears if a machine's clock differs from the majority by a sec
 Removed machines are listed only with `-o json`, in the state `left`."
     )]
     Ls,
+    /// Set or remove the labels of a running machine.
+    #[command(after_help = "\
+Examples:
+  rialto machine label m2 zone=a disk=ssd
+  rialto machine label m2 --rm disk
+  rialto machine label m2                    # print the labels
+
+The labels survive restarts and override those in the machine's configuration. They affect the
+placement of new tasks; running tasks stay where they are.")]
+    Label {
+        /// Name or ID of the machine.
+        machine: String,
+        /// Labels to set.
+        #[arg(value_name = "KEY=VALUE", value_parser = label)]
+        labels: Vec<(String, String)>,
+        /// Remove this label, or restore its configured value.
+        #[arg(long, value_name = "KEY")]
+        rm: Vec<String>,
+    },
     /// Stop placing tasks on a machine and move its tasks elsewhere.
     #[command(after_help = "Example:\n  rialto machine drain m2")]
     Drain {
@@ -95,6 +114,11 @@ one is down, that one is removed. With --force, a shared name is rejected.")]
     /// Start the replacements that are held back after a mass failure.
     #[command(after_help = "Example:\n  rialto machine unfreeze")]
     Unfreeze,
+}
+
+fn label(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE; remove a label with --rm KEY")?;
+    Ok((key.into(), value.into()))
 }
 
 /// Create, list and revoke the tokens that let machines join the cluster.

@@ -14,13 +14,10 @@ use crate::output::{pass, report};
 use crate::terminal::{self, Raw};
 
 /// The key sequence that detaches from a terminal: Ctrl-P, Ctrl-Q.
-const DETACH: [u8; 2] = [0x10, 0x11];
+pub const DETACH: [u8; 2] = [0x10, 0x11];
 
 pub async fn exec(client: &Client, exec: args::Exec) -> Result<Exit, Failure> {
-    if exec.tty && exec.interactive && !terminal::is_there() {
-        let failure = Failure::usage("-it requires stdin and stdout to be a terminal");
-        return Err(failure.hint("omit -t to use a file or a pipe"));
-    }
+    check_terminal(exec.tty && exec.interactive)?;
     let environment = exec.env.iter().map(|variable| match &variable.value {
         Some(value) => format!("{}={value}", variable.name),
         None => format!("{}={}", variable.name, std::env::var(&variable.name).unwrap_or_default()),
@@ -39,8 +36,17 @@ pub async fn exec(client: &Client, exec: args::Exec) -> Result<Exit, Failure> {
     });
     let (reader, writer) = client.session(&exec.task, open).await?;
     let _raw = (exec.tty && exec.interactive).then(Raw::begin).transpose()?;
-    let input = exec.interactive.then(terminal::input);
-    relay(reader, writer, input, exec.tty, None).await
+    let mut input = exec.interactive.then(terminal::input);
+    relay(reader, writer, &mut input, exec.tty, None, Signals::new(exec.tty)?).await
+}
+
+/// Fails if the flags `-it` are given without a terminal.
+pub fn check_terminal(is_needed: bool) -> Result<(), Failure> {
+    if is_needed && !terminal::is_there() {
+        let failure = Failure::usage("-it requires stdin and stdout to be a terminal");
+        return Err(failure.hint("omit -t to use a file or a pipe"));
+    }
+    Ok(())
 }
 
 pub async fn attach(client: &Client, attach: Attach) -> Result<Exit, Failure> {
@@ -56,8 +62,8 @@ pub async fn attach(client: &Client, attach: Attach) -> Result<Exit, Failure> {
         services.into_iter().all(|(_, service)| service.container.tty)
     });
     let _raw = (tty && there && reads).then(Raw::begin).transpose()?;
-    let input = reads.then(terminal::input);
-    relay(reader, writer, input, tty && there, Some(DETACH)).await
+    let mut input = reads.then(terminal::input);
+    relay(reader, writer, &mut input, tty && there, Some(DETACH), Signals::new(tty && there)?).await
 }
 
 /// The maximum number of queued signal and resize frames. Further ones are dropped.
@@ -86,16 +92,16 @@ fn spawn_writer(mut writer: SessionWriter) -> (mpsc::Sender<Frame>, mpsc::Sender
     (control, input)
 }
 
-/// Relays data in both directions until one side ends.
-async fn relay(
+/// Relays data in both directions until one side ends. `input` becomes `None` at its end.
+pub async fn relay(
     mut reader: SessionReader,
     writer: SessionWriter,
-    mut input: Option<mpsc::Receiver<Vec<u8>>>,
+    input: &mut Option<mpsc::Receiver<Vec<u8>>>,
     tty: bool,
     detach: Option<[u8; 2]>,
+    mut signals: Signals,
 ) -> Result<Exit, Failure> {
     let mut resized = signal(SignalKind::window_change())?;
-    let mut signals = Signals::new(tty)?;
     let (control, inputs) = spawn_writer(writer);
     let mut last = 0;
     loop {
@@ -108,7 +114,7 @@ async fn relay(
                 Some(_) => {}
                 None => return Err(Failure::new(Exit::Failed, "the connection closed; the command may still be running")),
             },
-            Some((permit, bytes)) = next(&inputs, &mut input) => match bytes {
+            Some((permit, bytes)) = next(&inputs, &mut *input) => match bytes {
                 Some(bytes) => {
                     if let Some(keys) = detach.filter(|_| tty) {
                         for byte in &bytes {
@@ -121,7 +127,7 @@ async fn relay(
                     permit.send(Frame::Input(bytes));
                 }
                 None => {
-                    input = None;
+                    *input = None;
                     permit.send(Frame::InputEnd);
                 }
             },
@@ -151,7 +157,7 @@ async fn next<'a>(
 }
 
 /// The signals to forward. With a TTY, Ctrl-C travels as input instead of as SIGINT.
-struct Signals(Vec<(u8, tokio::signal::unix::Signal)>);
+pub struct Signals(Vec<(u8, tokio::signal::unix::Signal)>);
 
 impl Signals {
     fn new(tty: bool) -> io::Result<Self> {
@@ -163,7 +169,15 @@ impl Signals {
         kinds.into_iter().map(open).collect::<io::Result<_>>().map(Self)
     }
 
+    /// Forwards no signal.
+    pub fn none() -> Self {
+        Self(Vec::new())
+    }
+
     async fn next(&mut self) -> u8 {
+        if self.0.is_empty() {
+            return std::future::pending().await;
+        }
         let waiting = self.0.iter_mut().map(|(number, signal)| {
             let number = *number;
             Box::pin(async move {

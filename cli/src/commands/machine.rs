@@ -1,9 +1,9 @@
-//! `rialto machine`: lists, drains and removes machines.
+//! `rialto machine`: lists, labels, drains and removes machines.
 
 use std::collections::BTreeMap;
 
 use rialto_client::Client;
-use rialto_protocol::api::{MachineRow, ObjectKind};
+use rialto_protocol::api::{MachineLabels, MachineRow, ObjectKind};
 
 use super::in_use::Removal;
 use crate::args::Machine;
@@ -38,6 +38,13 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
         Machine::Ls => {
             let machines = client.machines().await?.data.machines;
             out.data(&machines, || rows(&machines))
+        }
+        Machine::Label { machine, labels, rm } => {
+            let mut changes = MachineLabels::default();
+            changes.labels.extend(rm.into_iter().map(|key| (key, None)));
+            changes.labels.extend(labels.into_iter().map(|(key, value)| (key, Some(value))));
+            let labels = client.label_machine(&machine, &changes).await?.data.labels;
+            out.data(&labels, || pairs(&labels).join("\n"))
         }
         Machine::Drain { machine } => {
             client.drain(&machine, true).await?;
@@ -88,7 +95,6 @@ fn rows(machines: &[MachineRow]) -> String {
     let id =
         |row: &MachineRow| (named[row.name.as_str()] > 1).then(|| row.id.chars().take(ID_DIGITS).collect::<String>());
     let cells = |row: &MachineRow| {
-        let labels: Vec<String> = row.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let resources: Vec<String> =
             row.resources.iter().map(|one| format!("{} {} of {}", one.name, one.free, one.total)).collect();
         vec![
@@ -106,7 +112,7 @@ fn rows(machines: &[MachineRow]) -> String {
             human::seconds(row.age_seconds),
             row.version.clone(),
             row.clock_offset_ms.and_then(clock).unwrap_or_default(),
-            labels.join(","),
+            pairs(&row.labels).join(","),
             row.reason.clone().unwrap_or_default(),
         ]
     };
@@ -115,6 +121,10 @@ fn rows(machines: &[MachineRow]) -> String {
         &["ID", "DISK FREE", "ALSO FREE", "CLOCK", "LABELS", "REASON"],
         &members.iter().copied().map(cells).collect::<Vec<_>>(),
     )
+}
+
+fn pairs(labels: &BTreeMap<String, String>) -> Vec<String> {
+    labels.iter().map(|(key, value)| format!("{key}={value}")).collect()
 }
 
 /// Formats a clock offset if it is large enough to show.

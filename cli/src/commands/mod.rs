@@ -7,6 +7,7 @@
 //! `ids` serves `invite` and `token`.
 //! `resume` continues a followed stream at another peer.
 
+mod app;
 mod backup;
 mod context;
 mod cp;
@@ -23,6 +24,7 @@ mod history;
 mod ids;
 mod image;
 mod in_use;
+mod inspect;
 mod invite;
 mod lock;
 mod lock_program;
@@ -91,7 +93,7 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
 
 async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Exit, Failure> {
     match command {
-        CliCommand::Run(run) => return run::run(&client, out, run).await,
+        CliCommand::Run(run) => return run::run(&client, out, *run).await,
         CliCommand::Deploy(deploy) => {
             Deadline::enforce(deploy.timeout, async |deadline| deploy::deploy(&client, out, deploy, deadline).await)
                 .await?
@@ -111,6 +113,8 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Rollout(rollout) => rollout::rollout(&client, out, rollout).await?,
         CliCommand::Job(job) => rollout::job(&client, out, job).await?,
         CliCommand::Ps(ps) => ps::ps(&client, out, ps).await?,
+        CliCommand::App(app) => app::app(&client, out, app).await?,
+        CliCommand::Inspect(inspect) => inspect::inspect(&client, out, inspect).await?,
         CliCommand::Logs(logs) => return logs::logs(&client, out, logs).await,
         CliCommand::Exec(exec) => return token::explain_closed(&client, exec::exec(&client, exec).await).await,
         CliCommand::Attach(attach) => return token::explain_closed(&client, exec::attach(&client, attach).await).await,

@@ -1,23 +1,25 @@
 //! `rialto run`: starts a one-off task and follows it until it ends.
 //!
-//! `signals` and `stopping` stop the task early, `cursor` resumes its output after a reconnect, and `outcome` chooses
-//! the exit code.
+//! `spec` builds the app and `input` feeds the task. `signals` and `stopping` stop it early, `cursor` resumes its output
+//! after a reconnect, and `outcome` chooses the exit code.
 
 pub(super) mod cursor;
+mod input;
 mod outcome;
 mod signals;
+mod spec;
 mod stopping;
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use rialto_client::{Client, Error, Lines, Part, RunBody, Wait, new_change};
 use rialto_protocol::api::{ErrorCode, LogLine, TaskRow};
 use rialto_protocol::base::ids::ChangeId;
-use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
-use rialto_protocol::model::{AppSpec, OnLost, Resources, Restart, ServiceSpec};
 use serde_json::json;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::logs::{decode, is_mark};
@@ -41,8 +43,10 @@ pub async fn run(client: &Client, out: Output, run: Run) -> Result<Exit, Failure
         None => name_of(change),
     };
     let task = format!("{app}.{SERVICE}.1");
-    let (timeout, detach) = (run.timeout, run.detach);
-    let body = RunBody { change: change.hex(), app: app.clone(), spec: spec(run) };
+    let (timeout, detach, remove) = (run.timeout, run.detach, run.rm);
+    let (interactive, tty) = (run.container.interactive, run.container.tty);
+    super::exec::check_terminal(interactive && tty && !detach)?;
+    let body = RunBody { change: change.hex(), app: app.clone(), spec: spec::spec(run)? };
     if detach {
         client.start(&body).await?;
         out.data(&json!({ "task": task, "app": app }), || task.clone())?;
@@ -55,6 +59,14 @@ pub async fn run(client: &Client, out: Output, run: Run) -> Result<Exit, Failure
         signal = signals.next() => Err(Stopped::Signal(signal)),
         () = stopping::at(deadline) => Err(Stopped::Late),
     };
+    let started = Notify::new();
+    let feeding = async {
+        if !interactive {
+            return pending().await;
+        }
+        started.notified().await;
+        input::feed(client, &task, tty).await
+    };
     let rest = async {
         match lines {
             Ok(lines) => {
@@ -62,7 +74,8 @@ pub async fn run(client: &Client, out: Output, run: Run) -> Result<Exit, Failure
                     client,
                     out,
                     app: &app,
-                    task,
+                    task: task.clone(),
+                    started: &started,
                     printed: BTreeMap::new(),
                     row: None,
                     unread: None,
@@ -80,44 +93,24 @@ pub async fn run(client: &Client, out: Output, run: Run) -> Result<Exit, Failure
             },
         }
     };
-    tokio::select! {
+    let exit = tokio::select! {
         exit = rest => exit,
-        failure = stopping::overdue(&app, deadline) => Err(failure),
+        left = feeding => return left,
+        failure = stopping::overdue(&app, deadline) => return Err(failure),
+    };
+    // After a failure of Rialto, the run stays so that its state and output can be examined.
+    if remove
+        && exit.is_ok()
+        && let Err(error) = client.remove(&app, new_change()).await
+    {
+        report(format!("rialto: cannot remove {app}: {error}"));
     }
+    exit
 }
 
 /// Builds a short name from the random end of the change ID.
 fn name_of(change: ChangeId) -> String {
     format!("run-{}", &change.hex()[22..])
-}
-
-fn spec(run: Run) -> AppSpec {
-    let mut resources = Resources::default();
-    for (name, amount) in [(CPU_MILLIS, run.cpus), (MEMORY_BYTES, run.memory)] {
-        if let Some(amount) = amount {
-            resources.set(name, amount);
-        }
-    }
-    let from_here = |name: &String| std::env::var(name).ok();
-    let environment = run.env.into_iter().filter_map(|variable| {
-        let value = variable.value.or_else(|| from_here(&variable.name))?;
-        Some((variable.name, value))
-    });
-    let service = ServiceSpec {
-        image: run.image,
-        command: run.command,
-        environment: environment.collect(),
-        replicas: 1,
-        restart: Restart::No,
-        ports: run.publish,
-        network_mode: run.network.unwrap_or_default(),
-        reservations: resources.clone(),
-        limits: resources,
-        on_lost: OnLost::Retry(run.retries),
-        api: run.api_role,
-        ..ServiceSpec::default()
-    };
-    AppSpec { services: BTreeMap::from([(SERVICE.into(), service)]), single_run: true }
 }
 
 /// The state of a run that is being followed.
@@ -126,6 +119,8 @@ struct Following<'a> {
     out: Output,
     app: &'a str,
     task: String,
+    /// Notified when the task runs.
+    started: &'a Notify,
     /// The printed position of each stream in the current attempt.
     printed: BTreeMap<String, Cursor>,
     /// The last reported state of the task.
@@ -227,6 +222,9 @@ impl Following<'_> {
             && io::stderr().is_terminal()
         {
             report(format!("waiting: {}", one_line(reason)));
+        }
+        if row.state == "running" {
+            self.started.notify_one();
         }
         self.row = Some(row);
     }

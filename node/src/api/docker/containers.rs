@@ -1,6 +1,7 @@
 //! Tasks as containers.
 
 use std::cmp::Reverse;
+use std::net::SocketAddr;
 
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::{Claim, ClaimState, Health};
@@ -42,7 +43,7 @@ pub fn inspect(inventory: &Inventory, name: &str) -> Result<Value, Problem> {
     let all = inventory.tasks().map(|pair| (pair.1.container_id.as_str(), pair.1.container_name.as_str(), pair));
     let (service, task) = super::find("container", name, all)?;
     let key = |(port, protocol): &(u16, String)| format!("{port}/{protocol}");
-    let binding = |host: u16| json!([{"HostIp": "0.0.0.0", "HostPort": host.to_string()}]);
+    let binding = |host: SocketAddr| json!([{"HostIp": host.ip(), "HostPort": host.port().to_string()}]);
     let exposed: Map<String, Value> = task.ports.keys().map(|port| (key(port), json!({}))).collect();
     let bindings: Map<String, Value> =
         task.ports.iter().map(|(port, host)| (key(port), host.map_or(Value::Null, binding))).collect();
@@ -68,8 +69,8 @@ pub fn inspect(inventory: &Inventory, name: &str) -> Result<Value, Problem> {
 }
 
 fn summary(cluster: &Cluster, service: &Service, task: &Task) -> Value {
-    let port = |((port, protocol), host): (&(u16, String), &Option<u16>)| match host {
-        Some(host) => json!({"IP": "0.0.0.0", "PrivatePort": port, "PublicPort": host, "Type": protocol}),
+    let port = |((port, protocol), host): (&(u16, String), &Option<SocketAddr>)| match host {
+        Some(host) => json!({"IP": host.ip(), "PrivatePort": port, "PublicPort": host.port(), "Type": protocol}),
         None => json!({"PrivatePort": port, "Type": protocol}),
     };
     json!({

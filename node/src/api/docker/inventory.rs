@@ -1,22 +1,26 @@
 //! The services and tasks of one namespace, with the names, IDs and labels that they have in the Docker API.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use rialto_protocol::api::MachineRow;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::metadata::exposed_ports;
+use rialto_protocol::model::ports::numbers;
 use rialto_protocol::model::{Claim, ClaimState, Range, ServiceSpec};
 use rialto_protocol::view::{AppClaims, View};
 use serde::Deserialize;
 
 /// The network of the tasks that use their machine's address.
 pub const HOST_NETWORK: &str = "host";
+/// The number of ports that are reported of one range. Docker has an entry for each port.
+pub const RANGE_MAX: usize = 100;
 /// The label by which `docker stack` groups services.
 const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 pub type Labels = BTreeMap<String, String>;
+pub type Ports = BTreeMap<(u16, String), Option<SocketAddr>>;
 /// An image's name and digest.
 pub type ImageKey = (String, Option<String>);
 pub type Images = BTreeMap<ImageKey, Arc<Image>>;
@@ -75,8 +79,8 @@ pub struct Task {
     pub node_id: String,
     pub address: Option<IpAddr>,
     pub networks: Vec<String>,
-    /// The ports that the task listens on and their protocols, each with its published port.
-    pub ports: BTreeMap<(u16, String), Option<u16>>,
+    /// The ports that the task listens on and their protocols, each with the address at which it is published.
+    pub ports: Ports,
 }
 
 impl Snapshot {
@@ -203,14 +207,17 @@ impl Task {
     }
 }
 
-fn ports(spec: &ServiceSpec, image: &Image, claim: &Claim) -> BTreeMap<(u16, String), Option<u16>> {
+fn ports(spec: &ServiceSpec, image: &Image, claim: &Claim) -> Ports {
     let exposed = exposed_ports(&spec.metadata.expose).chain(exposed_ports(&image.exposed_ports));
-    let mut ports: BTreeMap<_, _> = exposed.map(|(port, protocol)| ((port, protocol.to_string()), None)).collect();
+    let mut ports: Ports = exposed.map(|(port, protocol)| ((port, protocol.to_string()), None)).collect();
     // On the host network, a service without `ports` gets one port. It matters only if the service names no other.
     if ports.is_empty() || spec.ports.iter().any(|port| port.container > 0) {
         for port in &claim.ports {
             let own = if claim.address.is_some() { port.container } else { port.host };
-            ports.insert((own, port.protocol.clone()), Some(port.host));
+            let address = port.host_ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+            for (own, host) in numbers(own, port.following).zip(numbers(port.host, port.following)).take(RANGE_MAX) {
+                ports.insert((own, port.protocol.clone()), Some(SocketAddr::new(address, host)));
+            }
         }
     }
     ports

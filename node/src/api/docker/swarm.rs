@@ -1,10 +1,10 @@
 //! Services and tasks as those of a swarm.
 
 use rialto_protocol::base::time::rfc3339;
-use rialto_protocol::model::{Claim, ClaimState, Mode};
+use rialto_protocol::model::{Claim, ClaimState, Mode, PortSpec, ServiceSpec};
 use serde_json::{Value, json};
 
-use super::inventory::{Cluster, Inventory, Service, Task};
+use super::inventory::{Cluster, Inventory, RANGE_MAX, Service, Task};
 use super::query::Query;
 use crate::api::http::error::Problem;
 
@@ -107,17 +107,18 @@ fn template(cluster: &Cluster, service: &Service) -> Value {
 }
 
 fn endpoint_spec(service: &Service) -> Value {
-    let spec = &service.spec;
-    let published = spec
-        .ports
-        .iter()
-        .filter_map(|port| Some(port_config(&port.protocol, port.container, port.host?, !spec.takes(port))));
-    json!({"Mode": "vip", "Ports": published.collect::<Value>()})
+    json!({"Mode": "vip", "Ports": published_ports(&service.spec)})
 }
 
-fn port_config(protocol: &str, target: u16, published: u16, is_ingress: bool) -> Value {
-    let mode = if is_ingress { "ingress" } else { "host" };
-    json!({"Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": mode})
+/// The ports that are published under a fixed number.
+fn published_ports(spec: &ServiceSpec) -> Vec<Value> {
+    let describe = |port: PortSpec| {
+        let (published, mode) = (port.host?, if spec.takes(&port) { "host" } else { "ingress" });
+        Some(
+            json!({"Protocol": port.protocol, "TargetPort": port.container, "PublishedPort": published, "PublishMode": mode}),
+        )
+    };
+    spec.ports.iter().flat_map(|port| port.each().take(RANGE_MAX)).filter_map(describe).collect()
 }
 
 fn describe_task(cluster: &Cluster, service: &Service, task: &Task) -> Value {
@@ -128,10 +129,9 @@ fn describe_task(cluster: &Cluster, service: &Service, task: &Task) -> Value {
         Some(json!({"Network": network, "Addresses": [address]}))
     };
     let attachments: Vec<Value> = task.networks.iter().filter_map(attachment).collect();
-    // As in Swarm, these are only the fixed ports that the task's own machine publishes.
-    let is_fixed = |host: u16| service.spec.ports.iter().any(|port| port.host == Some(host));
-    let ports = claim.ports.iter().filter(|port| !port.ingress && is_fixed(port.host));
-    let ports: Vec<Value> = ports.map(|port| port_config(&port.protocol, port.container, port.host, false)).collect();
+    // As in Swarm, a task reports only the ports that its own machine publishes.
+    let mut ports = published_ports(&service.spec);
+    ports.retain(|port| port["PublishMode"] == "host");
     let changed_at = rfc3339(claim.ended_at.or(claim.started_at).unwrap_or(claim.accepted_at));
     // The reason of a failure can quote the command, so only the exit code is given.
     let error =

@@ -84,7 +84,7 @@ pub fn node(inventory: &Inventory, name: &str) -> Result<Value, Problem> {
 }
 
 fn role(machine: &MachineRow) -> &'static str {
-    if machine.labels.get("node.role").is_some_and(|role| role == "worker") { "worker" } else { "manager" }
+    rialto_protocol::model::constraint::role(&machine.labels)
 }
 
 fn describe(machine: &MachineRow) -> Value {

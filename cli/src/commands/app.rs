@@ -1,0 +1,45 @@
+//! `rialto app`: lists apps.
+
+use std::collections::BTreeMap;
+
+use rialto_client::Client;
+use rialto_protocol::api::{has_ended, present};
+use serde::Serialize;
+
+use crate::args::App;
+use crate::exit::Failure;
+use crate::output::{Output, report};
+use crate::table;
+
+#[derive(Serialize)]
+struct Row<'a> {
+    app: &'a str,
+    services: Vec<&'a str>,
+    /// The number of tasks that run.
+    running: usize,
+    /// The number of tasks that run or are meant to.
+    desired: usize,
+    single_run: bool,
+}
+
+pub async fn app(client: &Client, out: Output, App::Ls { all }: App) -> Result<(), Failure> {
+    let (apps, tasks) = tokio::try_join!(client.apps(), client.tasks(None, false))?;
+    let mut counts: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
+    for task in present(&tasks.data.tasks).into_values().filter(|task| !has_ended(task) && !task.lost) {
+        let (running, desired) = counts.entry(&task.app).or_default();
+        *running += usize::from(task.state == "running");
+        *desired += usize::from(task.state != "stopping");
+    }
+    let mut rows = Vec::new();
+    for app in apps.data.apps.iter().filter(|app| all || !app.spec.single_run) {
+        let (running, desired) = counts.get(app.app.as_str()).copied().unwrap_or_default();
+        let services = app.spec.services.keys().map(String::as_str).collect();
+        rows.push(Row { app: &app.app, services, running, desired, single_run: app.spec.single_run });
+    }
+    if rows.is_empty() {
+        report("no apps yet; start one with `rialto deploy`");
+        return out.data(&rows, String::new);
+    }
+    let cells = |row: &Row| vec![row.app.into(), format!("{}/{}", row.running, row.desired), row.services.join(", ")];
+    out.data(&rows, || table::table(&["APP", "RUNNING", "SERVICES"], &[], &rows.iter().map(cells).collect::<Vec<_>>()))
+}
