@@ -30,6 +30,7 @@ mod lab_full_disk;
 mod lab_guards;
 mod lab_hard_limits;
 mod lab_histories;
+mod lab_ingress;
 mod lab_invalid_input;
 mod lab_join;
 mod lab_kinds;

@@ -1,4 +1,5 @@
-//! The addresses and ports at which a machine can be reached. Other machines use them to confine their tasks.
+//! The addresses and ports at which a machine can be reached. Other machines use them to confine their tasks, and to
+//! recognise the machine as a client.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The maximum length of each list.
 const ENTRIES_MAX: usize = 256;
 
-/// The value of a `listeners` record. A machine writes it once the cluster separates namespaces.
+/// The value of a `listeners` record. A machine writes it if it has a task network or the cluster separates namespaces.
 ///
 /// It has IPv4 addresses only, as tasks do. A listener at `0.0.0.0` serves every address of the machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -28,6 +28,8 @@ pub struct Machines {
     pub own: Option<(Range, Subnet)>,
     /// The other machines that are not down, sorted by id.
     pub others: Vec<MachineNet>,
+    /// All IPv4 addresses of each member that has reported them, including this machine.
+    pub addresses: BTreeMap<PeerId, Vec<Ipv4Addr>>,
 }
 
 /// The network state of one app.
@@ -81,7 +83,9 @@ impl View<'_> {
                 addresses: machine.addresses.clone(),
             })
         });
-        Machines { own: own.and_then(|own| Some((own.range, own.subnet?))), others: others.collect() }
+        let members = readings.listeners.iter().filter(|(peer, _)| !self.has_departed(peer));
+        let addresses = members.map(|(peer, listeners)| (*peer, listeners.addresses.clone())).collect();
+        Machines { own: own.and_then(|own| Some((own.range, own.subnet?))), others: others.collect(), addresses }
     }
 
     /// The network state of the named apps, or of all apps. Apps that do not exist are omitted. The names in `only` and

@@ -6,12 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
+use rialto_protocol::model::PortBinding;
 use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::ports::HostPorts;
 use rialto_protocol::model::listeners::Listeners;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::view::network_tenancy::{HostPort, Tenancy};
 
 use super::Names;
+use super::ingress::{chain_of, matching, to_published};
 use super::path::{VXLAN_NUMBER, VXLAN_PORT};
 use super::rules::{self, Desired, PUBLISHED_MARK};
 use super::ruleset::Ruleset;
@@ -59,12 +62,15 @@ pub fn table(names: &Names, desired: &Desired<'_>, separation: Separation<'_>) -
   chain denied {{
     reject with icmp type admin-prohibited
   }}
+  chain member_ports {{
+  }}
   chain before_nat {{
     ip daddr {services}/{prefix} ip saddr vmap @namespaces
     ip saddr @exempt return
     ip saddr @trusted return
     {socket} @open_ports return
     ip daddr @members meta l4proto . th dport vmap @ingress_ports
+    ip daddr @members jump member_ports
     {socket} vmap @host_ports
   }}
   chain confine {{
@@ -111,6 +117,13 @@ pub fn add(desired: &Desired<'_>, separation: Separation<'_>, rules: &mut Rulese
         ingress.extend(rules.maps.get("doors").and_then(|doors| doors.get(&key)).map(|to| (key, to.clone())));
     }
     rules.maps.insert("ingress_ports", ingress);
+    let others = desired.apps.values().flat_map(|app| &app.services).flat_map(|one| &one.other_ingress);
+    let to_chain = |ports: HostPorts| {
+        let chain = Some(chain_of(&ports)).filter(|chain| rules.chains.contains_key(chain))?;
+        Some(format!("{} goto {chain}", matching(&ports, &[&ports])))
+    };
+    let member_ports = others.map(PortBinding::host_ports).filter_map(to_chain).collect();
+    rules.chains.insert("member_ports".into(), member_ports);
 }
 
 /// Lists the rights of each local task, and the service addresses of the namespaces that have local tasks.
@@ -162,15 +175,18 @@ fn machines(desired: &Desired<'_>, separation: Separation<'_>, rules: &mut Rules
         open.extend(sockets(&listeners.open, addresses, "tcp"));
         closed.extend(["tcp", "udp"].into_iter().flat_map(|protocol| sockets(&listeners.closed, addresses, protocol)));
     }
-    for HostPort { machine, port, protocol, backend, .. } in separation.host_ports.values().flatten() {
+    for HostPort { machine, port, protocol, backend, ip, following, .. } in separation.host_ports.values().flatten() {
         let Some((addresses, _)) = machines.get(machine) else { continue };
-        let keys = addresses.iter().map(|address| format!("{address} . {protocol} . {port}"));
+        let mut ports = HostPorts::one(*port, protocol);
+        ports.following = *following;
+        let addresses = addresses.iter().filter(|address| ip.is_none_or(|ip| ip == **address));
+        let keys = addresses.flat_map(|address| ports.numbers().map(move |port| format!("{address} . {protocol} . {port}")));
         match (backend, machine) {
             (None, _) => open.extend(keys),
             (Some((task, target)), Some(_)) => {
                 let chain = format!("remote_{:08x}_{protocol}_{port}", task.to_bits());
                 host_ports.extend(keys.map(|key| (key, format!("goto {chain}"))));
-                rules.chains.insert(chain, rules::to_published(protocol, &[(*task, *target)]));
+                rules.chains.insert(chain, to_published(&ports, &[(*task, *target)]));
             }
             // The main rules translate this machine's ports.
             (Some(_), None) => {}

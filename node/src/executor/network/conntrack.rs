@@ -1,12 +1,12 @@
 //! Deletes conntrack entries that still point to tasks that are gone, or that the rules would not have admitted.
 //!
 //! The kernel translates an address once per flow. A UDP sender would therefore reach a dead task forever, and a TCP
-//! client would keep retransmitting its SYN to it. An established connection needs no help, because the client sees it
-//! end. After an entry is deleted, the current rules translate the flow again.
+//! client would keep retransmitting its SYN to it. `departures` ends the established connections.
+//! After an entry is deleted, the current rules translate the flow again.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ const DELETE: u16 = kind(libc::NFNL_SUBSYS_CTNETLINK, 2);
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 const STATUS: u16 = 3;
+const PROTOCOL_INFO: u16 = 4;
 const MARK: u16 = 8;
 const FILTER: u16 = 25;
 const STATUS_MASK: u16 = 26;
@@ -36,6 +37,15 @@ const PROTOCOL: u16 = 2;
 const SOURCE: u16 = 1;
 const DESTINATION: u16 = 2;
 const NUMBER: u16 = 1;
+const SOURCE_PORT: u16 = 2;
+const DESTINATION_PORT: u16 = 3;
+/// The attributes of a TCP connection's state, and values from `linux/netfilter/nf_conntrack_tcp.h`.
+const TCP_INFO: u16 = 1;
+const TCP_STATE: u16 = 1;
+const TCP_REPLY_FLAGS: u16 = 5;
+/// The states from `SYN_RECV` to `LAST_ACK`.
+const OPEN_STATES: std::ops::RangeInclusive<u8> = 2..=6;
+const SENT_FIRST_FIN: u8 = 0x04;
 /// The status bit for a flow that has seen a reply, from `linux/netfilter/nf_conntrack_common.h`.
 const ANSWERED: u32 = 1 << 1;
 const TCP: u8 = libc::IPPROTO_TCP as u8;
@@ -67,6 +77,36 @@ pub fn forget_others(range: Range, there: &BTreeSet<Ipv4Addr>) -> io::Result<usi
         forget(&socket, &begun)?;
     }
     Ok(datagrams.len() + begun.len())
+}
+
+/// Deletes the open TCP connections that were translated to a task that `is_gone`. Returns the client's address and the
+/// address that it connected to, for each connection that the task has not closed.
+pub fn forget_connections(
+    range: Range,
+    is_gone: impl Fn(Ipv4Addr) -> bool,
+) -> io::Result<Vec<(SocketAddrV4, SocketAddrV4)>> {
+    let socket = nfnetlink::open()?;
+    let (mut flows, mut waiting) = (Vec::new(), Vec::new());
+    let mut visit = |entry: &[u8]| {
+        let (original, info) = (find(entry, ORIGINAL)?, find(find(entry, PROTOCOL_INFO)?, TCP_INFO)?);
+        let end = |ip: u16, port: u16| {
+            let port = u16::from_be_bytes(*find(find(original, PROTOCOL)?, port)?.first_chunk()?);
+            Some(SocketAddrV4::new(address(original, ip)?, port))
+        };
+        let (client, server) = (end(SOURCE, SOURCE_PORT)?, end(DESTINATION, DESTINATION_PORT)?);
+        let task = address(find(entry, REPLY)?, SOURCE)?;
+        let is_open = OPEN_STATES.contains(find(info, TCP_STATE)?.first()?);
+        if is_open && task != *server.ip() && range.contains(task) && is_gone(task) {
+            flows.push(original.to_vec());
+            // A reset could discard a complete response that the client has not read yet.
+            let has_closed = find(info, TCP_REPLY_FLAGS)?.first()? & SENT_FIRST_FIN != 0;
+            waiting.extend((!has_closed).then_some((client, server)));
+        }
+        Some(())
+    };
+    request(&socket, GET, NLM_F_DUMP, &[], |entry| visit(entry).unwrap_or_default())?;
+    forget(&socket, &flows)?;
+    Ok(waiting)
 }
 
 /// Deletes the flows that `access` rejects, so that the rules check their next packet. Returns their number.

@@ -22,27 +22,36 @@
 //! | `tables`, `monitor` | Keeps the rules loaded; reports changes by other programs |
 //! | `netlink` | Links, addresses and routes |
 //! | `conntrack`, `access`, `nfnetlink` | Deletes stale and forbidden flows |
-//! | `published_ports`, `udp_relay` | Holds published ports and proxies traffic that the kernel does not translate |
+//! | `departures`, `packets` | Resets the connections to tasks that are gone |
+//! | `ingress` | Generates the rules for published ports |
+//! | `client_address`, `return_probe` | Keeps a client's address on its way to a task on another machine |
+//! | `published_ports`, `tcp_proxy`, `udp_relay` | Holds published ports and proxies traffic that the kernel does not translate |
 //! | `firewall` | Opens the host's firewall |
 
 mod access;
+mod client_address;
 mod confinement;
 mod conntrack;
+mod departures;
 mod firewall;
+mod ingress;
 mod monitor;
 pub mod namespace;
 mod netlink;
 mod nfnetlink;
 mod nft;
 mod owners;
+mod packets;
 pub mod path;
 mod ports;
 mod published_ports;
 mod reconciler;
+mod return_probe;
 mod rules;
 mod ruleset;
 mod sources;
 mod tables;
+mod tcp_proxy;
 mod udp_relay;
 
 use std::collections::BTreeSet;
@@ -274,11 +283,16 @@ impl Network {
     /// Returns the routes to other machines that any run of this peer created. Returns none if another peer shares the
     /// host, because ownership is then unknown.
     async fn left_routes(&self) -> io::Result<BTreeSet<Route>> {
-        let is_others = |link: &Link| link.name.starts_with(BRIDGE) && link.name != self.0.names.bridge;
-        match self.0.netlink.links().await?.iter().any(is_others) {
+        match self.shares_host().await? {
             true => Ok(BTreeSet::new()),
             false => self.0.netlink.routes().await,
         }
+    }
+
+    /// Whether another peer has a task network on this host.
+    async fn shares_host(&self) -> io::Result<bool> {
+        let is_others = |link: &Link| link.name.starts_with(BRIDGE) && link.name != self.0.names.bridge;
+        Ok(self.0.netlink.links().await?.iter().any(is_others))
     }
 
     /// Removes the bridge, tunnel, routes and rules. IP forwarding stays enabled.
@@ -290,6 +304,9 @@ impl Network {
         let routes = self.left_routes().await.map_err(|error| failed.push(error)).unwrap_or_default();
         for route in routes {
             failed.extend(self.0.netlink.no_route(route).await.err());
+        }
+        if self.shares_host().await.is_ok_and(|shares| !shares) {
+            failed.extend(self.0.netlink.remove_return_paths().await.err());
         }
         let table = &names.table;
         failed.extend(nft::run(&format!("table ip {table}\ndelete table ip {table}\n")).await.err());

@@ -1,5 +1,7 @@
 //! Manages links, addresses and routes through netlink. No other module uses `rtnetlink`.
 
+mod policy;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};

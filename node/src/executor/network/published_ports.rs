@@ -1,113 +1,239 @@
-//! Listens on this machine's published ports.
+//! Holds this machine's published ports.
 //!
 //! The kernel forwards external IPv4 traffic directly to a task. The peer also binds each port, to reserve it and to
-//! proxy the traffic that the kernel does not translate: IPv6 and the host's `localhost`. `udp_relay` handles
-//! datagrams.
+//! proxy the traffic that the kernel does not translate: IPv6 and the host's `localhost`. `tcp_proxy` and `udp_relay`
+//! carry that traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, sockopt};
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
+use rialto_protocol::model::ports::HostPorts;
+use tokio::net::UdpSocket;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
 
-use super::{rules, udp_relay};
+use super::departures::Departures;
+use super::ingress::{PortMap, Tasks};
+use super::{tcp_proxy, udp_relay};
 
 /// The port at which the machine serves DNS to its tasks, on its gateway address.
 const DNS_PORT: u16 = 53;
-/// The most concurrent proxied connections per port.
-const CONNECTIONS_MAX: usize = 1_024;
-/// The connect timeout, after which the proxy tries the next task.
-const CONNECTING_MAX: Duration = Duration::from_secs(3);
+/// The most concurrent proxied connections or UDP clients per port or range.
+const CLIENTS_MAX: usize = 1_024;
+/// The most ports that the peer holds. Each takes a socket.
+const HELD_MAX: u64 = 32_768;
 /// The delay after a failed accept, which usually means that descriptors ran out.
 pub const PAUSE: Duration = Duration::from_millis(100);
 
-/// A port number and its protocol.
-type Port = (u16, String);
-/// The backends of a published port: the address and port of each task.
-pub type Tasks = Vec<(Ipv4Addr, u16)>;
+/// Where the traffic of one published port goes.
+#[derive(Clone)]
+pub struct Backends {
+    pub tasks: watch::Receiver<Tasks>,
+    /// The port's position in its range, which is added to each task's port.
+    pub offset: u16,
+    /// One permit per client.
+    pub clients: Arc<Semaphore>,
+}
 
-/// The listeners for this machine's published ports.
-#[derive(Default)]
+/// The sockets of this machine's published ports.
 pub struct PublishedPorts {
-    open: BTreeMap<Port, PortListener>,
-    troubles: BTreeMap<Port, String>,
+    open: BTreeMap<HostPorts, Entry>,
+    departures: Departures,
+    /// The most ports that may be bound.
+    held_max: usize,
 }
 
-struct PortListener {
+/// One published port or range.
+struct Entry {
     tasks: watch::Sender<Tasks>,
-    /// The proxy, which is aborted when the listener is dropped.
-    holder: JoinHandle<()>,
+    clients: Arc<Semaphore>,
+    /// The proxy of each bound port. It owns the socket.
+    proxies: BTreeMap<u16, JoinHandle<()>>,
+    trouble: Option<String>,
 }
 
-impl Drop for PortListener {
+impl Drop for Entry {
     fn drop(&mut self) {
-        self.holder.abort();
+        self.proxies.values().for_each(JoinHandle::abort);
     }
 }
 
 impl PublishedPorts {
+    pub fn new(departures: Departures) -> Self {
+        let open_files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1_024, |(soft, hard)| {
+            let raised = hard.min(2 * HELD_MAX).max(soft);
+            setrlimit(Resource::RLIMIT_NOFILE, raised, hard).map_or(soft, |()| raised)
+        });
+        // The other half of the descriptors is for the rest of the peer.
+        Self { open: BTreeMap::new(), departures, held_max: (open_files / 2).min(HELD_MAX) as usize }
+    }
+
     /// Opens the ports in `wanted` and closes all others. `own` lists the machine's addresses, except its gateway
     /// address.
-    pub fn open(&mut self, wanted: &rules::PortMap, own: &[IpAddr]) {
-        self.open.retain(|port, _| wanted.contains_key(port));
-        self.troubles.clear();
-        for (port, tasks) in wanted {
-            if let Some(listener) = self.open.get(port) {
-                listener.tasks.send_if_modified(|held| {
-                    let differs = held != tasks;
-                    held.clone_from(tasks);
-                    differs
-                });
-                continue;
+    pub async fn open(&mut self, wanted: &PortMap, own: &[IpAddr]) {
+        let unwanted: Vec<HostPorts> = self.open.keys().filter(|ports| !wanted.contains_key(ports)).cloned().collect();
+        for mut entry in unwanted.iter().filter_map(|ports| self.open.remove(ports)) {
+            entry.proxies.values().for_each(JoinHandle::abort);
+            // Wait until the sockets are closed, because another entry may want their ports.
+            for proxy in std::mem::take(&mut entry.proxies).into_values() {
+                let _ = proxy.await;
             }
-            match PortListener::at(port, tasks.clone(), own) {
-                Ok(listener) => drop(self.open.insert(port.clone(), listener)),
-                Err(error) => {
-                    let (number, protocol) = port;
-                    let sentence =
-                        format!("cannot listen on published port {number}/{protocol} on this machine: {error}");
-                    self.troubles.insert(port.clone(), sentence);
-                }
-            }
+        }
+        for (ports, tasks) in wanted {
+            let entry = self.open.entry(ports.clone()).or_insert_with(|| Entry {
+                tasks: watch::Sender::new(Tasks::new()),
+                clients: Arc::new(Semaphore::new(CLIENTS_MAX)),
+                proxies: BTreeMap::new(),
+                trouble: None,
+            });
+            entry.tasks.send_if_modified(|held| std::mem::replace(held, tasks.clone()) != *tasks);
+        }
+        if self.open.iter().any(|(ports, entry)| !entry.is_complete(ports)) {
+            self.bind_missing(own);
         }
     }
 
-    /// Returns the ports that this peer has bound.
-    pub fn held(&self) -> BTreeSet<Port> {
-        self.open.keys().cloned().collect()
+    fn bind_missing(&mut self, own: &[IpAddr]) {
+        let mut budget = Budget::new(self.held_max, &self.open);
+        for (ports, entry) in self.open.iter_mut().filter(|(ports, entry)| !entry.is_complete(ports)) {
+            let mut failed = None;
+            for number in ports.numbers() {
+                if entry.proxies.contains_key(&number) {
+                    continue;
+                }
+                let (tasks, clients) = (entry.tasks.subscribe(), entry.clients.clone());
+                let backends = Backends { tasks, offset: number - ports.first, clients };
+                match budget.check(ports, number).and_then(|()| serve(ports, number, own, backends, &self.departures)) {
+                    Ok(proxy) => {
+                        budget.count(ports, number);
+                        entry.proxies.insert(number, proxy);
+                    }
+                    // The address belongs to another machine.
+                    Err(error) if ports.ip.is_some() && lacks_address(&error) => break,
+                    Err(error) => failed = failed.or(Some((number, error))),
+                }
+            }
+            entry.trouble = failed.map(|(number, error)| match ports.following {
+                0 => format!("cannot listen on published port {ports} on this machine: {error}"),
+                _ => {
+                    let missing = ports.numbers().len() - entry.proxies.len();
+                    format!("cannot listen on {missing} of the published ports {ports} on this machine; port {number}: {error}")
+                }
+            });
+        }
     }
 
-    /// Returns a warning for each port that could not be bound.
+    /// Returns the ports that this peer has bound. A range appears in parts if some of its ports are missing.
+    pub fn held(&self) -> BTreeSet<HostPorts> {
+        let mut held = BTreeSet::new();
+        for (ports, entry) in &self.open {
+            if entry.is_complete(ports) {
+                held.insert(ports.clone());
+                continue;
+            }
+            let numbers: Vec<u16> = entry.proxies.keys().copied().collect();
+            for run in numbers.chunk_by(|one, next| one + 1 == *next) {
+                let mut part = ports.clone();
+                (part.first, part.following) = (run[0], (run.len() - 1) as u16);
+                held.insert(part);
+            }
+        }
+        held
+    }
+
+    /// Returns a warning for each port or range that could not be bound.
     pub fn troubles(&self) -> Vec<String> {
-        self.troubles.values().cloned().collect()
+        self.open.values().filter_map(|entry| entry.trouble.clone()).collect()
     }
 }
 
-impl PortListener {
-    fn at((number, protocol): &Port, tasks: Tasks, own: &[IpAddr]) -> io::Result<Self> {
-        let (sender, receiver) = watch::channel(tasks);
-        let kind = if protocol == "udp" { SockType::Datagram } else { SockType::Stream };
-        let socket = match *number {
-            DNS_PORT => bind_shared_with_dns(kind, DNS_PORT, own),
-            number => bind_all(kind, number, false),
-        }?;
-        let holder = if kind == SockType::Datagram {
-            tokio::spawn(udp_relay::proxy(UdpSocket::from_std(socket.into())?, receiver))
-        } else {
-            socket::listen(&socket, Backlog::MAXCONN)?;
-            tokio::spawn(proxy(TcpListener::from_std(socket.into())?, receiver, CONNECTIONS_MAX))
-        };
-        Ok(Self { tasks: sender, holder })
+impl Entry {
+    fn is_complete(&self, ports: &HostPorts) -> bool {
+        self.proxies.len() == ports.numbers().len()
     }
+}
+
+/// Keeps ranges from using up the peer's descriptors, or the ports that the machine needs for outgoing connections.
+struct Budget {
+    held: usize,
+    held_max: usize,
+    ephemeral: RangeInclusive<u16>,
+    /// The number of held ephemeral ports of TCP and of UDP.
+    held_ephemeral: [usize; 2],
+}
+
+impl Budget {
+    fn new(held_max: usize, open: &BTreeMap<HostPorts, Entry>) -> Self {
+        let setting = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+        let mut bounds = setting.split_whitespace().filter_map(|bound| bound.parse::<u16>().ok());
+        let ephemeral = bounds.next().unwrap_or(32_768)..=bounds.next().unwrap_or(60_999);
+        let mut budget = Self { held: 0, held_max, ephemeral, held_ephemeral: [0; 2] };
+        for (ports, entry) in open {
+            entry.proxies.keys().for_each(|number| budget.count(ports, *number));
+        }
+        budget
+    }
+
+    fn count(&mut self, ports: &HostPorts, number: u16) {
+        self.held += 1;
+        self.held_ephemeral[usize::from(is_udp(ports))] += usize::from(self.ephemeral.contains(&number));
+    }
+
+    fn check(&self, ports: &HostPorts, number: u16) -> io::Result<()> {
+        if ports.following == 0 {
+            return Ok(());
+        }
+        if self.held >= self.held_max {
+            let limit = self.held_max;
+            return Err(io::Error::other(format!("the peer holds {limit} ports, its limit; publish fewer ports")));
+        }
+        let is_half_held = self.held_ephemeral[usize::from(is_udp(ports))] >= self.ephemeral.len() / 2;
+        if is_half_held && self.ephemeral.contains(&number) {
+            return Err(io::Error::other(
+                "half of net.ipv4.ip_local_port_range is published already; choose ports outside that range",
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn is_udp(ports: &HostPorts) -> bool {
+    ports.protocol == "udp"
+}
+
+/// Binds one of `ports` and starts its proxy.
+fn serve(
+    ports: &HostPorts,
+    number: u16,
+    own: &[IpAddr],
+    backends: Backends,
+    departures: &Departures,
+) -> io::Result<JoinHandle<()>> {
+    let kind = if is_udp(ports) { SockType::Datagram } else { SockType::Stream };
+    let socket = match (ports.ip, number) {
+        (Some(ip), _) => bind(kind, (ip, number).into(), Sharing::None, true),
+        (None, DNS_PORT) => bind_shared_with_dns(kind, DNS_PORT, own),
+        (None, _) => bind_all(kind, number, Sharing::None),
+    }?;
+    Ok(match kind {
+        SockType::Datagram => tokio::spawn(udp_relay::proxy(UdpSocket::from_std(socket.into())?, backends)),
+        _ => tokio::spawn(tcp_proxy::proxy(socket.into(), backends, departures.clone())),
+    })
+}
+
+/// Whether other sockets may bind the same port.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sharing {
+    None,
+    Port,
 }
 
 /// Binds a port on all addresses while sharing it with the DNS server for tasks.
@@ -116,126 +242,97 @@ impl PortListener {
 /// one of the `own` addresses.
 fn bind_shared_with_dns(kind: SockType, number: u16, own: &[IpAddr]) -> io::Result<OwnedFd> {
     let is_taken = |ip: &IpAddr| {
-        let alone = bind(kind, (*ip, number).into(), false);
+        let alone = bind(kind, (*ip, number).into(), Sharing::None, true);
         alone.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
     };
     if own.iter().any(is_taken) {
         return Err(io::ErrorKind::AddrInUse.into());
     }
-    bind_all(kind, number, true)
+    bind_all(kind, number, Sharing::Port)
 }
 
-fn bind_all(kind: SockType, number: u16, is_shared: bool) -> io::Result<OwnedFd> {
-    match bind(kind, (Ipv6Addr::UNSPECIFIED, number).into(), is_shared) {
-        Err(error) if no_ipv6(&error) => bind(kind, (Ipv4Addr::UNSPECIFIED, number).into(), is_shared),
+fn bind_all(kind: SockType, number: u16, sharing: Sharing) -> io::Result<OwnedFd> {
+    match bind(kind, (Ipv6Addr::UNSPECIFIED, number).into(), sharing, false) {
+        Err(error) if lacks_address(&error) => bind(kind, (Ipv4Addr::UNSPECIFIED, number).into(), sharing, false),
         socket => socket,
     }
 }
 
-fn bind(kind: SockType, at: SocketAddr, is_shared: bool) -> io::Result<OwnedFd> {
+/// With `one_family`, a socket at `::` does not serve IPv4.
+fn bind(kind: SockType, at: SocketAddr, sharing: Sharing, one_family: bool) -> io::Result<OwnedFd> {
     let family = if at.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let socket = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
+    if at.is_ipv6() {
+        socket::setsockopt(&socket, sockopt::Ipv6V6Only, &one_family)?;
+    }
     // Connections of an earlier listener may still be closing. For UDP, the option would let any program share the
     // port.
     socket::setsockopt(&socket, sockopt::ReuseAddr, &(kind == SockType::Stream))?;
-    socket::setsockopt(&socket, sockopt::ReusePort, &is_shared)?;
+    socket::setsockopt(&socket, sockopt::ReusePort, &(sharing == Sharing::Port))?;
     socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(at))?;
     Ok(socket)
 }
 
-fn no_ipv6(error: &io::Error) -> bool {
+/// Whether binding failed because the machine lacks the address or its family.
+fn lacks_address(error: &io::Error) -> bool {
     use nix::libc::{EADDRNOTAVAIL, EAFNOSUPPORT};
     matches!(error.raw_os_error(), Some(EAFNOSUPPORT | EADDRNOTAVAIL))
 }
 
-/// Proxies connections to the tasks in round-robin order, skipping tasks that do not accept them.
-async fn proxy(listener: TcpListener, tasks: watch::Receiver<Tasks>, connections_max: usize) {
-    let slots = Arc::new(Semaphore::new(connections_max));
-    let next_task = Arc::new(AtomicUsize::new(0));
-    loop {
-        let mut from = match listener.accept().await {
-            Ok((from, _)) => from,
-            Err(error) => {
-                tracing::debug!(%error, "cannot accept a connection on a published port");
-                sleep(PAUSE).await;
-                continue;
-            }
-        };
-        // Close excess connections, so that the client can try elsewhere instead of hanging in the backlog.
-        let Ok(permit) = slots.clone().try_acquire_owned() else { continue };
-        let (tasks, next_task) = (tasks.borrow().clone(), next_task.clone());
-        tokio::spawn(async move {
-            let _permit = permit;
-            for _ in 0..tasks.len() {
-                let (address, port) = tasks[next_task.fetch_add(1, Ordering::Relaxed) % tasks.len()];
-                if let Ok(Ok(mut to)) = timeout(CONNECTING_MAX, TcpStream::connect((address, port))).await {
-                    // Without keepalive, an end that vanishes would hold its slot forever.
-                    for end in [&from, &to] {
-                        let _ = socket::setsockopt(end, sockopt::KeepAlive, &true);
-                    }
-                    // Both ends see the connection close, whatever the cause.
-                    let _ = copy_bidirectional(&mut from, &mut to).await;
-                    return;
-                }
-            }
-        });
+#[cfg(test)]
+impl Backends {
+    /// The backends of a single port.
+    pub fn of(tasks: watch::Receiver<Tasks>, clients_max: usize) -> Self {
+        Self { tasks, offset: 0, clients: Arc::new(Semaphore::new(clients_max)) }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::TcpListener;
+
     use super::*;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[tokio::test]
-    async fn a_free_port_is_proxied_and_a_taken_port_is_reported() {
-        let echo = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let behind = echo.local_addr().unwrap().port();
-        tokio::spawn(async move {
-            let (mut stream, _) = echo.accept().await.unwrap();
-            stream.write_all(b"here").await.unwrap();
-        });
+    async fn a_free_port_is_held_and_a_taken_port_is_reported() {
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
-        let taken = TcpListener::bind("0.0.0.0:0").await.unwrap();
+        let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let taken_port = taken.local_addr().unwrap().port();
-        let port = |number: u16| (number, "tcp".to_string());
-        let tasks = vec![(Ipv4Addr::LOCALHOST, behind)];
-        let wanted = BTreeMap::from([(port(free), tasks.clone()), (port(taken_port), tasks)]);
-        let mut published_ports = PublishedPorts::default();
-        published_ports.open(&wanted, &[]);
+        let port = |number: u16| HostPorts::one(number, "tcp");
+        let wanted = BTreeMap::from([(port(free), Tasks::new()), (port(taken_port), Tasks::new())]);
+        let mut published_ports = PublishedPorts::new(Departures::default());
+        published_ports.open(&wanted, &[]).await;
         assert_eq!(published_ports.held(), BTreeSet::from([port(free)]));
         assert!(published_ports.troubles()[0].contains(&taken_port.to_string()), "{:?}", published_ports.troubles());
-        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, free)).await.unwrap();
-        let mut received = String::new();
-        stream.read_to_string(&mut received).await.unwrap();
-        assert_eq!(received, "here");
         drop(taken);
-        published_ports.open(&wanted, &[]);
+        published_ports.open(&wanted, &[]).await;
         assert!(published_ports.troubles().is_empty());
-        published_ports.open(&rules::PortMap::new(), &[]);
+        published_ports.open(&PortMap::new(), &[]).await;
         assert!(published_ports.held().is_empty());
     }
 
-    #[tokio::test]
-    async fn connections_over_the_limit_are_closed() {
-        let task = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let (_tell, receiver) = watch::channel(vec![(Ipv4Addr::LOCALHOST, task.local_addr().unwrap().port())]);
-        tokio::spawn(proxy(listener, receiver, 1));
-        let _first = TcpStream::connect(address).await.unwrap();
-        let _served = task.accept().await.unwrap();
-        let mut second = TcpStream::connect(address).await.unwrap();
-        let turned_away = timeout(Duration::from_secs(5), second.read(&mut [0; 1])).await;
-        assert!(matches!(turned_away, Ok(Ok(0) | Err(_))), "{turned_away:?}");
+    #[test]
+    fn ranges_leave_descriptors_and_half_of_the_ephemeral_ports() {
+        let mut budget = Budget { held: 0, held_max: 8, ephemeral: 100..=109, held_ephemeral: [0; 2] };
+        let mut range = HostPorts::one(100, "tcp");
+        range.following = 20;
+        let mut bound = Vec::new();
+        for number in range.numbers() {
+            if budget.check(&range, number).is_ok() {
+                budget.count(&range, number);
+                bound.push(number);
+            }
+        }
+        assert_eq!(bound, [100, 101, 102, 103, 104, 110, 111, 112]);
+        assert!(budget.check(&HostPorts::one(105, "tcp"), 105).is_ok(), "a range cannot block a single port");
     }
 
     #[test]
     fn the_dns_port_is_shared_only_with_the_server_for_tasks() {
-        let listener = std::net::UdpSocket::from(bind_all(SockType::Datagram, 0, true).unwrap());
+        let listener = std::net::UdpSocket::from(bind_all(SockType::Datagram, 0, Sharing::Port).unwrap());
         let port = listener.local_addr().unwrap().port();
         let at = IpAddr::from([127, 0, 0, 2]);
-        let _server = bind(SockType::Datagram, (at, port).into(), true).unwrap();
+        let _server = bind(SockType::Datagram, (at, port).into(), Sharing::Port, true).unwrap();
         drop(listener);
         bind_shared_with_dns(SockType::Datagram, port, &[Ipv4Addr::LOCALHOST.into()]).unwrap();
         let refused = bind_shared_with_dns(SockType::Datagram, port, &[at]).unwrap_err();

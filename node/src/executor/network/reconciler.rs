@@ -8,18 +8,23 @@ use std::sync::PoisonError;
 
 use nix::sys::socket::{getsockopt, sockopt};
 use rialto_protocol::api::LinkRow;
+use rialto_protocol::model::ports::HostPorts;
 use rialto_protocol::model::{Range, Subnet};
 use rialto_protocol::view::network::{AppNet, MachineNet, Machines};
 use rialto_protocol::view::network_tenancy::Tenancy;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
+use tokio_util::task::AbortOnDropHandle;
 
+use super::client_address::ClientAddresses;
+use super::departures::Departures;
 use super::netlink::{Address, Route};
 use super::owners::Owners;
 use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
 use super::published_ports::PublishedPorts;
 use super::rules::{self, Desired};
 use super::tables::Tables;
-use super::{LocalNetwork, Network, Separation, bridge_is_filtered, conntrack, firewall, link_of};
+use super::{LocalNetwork, Network, Separation, bridge_is_filtered, conntrack, firewall, ingress, link_of};
 
 /// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
 const PACKET_MIN: u32 = 576;
@@ -40,6 +45,9 @@ pub struct Reconciler {
     own: Vec<IpAddr>,
     tables: Tables,
     published_ports: PublishedPorts,
+    client_addresses: ClientAddresses,
+    departures: Departures,
+    _resetting: AbortOnDropHandle<()>,
     /// The tasks that the rules forward to, or `None` if the rules of an earlier run may have had others.
     behind: Option<BTreeSet<Ipv4Addr>>,
     machines: Option<Machines>,
@@ -50,7 +58,9 @@ pub struct Reconciler {
 impl Reconciler {
     /// Call it within a Tokio runtime.
     pub fn new(network: Network) -> Self {
+        let departures = Departures::default();
         Self {
+            _resetting: AbortOnDropHandle::new(tokio::spawn(departures.clone().reset_connections(network.range()))),
             tables: Tables::new(network.0.names.clone()),
             network,
             local_net: None,
@@ -59,7 +69,9 @@ impl Reconciler {
             filtered: bridge_is_filtered(),
             firewall_warnings: Vec::new(),
             own: Vec::new(),
-            published_ports: PublishedPorts::default(),
+            published_ports: PublishedPorts::new(departures.clone()),
+            client_addresses: ClientAddresses::new(),
+            departures,
             behind: None,
             machines: None,
             owners: None,
@@ -89,12 +101,20 @@ impl Reconciler {
             reached = reached.and(self.guard_tunnel(&machines.others).await);
             self.machines = reached.is_ok().then(|| machines.clone());
         }
-        let desired_ports = rules::published_ports(apps);
-        self.published_ports.open(&desired_ports, &self.own);
+        self.client_addresses.update(&self.network, subnet, &machines.others).await;
+        let desired_ports = ingress::published_ports(apps);
+        let behind = ingress::behind(apps, &desired_ports);
+        self.departures.update(live_tasks(apps), &behind);
+        self.published_ports.open(&desired_ports, &self.own).await;
         let held = self.published_ports.held();
         let desired =
             Desired { range, subnet, machines: &machines.others, apps, held: &held, own: &self.own, separation };
-        self.tables.load(&desired).await?;
+        let mut content = rules::rules(&desired);
+        self.client_addresses.add_rules(&desired, machines, &mut content);
+        self.tables.load(&desired, content).await?;
+        self.client_addresses.probe();
+        let mut troubles = unknown_addresses(desired_ports.keys(), &held, machines);
+        troubles.extend(self.client_addresses.trouble(&desired));
         match separation {
             Some(separation) => self.admit(subnet, apps, separation.tenancy).await?,
             None => {
@@ -102,8 +122,8 @@ impl Reconciler {
                 self.network.0.sources.publish(subnet, None);
             }
         }
-        self.leave(range, rules::behind(apps, &desired_ports)).await;
-        self.show();
+        self.leave(range, behind).await;
+        self.show(troubles);
         // Tasks may start from here on. The rules of the previous run stayed in force until now.
         self.network.0.local_net.send_if_modified(|ready| std::mem::replace(ready, self.local_net) != self.local_net);
         reached
@@ -129,6 +149,11 @@ impl Reconciler {
     /// Waits until the host's firewall has changed. Cancel-safe.
     pub(crate) async fn firewall_changed(&self) {
         self.tables.firewall_changed().await;
+    }
+
+    /// Returns a channel that changes when probes of other machines call for another update.
+    pub(crate) fn probe_results(&self) -> watch::Receiver<BTreeSet<Subnet>> {
+        self.client_addresses.changes()
     }
 
     /// Creates the bridge and gives it the gateway address.
@@ -212,6 +237,7 @@ impl Reconciler {
                 Err(error) => reached = Err(route_error(&route.to.to_string(), &error)),
             }
         }
+        self.client_addresses.set_routes(made.iter());
         inner.seen.lock().unwrap_or_else(PoisonError::into_inner).links = rows;
         reached
     }
@@ -304,10 +330,30 @@ impl Reconciler {
         }
     }
 
-    fn show(&self) {
-        let troubles = self.firewall_warnings.iter().cloned().chain(self.published_ports.troubles()).collect();
+    fn show(&self, more: Vec<String>) {
+        let troubles = self.firewall_warnings.iter().cloned().chain(self.published_ports.troubles()).chain(more).collect();
         self.network.0.seen.lock().unwrap_or_else(PoisonError::into_inner).troubles = troubles;
     }
+}
+
+/// Returns the addresses of the tasks that have not ended, on machines that are not down.
+fn live_tasks(apps: &BTreeMap<String, AppNet>) -> BTreeSet<Ipv4Addr> {
+    let here = apps.values().flat_map(|app| &app.here).map(|task| &task.address);
+    apps.values().flat_map(|app| app.members.values()).flatten().chain(here).copied().collect()
+}
+
+/// Returns a warning for each port that is published at an IPv4 address that no machine has.
+fn unknown_addresses<'a>(
+    ports: impl Iterator<Item = &'a HostPorts>,
+    held: &BTreeSet<HostPorts>,
+    machines: &Machines,
+) -> Vec<String> {
+    let is_known = |ip: Ipv4Addr| {
+        let is_held = held.iter().any(|held| held.ip == Some(ip.into()));
+        ip.is_loopback() || is_held || machines.addresses.values().any(|all| all.contains(&ip))
+    };
+    let unknown = ports.filter(|ports| matches!(ports.ip, Some(IpAddr::V4(ip)) if !is_known(ip)));
+    unknown.map(|ports| format!("no machine has the address of published port {ports}; change it in the app file")).collect()
 }
 
 /// Enables IP forwarding. It is never disabled again, because other software may have come to rely on it.

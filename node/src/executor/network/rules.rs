@@ -6,11 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use rialto_protocol::model::namespace::unqualify;
+use rialto_protocol::model::ports::HostPorts;
 use rialto_protocol::model::{Range, Subnet};
 use rialto_protocol::view::network::{AppNet, MachineNet};
 
+use super::client_address::{FORWARDED_PORTS, KEEP_CLIENT};
 use super::confinement::{self, Separation};
+use super::ingress::{self, IDLE_PORTS, OTHER_PORTS};
 use super::path::{VXLAN_NUMBER, VXLAN_PORT};
 use super::ruleset::Ruleset;
 
@@ -25,45 +27,12 @@ pub struct Desired<'a> {
     pub subnet: Subnet,
     pub machines: &'a [MachineNet],
     pub apps: &'a BTreeMap<String, AppNet>,
-    /// The ports that this peer has bound: number and protocol.
-    pub held: &'a BTreeSet<(u16, String)>,
+    /// The ports that this peer has bound.
+    pub held: &'a BTreeSet<HostPorts>,
     /// This machine's own addresses.
     pub own: &'a [IpAddr],
     /// Present if the cluster separates namespaces.
     pub separation: Option<Separation<'a>>,
-}
-
-/// The published ports of this machine and the backends of each.
-pub type PortMap = BTreeMap<(u16, String), Vec<(Ipv4Addr, u16)>>;
-
-/// Returns the ports published on this machine: ingress ports, and the host ports of local tasks.
-///
-/// If two apps want the same port, the first by namespace and name gets it. A peer that knew of the first app would have rejected the
-/// second.
-pub fn published_ports(apps: &BTreeMap<String, AppNet>) -> PortMap {
-    let mut published_ports = PortMap::new();
-    let mut apps: Vec<(&String, &AppNet)> = apps.iter().collect();
-    apps.sort_by_key(|(key, _)| unqualify(key));
-    for service in apps.iter().flat_map(|(_, app)| &app.services) {
-        for (port, protocol, own) in &service.ingress {
-            let tasks = service.tasks.iter().map(|task| (*task, *own)).collect();
-            published_ports.entry((*port, protocol.clone())).or_insert(tasks);
-        }
-    }
-    for task in apps.iter().flat_map(|(_, app)| &app.here) {
-        for port in &task.lent {
-            published_ports
-                .entry((port.host, port.protocol.clone()))
-                .or_insert_with(|| vec![(task.address, port.container)]);
-        }
-    }
-    published_ports
-}
-
-/// Returns the tasks that a service address or a published port forwards to.
-pub fn behind(apps: &BTreeMap<String, AppNet>, published_ports: &PortMap) -> BTreeSet<Ipv4Addr> {
-    let services = apps.values().flat_map(|app| &app.services).flat_map(|service| &service.tasks);
-    services.chain(published_ports.values().flatten().map(|(task, _)| task)).copied().collect()
 }
 
 /// Returns the script that replaces the table with an empty one.
@@ -88,21 +57,34 @@ table ip {name} {{
   set machines {{ type ipv4_addr; }}
   set itself {{ type ipv4_addr . ipv4_addr; }}
 
+  chain {OTHER_PORTS} {{
+  }}
+  chain {IDLE_PORTS} {{
+  }}
+  chain {KEEP_CLIENT} {{
+  }}
+  chain {FORWARDED_PORTS} {{
+  }}
+  chain published {{
+    meta l4proto . th dport vmap @doors
+    goto {OTHER_PORTS}
+  }}
   chain prerouting {{
     type nat hook prerouting priority -100; policy accept;
     ip daddr {services} ip daddr vmap @services
     {names}
-    fib daddr type local meta l4proto . th dport vmap @doors
+    fib daddr type local goto published
   }}
   chain output {{
     type nat hook output priority -100; policy accept;
     ip daddr {services} ip daddr vmap @services
     {names}
-    ip daddr != 127.0.0.0/8 fib daddr type local meta l4proto . th dport vmap @doors
+    ip daddr != 127.0.0.0/8 fib daddr type local goto published
   }}
   chain postrouting {{
     type nat hook postrouting priority 100; policy accept;
     ip saddr . ip daddr @itself masquerade
+    ct mark and {PUBLISHED_MARK} == {PUBLISHED_MARK} ip daddr {tasks} oifname != "{bridge}" jump {KEEP_CLIENT}
     ct mark and {PUBLISHED_MARK} == {PUBLISHED_MARK} ip daddr {tasks} oifname != "{bridge}" masquerade
     ip saddr {subnet} ip daddr != {range} oifname != "{bridge}" masquerade
   }}
@@ -114,6 +96,7 @@ table ip {name} {{
   chain input {{
     type filter hook input priority 0; policy accept;
     ip daddr {subnet} iifname != {{ "lo", "{bridge}" }} ct state new drop
+    ct state new iifname != {{ "lo", "{bridge}" }} jump {IDLE_PORTS}
   }}
   chain forward {{
     type filter hook forward priority 0; policy accept;
@@ -179,7 +162,7 @@ table inet {name} {{
 pub fn rules(wanted: &Desired<'_>) -> Ruleset {
     let mut rules = Ruleset::default();
     services(wanted, &mut rules);
-    published(wanted, &mut rules);
+    ingress::add(wanted, &mut rules);
     guards(wanted, &mut rules);
     let machines = machines(wanted).iter().map(Ipv4Addr::to_string).collect();
     rules.sets.insert("machines".into(), ("ipv4_addr", machines));
@@ -197,6 +180,7 @@ pub fn bare() -> Ruleset {
     let mut bare = Ruleset::default();
     bare.sets.insert("machines".into(), ("ipv4_addr", BTreeSet::new()));
     bare.sets.insert("itself".into(), ("ipv4_addr . ipv4_addr", BTreeSet::new()));
+    bare.chains.extend([OTHER_PORTS, IDLE_PORTS, KEEP_CLIENT, FORWARDED_PORTS].map(|name| (name.into(), Vec::new())));
     bare
 }
 
@@ -233,29 +217,8 @@ fn services(wanted: &Desired<'_>, rules: &mut Ruleset) {
     rules.maps.insert("services", map);
 }
 
-fn published(wanted: &Desired<'_>, rules: &mut Ruleset) {
-    let mut map = BTreeMap::new();
-    for ((port, protocol), tasks) in published_ports(wanted.apps) {
-        // A port that another program has bound stays with that program.
-        if tasks.is_empty() || !wanted.held.contains(&(port, protocol.clone())) {
-            continue;
-        }
-        let chain = format!("door_{protocol}_{port}");
-        rules.chains.insert(chain.clone(), to_published(&protocol, &tasks));
-        map.insert(format!("{protocol} . {port}"), format!("goto {chain}"));
-    }
-    rules.maps.insert("doors", map);
-}
-
-/// Returns the rules that mark a connection to a published port and send it to one of its backends.
-pub fn to_published(protocol: &str, tasks: &[(Ipv4Addr, u16)]) -> Vec<String> {
-    let tasks: Vec<String> = tasks.iter().map(|(task, own)| format!("{task} . {own}")).collect();
-    let mark = format!("ct mark set ct mark or {PUBLISHED_MARK}");
-    vec![mark, format!("meta l4proto {protocol} {}", to_one_of(&tasks))]
-}
-
 /// Returns the rule that sends a new connection to a random backend. Each backend is `ADDRESS` or `ADDRESS . PORT`.
-fn to_one_of(tasks: &[String]) -> String {
+pub fn to_one_of(tasks: &[String]) -> String {
     let with_port = if tasks.iter().any(|task| task.contains(" . ")) { "ip addr . port " } else { "" };
     match tasks {
         [one] => format!("dnat to {}", one.replace(" . ", ":")),
@@ -342,7 +305,7 @@ mod tests {
 
     fn rules_of(apps: &BTreeMap<String, AppNet>, held: &[u16]) -> Ruleset {
         let range = Range::DEFAULT;
-        let held = held.iter().map(|port| (*port, "tcp".to_string())).collect();
+        let held = held.iter().map(|port| HostPorts::one(*port, "tcp")).collect();
         let machines = [other(&["192.0.2.2:7400"])];
         rules(&Desired {
             range,

@@ -15,7 +15,7 @@ use super::access::Access;
 use super::monitor::Monitor;
 use super::rules::{self, Desired};
 use super::ruleset::Ruleset;
-use super::{Names, confinement, conntrack, nft, ports};
+use super::{Names, client_address, confinement, conntrack, nft, ports};
 
 /// The pause after each round of notifications. It bounds the work that another program can cause.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -83,18 +83,20 @@ impl Tables {
         }
     }
 
-    /// Loads the changed rules of the main table, or the whole table if its content is unknown.
-    pub async fn load(&mut self, desired: &Desired<'_>) -> io::Result<()> {
+    /// Loads the changed rules of the main table, or the whole table if its content is unknown. `rules` is the
+    /// table's content for `desired`.
+    pub async fn load(&mut self, desired: &Desired<'_>, rules: Ruleset) -> io::Result<()> {
         let shared = &self.shared;
         self.job.get_or_insert_with(|| tokio::spawn(shared.clone().restore_on_change()));
         let names = &shared.names;
         let mut frame = rules::table(&names.table, &names.bridge, desired.range, desired.subnet);
+        frame += &client_address::table(names, desired.range, desired.subnet);
         if let Some(separation) = desired.separation {
             frame += &confinement::table(names, desired, separation);
             frame += &ports::table(names);
         }
         let ports = desired.separation.map(|_| ports::rules(desired));
-        let main = Main { frame, rules: rules::rules(desired), ports, access: Access::of(desired) };
+        let main = Main { frame, rules, ports, access: Access::of(desired) };
         let mut state = shared.state.lock().await;
         let may_remain = main.ports.is_none() && state.main.as_ref().is_none_or(|before| before.ports.is_some());
         if may_remain && nft::shown("bridge", &names.table).await.is_some() {

@@ -15,14 +15,12 @@ use nix::sys::socket::{
 };
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
-use tokio::sync::watch;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::published_ports::{PAUSE, Tasks};
+use super::published_ports::{Backends, PAUSE};
 
-/// The most concurrent clients per port. Datagrams from further clients are dropped until a flow expires.
-const CLIENTS_MAX: usize = 1_024;
 /// A flow expires when its task has sent nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const DATAGRAM_MAX: usize = 65_535;
@@ -49,23 +47,25 @@ impl Drop for Flow {
     }
 }
 
-/// Relays the datagrams that arrive on `listener`. A client stays with one task as long as that task is in `tasks`.
-pub async fn proxy(listener: UdpSocket, tasks: watch::Receiver<Tasks>) {
+/// Relays the datagrams that arrive on `listener`. A client stays with one task as long as that task is a backend.
+/// Datagrams from clients beyond the limit are dropped until a flow expires.
+pub async fn proxy(listener: UdpSocket, backends: Backends) {
     // Without this option, the kernel chooses the source address of replies.
     let _ = setsockopt(&listener, sockopt::Ipv6RecvPacketInfo, &true);
     let listener = Arc::new(listener);
     let mut flows: HashMap<Client, Flow> = HashMap::new();
-    let (mut buffer, mut next_task) = (vec![0; DATAGRAM_MAX], 0);
+    let mut next_task = 0;
     let mut sweep = interval(IDLE_TIMEOUT);
+    sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let received = tokio::select! {
-            received = listener.async_io(Interest::READABLE, || receive(&listener, &mut buffer)) => received,
-            _ = sweep.tick() => {
+            received = listener.async_io(Interest::READABLE, || receive(&listener)) => received,
+            _ = sweep.tick(), if !flows.is_empty() => {
                 flows.retain(|_, flow| !flow.answers.is_finished());
                 continue;
             }
         };
-        let (length, client) = match received {
+        let (datagram, client) = match received {
             Ok(received) => received,
             Err(error) => {
                 tracing::debug!(%error, "cannot receive a datagram on a published port");
@@ -73,22 +73,21 @@ pub async fn proxy(listener: UdpSocket, tasks: watch::Receiver<Tasks>) {
                 continue;
             }
         };
-        let tasks = tasks.borrow().clone();
+        let mut tasks = backends.tasks.borrow().clone();
+        tasks.iter_mut().for_each(|(_, port)| *port = port.saturating_add(backends.offset));
         if !flows.get(&client).is_some_and(|flow| !flow.answers.is_finished() && tasks.contains(&flow.task)) {
             flows.remove(&client);
-            if flows.len() >= CLIENTS_MAX {
-                flows.retain(|_, flow| !flow.answers.is_finished());
-            }
-            if tasks.is_empty() || flows.len() >= CLIENTS_MAX {
+            flows.retain(|_, flow| !flow.answers.is_finished());
+            let Some(permit) = backends.clients.clone().try_acquire_owned().ok().filter(|_| !tasks.is_empty()) else {
                 continue;
-            }
+            };
             next_task = (next_task + 1) % tasks.len();
-            match Flow::to(tasks[next_task], &listener, client).await {
+            match Flow::to(tasks[next_task], &listener, client, permit).await {
                 Ok(flow) => drop(flows.insert(client, flow)),
                 Err(error) => tracing::debug!(%error, "cannot forward a datagram from a published port"),
             }
         }
-        let sent = flows.get(&client).map(|flow| flow.to.try_send(&buffer[..length]));
+        let sent = flows.get(&client).map(|flow| flow.to.try_send(&datagram));
         // A full send queue drops the datagram, as any network may. Any other error ends the flow.
         if let Some(Err(error)) = sent
             && error.kind() != io::ErrorKind::WouldBlock
@@ -99,19 +98,19 @@ pub async fn proxy(listener: UdpSocket, tasks: watch::Receiver<Tasks>) {
 }
 
 impl Flow {
-    async fn to(task: (Ipv4Addr, u16), listener: &Arc<UdpSocket>, client: Client) -> io::Result<Self> {
+    async fn to(task: (Ipv4Addr, u16), listener: &Arc<UdpSocket>, client: Client, permit: OwnedSemaphorePermit) -> io::Result<Self> {
         let to = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
         to.connect(task).await?;
         // `try_send` fails until the runtime has seen the socket become writable.
         to.writable().await?;
         let to = Arc::new(to);
-        let answers = tokio::spawn(answer(listener.clone(), to.clone(), client));
+        let answers = tokio::spawn(answer(listener.clone(), to.clone(), client, permit));
         Ok(Self { task, to, answers })
     }
 }
 
 /// Relays a task's replies until it is idle or its port is closed.
-async fn answer(listener: Arc<UdpSocket>, task: Arc<UdpSocket>, client: Client) {
+async fn answer(listener: Arc<UdpSocket>, task: Arc<UdpSocket>, client: Client, _permit: OwnedSemaphorePermit) {
     while let Ok(Ok(())) = timeout(IDLE_TIMEOUT, task.readable()).await {
         // Allocate only when a reply is ready, because most flows are idle most of the time.
         let mut datagram = Vec::with_capacity(DATAGRAM_MAX);
@@ -125,9 +124,11 @@ async fn answer(listener: Arc<UdpSocket>, task: Arc<UdpSocket>, client: Client) 
     }
 }
 
-fn receive(listener: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Client)> {
+fn receive(listener: &UdpSocket) -> io::Result<(Vec<u8>, Client)> {
+    // A port keeps no buffer, because a range has thousands of idle ports.
+    let mut buffer = vec![0; DATAGRAM_MAX];
     let mut control = cmsg_space!(in6_pktinfo);
-    let mut slices = [IoSliceMut::new(buffer)];
+    let mut slices = [IoSliceMut::new(&mut buffer)];
     let received =
         recvmsg::<SockaddrStorage>(listener.as_raw_fd(), &mut slices, Some(&mut control), MsgFlags::empty())?;
     let at = received.cmsgs()?.find_map(|message| match message {
@@ -135,7 +136,9 @@ fn receive(listener: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Client
         _ => None,
     });
     let from = received.address.ok_or(io::ErrorKind::InvalidData)?;
-    Ok((received.bytes, Client { from, at }))
+    let length = received.bytes;
+    buffer.truncate(length);
+    Ok((buffer, Client { from, at }))
 }
 
 fn reply(listener: &UdpSocket, datagram: &[u8], client: &Client) -> io::Result<usize> {
@@ -149,6 +152,7 @@ fn reply(listener: &UdpSocket, datagram: &[u8], client: &Client) -> io::Result<u
 mod tests {
     use super::*;
     use std::net::SocketAddr;
+    use tokio::sync::watch;
 
     /// Starts a task that replies to every datagram with its name.
     async fn task(name: &'static str) -> (Ipv4Addr, u16) {
@@ -176,7 +180,7 @@ mod tests {
         let (sender, receiver) = watch::channel(vec![one, two]);
         let listener = UdpSocket::bind("[::]:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        tokio::spawn(proxy(listener, receiver));
+        tokio::spawn(proxy(listener, Backends::of(receiver, 16)));
         // By default the kernel would not reply from the second address of `lo`.
         for (own, at) in [("[::1]:0", "::1"), ("127.0.0.1:0", "127.0.0.1"), ("127.0.0.1:0", "127.0.0.2")] {
             let client = UdpSocket::bind(own).await.unwrap();

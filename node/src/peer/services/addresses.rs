@@ -1,5 +1,5 @@
-//! Follows this machine's addresses. Once the cluster separates namespaces, it also publishes them with the ports of
-//! the peer's listeners.
+//! Follows this machine's addresses. If the machine has a task network or the cluster separates namespaces, it also
+//! publishes them with the ports of the peer's listeners.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
@@ -36,12 +36,16 @@ pub async fn follow(mut listeners: Listeners, sources: Sources, handle: Handle) 
             own.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None }).collect();
         listeners.addresses.sort_unstable();
         sources.set_own(own.into_iter().collect());
-        let Some(is_needed) = handle.read(|brain, now| brain.view(now).separates_namespaces()).await else { return };
+        let is_needed = handle.read(|brain, now| {
+            let view = brain.view(now);
+            view.separates_namespaces() || view.network_machines().own.is_some()
+        });
+        let Some(is_needed) = is_needed.await else { return };
         if is_needed && published.as_ref() != Some(&listeners) {
             let written = handle.request(Request::SetListeners(listeners.clone())).await;
             published = written.is_ok().then(|| listeners.clone());
         }
-        // A new namespace is reported as a change to everything.
+        // A new namespace or subnet is reported as a change to everything.
         let created = changes.wait_for(|updates| !is_needed && updates.since(count) == Scope::Everything);
         if matches!(timeout(CHECK_INTERVAL, created).await, Ok(Err(_))) {
             return;
