@@ -5,6 +5,7 @@
 //! flag. The submodules `values`, `size` and `attributes` parse individual settings.
 
 mod attributes;
+mod gpus;
 mod layer;
 mod size;
 mod values;
@@ -21,6 +22,7 @@ pub use crate::executor::devices::DeviceClass;
 pub use crate::executor::images::{Host, Registries};
 pub use crate::executor::network::Overlay;
 pub use crate::executor::userns::Remap;
+use crate::executor::{CDI_DIRECTORIES, CdiGpus};
 use crate::machine;
 pub use attributes::Gpus;
 pub(crate) use attributes::check_label;
@@ -76,6 +78,12 @@ pub struct Config {
     pub labels: BTreeMap<String, String>,
     /// The GPUs and countable resources on offer, in addition to CPU, memory and disk.
     pub resources: Resources,
+    /// The configured number of GPUs. With `None`, the machine offers those that it detects.
+    pub gpu_count: Option<u64>,
+    /// The directories of CDI specifications.
+    pub cdi_dirs: Vec<PathBuf>,
+    /// The GPUs in those specifications. The peer detects them when it starts.
+    pub cdi_gpus: CdiGpus,
     /// Overrides the detected capacity.
     pub cpu_millis: Option<u64>,
     /// Overrides the detected capacity.
@@ -238,6 +246,12 @@ impl Layer {
             resources: attributes::all_resources(self.resources, self.gpu.as_ref())
                 .and_then(|resources| attributes::with_devices(resources, &self.devices))
                 .map_err(ConfigError::Invalid)?,
+            gpu_count: self.gpu.map(|gpus| gpus.count),
+            cdi_dirs: match self.cdi_dir.is_empty() {
+                true => CDI_DIRECTORIES.map(PathBuf::from).into(),
+                false => self.cdi_dir.into_iter().map(absolute).collect(),
+            },
+            cdi_gpus: CdiGpus::default(),
             devices: self.devices,
             cpu_millis: self.cpus.map(|cpus| cpus.0),
             memory_bytes: self.memory.map(|size| size.0),

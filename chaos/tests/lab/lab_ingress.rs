@@ -67,7 +67,10 @@ fn connect(from: &Machine, to: impl Into<SocketAddr>) -> std::io::Result<(TcpStr
 /// Waits until a connection works.
 fn connected(from: &Machine, to: impl Into<SocketAddr>) -> TcpStream {
     let to = to.into();
-    until(&format!("a connection to {to}"), TIMEOUT, || connect(from, to).map_err(|error| error.to_string())).unwrap().0.0
+    until(&format!("a connection to {to}"), TIMEOUT, || connect(from, to).map_err(|error| error.to_string()))
+        .unwrap()
+        .0
+        .0
 }
 
 fn is_refused(from: &Machine, to: impl Into<SocketAddr>) -> bool {
@@ -120,7 +123,8 @@ fn the_client_address_survives_the_overlay_and_a_stopped_service_refuses() {
         (first, (Ipv4Addr::LOCALHOST, 18_001).into()),
     ];
     for (from, to) in ways {
-        until(&format!("a refusal at {to}"), TIMEOUT, || is_refused(from, to).then_some(()).ok_or("open".into())).unwrap();
+        until(&format!("a refusal at {to}"), TIMEOUT, || is_refused(from, to).then_some(()).ok_or("open".into()))
+            .unwrap();
     }
     let taken = first.within(|| std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, 18_000))).unwrap();
     assert_eq!(taken.unwrap_err().kind(), ErrorKind::AddrInUse, "the port stays reserved");

@@ -27,6 +27,7 @@ mod lab_faults;
 mod lab_firewall;
 mod lab_foresee;
 mod lab_full_disk;
+mod lab_gpus;
 mod lab_guards;
 mod lab_hard_limits;
 mod lab_histories;

@@ -69,9 +69,14 @@ pub struct Layer {
     #[arg(long = "label", value_name = "k=v", value_parser = attributes::label)]
     #[serde(deserialize_with = "attributes::labels")]
     pub labels: Vec<(String, String)>,
-    /// GPUs to offer, all of one model, such as 4 or 4:a100; the model sets the label gpu_spec
+    /// GPUs to offer, all of one model, such as 4 or 4:a100; the model sets the label gpu_spec [default: the GPUs in
+    /// the CDI specifications]
     #[arg(long, value_name = "N[:MODEL]")]
     pub gpu: Option<Gpus>,
+    /// Directory of CDI specifications, which describe GPUs and their drivers; may be repeated [default: /etc/cdi and
+    /// /var/run/cdi]
+    #[arg(long, value_name = "DIR")]
+    pub cdi_dir: Vec<PathBuf>,
     /// Countable resource that tasks can reserve, such as licence=3; may be repeated
     #[arg(long = "resource", value_name = "name=count", value_parser = attributes::resource)]
     #[serde(deserialize_with = "attributes::resources")]
@@ -140,6 +145,7 @@ const VARIABLES: &[(&str, &str, bool)] = &[
     ("OVERLAY", "overlay", false),
     ("LABEL", "label", true),
     ("GPU", "gpu", false),
+    ("CDI_DIR", "cdi-dir", true),
     ("RESOURCE", "resource", true),
     ("CPUS", "cpus", false),
     ("MEMORY", "memory", false),
@@ -202,6 +208,7 @@ impl Layer {
             overlay: self.overlay.or(lower.overlay),
             labels: if self.labels.is_empty() { lower.labels } else { self.labels },
             gpu: self.gpu.or(lower.gpu),
+            cdi_dir: if self.cdi_dir.is_empty() { lower.cdi_dir } else { self.cdi_dir },
             resources: if self.resources.is_empty() { lower.resources } else { self.resources },
             cpus: self.cpus.or(lower.cpus),
             memory: self.memory.or(lower.memory),

@@ -63,6 +63,8 @@ pub(crate) use sys::delegation::parent_cgroup;
 pub(crate) use sys::kernel::check_kernel;
 pub use sys::probe::probe;
 pub(crate) use sys::process;
+pub use task::cdi::CdiGpus;
+pub(crate) use task::cdi::DIRECTORIES as CDI_DIRECTORIES;
 pub(crate) use task::host_image::exposed_directory;
 pub(crate) use task::volumes::VolumeStore;
 pub use task::{devices, userns};

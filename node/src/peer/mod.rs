@@ -113,6 +113,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
     let mut signals = Signals::listen().map_err(PeerError::Signals)?;
     let warnings = Warnings::default();
+    let config = config.with_detected_gpus();
+    config.cdi_gpus.warnings().iter().for_each(|sentence| warnings::warn(&warnings, sentence.clone()));
     integrity::check_identity(&data_dir, &warnings)?;
     let mode = bootstrap::start_mode(&config, &data_dir)?;
     let ledger = tokio::select! {

@@ -21,7 +21,8 @@ pub fn devices(reader: &mut Reader, node: Node, path: &str, service: &mut Servic
     read_devices(reader, node, path, service, false);
 }
 
-/// Parses the keys of a service that request GPUs: `gpus` and `runtime`. Call it after `deploy` and `environment`.
+/// Parses the keys of a service that request GPUs: `gpus`, `runtime`, and CDI names in `devices`. Call it after
+/// `deploy` and `environment`.
 pub fn of_service(
     reader: &mut Reader,
     level: &mut BTreeMap<&'static str, Entry>,
@@ -34,6 +35,14 @@ pub fn of_service(
             read_devices(reader, value, &path, service, true);
         } else if let Some(request) = reader.value(&value, &path, count) {
             add(reader, at, &path, service, request);
+        }
+    }
+    if let Some(Value::List(items)) = level.get_mut("devices").map(|entry| &mut entry.value.value) {
+        let path = join(path, "devices");
+        for item in items.extract_if(.., |item| item.scalar().is_some_and(|name| name.contains("/gpu="))) {
+            if let Some(selection) = reader.value(&item, &path, |name| GpuSelection::of([name])) {
+                add(reader, item.place, &path, service, Request::Selected(selection));
+            }
         }
     }
     let Some(entry) = level.remove("runtime") else { return };

@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 
 use super::deadlines::Deadlines;
 use crate::executor::network::Network;
+use crate::executor::task::cdi::CdiGpus;
 use crate::executor::task::devices::DeviceClass;
 use crate::executor::task::userns::Remap;
 
@@ -43,6 +44,8 @@ pub struct HostResources {
     pub allows: Vec<String>,
     /// The devices of this machine, by class name.
     pub devices: BTreeMap<String, DeviceClass>,
+    /// The GPUs whose device files and driver come from CDI specifications.
+    pub gpus: CdiGpus,
     /// Decrypts secrets. With `None`, secrets are unavailable on this machine.
     pub secrets: Option<Arc<dyn Unseal>>,
 }

@@ -57,7 +57,8 @@ pub struct ClientAddresses {
 impl ClientAddresses {
     /// Call it within a Tokio runtime.
     pub fn new() -> Self {
-        let ((probed, targets), (results, answering)) = (watch::channel(BTreeSet::new()), watch::channel(BTreeSet::new()));
+        let ((probed, targets), (results, answering)) =
+            (watch::channel(BTreeSet::new()), watch::channel(BTreeSet::new()));
         tokio::spawn(return_probe::probe(targets, results));
         let (routes, macs, silent) = Default::default();
         Self { has_zones: None, routes, macs, is_incomplete: false, probed, answering, silent }
@@ -163,7 +164,8 @@ impl ClientAddresses {
     pub fn trouble(&self, desired: &Desired<'_>) -> Option<String> {
         const NAMES_MAX: usize = 5;
         let services = desired.apps.values().flat_map(|app| &app.services);
-        let published = services.filter(|one| ingress::of_service(one).any(|(ports, _)| ingress::is_translated(&ports)));
+        let published =
+            services.filter(|one| ingress::of_service(one).any(|(ports, _)| ingress::is_translated(&ports)));
         let is_reported = |subnet: &Subnet| self.silent.get(subnet).is_some_and(|since| since.elapsed() > REPORT_AFTER);
         let used: BTreeSet<Subnet> =
             published.flat_map(|one| &one.tasks).map(|task| Subnet::of(*task)).filter(is_reported).collect();
@@ -228,7 +230,8 @@ insert rule ip {table} own ip daddr {probe} ct {forwarded} accept
 fn forwarded_ports(desired: &Desired<'_>) -> Vec<String> {
     let mut rules = Vec::new();
     for app in desired.apps.values().filter(|app| !app.here.is_empty()) {
-        let ports = app.services.iter().flat_map(ingress::of_service).filter(|(ports, _)| ingress::is_translated(ports));
+        let ports =
+            app.services.iter().flat_map(ingress::of_service).filter(|(ports, _)| ingress::is_translated(ports));
         for (ports, target) in ports {
             // Other machines may still forward to a task that has just left the load balancing.
             let tasks = set_of(&app.here.iter().map(|task| task.address).collect());

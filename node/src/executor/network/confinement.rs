@@ -8,9 +8,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use rialto_protocol::model::PortBinding;
 use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::ports::HostPorts;
 use rialto_protocol::model::listeners::Listeners;
 use rialto_protocol::model::namespace::unqualify;
+use rialto_protocol::model::ports::HostPorts;
 use rialto_protocol::view::network_tenancy::{HostPort, Tenancy};
 
 use super::Names;
@@ -180,7 +180,8 @@ fn machines(desired: &Desired<'_>, separation: Separation<'_>, rules: &mut Rules
         let mut ports = HostPorts::one(*port, protocol);
         ports.following = *following;
         let addresses = addresses.iter().filter(|address| ip.is_none_or(|ip| ip == **address));
-        let keys = addresses.flat_map(|address| ports.numbers().map(move |port| format!("{address} . {protocol} . {port}")));
+        let keys =
+            addresses.flat_map(|address| ports.numbers().map(move |port| format!("{address} . {protocol} . {port}")));
         match (backend, machine) {
             (None, _) => open.extend(keys),
             (Some((task, target)), Some(_)) => {

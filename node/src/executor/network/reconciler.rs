@@ -331,7 +331,8 @@ impl Reconciler {
     }
 
     fn show(&self, more: Vec<String>) {
-        let troubles = self.firewall_warnings.iter().cloned().chain(self.published_ports.troubles()).chain(more).collect();
+        let troubles =
+            self.firewall_warnings.iter().cloned().chain(self.published_ports.troubles()).chain(more).collect();
         self.network.0.seen.lock().unwrap_or_else(PoisonError::into_inner).troubles = troubles;
     }
 }
@@ -353,7 +354,9 @@ fn unknown_addresses<'a>(
         ip.is_loopback() || is_held || machines.addresses.values().any(|all| all.contains(&ip))
     };
     let unknown = ports.filter(|ports| matches!(ports.ip, Some(IpAddr::V4(ip)) if !is_known(ip)));
-    unknown.map(|ports| format!("no machine has the address of published port {ports}; change it in the app file")).collect()
+    unknown
+        .map(|ports| format!("no machine has the address of published port {ports}; change it in the app file"))
+        .collect()
 }
 
 /// Enables IP forwarding. It is never disabled again, because other software may have come to rely on it.

@@ -91,7 +91,8 @@ async fn accept(listener: &TcpListener, backends: &Backends, departures: &Depart
 /// Connects to the first task that accepts the connection.
 async fn connect(tasks: Tasks, offset: u16) -> Option<(Ipv4Addr, TcpStream)> {
     for (address, port) in tasks {
-        if let Ok(Ok(task)) = timeout(CONNECTING_MAX, TcpStream::connect((address, port.saturating_add(offset)))).await {
+        if let Ok(Ok(task)) = timeout(CONNECTING_MAX, TcpStream::connect((address, port.saturating_add(offset)))).await
+        {
             return Some((address, task));
         }
     }

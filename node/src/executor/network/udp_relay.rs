@@ -98,7 +98,12 @@ pub async fn proxy(listener: UdpSocket, backends: Backends) {
 }
 
 impl Flow {
-    async fn to(task: (Ipv4Addr, u16), listener: &Arc<UdpSocket>, client: Client, permit: OwnedSemaphorePermit) -> io::Result<Self> {
+    async fn to(
+        task: (Ipv4Addr, u16),
+        listener: &Arc<UdpSocket>,
+        client: Client,
+        permit: OwnedSemaphorePermit,
+    ) -> io::Result<Self> {
         let to = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
         to.connect(task).await?;
         // `try_send` fails until the runtime has seen the socket become writable.

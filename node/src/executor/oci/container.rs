@@ -21,7 +21,7 @@ use nix::unistd::execvp;
 use rialto_protocol::model::host_namespace::HostNamespace;
 
 use super::unknown_calls::Filter;
-use super::{device_bpf, init, prepared_mounts, spec};
+use super::{cdi, device_bpf, init, prepared_mounts, spec};
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::Pidfd;
 use crate::executor::task::dir::{Plan, TaskDir};
@@ -225,6 +225,7 @@ fn describe(
         .process(first_process(plan, process)?)
         .linux(linux)
         .build()?;
+    spec.set_hooks(cdi::hooks(&plan.cdi)?);
     if plan.container.host_namespaces.contains(&HostNamespace::Uts) {
         spec.set_hostname(None).set_domainname(None);
     }
@@ -392,6 +393,7 @@ fn mounts(plan: &Plan, prepared: &PreparedMounts, users: Option<&Users>) -> Resu
         let options = ["rbind", "rprivate", "nodev", if *read_only { "ro" } else { "rw" }];
         own.push(bound(from, Path::new(at), &options)?);
     }
+    own.extend(cdi::mounts(&plan.cdi)?);
     // Mount parents before their children.
     own.sort_by_key(|mount| mount.destination().components().count());
     mounts.extend(own);

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `container` | Builds the OCI configuration and creates the container |
 //! | `spec` | Capabilities, resource limits, devices and tmpfs mounts from a service's options |
+//! | `cdi` | The mounts and hooks of GPUs |
 //! | `rootfs` | Mounts the root file system |
 //! | `prepared_mounts` | Mounts that the shim creates on the container's behalf |
 //! | `seccomp`, `docker_seccomp` | The default seccomp profile and user-supplied ones |
@@ -12,6 +13,7 @@
 //! | `device_bpf` | The device filter for cgroup v2 |
 //! | `init` | A minimal init process |
 
+mod cdi;
 pub(super) mod container;
 mod device_bpf;
 mod docker_seccomp;

@@ -20,6 +20,7 @@ use rialto_protocol::model::{Container, Health, TaskSpec};
 use rialto_storage::state_file::{self, Integrity};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use super::cdi::RuntimeEdits;
 use super::devices::Unit;
 use super::mounts::Mounted;
 use super::userns::Remap;
@@ -62,6 +63,9 @@ pub struct Plan {
     /// The device units assigned to the task.
     #[serde(default)]
     pub units: Vec<Unit>,
+    /// The mounts and hooks that the task's GPUs need.
+    #[serde(default, skip_serializing_if = "RuntimeEdits::is_empty")]
+    pub cdi: RuntimeEdits,
     /// The service's container options.
     #[serde(default)]
     pub container: Container,

@@ -7,9 +7,10 @@
 //! | `log_file` | The log format |
 //! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
 //! | `host_image` | The host directories that the image `host` shows |
-//! | `devices` | Device assignment |
+//! | `devices`, `cdi` | Device assignment; GPUs and their drivers from CDI specifications |
 //! | `passwd`, `userns` | Users of an image; user namespace remapping |
 
+pub(super) mod cdi;
 pub(super) mod control;
 pub mod devices;
 pub(super) mod dir;

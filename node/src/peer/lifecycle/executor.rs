@@ -116,7 +116,7 @@ fn containers(
         Images::of_peer(data_dir.path(), settings).map_err(|error| format!("cannot open the image store: {error}"))?;
     let network = network(config, me, warnings);
     let (allows, devices) = (config.allow.clone(), config.devices.clone());
-    let provisions = HostResources { allows, devices, secrets: Some(secrets) };
+    let provisions = HostResources { allows, devices, gpus: config.cdi_gpus.clone(), secrets: Some(secrets) };
     // The socket makes its user an administrator, and the key lets its reader pose as the peer.
     let private = config.api_tls_files.iter().map(|files| &files.key).chain([&config.socket]);
     let config = executor::Config {

@@ -14,6 +14,7 @@ fn every_form_of_a_gpu_request_is_read() {
         (device("capabilities: [gpu], device_ids: ['0', GPU-3a2b]"), ids(&["0", "GPU-3a2b"]), 0),
         (device("driver: cdi, capabilities: [gpu], device_ids: [nvidia.com/gpu=all]"), Some(All), 0),
         ("gpus: all".into(), Some(All), 0),
+        ("devices: [/dev/fuse, nvidia.com/gpu=0, nvidia.com/gpu=1]".into(), ids(&["0", "1"]), 0),
         ("runtime: nvidia".into(), Some(All), 0),
         ("runtime: nvidia\nenvironment: ['NVIDIA_VISIBLE_DEVICES=1,2']".into(), ids(&["1", "2"]), 0),
         ("runtime: nvidia\nenvironment: [NVIDIA_VISIBLE_DEVICES=void]".into(), None, 0),

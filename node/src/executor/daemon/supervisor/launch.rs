@@ -76,6 +76,7 @@ impl Supervisor {
         let mut plan = Plan { mounts: mounted, units, ..self.plan(claim, spec, image, etc) };
         plan.container.devices.extend(files);
         plan.environment.extend(variables);
+        self.config.provisions.gpus.add_to(&mut plan, &spec.takes, dir.path())?;
         plan.environment.extend(self.etcd_for(spec).map(|etcd| (ETCD.to_string(), etcd.to_string())));
         if let Some(address) = spec.address {
             plan.names = Some(resolv_conf::write(dir.path(), spec, &plan.hostname, address)?);
@@ -142,6 +143,7 @@ impl Supervisor {
             container: spec.container.clone(),
             mounts: Vec::new(),
             units: Vec::new(),
+            cdi: Default::default(),
             etc,
             names: None,
             bench: self.bench(),
