@@ -398,13 +398,13 @@ pub fn variable(text: &str) -> Result<Variable, String> {
 
 /// Parses an app name.
 pub fn app(text: &str) -> Result<String, String> {
-    if rialto_protocol::model::app::is_dns_label(text) && text != "machine" {
+    if rialto_protocol::model::names::is_app_name(text) && text != "machine" {
         return Ok(text.into());
     }
     let like = compose::label_like(text);
     Err(match like.as_str() {
         "" | "machine" => {
-            "an app name must have 1 to 63 lower-case letters, digits and hyphens, and must not be 'machine'".into()
+            "an app name must have 1 to 63 lower-case letters, digits, hyphens and underscores, and must not be 'machine'".into()
         }
         like => format!("not a valid app name; try '{like}'"),
     })

@@ -1,9 +1,9 @@
 //! DNS with real resolvers: task churn, SRV and reverse records, and names outside the zone.
 
-use std::process::Command;
+use std::process::{Child, Command};
 use std::time::Duration;
 
-use rialto_chaos::netns::{Exit, Machine, REPLICAS, WEB, run_within, until};
+use rialto_chaos::netns::{Exit, Lab, Machine, REPLICAS, WEB, run_within, until};
 
 use crate::{TIMEOUT, app_file, cluster_of, exactly, live, three};
 
@@ -103,7 +103,7 @@ int main(int count, char **words) {
 "#;
 
 /// Compiles [`ASK`], dynamically linked with musl. Reports a skip and returns false if musl is missing.
-fn compile_for_musl(program: &std::path::Path) -> bool {
+pub fn compile_for_musl(program: &std::path::Path) -> bool {
     let source = program.with_extension("c");
     std::fs::write(&source, ASK).unwrap();
     match Command::new("musl-gcc").arg("-o").arg(program).arg(&source).output() {
@@ -120,6 +120,21 @@ fn compile_for_musl(program: &std::path::Path) -> bool {
     }
 }
 
+/// Starts dnsmasq on the machine `at`, with one `address` setting. The machines before it get that name server and a
+/// search domain.
+pub fn use_name_server(lab: &Lab, at: usize, search: &str, address: &str) -> Child {
+    let (resolv, server) = (lab.folder().join("resolv.conf"), lab.machine(at).address());
+    std::fs::write(&resolv, format!("nameserver {server}\nsearch {search}\n")).unwrap();
+    for machine in &lab.machines()[..at] {
+        assert!(machine.inside("mount").arg("--bind").arg(&resolv).arg("/etc/resolv.conf").status().unwrap().success());
+    }
+    let mut dnsmasq = lab.machine(at).inside("dnsmasq");
+    dnsmasq.args(["--keep-in-foreground", "--user=root", "--pid-file", "--conf-file=/dev/null", "--no-resolv"]);
+    dnsmasq.args(["--no-hosts", "--bind-interfaces", "--local-ttl=600", &format!("--listen-address={server}")]);
+    // Any other name does not exist.
+    dnsmasq.args([format!("--address={address}"), "--address=/#/".into()]).spawn().unwrap()
+}
+
 #[test]
 fn tasks_resolve_external_names_through_the_cache() {
     const NAME: &str = "shop.example";
@@ -127,14 +142,7 @@ fn tasks_resolve_external_names_through_the_cache() {
     let Some((_permit, lab)) = cluster_of(1, 2) else { return };
     let (machine, world) = (lab.machine(0), lab.machine(1));
     let server = world.address().to_string();
-    let resolv = lab.folder().join("resolv.conf");
-    std::fs::write(&resolv, format!("nameserver {server}\n")).unwrap();
-    let mut mount = machine.inside("mount");
-    assert!(mount.arg("--bind").arg(&resolv).arg("/etc/resolv.conf").status().unwrap().success());
-    let mut dnsmasq = world.inside("dnsmasq");
-    dnsmasq.args(["--keep-in-foreground", "--user=root", "--pid-file", "--conf-file=/dev/null", "--no-resolv"]);
-    dnsmasq.args(["--no-hosts", "--bind-interfaces", "--local-ttl=600", &format!("--listen-address={server}")]);
-    let mut dnsmasq = dnsmasq.arg(format!("--address=/{NAME}/{ADDRESS}")).spawn().unwrap();
+    let mut dnsmasq = use_name_server(&lab, 1, ".", &format!("/{NAME}/{ADDRESS}"));
     until("the world's name server", TIMEOUT, || {
         let mut dig = machine.inside("dig");
         let printed = run_within(dig.args(["+short", "+time=1", "+tries=1", &format!("@{server}"), NAME]), TIMEOUT);

@@ -35,7 +35,7 @@ services:
 "#;
 /// Connects to all its arguments at once. Prints each with the first bytes received, `open` if the server is silent,
 /// `refused` or `unreachable`.
-const PROBE: &str = r#"for $to (@ARGV) {
+pub const PROBE: &str = r#"for $to (@ARGV) {
     next if fork;
     $to =~ /^\[?(.*?)]?:(\d+)$/;
     $s = IO::Socket::IP->new(PeerHost => "$1", PeerPort => "$2", Timeout => 0.7);

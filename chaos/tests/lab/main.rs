@@ -40,6 +40,7 @@ mod lab_lock_namespaces;
 mod lab_locks;
 mod lab_logs;
 mod lab_market;
+mod lab_names;
 mod lab_namespace_network;
 mod lab_namespace_objects;
 mod lab_network;

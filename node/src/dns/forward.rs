@@ -6,6 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::DNSClass;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -17,8 +19,10 @@ use super::cache::ResponseCache;
 use super::limits::{Limits, LocalClients};
 use super::zone::{Answer, Question};
 
-/// Timeout per upstream server. A task's resolver waits five seconds in total.
-const WAIT: Duration = Duration::from_millis(1_500);
+/// The time after which the next upstream server is asked too.
+const STAGGER: Duration = Duration::from_secs(1);
+/// Timeout per upstream server. The resolver of a task waits 3 s with musl, and twice as long with glibc.
+const WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of upstream servers, as in resolv.conf(5).
 const SERVERS_MAX: usize = 3;
 const PORT: u16 = 53;
@@ -109,14 +113,12 @@ async fn ask(question: &Question, servers: &[SocketAddr]) -> Option<Answer> {
     query.add_query(asked);
     query.metadata.recursion_desired = true;
     let bytes = query.to_vec().ok()?;
-    let mut failed = None;
-    for server in servers {
-        let answer = match timeout(WAIT, by_udp(&bytes, *server)).await {
-            Ok(Ok(answer)) if answer.metadata.truncation => timeout(WAIT, by_tcp(&bytes, *server)).await,
-            other => other,
-        };
-        match answer {
-            Ok(Ok(answer)) if answers(&answer, &query) => {
+    let (mut unasked, mut pending, mut failed) = (servers.iter(), FuturesUnordered::new(), None);
+    loop {
+        pending.extend(unasked.next().map(|server| timeout(WAIT, exchange(&bytes, *server))));
+        // A slow server stays in the race when the next one is asked.
+        match timeout(STAGGER, pending.next()).await {
+            Ok(Some(Ok(Ok(answer)))) if answers(&answer, &query) => {
                 let Message { metadata, answers, authorities, additionals, .. } = answer;
                 let code = metadata.response_code;
                 let answer = Answer { code, answers, authority: authorities, additional: additionals };
@@ -125,10 +127,16 @@ async fn ask(question: &Question, servers: &[SocketAddr]) -> Option<Answer> {
                 }
                 failed.get_or_insert(answer);
             }
+            Ok(None) => return failed,
             _ => {}
         }
     }
-    failed
+}
+
+/// Sends a query over UDP, and again over TCP if the response is truncated.
+async fn exchange(query: &[u8], server: SocketAddr) -> io::Result<Message> {
+    let answer = by_udp(query, server).await?;
+    if answer.metadata.truncation { by_tcp(query, server).await } else { Ok(answer) }
 }
 
 /// Whether the code describes the server and not the name, so that the next server should be tried.
@@ -210,7 +218,7 @@ mod tests {
     }
 
     /// Starts a server that always responds with `code`, and with one address on success.
-    async fn server(code: ResponseCode) -> SocketAddr {
+    async fn server(code: ResponseCode, delay: Duration) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         tokio::spawn(async move {
@@ -224,10 +232,20 @@ mod tests {
                 if code == ResponseCode::NoError {
                     answer.add_answer(Record::from_rdata(name, 60, RData::A(A::new(192, 0, 2, 7))));
                 }
+                tokio::time::sleep(delay).await;
                 socket.send_to(&answer.to_vec().unwrap(), from).await.unwrap();
             }
         });
         address
+    }
+
+    #[tokio::test]
+    async fn a_slow_server_is_still_heard_after_the_next_one_has_failed() {
+        let name = Name::from_ascii("example.org.").unwrap();
+        let question = Question { name, kind: RecordType::A, class: DNSClass::IN };
+        let slow = server(ResponseCode::NoError, Duration::from_millis(1_700)).await;
+        let answer = ask(&question, &[slow, server(ResponseCode::ServFail, Duration::ZERO).await]).await;
+        assert_eq!(answer.map(|answer| answer.code), Some(ResponseCode::NoError));
     }
 
     #[tokio::test]
@@ -247,7 +265,7 @@ mod tests {
         ] {
             let mut servers = vec![dead];
             for code in codes {
-                servers.push(server(*code).await);
+                servers.push(server(*code, Duration::ZERO).await);
             }
             let answer = ask(&question, &servers).await;
             assert_eq!(answer.as_ref().map(|answer| answer.code), wanted, "{codes:?}");

@@ -10,6 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::forward::Forwarder;
 use super::namespaces::{self, InProgress, Sender};
+use super::task_names::{self, TaskLookup};
 use super::zone::{self, Answer, Directory, Lookup, Question, Zone, ZoneName};
 use crate::executor::network::{Source, Sources};
 
@@ -87,6 +88,14 @@ impl Handler {
         let (None | Some(Some(_)), Ok(_slot)) = (&share, self.slots.try_acquire()) else {
             return Resolution::nothing(ResponseCode::ServFail);
         };
+        match self.find_for_task(question, from).await {
+            Some(TaskLookup::Answered(place, found)) => {
+                let offset = self.next_offset();
+                return Resolution { answer: self.zone.answer(question, &place, found, offset), offset: Some(offset) };
+            }
+            Some(TaskLookup::Common) => {}
+            None => return Resolution::nothing(ResponseCode::ServFail),
+        }
         let (named, place) = match namespaces::split(&question.name) {
             Some((namespace, name)) => (Some(namespace), self.zone.place(&Question { name, ..question.clone() })),
             None => (None, self.zone.place(question)),
@@ -104,6 +113,25 @@ impl Handler {
                 Resolution { answer, offset: Some(offset) }
             }
             (None, _) => Resolution::nothing(ResponseCode::ServFail),
+        }
+    }
+
+    /// Looks up a name among those that only the sending task has.
+    async fn find_for_task(&self, question: &Question, from: &Sender) -> Option<TaskLookup> {
+        let (Source::Task(task), IpAddr::V4(address)) = (&from.source, from.address.to_canonical()) else {
+            return Some(TaskLookup::Common);
+        };
+        let is_transfer = matches!(question.kind, RecordType::AXFR | RecordType::IXFR);
+        if self.forwarder.is_none() || question.class != DNSClass::IN || is_transfer {
+            return Some(TaskLookup::Common);
+        }
+        // A name that no service can have is looked up as the root, which an internal task cannot forward either.
+        let name = task_names::text_of(&question.name).unwrap_or_default();
+        match (self.directory.find_for(&task.namespace, address, name).await?, zone::place(&question.name)) {
+            (TaskLookup::Answered(..), Some(place @ ZoneName::Reverse(_))) => {
+                Some(TaskLookup::Answered(place.clone(), self.find(from, None, &place).await?))
+            }
+            (found, _) => Some(found),
         }
     }
 

@@ -6,7 +6,7 @@
 //! - `udp` and `tcp` receive queries on the sockets from `sockets`. `packet` is the UDP fast path, and `source_address`
 //!   picks the reply address.
 //! - `handler` resolves a query with `zone` (and `reverse`), or with `forward` (and `cache`).
-//! - `namespaces` decides which names a client sees.
+//! - `namespaces` decides which names a client sees, and `task_names` resolves those that depend on a task's networks.
 //! - `limits` rate-limits clients.
 
 mod cache;
@@ -21,6 +21,7 @@ mod packet;
 mod reverse;
 mod sockets;
 mod source_address;
+mod task_names;
 mod tcp;
 mod udp;
 mod zone;
@@ -42,6 +43,7 @@ use forward::Forwarder;
 #[doc(hidden)]
 pub use fuzz_entry::responses_to;
 use limits::{Guard, LocalClients};
+pub use task_names::TaskLookup;
 pub use zone::{Directory, Lookup, ZoneName};
 
 /// A DNS server that is bound but not yet serving.

@@ -50,6 +50,12 @@ impl Sender {
         let home = self.home().unwrap_or_default();
         key.extend_from_slice(home.as_bytes());
         key.extend([home.len() as u8, u8::from(self.source == Source::Machine)]);
+        // A task sees the names of its own networks.
+        let task = match (&self.source, self.address.to_canonical()) {
+            (Source::Task(_), IpAddr::V4(address)) => address.octets(),
+            _ => [0; 4],
+        };
+        key.extend(task);
     }
 }
 

@@ -11,6 +11,7 @@ use rialto_protocol::model::PortSpec;
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::view::{Endpoint, Endpoints, View};
 
+use super::task_names::{self, TaskLookup};
 use super::{namespaces, reverse};
 use crate::handle::Handle;
 
@@ -86,6 +87,12 @@ pub trait Directory: Send + Sync + 'static {
     fn find_anywhere(&self, address: IpAddr) -> BoxFuture<'_, Option<Lookup>> {
         self.find(ZoneName::Reverse(address))
     }
+
+    /// Looks up a lower-case name, given without the final dot, for the local task that has an address. By default,
+    /// tasks have no names of their own.
+    fn find_for(&self, _namespace: &str, _task: Ipv4Addr, _name: String) -> BoxFuture<'_, Option<TaskLookup>> {
+        Box::pin(async { Some(TaskLookup::Common) })
+    }
 }
 
 impl Directory for Handle {
@@ -105,16 +112,23 @@ impl Directory for Handle {
             None => Lookup::Nothing,
         }))
     }
+
+    fn find_for(&self, namespace: &str, task: Ipv4Addr, name: String) -> BoxFuture<'_, Option<TaskLookup>> {
+        let namespace = namespace.to_owned();
+        Box::pin(self.read(move |brain, now| task_names::find(brain.view(now).in_namespace(&namespace), task, &name)))
+    }
 }
 
-fn find(view: View<'_>, place: &ZoneName) -> Lookup {
+/// Looks up a name of the zone.
+pub fn find(view: View<'_>, place: &ZoneName) -> Lookup {
     let there = |there: bool| if there { Lookup::Empty } else { Lookup::Nothing };
     match place {
         ZoneName::Apex | ZoneName::Machines => Lookup::Empty,
         ZoneName::Nothing => Lookup::Nothing,
         ZoneName::App(app) => there(view.app(app).is_some()),
         ZoneName::Service { app, service } | ZoneName::Tasks { app, service } => {
-            view.endpoints(app, service).map_or(Lookup::Nothing, Lookup::Endpoints)
+            let endpoints = view.endpoints(app, service).or_else(|| view.resolve_in_app(app, service));
+            endpoints.map_or(Lookup::Nothing, Lookup::Endpoints)
         }
         ZoneName::Port { app, service, port, protocol, .. } => match view.endpoints(app, service) {
             Some(mut all) => {
@@ -321,8 +335,12 @@ pub fn place(name: &Name) -> Option<ZoneName> {
     if let Some(address) = reverse::address(&labels) {
         return Some(ZoneName::Reverse(address));
     }
-    let inner = labels.strip_suffix(&["rialto", "internal"])?;
-    Some(match inner {
+    Some(place_of(labels.strip_suffix(&["rialto", "internal"])?))
+}
+
+/// Parses the lower-case labels that precede `rialto.internal`.
+pub fn place_of(inner: &[&str]) -> ZoneName {
+    match inner {
         [] => ZoneName::Apex,
         [MACHINE] => ZoneName::Machines,
         [name, MACHINE] => ZoneName::Machine(name.to_string()),
@@ -333,10 +351,10 @@ pub fn place(name: &Name) -> Option<ZoneName> {
             let (each, service, app) = match rest {
                 [TASKS, service, app] => (true, service, app),
                 [service, app] => (false, service, app),
-                _ => return Some(ZoneName::Nothing),
+                _ => return ZoneName::Nothing,
             };
             let (Some(port), Some(protocol)) = (port.strip_prefix('_'), protocol.strip_prefix('_')) else {
-                return Some(ZoneName::Nothing);
+                return ZoneName::Nothing;
             };
             let [app, service, port, protocol] = [*app, *service, port, protocol].map(str::to_string);
             ZoneName::Port { app, service, port, protocol, each }
@@ -346,7 +364,7 @@ pub fn place(name: &Name) -> Option<ZoneName> {
             ZoneName::Task { app: app.to_string(), service: service.to_string(), slot: slot.to_string() }
         }
         _ => ZoneName::Nothing,
-    })
+    }
 }
 
 fn addresses(endpoints: &[Endpoint]) -> BTreeSet<IpAddr> {

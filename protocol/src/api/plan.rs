@@ -2,6 +2,7 @@
 //! restart or stop.
 
 mod autoscale;
+mod networks;
 mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,7 +90,12 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
     let before = now.map_or(&nothing, |spec| &spec.services);
     let names: BTreeSet<&String> = before.keys().chain(then.services.keys()).collect();
     let services = names.into_iter().map(|name| service(name, before.get(name), then.services.get(name)));
-    let notes = notes(then).into_iter().chain(start_first_notes(app, then)).chain(autoscale::notes(then)).collect();
+    let notes = notes(then)
+        .into_iter()
+        .chain(start_first_notes(app, then))
+        .chain(autoscale::notes(then))
+        .chain(networks::notes(app, now, then))
+        .collect();
     Plan { app: app.into(), is_new: now.is_none(), services: services.collect(), notes }
 }
 

@@ -146,7 +146,7 @@ impl ClusterId {
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AppId {
     pub namespace: String,
-    /// The app's name, a DNS label.
+    /// The app's name.
     pub name: String,
     /// Counts from 1. A single run has a large pseudo-random generation instead.
     pub generation: u32,

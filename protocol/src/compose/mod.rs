@@ -23,6 +23,7 @@ mod expansion;
 mod extends;
 mod extension;
 mod health;
+mod hosts;
 mod inputs;
 mod interpolate;
 mod isolation;
@@ -32,6 +33,7 @@ pub mod local_paths;
 mod merge;
 mod metadata;
 mod mount_options;
+mod names;
 mod networks;
 mod normalize;
 mod numbers;
@@ -72,7 +74,7 @@ pub const PROBLEMS_MAX: usize = 10_000;
 /// A parsed app file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppFile {
-    /// The app's name from `COMPOSE_PROJECT_NAME` or the file's `name`, as a DNS label.
+    /// The app's name from `COMPOSE_PROJECT_NAME` or the file's `name`.
     pub name: Option<String>,
     pub spec: AppSpec,
     /// The secrets that the client must set before the deploy, and their sources.

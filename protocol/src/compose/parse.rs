@@ -11,8 +11,7 @@ use super::problems::Problems;
 use super::quantity::shown;
 use super::secrets::ToSet;
 use super::tree::{Entry, Node, Position, Value};
-use super::{AppFile, Problem, depends, load, networks, secrets, service, volumes};
-use crate::model::app::is_dns_label;
+use super::{AppFile, Problem, depends, load, names, networks, secrets, service, volumes};
 use crate::model::container::OPTIONS_MAX;
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
 use crate::model::volume::{Content, Named};
@@ -88,8 +87,8 @@ pub struct Reader<'a> {
     pub budget: usize,
     /// The remaining node budget for `extends`.
     pub copies: usize,
-    /// The declared networks and their namespace-wide names. `None` is the app's private network.
-    pub networks: BTreeMap<String, Option<String>>,
+    /// The declared networks.
+    pub networks: BTreeMap<String, networks::Network>,
     /// The declared volumes, configs and secrets.
     pub volumes: BTreeMap<String, Named>,
     pub configs: Rc<BTreeMap<String, Content>>,
@@ -228,7 +227,7 @@ impl<'a> Reader<'a> {
         let place = root.place;
         let mut top = self.level(root, "", &keys::TOP)?;
         let own = top.remove("name").map(|entry| entry.value);
-        let name = self.project_name(place).or(own).and_then(|name| self.app_name(&name));
+        let name = self.project_name(place).or(own).and_then(|name| names::app(self, &name));
         if let Some(entry) = top.remove("networks") {
             self.networks = networks::top(self, entry.value);
         }
@@ -260,58 +259,34 @@ impl<'a> Reader<'a> {
         Some(AppFile { name, spec, secrets, builds, warnings: Vec::new(), conditions: Vec::new() })
     }
 
-    /// The value of `COMPOSE_PROJECT_NAME`, converted to a DNS label because Compose allows more characters.
+    /// The value of `COMPOSE_PROJECT_NAME`, converted to a DNS label like the name of a directory.
     fn project_name(&self, place: Position) -> Option<Node> {
         let name = label_like(&self.scope.variable("COMPOSE_PROJECT_NAME")?);
         (!name.is_empty()).then_some(Node { place, value: Value::Scalar(name) })
     }
 
-    fn app_name(&mut self, node: &Node) -> Option<String> {
-        let name = self.text(node, "name")?;
-        if name == "machine" {
-            self.error(node.place, "name", "the app name 'machine' is reserved for NAME.machine.rialto.internal");
-            return None;
-        }
-        if is_dns_label(&name) {
-            return Some(name);
-        }
-        self.not_a_label(node.place, "name", "app name", &name);
-        None
-    }
-
     fn services(&mut self, node: Node) -> BTreeMap<String, ServiceSpec> {
         let place = node.place;
-        let Some(entries) = self.map(node, "services") else { return BTreeMap::new() };
+        let Some(mut entries) = self.map(node, "services") else { return BTreeMap::new() };
         if entries.is_empty() || entries.len() > SERVICES_MAX {
             self.error(place, "services", format!("an app must have 1 to {SERVICES_MAX} services"));
         }
-        networks::container_names(self, &entries);
+        let renamed = names::services(self, &mut entries);
         let mut services: BTreeMap<String, ServiceSpec> = BTreeMap::new();
         for Entry { key: name, at, value } in entries {
             let path = format!("services.{name}");
-            if !is_dns_label(&name) {
-                self.not_a_label(at, &path, "service name", &name);
-            }
             if let Some(service) = service::read(self, value, at, &path) {
                 services.insert(name, service);
             }
         }
         depends::check(self, place, &mut services);
+        networks::connect(&mut services);
+        renamed.add_aliases(&mut services);
         let tasks: u64 = services.values().map(|service| u64::from(service.most_replicas())).sum();
         if tasks > u64::from(REPLICAS_MAX) {
             self.error(place, "services", format!("the app has {tasks} tasks in total; the limit is {REPLICAS_MAX}"));
         }
         services
-    }
-
-    fn not_a_label(&mut self, at: Position, path: &str, what: &str, name: &str) {
-        let message = format!("invalid {what} '{}'; it must be a DNS label", shown(name));
-        let like = label_like(name);
-        let hint = match is_dns_label(&like) {
-            true => format!("write '{like}'"),
-            false => "use 1 to 63 lower-case letters, digits and hyphens, without a hyphen at either end".into(),
-        };
-        self.error_with_hint(at, path, message, Some(hint));
     }
 
     /// Returns the supported entries of a mapping, and reports its ignored, rejected and unknown keys.

@@ -6,13 +6,13 @@ use super::parse::{Reader, join};
 use super::quantity::{self, shown};
 use super::tree::{Entry, Node, Position, Value};
 use super::{
-    container, depends, devices, environment, extension, keys, networks, placement, ports, rollout, shell_words,
+    container, depends, devices, environment, extension, hosts, keys, networks, placement, ports, rollout, shell_words,
     suggest, workload,
 };
 use crate::model::container::OPTIONS_MAX;
-use crate::model::limits::{PORTS_MAX, REPLICAS_MAX, SERVICES_MAX, is_image_name};
+use crate::model::limits::{PORTS_MAX, REPLICAS_MAX, is_image_name};
 use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES};
-use crate::model::{NetworkMode, PortSpec, PullPolicy, Restart, ServiceSpec};
+use crate::model::{PortSpec, PullPolicy, Restart, ServiceSpec};
 
 /// The resource name of the process limit.
 pub const PIDS: &str = "pids";
@@ -80,22 +80,6 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     if service.ports.is_empty() {
         service.ports = vec![PortSpec { protocol: "tcp".into(), ..PortSpec::default() }];
     }
-    if let Some(entry) = level.remove("network_mode") {
-        let mode = reader.value(&entry.value, &join(path, "network_mode"), networks::mode);
-        service.network_mode = mode.unwrap_or_default();
-    }
-    if let Some(entry) = level.remove("networks") {
-        let (at, path) = (entry.at, join(path, "networks"));
-        service.networks = networks::of_service(reader, entry.value, &path);
-        if service.network_mode == NetworkMode::Host && !service.networks.is_empty() {
-            reader.error(at, &path, "a service with network_mode: host cannot join other networks");
-        }
-    } else if service.network_mode != NetworkMode::Host {
-        service.networks = networks::of_default(reader);
-    }
-    if let Some(entry) = level.remove("links") {
-        links(reader, entry.value, &join(path, "links"));
-    }
     let mut has_replicas = false;
     if let Some(entry) = level.remove("deploy")
         && !matches!(entry.value.value, Value::Null)
@@ -122,6 +106,8 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
         service.placement.architecture = architecture.flatten();
     }
     container::read(reader, &mut level, path, &mut service);
+    networks::read(reader, &mut level, at, path, &mut service);
+    hosts::read(reader, &mut level, path, &mut service);
     super::docker_socket::read(reader, &mut level, at, path, &mut service.container.mounts);
     if let Some(entry) = level.remove("x-rialto") {
         extension::read(reader, entry.value, &join(path, "x-rialto"), &mut service, has_restart);
@@ -158,22 +144,6 @@ fn as_in_deploy(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, 
         }
     }
     devices::of_service(reader, level, path, service);
-}
-
-/// Validates `links`. Services resolve by name without them, and aliases are not supported.
-fn links(reader: &mut Reader, node: Node, path: &str) {
-    let items = reader.items(node, path, SERVICES_MAX);
-    reader.each_once(&items, path);
-    for item in &items {
-        reader.value(item, path, |link| match link.split_once(':') {
-            Some((service, alias)) if service != alias => Err(format!(
-                "link aliases are not supported; use the service name '{}' instead of '{}'",
-                shown(service),
-                shown(alias)
-            )),
-            _ => Ok(()),
-        });
-    }
 }
 
 /// Converts `cpu_quota` and `cpu_period`, in microseconds, to a CPU limit.

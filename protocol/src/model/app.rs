@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::access::Role;
+use super::attachment::Membership;
 use super::autoscale::Autoscale;
 use super::container::Container;
 use super::gpus::SELECTED_SHARE;
@@ -131,6 +132,9 @@ pub struct ServiceSpec {
     /// Networks that the service shares with services of other apps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<String>,
+    /// The app's own networks that the service joins, and its further names.
+    #[serde(default, skip_serializing_if = "Membership::is_default")]
+    pub membership: Membership,
     /// The service's virtual IP address. It is assigned at the first deploy and then stays the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
@@ -249,8 +253,8 @@ impl ServiceSpec {
 
     /// A hash of the fields that affect a running container.
     ///
-    /// It excludes the replica count, the schedule, dependencies, metadata, and the autoscaling, pull, restart, loss,
-    /// health, placement and rollout policies. Changing only those restarts no task.
+    /// It excludes the replica count, the schedule, dependencies, metadata, aliases, and the autoscaling, pull, restart,
+    /// loss, health, placement and rollout policies. Changing only those restarts no task.
     pub fn revision(&self) -> u64 {
         let running = ServiceSpec {
             replicas: 0,
@@ -266,6 +270,7 @@ impl ServiceSpec {
             priority: 0,
             gang: false,
             address: None,
+            membership: Membership { private: self.membership.private.clone(), ..Membership::default() },
             drain_ms: None,
             mode: Mode::default(),
             batch: Batch { deadline_ms: self.batch.deadline_ms, ..Batch::default() },
@@ -424,7 +429,7 @@ impl AppSpec {
     }
 }
 
-/// Whether `name` is a DNS label (RFC 1123), as the names of apps, services and machines must be.
+/// Whether `name` is a DNS label (RFC 1123), as the names of namespaces and machines must be.
 pub fn is_dns_label(name: &str) -> bool {
     let inner = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     (1..=63).contains(&name.len()) && name.chars().all(inner) && !name.starts_with('-') && !name.ends_with('-')

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::attachment::NetworkOptions;
 use super::gpus::GpuSelection;
 use super::health::HealthCheck;
 use super::host_namespace::HostNamespace;
@@ -180,6 +181,9 @@ pub struct Container {
     /// Overrides for the image's health check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthCheck>,
+    /// The host name, the resolver's settings and restrictions of the network.
+    #[serde(skip_serializing_if = "NetworkOptions::is_default")]
+    pub network: NetworkOptions,
 }
 
 /// An in-memory file system.

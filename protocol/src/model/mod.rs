@@ -7,11 +7,13 @@
 //!   [`host_namespace`], [`shipped`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`], [`access`] and [`pool`].
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
+//! - Networks of a service: [`attachment`]. The rules for names: [`names`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
 pub mod access;
 pub mod app;
+pub mod attachment;
 pub mod autoscale;
 pub mod change;
 pub mod constraint;
@@ -29,6 +31,7 @@ pub mod limits;
 pub mod listeners;
 pub mod machine;
 pub mod metadata;
+pub mod names;
 pub mod namespace;
 pub mod network;
 pub mod placement;

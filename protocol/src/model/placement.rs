@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::app::is_dns_label;
+use super::names::{is_app_name, is_service_name};
 
 /// The maximum length of each list in a [`Placement`].
 pub const ENTRIES_MAX: usize = 32;
@@ -81,7 +81,7 @@ impl ServiceRef {
     /// Parses `SERVICE`, which is relative to `app`, or `APP/SERVICE`. Returns `None` for any other text.
     pub fn read(app: &str, text: &str) -> Option<Self> {
         let (app, service) = text.split_once('/').unwrap_or((app, text));
-        let sound = is_dns_label(app) && is_dns_label(service);
+        let sound = is_app_name(app) && is_service_name(service);
         sound.then(|| Self { app: app.into(), service: service.into() })
     }
 }
@@ -116,7 +116,7 @@ mod tests {
         let read = |text| ServiceRef::read("shop", text).map(|other| other.to_string());
         assert_eq!(read("db").as_deref(), Some("shop/db"));
         assert_eq!(read("bank/db").as_deref(), Some("bank/db"));
-        for text in ["", "/", "a/b/c", "A", "shop/"] {
+        for text in ["", "/", "a/b/c", "a.b", "shop/"] {
             assert_eq!(read(text), None, "{text}");
         }
     }

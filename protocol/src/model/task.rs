@@ -95,6 +95,9 @@ pub struct Claim {
     /// The task's IP address. `None` if it uses the host network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
+    /// The claim on the same machine whose network namespace the task has joined. The task then has no address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_of: Option<ClaimId>,
     /// The image's manifest digest, once it is known.
     #[serde(default)]
     pub image_digest: Option<String>,
@@ -164,6 +167,9 @@ pub struct TaskSpec {
     /// The address in the task's own network namespace. `None` if it uses the host network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
+    /// The claim whose network namespace the task joins. `address` is then the address of that claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_of: Option<ClaimId>,
     /// The time between removing the task from load balancing and stopping it, in ms.
     #[serde(default, skip_serializing_if = "is_default")]
     pub drain_ms: u64,

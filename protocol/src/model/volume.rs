@@ -252,7 +252,7 @@ pub fn name_fault(name: &str) -> Option<String> {
 pub fn whole_name_fault(name: &str) -> Option<String> {
     let parts: Vec<&str> = name.splitn(2, '/').collect();
     match parts[..] {
-        [app, name] if super::app::is_dns_label(app) => name_fault(name),
+        [app, name] if super::names::is_app_name(app) => name_fault(name),
         [name] => name_fault(name),
         _ => Some(format!("invalid name '{}': use NAME or APP/NAME", name.chars().take(99).collect::<String>())),
     }

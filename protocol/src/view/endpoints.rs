@@ -6,7 +6,7 @@ use super::View;
 use crate::base::ids::{AppId, PeerId};
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
-use crate::model::{ClaimState, PortBinding, PortSpec};
+use crate::model::{ClaimState, PortBinding, PortSpec, ServiceSpec};
 
 /// The address and ports of a task that serves requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,17 +36,37 @@ impl View<'_> {
     /// suspect machines are listed only if there are no others.
     pub fn endpoints(&self, app: &str, service: &str) -> Option<Endpoints> {
         let app = self.brain.state().app_named(self.namespace, app)?;
-        let spec = self.brain.documents().get(app)?.spec.services.get(service)?;
-        let endpoint = |entry: &ClaimEntry| {
-            let claim = &entry.claim;
-            let machine = self.brain.state().machine_name(&entry.owner);
-            let own = claim.address.map(|address| address.to_string());
-            let address = own.or_else(|| self.brain.state().address_of(&entry.owner))?;
-            let (task, slot) = (claim.task.to_string(), claim.task.slot.clone());
-            Some(Endpoint { task, slot, machine, address, own: claim.address.is_some(), ports: claim.ports.clone() })
+        let services = &self.brain.documents().get(app)?.spec.services;
+        // DNS names are case-insensitive.
+        let in_any_case = || services.iter().find(|(name, _)| name.eq_ignore_ascii_case(service));
+        let (name, spec) = services.get_key_value(service).or_else(in_any_case)?;
+        Some(self.service_endpoints(app, name, spec))
+    }
+
+    pub(super) fn service_endpoints(&self, app: &AppId, name: &str, spec: &ServiceSpec) -> Endpoints {
+        let tasks = self.answering(app, name).into_iter().filter_map(|entry| self.endpoint(entry, spec)).collect();
+        Endpoints { address: spec.address, ports: spec.ports.clone(), tasks }
+    }
+
+    /// The address and ports of a task of `service`. `None` if it has no network.
+    pub(super) fn endpoint(&self, entry: &ClaimEntry, service: &ServiceSpec) -> Option<Endpoint> {
+        let claim = &entry.claim;
+        let own = match claim.network_of {
+            Some(owner) => self.brain.index().claims_of(&entry.owner).find(|other| other.id == owner)?.address,
+            None => claim.address,
         };
-        let tasks = self.answering(app, service).into_iter().filter_map(endpoint).collect();
-        Some(Endpoints { address: spec.address, ports: spec.ports.clone(), tasks })
+        let is_disconnected = || {
+            let document = self.brain.documents().get(&claim.task.app);
+            document.is_some_and(|document| document.spec.network_owner(service).container.network.disabled)
+        };
+        let address = match own {
+            Some(address) => address.to_string(),
+            None if is_disconnected() => return None,
+            None => self.brain.state().address_of(&entry.owner)?,
+        };
+        let (task, slot) = (claim.task.to_string(), claim.task.slot.clone());
+        let machine = self.brain.state().machine_name(&entry.owner);
+        Some(Endpoint { task, slot, machine, address, own: own.is_some(), ports: claim.ports.clone() })
     }
 
     /// The address of a machine. `None` if it does not exist or is down.

@@ -10,6 +10,7 @@ use crate::membership::State;
 use crate::model::namespace::qualify;
 use crate::model::{ClaimState, PortBinding, Range, Subnet};
 use crate::view::View;
+use crate::view::network_members::INTERNAL;
 
 /// A machine that has a task subnet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,21 +135,18 @@ impl View<'_> {
     fn add_members(&self, app: &AppId, net: &mut AppNet) {
         let services = self.brain.index().claims.get(app);
         let claims = services.into_iter().flat_map(|services| services.values()).flat_map(|slots| slots.values());
-        let named = |kind: &str, name: &str| format!("{kind} {}", qualify(&app.namespace, name));
         for entry in claims.flatten() {
             let claim = &entry.claim;
             let Some(address) = claim.address.filter(|_| !claim.state.has_ended()) else { continue };
             if self.brain.members().state(&entry.owner) > State::Suspect {
                 continue;
             }
-            let document = self.brain.documents().get(app);
-            let service = document.and_then(|document| document.spec.services.get(&claim.task.service));
-            let shared = service.into_iter().flat_map(|service| &service.networks).map(|name| named("shared", name));
-            let networks: Vec<String> = std::iter::once(named("app", &app.name)).chain(shared).collect();
+            let mut networks = self.networks_of(&claim.task);
             for network in &networks {
                 net.members.entry(network.clone()).or_default().insert(address);
             }
             if entry.owner == self.brain.me() {
+                networks.extend(self.is_internal(&claim.id).then(|| INTERNAL.into()));
                 let lent = claim.ports.iter().filter(|port| !port.ingress && runs(entry)).cloned().collect();
                 net.here.push(TaskNet { claim: claim.id, address, networks, lent });
             }

@@ -25,6 +25,7 @@ mod replacements;
 mod rollouts;
 mod schedules;
 mod secrets;
+mod shared_networks;
 mod shutdown;
 mod sim;
 mod size;

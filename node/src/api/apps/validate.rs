@@ -3,6 +3,7 @@
 use rialto_protocol::model::app::{DependencyFault, is_dns_label};
 use rialto_protocol::model::constraint::{Constraint, VALUES_MAX};
 use rialto_protocol::model::limits::{CONSTRAINTS_MAX, REPLICAS_MAX, is_image_name};
+use rialto_protocol::model::names::{is_app_name, is_service_name};
 use rialto_protocol::model::ports::{address_fault, size_fault};
 use rialto_protocol::model::resources::{
     CPU_MILLIS, GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, GPUS_MAX, MEMORY_BYTES, PORT_PREFIX,
@@ -22,8 +23,8 @@ const AMOUNT_MAX: u64 = 1 << 50;
 
 /// Validates an app name. `machine` is reserved, because `NAME.machine.rialto.internal` names a machine.
 pub fn check_app_name(name: &str) -> Result<(), Problem> {
-    if !is_dns_label(name) {
-        return Err(not_a_label(name).at("app"));
+    if !is_app_name(name) {
+        return Err(invalid_name(name).at("app"));
     }
     if name == "machine" {
         return Err(Problem::invalid("the app name `machine` is reserved for the DNS names of machines")
@@ -35,7 +36,7 @@ pub fn check_app_name(name: &str) -> Result<(), Problem> {
 
 /// Validates a service name.
 pub fn check_service_name(name: &str) -> Result<(), Problem> {
-    if is_dns_label(name) { Ok(()) } else { Err(not_a_label(name).at("service")) }
+    if is_service_name(name) { Ok(()) } else { Err(invalid_name(name).at("service")) }
 }
 
 /// Validates a replica count.
@@ -66,8 +67,11 @@ pub fn check_spec(spec: &AppSpec) -> Result<(), Problem> {
     }
     for (name, service) in &spec.services {
         let at = |field: &str| format!("spec.services.{}{field}", short(name));
-        if !is_dns_label(name) {
-            return Err(not_a_label(name).at(at("")));
+        if !is_service_name(name) {
+            return Err(invalid_name(name).at(at("")));
+        }
+        if let Some((field, message)) = spec.network_fault(service) {
+            return Err(Problem::invalid(message).at(at(&format!(".{field}"))));
         }
         if let Err((field, message)) = check_service(service) {
             return Err(Problem::invalid(message).at(at(&field)));
@@ -245,9 +249,9 @@ fn check_resources(field: &str, resources: &Resources) -> Result<(), Fault> {
     Ok(())
 }
 
-fn not_a_label(name: &str) -> Problem {
-    Problem::invalid(format!("`{}` is not a valid DNS label", short(name)))
-        .hint("use 1 to 63 lower-case letters, digits and hyphens, with no hyphen at either end")
+fn invalid_name(name: &str) -> Problem {
+    Problem::invalid(format!("`{}` is not a valid name", short(name)))
+        .hint("use 1 to 63 lower-case letters, digits, hyphens and underscores, with a letter or digit at either end")
 }
 
 /// Truncates client input to 64 characters and escapes it, so that it is safe to print on a terminal.
@@ -340,7 +344,7 @@ mod tests {
         two.services.insert("db".into(), two.services["web"].clone());
         assert!(check_spec(&two).is_err());
         let mut misnamed = spec(|_| {});
-        misnamed.services.insert("Web".into(), two.services["web"].clone());
+        misnamed.services.insert("a.b".into(), two.services["web"].clone());
         assert!(check_spec(&misnamed).is_err());
         for bad in ["", "machine", "a.b", "-a", "a-", "A", &"a".repeat(64)] {
             assert!(check_app_name(bad).is_err(), "{bad:?}");

@@ -46,7 +46,7 @@ const SHOWN: &[&str] = &[
     "timezone",
 ];
 /// Files that must exist as mount points, even if the host lacks them.
-const MOUNTED_OVER: [&str; 2] = ["hosts", "resolv.conf"];
+const MOUNTED_OVER: [&str; 3] = crate::executor::task::mounts::NAME_FILES;
 const FILE_BYTES_MAX: u64 = 8 << 20;
 const ENTRIES_MAX: usize = 8192;
 const DEPTH_MAX: usize = 8;
@@ -65,7 +65,7 @@ pub fn refresh(to: &Path) -> io::Result<()> {
         // Follow top-level symlinks: `resolv.conf` often points into `/run`.
         match fs::metadata(&from) {
             Ok(found) => copy(&from, &found, &target, DEPTH_MAX, &mut left)?,
-            // A task with its own network mounts its own files over these.
+            // Each task mounts its own files over these.
             Err(_) if MOUNTED_OVER.contains(name) => drop(fs::File::create(&target)?),
             Err(_) => remove(&target),
         }

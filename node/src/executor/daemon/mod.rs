@@ -12,8 +12,8 @@
 //! | `health`, `port_readiness` | Health checks, and readiness of tasks without a check |
 //! | `deadlines` | Lease deadlines on their way to shims |
 //! | `sessions`, `logs`, `stats` | Exec, attach and copy; logs; resource usage |
-//! | `etc`, `resolv_conf` | The files that tasks see in `/etc` |
 //! | `docker_socket` | The socket of the read-only Docker API |
+//! | `etc`, `name_files` | The files that tasks see in `/etc` |
 //! | `workload` | The API sockets of tasks with a workload identity |
 //! | `null` | An executor that runs nothing |
 
@@ -25,10 +25,10 @@ mod etc;
 mod health;
 pub mod logs;
 pub(super) mod messages;
+mod name_files;
 mod null;
 mod port_readiness;
 mod prepare;
-mod resolv_conf;
 pub(super) mod sessions;
 mod shim_client;
 mod shipped;

@@ -2,6 +2,7 @@
 //! the shim until the task exits.
 
 mod launch;
+mod network;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,7 +30,6 @@ use super::port_readiness;
 use super::shim_client::ShimClient;
 use super::task_table::{Phase, StopRequest, TaskTable};
 use crate::executor::images::{Fetch, Images, Lease};
-use crate::executor::network::namespace::Namespace;
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::task::control::{Request, Response, State};
 use crate::executor::task::dir::{Exit, Image, Lease as TaskLease, TaskDir, VERSION};
@@ -56,6 +56,7 @@ pub(super) struct Supervisor {
     pub table: Arc<TaskTable>,
     pub preparations: super::prepare::Jobs,
     pub sockets: super::workload::SocketQueue,
+    pub siblings: super::name_files::Siblings,
     pub hierarchies: Arc<Hierarchies>,
     /// Limits concurrent starts. More would only compete for the same CPUs.
     starts: Semaphore,
@@ -109,6 +110,7 @@ impl Supervisor {
             table: Arc::default(),
             preparations: Default::default(),
             sockets: Default::default(),
+            siblings: Default::default(),
             hierarchies,
             starts: Semaphore::new((2 * cores).max(4)),
             quit: CancellationToken::new(),
@@ -266,23 +268,6 @@ impl Supervisor {
             files.insert(number, secrets.unseal(&stored).await.map_err(|reason| format!("secret {name}: {reason}"))?);
         }
         Ok(files)
-    }
-
-    /// Waits for the network rules of a task that has its own address.
-    async fn admit(&self, claim: ClaimId, spec: &TaskSpec) -> Result<(), String> {
-        let Some((network, address)) = self.config.network.as_ref().zip(spec.address) else { return Ok(()) };
-        network.admit(claim, &spec.task.app.namespace, address).await
-    }
-
-    /// Creates the network namespace of a task that has its own address.
-    async fn namespace_for(&self, claim: ClaimId, spec: &TaskSpec) -> Result<Option<Namespace>, String> {
-        let Some(address) = spec.address else { return Ok(None) };
-        let network = self
-            .config
-            .network
-            .as_ref()
-            .ok_or("the task has its own address, but task networking is now disabled on this machine")?;
-        network.attach(claim, address).await.map(Some)
     }
 
     /// Follows a shim until its task has ended. Passes stop requests and lease renewals on to it.

@@ -18,6 +18,7 @@
 //! | `reconciler` | Applies the desired state |
 //! | `rules`, `ruleset`, `nft` | Generates, diffs and loads nftables rules |
 //! | `confinement`, `ports` | Generates the rules that separate namespaces: routes to machines, and source addresses |
+//! | `internal` | Keeps tasks on internal networks from the outside |
 //! | `owners`, `sources` | Tracks the namespace of each address, and provides it to DNS and etcd |
 //! | `tables`, `monitor` | Keeps the rules loaded; reports changes by other programs |
 //! | `netlink` | Links, addresses and routes |
@@ -35,6 +36,7 @@ mod conntrack;
 mod departures;
 mod firewall;
 mod ingress;
+mod internal;
 mod monitor;
 pub mod namespace;
 mod netlink;
@@ -235,6 +237,12 @@ impl Network {
             Ok(made)
         };
         made.await.map_err(|error: io::Error| format!("cannot set up the task's network: {error}"))
+    }
+
+    /// Leaves a new task only the routes to other tasks and to services.
+    pub(super) async fn make_internal(&self, namespace: &Namespace, address: Ipv4Addr) -> Result<(), String> {
+        let restricted = internal::restrict_routes(namespace, self.range(), address).await;
+        restricted.map_err(|error| format!("cannot restrict the task's routes: {error}"))
     }
 
     /// Removes a task's interface. The kernel also removes it with the namespace, but only after a delay.

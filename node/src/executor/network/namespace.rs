@@ -9,6 +9,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use tokio::runtime::Handle;
 
 use super::netlink::Netlink;
+use crate::executor::sys::process::Process;
 
 /// The sysctls that differ from the kernel's defaults. IPv6 is disabled because autoconfigured addresses would belong
 /// to no app's network.
@@ -31,8 +32,29 @@ impl Namespace {
 
     /// Creates a namespace with a veth interface whose other end, `outer`, is in `machine`.
     pub async fn with_link(machine: &Namespace, outer: &str, address: Ipv4Addr, gateway: Ipv4Addr) -> io::Result<Self> {
+        let (namespace, inside) = Self::create().await?;
+        inside.task_link(outer, machine.0.as_fd(), address, gateway).await?;
+        Ok(namespace)
+    }
+
+    /// Creates a namespace that has only the loopback interface.
+    pub(crate) async fn with_loopback() -> io::Result<Self> {
+        let (namespace, inside) = Self::create().await?;
+        inside.loopback_up().await?;
+        Ok(namespace)
+    }
+
+    /// Opens the namespace of a process. Returns `None` if the process has exited.
+    pub(crate) fn of(process: Process) -> Option<Self> {
+        let file = File::open(format!("/proc/{}/ns/net", process.pid)).ok()?;
+        // Verify the process last, because its PID may have been reused.
+        (Process::of(process.pid) == Some(process)).then(|| Self(file.into()))
+    }
+
+    /// Creates an empty namespace and a connection that configures it.
+    async fn create() -> io::Result<(Self, Netlink)> {
         let runtime = Handle::current();
-        let made = thread(move || {
+        thread(move || {
             unshare(CloneFlags::CLONE_NEWNET)?;
             for (name, value) in SETTINGS {
                 // Ignore settings that this kernel lacks.
@@ -40,10 +62,8 @@ impl Namespace {
             }
             let _entered = runtime.enter();
             Ok((Self::own()?, Netlink::open()?))
-        });
-        let (namespace, inside) = made.await?;
-        inside.task_link(outer, machine.0.as_fd(), address, gateway).await?;
-        Ok(namespace)
+        })
+        .await
     }
 
     /// Runs `work` in this namespace. Processes that it starts inherit the namespace.

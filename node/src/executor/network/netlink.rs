@@ -19,7 +19,7 @@ use rtnetlink::{
 use tokio::task::JoinHandle;
 
 /// The interface index of a task's `eth0`. It is fixed, which saves a lookup.
-const TASK_LINK: u32 = 100;
+pub const TASK_LINK: u32 = 100;
 /// The index of the loopback interface in every namespace.
 const LOOPBACK: u32 = 1;
 /// The protocol number that marks Rialto's routes across restarts. The `rt_protos` file of iproute2 lists the others.
@@ -224,6 +224,11 @@ impl Netlink {
         known.flags(NeighbourFlags::Own).replace().execute().await.map_err(to_io_error)
     }
 
+    /// Enables the loopback interface.
+    pub async fn loopback_up(&self) -> io::Result<()> {
+        self.handle.link().set(LinkUnspec::new_with_index(LOOPBACK).up().build()).execute().await.map_err(to_io_error)
+    }
+
     /// Creates a task's veth pair from inside its namespace: `eth0` here, and `outer` in the namespace `machine`.
     pub async fn task_link(
         &self,
@@ -241,12 +246,7 @@ impl Netlink {
             .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
             .up();
         self.handle.link().add(pair.build()).execute().await.map_err(to_io_error)?;
-        self.handle
-            .link()
-            .set(LinkUnspec::new_with_index(LOOPBACK).up().build())
-            .execute()
-            .await
-            .map_err(to_io_error)?;
+        self.loopback_up().await?;
         self.address(TASK_LINK, address, 32).await?;
         // Route all traffic through the host, even to local tasks, because the host enforces network isolation.
         let (to, via, link) = (Ipv4Addr::UNSPECIFIED, Some(gateway), Some(TASK_LINK));

@@ -164,6 +164,7 @@ pub fn rules(wanted: &Desired<'_>) -> Ruleset {
     services(wanted, &mut rules);
     ingress::add(wanted, &mut rules);
     guards(wanted, &mut rules);
+    super::internal::add(wanted, &mut rules);
     let machines = machines(wanted).iter().map(Ipv4Addr::to_string).collect();
     rules.sets.insert("machines".into(), ("ipv4_addr", machines));
     let here = wanted.apps.values().flat_map(|app| &app.here);

@@ -15,7 +15,7 @@ use super::access::Access;
 use super::monitor::Monitor;
 use super::rules::{self, Desired};
 use super::ruleset::Ruleset;
-use super::{Names, client_address, confinement, conntrack, nft, ports};
+use super::{Names, client_address, confinement, conntrack, internal, nft, ports};
 
 /// The pause after each round of notifications. It bounds the work that another program can cause.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -91,6 +91,7 @@ impl Tables {
         let names = &shared.names;
         let mut frame = rules::table(&names.table, &names.bridge, desired.range, desired.subnet);
         frame += &client_address::table(names, desired.range, desired.subnet);
+        frame += &internal::table(&names.table, desired.range);
         if let Some(separation) = desired.separation {
             frame += &confinement::table(names, desired, separation);
             frame += &ports::table(names);

@@ -241,7 +241,7 @@ fn of_network(name: &str) -> bool {
 fn set_network(plan: &Plan) -> Result<(), ContainerError> {
     for (name, value) in plan.container.sysctls.iter().filter(|(name, _)| of_network(name)) {
         let wrong = |why: String| ContainerError::Build(format!("cannot set sysctl {name}: {why}"));
-        if plan.names.is_none() {
+        if plan.uses_host_network() {
             return Err(wrong("the task uses the host network".into()));
         }
         let file = Path::new("/proc/sys").join(name.replace('.', "/"));

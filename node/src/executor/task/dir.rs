@@ -71,9 +71,13 @@ pub struct Plan {
     pub container: Container,
     /// The filtered copy of the host's `/etc`.
     pub etc: PathBuf,
-    /// For a task with its own network, the directory with its `hosts` and `resolv.conf`.
+    /// The directory with the task's `hostname`, `hosts` and `resolv.conf`. Release 0.1.0 wrote none for a task on the
+    /// host network.
     #[serde(default)]
     pub names: Option<PathBuf>,
+    /// Whether the task uses the host network: see [`Plan::uses_host_network`].
+    #[serde(default)]
+    pub host_network: bool,
     /// Paths that the task must never see.
     pub hide: Vec<PathBuf>,
     /// The staging directory: an empty mount point on which each shim mounts a private tmpfs.
@@ -223,6 +227,11 @@ impl Exit {
 }
 
 impl Plan {
+    /// Whether the task uses the host network.
+    pub fn uses_host_network(&self) -> bool {
+        self.host_network || self.names.is_none()
+    }
+
     /// Returns the image's manifest digest, or `None` for the image `host`.
     pub fn digest(&self) -> Option<String> {
         match &self.image {

@@ -6,6 +6,7 @@
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
+//! - `sibling_hosts` keeps `/etc/hosts` of the tasks on the host network up to date.
 //! - `secrets` encrypts secrets and distributes their keys.
 //! - `tls` issues or reloads the certificates of the TLS listener.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
@@ -30,5 +31,6 @@ mod rights;
 pub mod secrets;
 pub mod shipped;
 mod short_names;
+pub mod sibling_hosts;
 pub mod task_network;
 pub mod tls;

@@ -86,6 +86,7 @@ impl Brain {
     pub(super) fn compute_bid(&mut self, steward: PeerId, solicit: &Arc<Solicit>, until_ms: u64) -> BidResponse {
         let own = self.state.index().machines.get(&self.cx.me());
         let unfit = own.and_then(|machine| self.unfit_for_namespace(&solicit.app, machine));
+        let unfit = unfit.or_else(|| self.decline_shared_network(&solicit.app, &solicit.service));
         let astray = unfit.or_else(|| self.astray(&self.cx.me(), solicit.volumes.iter().cloned()));
         if let Some(reason) =
             astray.or_else(|| self.decline_unconfirmed(solicit)).or_else(|| self.has_too_many_volumes(solicit))
@@ -252,8 +253,13 @@ impl Brain {
         }
         for (copy, slot) in award.slots.iter().enumerate() {
             let start = (self.cx.draw() % 10_000) as u16;
-            let doors = self.agent.bidder.doors(award.network_mode, &award.ports, start, &mut taken);
+            let network_of = self.network_owner_for(award, &slot.slot)?;
+            let doors = match award.container.network.is_unattached() {
+                true => Some(NetworkAllocation::default()),
+                false => self.agent.bidder.doors(award.network_mode, &award.ports, start, &mut taken),
+            };
             let mut claim = self.claim_for(award, slot, reservation.need_of(copy), doors.ok_or(NackReason::NoPort)?);
+            claim.network_of = network_of;
             let live =
                 |id: &&ClaimId| self.agent.bidder.claims.get(id).is_some_and(|mine| !mine.claim.state.has_ended());
             claim.takes_over = reservation.victims.get(copy).into_iter().flatten().filter(live).copied().collect();
@@ -385,7 +391,12 @@ impl Brain {
             let own = claim.need.gpus(&none).map(|(name, _)| name.trim_start_matches(GPU_PREFIX));
             set("RIALTO_GPUS".into(), own.collect::<Vec<_>>().join(","));
         }
-        let own = claim.address.map(|address| address.to_string()).or_else(|| self.state.address_of(&self.cx.me()));
+        let owner = claim.network_of.and_then(|owner| self.agent.bidder.claims.get(&owner));
+        let address = owner.map_or(claim.address, |owner| owner.claim.address);
+        let network =
+            &owner.and_then(|owner| owner.spec.as_ref()).map_or(&award.container, |spec| &spec.container).network;
+        let of_machine = || self.state.address_of(&self.cx.me()).filter(|_| !network.disabled);
+        let own = address.map(|address| address.to_string()).or_else(of_machine);
         set("RIALTO_ADDRESS".into(), own.unwrap_or_else(|| "127.0.0.1".into()));
         set("RIALTO_MACHINE".into(), self.state.machine_name(&self.cx.me()));
         set("RIALTO_NAMESPACE".into(), claim.task.app.namespace.clone());
@@ -418,7 +429,8 @@ impl Brain {
             grace_ms: award.grace_ms,
             api: award.api,
             stop_when_isolated_ms: award.stop_when_isolated_ms,
-            address: claim.address,
+            address,
+            network_of: claim.network_of,
             drain_ms: award.drain_ms,
             volumes: BTreeMap::new(),
             takes: counted(&claim.need),

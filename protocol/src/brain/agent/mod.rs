@@ -10,6 +10,7 @@
 //! - `tasks`: applies the executor's reports, recovers tasks after a restart and drops finished claims.
 //! - `cpu`: reports the CPU use of autoscaled tasks.
 //! - `stop`: stops tasks, after a drain period where one is configured.
+//! - `shared_network`: places and stops the tasks that join the network namespace of another.
 //! - `repair`: derives the specs of running tasks that were lost with a damaged ledger.
 //! - `rights`: draws and returns the rights that tasks need under a hard limit.
 //! - `global`: stops the tasks of global services last when the machine drains.
@@ -27,6 +28,7 @@ mod prepare;
 mod quota;
 mod repair;
 mod rights;
+mod shared_network;
 mod start_rate;
 mod stop;
 mod tasks;

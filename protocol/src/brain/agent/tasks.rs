@@ -194,6 +194,9 @@ impl Brain {
             return;
         }
         self.count_start(before.state, &claim);
+        if claim.state == ClaimState::Running && before.state != ClaimState::Running {
+            self.invite_guests(&claim);
+        }
         if claim.health != before.health {
             self.note_health(&claim, before.health);
         }
@@ -234,6 +237,7 @@ impl Brain {
     /// Releases the resources of a claim that has ended, and retries the work that waited for them.
     pub(super) fn end(&mut self, claim: &Claim) {
         let freed = self.agent.bidder.ended(&claim.id);
+        self.stop_guests(claim);
         self.agent.release_lease(&mut self.cx, &claim.id);
         self.rights_freed(&claim.task.app.namespace);
         let local = Local { key: spec_key(&claim.id), value: None };

@@ -7,6 +7,7 @@
 //! - `docker`: the Docker options that older peers do not know.
 //! - `images`: resolves image names to digests.
 //! - `isolation`: keeps the change records of namespaces apart.
+//! - `networks`: keeps newer network settings out of a cluster with older peers.
 //! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
 
@@ -14,6 +15,7 @@ mod compose_keys;
 mod docker;
 mod images;
 mod isolation;
+mod networks;
 mod rollout;
 mod secret_versions;
 mod shipped;
@@ -254,6 +256,7 @@ impl Brain {
             self.require_protocol(PROTOCOL_SAFETY, "selecting GPUs with 'all' or by ID")?;
         }
         self.check_shipped(&app, &spec)?;
+        let spec = self.with_supported_networks(&app, spec)?;
         let spec = self.with_sizes(&app, spec);
         let spec = self.with_digests(&app, self.with_changed_secrets(&app, self.with_restarts(&app, spec)));
         let spec = self.with_addresses(&app, self.with_times(&app, spec));

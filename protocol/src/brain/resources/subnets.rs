@@ -87,7 +87,7 @@ impl Brain {
         for (name, service) in &mut spec.services {
             service.address = None;
             let Some(TaskNetwork { range, .. }) = range else { continue };
-            if single_run || service.network_mode == NetworkMode::Host {
+            if single_run || service.network_mode == NetworkMode::Host || service.container.network.is_unattached() {
                 continue;
             }
             let held = before.as_ref().and_then(|before| before.services.get(name)?.address);

@@ -86,6 +86,9 @@ impl Brain {
         if let Some(reason) = self.astray(peer, service.container.mounts.names(app)) {
             return Some(FilterReason::Unfit(reason));
         }
+        if let Some(reason) = self.unfit_for_shared_network(app, peer, machine, service) {
+            return Some(FilterReason::Unfit(reason));
+        }
         let most = service.placement.max_per_machine;
         (most > 0 && has >= most).then_some(FilterReason::Unfit(DeclineReason::Crowded(most)))
     }

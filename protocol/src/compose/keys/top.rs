@@ -1,15 +1,15 @@
 //! The top-level keys of a file, and the keys of networks and includes.
 
-use super::Shape::{Dict, List, Map, Named, OneOrMore, OrNothing, Text, Words};
+use super::Shape::{Dict, List, Map, Named, OneOrMore, OrNothing, Switch, Text, Words};
 use super::{Level, Shape, ignored, mounts, only, rejected, service, supported};
 
 pub const TOP: Level = Level {
     name: "an app file",
     path: "",
     keys: &[
-        supported("name", Text, "the app's name, a DNS label; `--app` and `COMPOSE_PROJECT_NAME` override it"),
-        supported("services", Named(&Map(&service::SERVICE)), "1 to 1,000 services, each named by a DNS label"),
-        supported("networks", Named(&OrNothing(&Map(&NETWORK))), "all services of an app share one private network"),
+        supported("name", Text, "the app's name; `--app` and `COMPOSE_PROJECT_NAME` override it"),
+        supported("services", Named(&Map(&service::SERVICE)), "1 to 1,000 services"),
+        supported("networks", Named(&OrNothing(&Map(&NETWORK))), "see [Networks of an app](app-networks.md)"),
         supported(
             "include",
             List(&Shape::Either(&[Text, Map(&INCLUDE)])),
@@ -50,15 +50,19 @@ pub const NETWORK: Level = Level {
             Shape::Either(&[Text, Map(&EXTERNAL)]),
             "`true`: services of several apps share the network by name",
         ),
-        supported("name", Text, "the namespace-wide name of an external network"),
-        only("driver", &["bridge", "overlay", "default"], "every network spans all machines"),
+        supported("name", Text, "the name under which apps of the namespace share the network"),
+        only(
+            "driver",
+            &["bridge", "overlay", "default"],
+            "every network spans all machines; for an address on a machine's LAN, use network_mode: host",
+        ),
         ignored("driver_opts", Named(&Text), "networks have no driver options"),
         ignored("attachable", Text, "only tasks can join a network"),
         ignored("labels", Dict, "labels are not used"),
-        only("enable_ipv4", &["true"], "tasks have IPv4 addresses"),
-        only("enable_ipv6", &["false"], "tasks have only IPv4 addresses"),
-        only("internal", &["false"], "tasks can reach external hosts; use the machine's firewall to prevent that"),
-        ignored("ipam", Map(&IPAM), "each machine has its own subnet for tasks"),
+        supported("enable_ipv4", Switch, "`false` is ignored with a warning"),
+        supported("enable_ipv6", Switch, "`true` is ignored with a warning: tasks have only IPv4 addresses"),
+        supported("internal", Switch, "a service with only internal networks cannot connect to the outside"),
+        ignored("ipam", Map(&IPAM), "each machine has its own subnet for tasks; use service names or aliases"),
     ],
 };
 

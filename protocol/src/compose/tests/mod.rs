@@ -1,6 +1,7 @@
 //! Tests of the Compose parser on single files.
 
 mod gpus;
+mod networks;
 mod ports;
 mod positions;
 
@@ -185,10 +186,7 @@ fn errors_have_a_position_and_a_hint() {
     let service = |body: &str| refused(&format!("services:\n  web:\n    image: host\n    {body}\n"));
     insta::assert_snapshot!("top", refused("version: '3'\nservice:\n  web: {}\nmodels: {}\nx-a: 1\nnaem: a\n"));
     insta::assert_snapshot!("keys", service("imgae: x\n    uts: x\n    mem_limit: 5m\n    ipc: x"));
-    insta::assert_snapshot!(
-        "names",
-        refused("name: My_Shop\nservices:\n  Web_1:\n    image: host\n  -:\n    image: host\n")
-    );
+    insta::assert_snapshot!("names", refused("name: _\nservices:\n  a b:\n    image: host\n  -:\n    image: host\n"));
     insta::assert_snapshot!("no_image", refused("services:\n  web:\n    command: true\n"));
     insta::assert_snapshot!("no_services", refused("name: shop\n"));
     insta::assert_snapshot!("not_mappings", refused("services: [web]\n"));
@@ -300,7 +298,7 @@ proptest! {
             Ok(app) => {
                 prop_assert!(!app.spec.services.is_empty());
                 for (name, service) in &app.spec.services {
-                    prop_assert!(crate::model::app::is_dns_label(name));
+                    prop_assert!(crate::model::names::is_service_name(name));
                     prop_assert!(service.replicas <= REPLICAS_MAX && !service.ports.is_empty() && !service.image.is_empty());
                 }
             }
@@ -333,12 +331,8 @@ fn networks_are_shared_by_their_names_in_the_cluster() {
     assert_eq!((api.network_mode, api.drain_ms), (NetworkMode::Host, Some(5_000)));
     for (bad, key) in [
         ("networks: {near: {driver: macvlan}}\nservices: {web: {image: a}}\n", "networks.near.driver"),
-        (
-            "networks: {near: }\nservices: {web: {image: a, networks: {near: {ipv4_address: 10.0.0.1}}}}\n",
-            "services.web.networks.near.ipv4_address",
-        ),
         ("services: {web: {image: a, networks: [near]}}\n", "services.web.networks"),
-        ("services: {web: {image: a, network_mode: none}}\n", "services.web.network_mode"),
+        ("services: {web: {image: a, network_mode: nat}}\n", "services.web.network_mode"),
     ] {
         assert_eq!(parse(bad, "f").unwrap_err()[0].key, key, "{bad}");
     }
@@ -568,7 +562,6 @@ secrets:
 fn ignored_keys_warn_and_strict_mode_rejects_them() {
     for (body, key, expected) in [
         ("build: {tags: [a]}", "build.tags", "tags the image with its ID"),
-        ("container_name: x", "container_name", "tasks are named APP.SERVICE.NUMBER"),
         ("logging: {driver: x}", "logging", "rialto logs"),
         (
             "deploy: {restart_policy: {condition: any, max_attempts: 3}}",

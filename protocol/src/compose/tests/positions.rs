@@ -119,14 +119,3 @@ fn a_service_that_must_complete_runs_to_completion() {
         assert!(messages.contains("hint: set restart: no"), "{messages}");
     }
 }
-
-#[test]
-fn a_reference_to_a_container_name_warns() {
-    let app = read(
-        "services:\n  db: {image: a, container_name: shop-db}\n  old: {image: a, container_name: web}\n  web:\n    image: a\n    command: wait-for web\n    environment: {URL: 'postgres://me@shop-db:5432/x', LOG: /log/shop-db}\n",
-    );
-    let warnings: Vec<&Problem> = app.warnings.iter().filter(|one| one.message.contains("does not resolve")).collect();
-    assert_eq!(warnings.len(), 1, "{}", messages(&app.warnings));
-    assert_eq!(warnings[0].key, "services.web.environment.URL");
-    assert_eq!(warnings[0].message, "the container name 'shop-db' does not resolve; use the service name 'db'");
-}

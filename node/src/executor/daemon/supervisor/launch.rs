@@ -16,9 +16,9 @@ use tracing::warn;
 
 use super::{SecretFiles, Supervisor};
 use crate::executor::daemon::docker_socket;
+use crate::executor::daemon::etc;
 use crate::executor::daemon::logs::LOG_BYTES_MAX;
 use crate::executor::daemon::shim_client::ShimClient;
-use crate::executor::daemon::{etc, resolv_conf};
 use crate::executor::task::dir::{Image, Lease as TaskLease, Limits, Plan, VERSION};
 use crate::executor::task::{devices, mounts, userns};
 
@@ -78,9 +78,7 @@ impl Supervisor {
         plan.environment.extend(variables);
         self.config.provisions.gpus.add_to(&mut plan, &spec.takes, dir.path())?;
         plan.environment.extend(self.etcd_for(spec).map(|etcd| (ETCD.to_string(), etcd.to_string())));
-        if let Some(address) = spec.address {
-            plan.names = Some(resolv_conf::write(dir.path(), spec, &plan.hostname, address)?);
-        }
+        self.add_names(claim, spec, &mut plan)?;
         self.add_workload(claim, spec, &mut plan)?;
         docker_socket::add_to_plan(&dir, spec, &mut plan);
         dir.write_plan(&plan)?;
@@ -115,6 +113,7 @@ impl Supervisor {
     fn etcd_for(&self, spec: &TaskSpec) -> Option<SocketAddr> {
         let mut etcd = self.config.etcd.filter(|_| !spec.environment.contains_key(ETCD))?;
         match spec.address {
+            _ if spec.container.network.disabled => return None,
             Some(address) => etcd.set_ip(Subnet::of(address).gateway().into()),
             // Without an address of its own, a task would be served as the namespace `default`.
             None if spec.task.app.namespace != rialto_protocol::model::app::NAMESPACE => return None,
@@ -130,7 +129,7 @@ impl Supervisor {
             version: VERSION,
             claim: claim.hex(),
             cgroup: format!("/{}/{}", self.config.prefix.trim_matches('/'), claim.hex()),
-            hostname: hostname(spec),
+            hostname: String::new(),
             image,
             command: spec.command.clone(),
             environment: spec.environment.clone(),
@@ -146,6 +145,7 @@ impl Supervisor {
             cdi: Default::default(),
             etc,
             names: None,
+            host_network: false,
             bench: self.bench(),
             remap: self.config.remap,
             hide: self.config.hide.clone(),
@@ -166,11 +166,4 @@ pub(super) fn refresh_etc(data: &Path) -> PathBuf {
         warn!(%error, "cannot update the copy of the host's /etc; tasks see an older copy");
     }
     etc
-}
-
-/// Returns `SERVICE-SLOT`, truncated to the maximum length of a host name.
-fn hostname(spec: &TaskSpec) -> String {
-    const BYTES_MAX: usize = 63;
-    let allowed = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
-    format!("{}-{}", spec.task.service, spec.task.slot).chars().map(allowed).take(BYTES_MAX).collect()
 }

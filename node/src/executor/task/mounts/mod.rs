@@ -255,19 +255,20 @@ pub fn lay(
     Ok(PreparedMounts { names, mounts: all, held })
 }
 
-/// Returns the mounts for `hosts` and `resolv.conf`: the task's own files, or the host's on the host network.
+/// The files in `/etc` that the daemon writes for each task.
+pub(crate) const NAME_FILES: [&str; 3] = ["hostname", "hosts", "resolv.conf"];
+
+/// Returns the mounts for [`NAME_FILES`].
 fn names(plan: &Plan) -> Vec<Mounted> {
-    if plan.digest().is_none() && plan.names.is_none() {
-        return Vec::new();
-    }
+    let Some(names) = &plan.names else { return Vec::new() };
     let file = |name: &str| Mounted {
-        from: plan.names.as_ref().unwrap_or(&plan.etc).join(name),
+        from: names.join(name),
         at: format!("/etc/{name}"),
         read_only: true,
         fill: false,
         source: Source::Own,
     };
-    ["hosts", "resolv.conf"].map(file).into_iter().filter(|mounted| mounted.from.exists()).collect()
+    NAME_FILES.map(file).into_iter().filter(|mounted| mounted.from.exists()).collect()
 }
 
 #[cfg(test)]

@@ -1,0 +1,46 @@
+//! Provides the network namespace in which a task's shim starts.
+
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::TaskSpec;
+
+use super::Supervisor;
+use crate::executor::network::namespace::Namespace;
+
+impl Supervisor {
+    /// Waits for the network rules of a task that has its own address.
+    pub(super) async fn admit(&self, claim: ClaimId, spec: &TaskSpec) -> Result<(), String> {
+        let own = spec.address.filter(|_| spec.network_of.is_none());
+        let Some((network, address)) = self.config.network.as_ref().zip(own) else { return Ok(()) };
+        network.admit(claim, &spec.task.app.namespace, address).await
+    }
+
+    /// Creates or opens the network namespace of a task. Returns `None` for a task on the host network.
+    pub(super) async fn namespace_for(&self, claim: ClaimId, spec: &TaskSpec) -> Result<Option<Namespace>, String> {
+        let options = &spec.container.network;
+        if let Some(owner) = spec.network_of {
+            let shim = self.dir(owner).read_shim_info().ok().map(|info| info.shim);
+            let namespace = shim.and_then(Namespace::of).ok_or("the task whose network it shares has ended")?;
+            return Ok(Some(namespace));
+        }
+        if options.disabled {
+            let created = Namespace::with_loopback().await;
+            return created.map(Some).map_err(|error| format!("cannot create the task's network namespace: {error}"));
+        }
+        let Some(address) = spec.address else {
+            return match options.internal {
+                true => Err("an internal network needs task networking, which is disabled on this machine".into()),
+                false => Ok(None),
+            };
+        };
+        let network = self
+            .config
+            .network
+            .as_ref()
+            .ok_or("the task has its own address, but task networking is now disabled on this machine")?;
+        let namespace = network.attach(claim, address).await?;
+        if options.internal {
+            network.make_internal(&namespace, address).await?;
+        }
+        Ok(Some(namespace))
+    }
+}

@@ -1,0 +1,59 @@
+//! Lists the tasks of an app in `/etc/hosts` of its tasks on the host network.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::view::AppHosts;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::executor::Sessions;
+use crate::handle::Handle;
+use crate::updates::Scope;
+
+/// The minimum interval between updates. Many tasks may start at once.
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// Runs until the brain stops.
+pub async fn run(sessions: Sessions, handle: Handle) {
+    let mut changes = handle.changes();
+    let mut last_count = changes.borrow_and_update().count();
+    let mut scope = Scope::Everything;
+    let mut apps: BTreeMap<String, AppHosts> = BTreeMap::new();
+    loop {
+        let only = match &scope {
+            Scope::Everything => None,
+            Scope::Apps(names) => Some(names.clone()),
+        };
+        let Some(changed) = handle.watch(move |brain, now| brain.view(now).app_hosts(only.as_ref())).await else {
+            return;
+        };
+        if !apps.iter().filter(|(app, _)| scope.holds(app)).eq(changed.iter()) {
+            apps.retain(|app, _| !scope.holds(app));
+            apps.extend(changed);
+            let (sessions, lines) = (sessions.clone(), lines_by_task(&apps));
+            if spawn_blocking(move || sessions.set_siblings(lines)).await.is_err() {
+                return;
+            }
+        }
+        sleep(INTERVAL).await;
+        if changes.changed().await.is_err() {
+            return;
+        }
+        let updates = changes.borrow_and_update();
+        scope = updates.since(last_count);
+        last_count = updates.count();
+    }
+}
+
+fn lines_by_task(apps: &BTreeMap<String, AppHosts>) -> BTreeMap<ClaimId, Arc<str>> {
+    let mut by_task = BTreeMap::new();
+    for app in apps.values() {
+        let words = app.hosts.iter().flat_map(|(address, name)| [address.as_str(), " ", name.as_str(), "\n"]);
+        let lines: Arc<str> = words.collect::<String>().into();
+        by_task.extend(app.readers.iter().map(|claim| (*claim, lines.clone())));
+    }
+    by_task
+}

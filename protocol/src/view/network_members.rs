@@ -1,0 +1,36 @@
+//! The networks that a task is a member of.
+
+use super::View;
+use crate::base::ids::{ClaimId, TaskId};
+use crate::model::attachment::{DEFAULT_NETWORK, private_network};
+use crate::model::namespace::qualify;
+
+/// The entry in [`super::network::TaskNet::networks`] of a local task whose networks are all internal. It is not a
+/// network and has no members.
+pub const INTERNAL: &str = "internal";
+
+impl View<'_> {
+    /// The cluster-wide names of a task's networks.
+    pub(super) fn networks_of(&self, task: &TaskId) -> Vec<String> {
+        let TaskId { app, service, .. } = task;
+        let spec = self.brain.documents().get(app).map(|document| &document.spec);
+        let is_divided = || spec.is_some_and(|spec| spec.services.values().any(|one| one.membership.private.is_some()));
+        let networks = match spec.and_then(|spec| Some((spec, spec.services.get(service)?))) {
+            Some((spec, service)) => spec.networks_of(&app.name, service),
+            // The service was removed, and its tasks must not gain a network while they stop.
+            None if is_divided() => Vec::new(),
+            None => vec![private_network(&app.name, DEFAULT_NETWORK)],
+        };
+        let named = |name: &String| match name.strip_suffix(DEFAULT_NETWORK).and_then(|rest| rest.strip_suffix('_')) {
+            Some(owner) => format!("app {}", qualify(&app.namespace, owner)),
+            None => format!("shared {}", qualify(&app.namespace, name)),
+        };
+        networks.iter().map(named).collect()
+    }
+
+    /// Whether a local task has only internal networks.
+    pub(super) fn is_internal(&self, claim: &ClaimId) -> bool {
+        let spec = self.brain.bidder().claims.get(claim).and_then(|mine| mine.spec.as_ref());
+        spec.is_some_and(|spec| spec.container.network.internal)
+    }
+}
