@@ -31,6 +31,7 @@ pub fn verify(message: &Message) -> bool {
         | Message::Bid(_)
         | Message::Move { .. }
         | Message::CpuReport(_)
+        | Message::Framework(_)
         | Message::Decline(_)
         | Message::Release(_)
         | Message::Award(_)

@@ -70,6 +70,8 @@ pub enum Reply {
         copies: u32,
         changed: bool,
     },
+    /// The result of a framework's call, which may be a refusal.
+    Framework(crate::framework::Outcome),
     /// The volume on this machine that was created, found or removed.
     Volume(Volume),
     /// The joining machine was admitted. `chain` has the admissions that it needs to verify every member.

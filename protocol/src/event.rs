@@ -96,6 +96,8 @@ pub enum Request {
     Run { change: ChangeId, author: String, app: String, service: String },
     /// Gives a command to a rollout. If `service` is `None`, it applies to the app's only rollout.
     Rollout { change: ChangeId, author: String, app: String, service: Option<String>, word: RolloutCommand },
+    /// Makes a call on behalf of a framework. The reply is [`crate::effect::Reply::Framework`].
+    Framework { name: String, call: crate::framework::Call },
     /// Overrides the mass-failure guard on this peer and on every reachable peer.
     Unfreeze,
     /// Removes a machine from the cluster. `force` allows this while it is alive. For a stolen key, `last` is the last

@@ -29,6 +29,7 @@
 //! |---|---|
 //! | [`base`] | Identifiers, time, CBOR and copy-on-write collections |
 //! | [`model`] | Apps, tasks, machines and resources, with their validation |
+//! | [`framework`] | The state of programs that manage their own tasks |
 //! | [`placement`] | Scoring, spreading, preemption and rebalancing |
 //! | [`ledger`] | Replicated records, documents and their index |
 //! | [`wire`] | Messages between peers |
@@ -51,6 +52,7 @@ pub mod brain;
 pub mod compose;
 pub mod effect;
 pub mod event;
+pub mod framework;
 pub mod lease;
 pub mod ledger;
 pub mod market;

@@ -14,6 +14,7 @@ use std::path::Path;
 const LAYERS: &[&str] = &[
     "base",
     "model",
+    "framework",
     "placement",
     "ledger",
     "wire",

@@ -156,7 +156,20 @@ pub struct AppId {
 /// generations its name has used. Each run therefore gets a generation that will not recur.
 const DRAWN: u32 = 1 << 20;
 
+/// The generation that marks a framework. No app reaches it.
+const FRAMEWORK: u32 = u32::MAX;
+
 impl AppId {
+    /// The ID under which a framework's tasks run.
+    pub fn of_framework(namespace: &str, name: &str) -> Self {
+        Self { namespace: namespace.into(), name: name.into(), generation: FRAMEWORK }
+    }
+
+    /// Whether this is the ID of a framework.
+    pub fn is_framework(&self) -> bool {
+        self.generation == FRAMEWORK
+    }
+
     /// Derives the generation of a single run from its change ID, so that a retried request gets the same generation.
     pub fn draw_generation(change: &ChangeId) -> u32 {
         let [a, b, c, d, ..] = *blake3::hash(&change.0).as_bytes();

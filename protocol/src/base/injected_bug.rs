@@ -90,6 +90,14 @@ pub enum InjectedBug {
     AnswerTwice,
     /// Write budgets are not enforced.
     IgnoreBudgets,
+    /// A framework's leader replies and awards before another peer has its operations.
+    ActUnconfirmed,
+    /// A merge includes the submissions that a crashed leader never confirmed.
+    MergeUnconfirmed,
+    /// A leader that is cut off closes a framework that it cannot hear.
+    ExpireWhenCutOff,
+    /// A framework's task keeps running when it returns after it was reported lost.
+    KeepLostTasks,
 }
 
 // Names of release 0.1.0.

@@ -36,7 +36,12 @@ impl Brain {
             Message::Pull { after, on } => self.answer_pull(from, &after, on),
             Message::Records(records) => self.take_records(from, records),
             Message::Keep { token, records } => self.keep(from, token, &records),
-            Message::Kept { token, applicable } => self.handle_copy_ack(from, token, applicable),
+            Message::Kept { token, applicable } => {
+                if !self.handle_confirmation(token, applicable) {
+                    self.handle_copy_ack(from, token, applicable);
+                }
+            }
+            Message::Framework(message) => self.handle_framework_message(from, *message),
             Message::Told(records) => self.take_forwarded(&records),
             Message::Solicit(solicit) => self.solicited(from, &solicit),
             Message::Release(release) => self.released(&release),
@@ -84,6 +89,7 @@ impl Brain {
         }
         self.cx.emit_all(durable.held);
         self.handle_durable(&durable.stored);
+        self.journals_committed();
         self.steward.wake_gangs(&self.cx);
     }
 }

@@ -19,6 +19,7 @@
 //! | `shares` | each namespace's allocation and share of the cluster |
 //! | `agent` | this machine's bids, claims and tasks |
 //! | `steward` | reconciliation and auctions for the apps that this peer stewards |
+//! | `frameworks` | the calls of frameworks, and the journals of those that this peer leads |
 //! | `resources` | volumes, secrets and subnets |
 //! | `requests` | client requests and the replication of their changes |
 //! | `retention` | the event log and garbage collection of removed apps |
@@ -31,6 +32,7 @@ mod cluster;
 mod context;
 mod dirty;
 mod dispatch;
+mod frameworks;
 mod gossip;
 mod identity;
 mod inspect;
@@ -53,6 +55,7 @@ use self::agent::Agent;
 use self::cluster::Cluster;
 use self::context::Context;
 use self::dirty::Dirty;
+use self::frameworks::Frameworks;
 use self::gossip::Gossip;
 use self::identity::Identity;
 use self::repair::Repaired;
@@ -112,6 +115,7 @@ pub struct Brain {
     accounts: Option<Accounts>,
     agent: Agent,
     steward: Steward,
+    frameworks: Frameworks,
     resources: ResourceState,
     requests: Requests,
     retention: Retention,
@@ -158,6 +162,7 @@ impl Brain {
             accounts: None,
             agent: Agent::default(),
             steward: Steward::new(now),
+            frameworks: Frameworks::new(now.ms, last > 0),
             resources: ResourceState::default(),
             requests: Requests::default(),
             retention: Retention::default(),
@@ -224,6 +229,7 @@ impl Brain {
             self.agent.deadline(),
             self.agent.isolation_deadline(),
             self.steward.deadline(),
+            self.frameworks.deadline(),
             self.retention.deadline(),
             self.requests.deadline(),
         ];
@@ -241,8 +247,13 @@ impl Brain {
         self.secrets_tick();
         self.agent_tick();
         self.gc_tick();
+        self.frameworks_tick();
         self.steward_tick();
         self.requests.tick(&mut self.cx);
+        if self.cx.is_flush_due() {
+            self.write_bundles();
+            self.write_journals();
+        }
         self.cx.flush(self.cluster.members().live_count());
         self.cx.emit_all(self.dirty.take_notification());
     }

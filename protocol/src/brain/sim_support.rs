@@ -35,6 +35,7 @@ impl Brain {
     fn restore_shared(&mut self, other: &Brain) {
         self.state.start_from(&other.state);
         self.state.documents().keys().for_each(|app| self.dirty.touch(app.clone()));
+        self.state.journals().keys().for_each(|app| self.frameworks.journal_changed(app.clone()));
         self.steward.beside(&other.steward);
         self.dirty.notify_machines();
         self.dirty.mark_members();

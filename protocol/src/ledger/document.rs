@@ -129,7 +129,11 @@ pub enum DocumentError {
 /// Documents with the same changes have the same contents.
 impl PartialEq for Document {
     fn eq(&self, other: &Self) -> bool {
-        self.app == other.app && self.held == other.held && self.waiting == other.waiting
+        let is_derived_alike = || (&self.spec, self.deleted) == (&other.spec, other.deleted);
+        self.app == other.app
+            && self.held == other.held
+            && self.waiting == other.waiting
+            && (!self.app.is_framework() || is_derived_alike())
     }
 }
 
@@ -160,6 +164,12 @@ impl Document {
     /// the remaining changes.
     pub fn remains(app: AppId) -> Self {
         Self { deleted: true, ..Self::new(app) }
+    }
+
+    /// The document that stands for a framework. It is derived from the framework's table, and has no changes.
+    pub(crate) fn of_framework(app: AppId, spec: AppSpec, deleted: bool) -> Self {
+        let revisions = spec.services.iter().map(|(name, service)| (name.clone(), service.revision())).collect();
+        Self { spec: Arc::new(spec), revisions: Arc::new(revisions), deleted, ..Self::new(app) }
     }
 
     /// Whether a change deletes its document.

@@ -14,6 +14,7 @@
 //! - [`clock_report`]: signed reports that are gossiped but not stored.
 
 pub mod budget;
+pub mod bundle;
 pub(crate) mod change;
 pub mod clock_report;
 mod digest;

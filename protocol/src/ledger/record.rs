@@ -61,6 +61,8 @@ impl Kind {
     pub(crate) const TOKEN: Kind = Kind(52);
     pub(crate) const TOKEN_REVOCATION: Kind = Kind(53);
     pub(crate) const NAMESPACE: Kind = Kind(51);
+    pub(crate) const JOURNAL: Kind = Kind(64);
+    pub const BUNDLE: Kind = Kind(65);
 
     /// The name of the kind, or `unknown` for a kind from a later version.
     pub fn name(self) -> &'static str {
@@ -69,6 +71,8 @@ impl Kind {
             Kind::HARDWARE => "hardware",
             Kind::TLS_LISTENER => "tls listener",
             Kind::CLAIM => "claim",
+            Kind::BUNDLE => "bundle",
+            Kind::JOURNAL => "journal",
             Kind::VERDICT => "verdict",
             Kind::CHANGE => "change",
             Kind::STEWARDSHIP => "stewardship",

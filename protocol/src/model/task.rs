@@ -70,6 +70,9 @@ pub struct Claim {
     /// Otherwise 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub of: u32,
+    /// For a framework's task, the number that tells it from other tasks with the same id. Otherwise 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub submission: u64,
     /// The bid that became this claim. It lets the machine recognize a retransmitted award.
     pub bid: BidId,
     /// The [`crate::model::ServiceSpec::revision`] that the task runs.

@@ -13,6 +13,7 @@ mod endpoints;
 mod events;
 mod exits;
 pub mod explain;
+mod frameworks;
 mod hardware;
 mod health;
 pub mod history;

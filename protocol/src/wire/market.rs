@@ -207,6 +207,9 @@ pub struct Award {
     pub service: String,
     pub revision: u64,
     pub slots: Vec<Slot>,
+    /// For a framework, the details of each slot's task.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub launches: Vec<super::framework::Launch>,
     pub image: String,
     /// The digest of the manifest to run.
     #[serde(default)]

@@ -4,6 +4,7 @@
 //! [`prepare`] those that precede the replacement of a task, and [`check_in`] those that detect cloned machines.
 
 pub mod check_in;
+pub mod framework;
 pub mod market;
 pub mod prepare;
 
@@ -131,6 +132,8 @@ pub enum Message {
     Unfreeze,
     /// The newest version of records that the receiver is waiting for, sent ahead of their frame.
     Told(Vec<Arc<Stored>>),
+    /// A call or a command that concerns a framework.
+    Framework(Box<framework::FrameworkMessage>),
 }
 
 macro_rules! kinds {
@@ -176,6 +179,7 @@ kinds! {
     CpuReport => "cpu_report",
     Unfreeze => "unfreeze",
     Told => "told",
+    Framework => "framework",
     CheckIn => "check_in", Sightings => "sightings",
 }
 

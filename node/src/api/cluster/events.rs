@@ -17,9 +17,9 @@ use crate::api::http::extract::{Options, switch};
 use crate::api::http::ndjson::{LINES_MAX, stream_of};
 
 /// The kinds of events that are about a namespace's own objects.
-const NAMESPACE_KINDS: &str = "autoscaled,changed,conflict,deployed,dispatched,exited,failed,healthy,login,lost,\
-    missed,ordered,overlap,placed,preempted,removed,restarted,rolled back,rollout,scaled,secret,stopped,superseded,\
-    unhealthy,volume";
+const NAMESPACE_KINDS: &str = "autoscaled,changed,conflict,deployed,dispatched,exited,failed,framework,healthy,login,\
+    lost,missed,ordered,overlap,placed,preempted,removed,restarted,rolled back,rollout,scaled,secret,stopped,\
+    superseded,unhealthy,volume";
 
 /// The API's interface to the local event log.
 pub trait Events: Send + Sync + 'static {

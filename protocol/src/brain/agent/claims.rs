@@ -264,7 +264,11 @@ impl Brain {
                 |id: &&ClaimId| self.agent.bidder.claims.get(id).is_some_and(|mine| !mine.claim.state.has_ended());
             claim.takes_over = reservation.victims.get(copy).into_iter().flatten().filter(live).copied().collect();
             claim.takes_over.extend(self.obsolete_volume_users(volumes, &award.app));
-            let spec = TaskSpec { volumes: volumes.clone(), ..self.spec_for(award, &claim) };
+            let mut spec = TaskSpec { volumes: volumes.clone(), ..self.spec_for(award, &claim) };
+            if let Some(launch) = award.launches.get(copy) {
+                claim.submission = launch.submission;
+                spec = super::frameworks::with_launch(spec, launch);
+            }
             claims.push((claim, spec));
         }
         Ok(claims)

@@ -8,6 +8,8 @@
 //! - `quota`: enforces limits and verifies plans to preempt other namespaces.
 //! - `prepare`: gets ready for a replacement before the steward stops the old task.
 //! - `tasks`: applies the executor's reports, recovers tasks after a restart and drops finished claims.
+//! - `bundles`: stores the claims of frameworks, many in one record.
+//! - `frameworks`: carries out the commands of a framework's leader.
 //! - `cpu`: reports the CPU use of autoscaled tasks.
 //! - `stop`: stops tasks, after a drain period where one is configured.
 //! - `shared_network`: places and stops the tasks that join the network namespace of another.
@@ -17,8 +19,10 @@
 //! - `isolation`: stops the tasks that must not run on an isolated machine.
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
 
+mod bundles;
 mod claims;
 mod cpu;
+mod frameworks;
 mod global;
 mod isolation;
 mod leases;
@@ -52,6 +56,7 @@ pub(super) struct Agent {
     /// This machine's capacity, reservations and claims.
     bidder: Bidder,
     start_rate: start_rate::StartRate,
+    bundles: bundles::Bundles,
     quotas: quota::Quotas,
     turns: turns::Turns,
     /// The replacements that stewards have asked this machine to prepare.
@@ -95,6 +100,7 @@ impl Agent {
             .chain([self.cleanup_ms])
             .chain(self.overdue_ms)
             .chain(self.quotas.deadline())
+            .chain(self.bundles.deadline())
             .chain(self.turns.again_ms)
             .chain(self.preparations.deadline())
             .chain(self.rights.deadline())

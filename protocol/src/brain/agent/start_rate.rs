@@ -33,6 +33,11 @@ const CRASH_MS: u64 = 10_000;
 /// How long a service counts as crashing after a crash, in ms.
 const CRASHING_MS: u64 = 30_000;
 
+/// The number of an app's claims that share one record, and so one token of the `sustained` bucket.
+fn tasks_per_record(app: &AppId) -> usize {
+    if app.is_framework() { crate::ledger::bundle::BUNDLE_CLAIMS_MAX } else { 1 }
+}
+
 /// A token bucket, represented by the monotonic time in µs at which it is full again.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket(u64);
@@ -69,7 +74,7 @@ impl StartRate {
 
     /// Counts accepted tasks of one revision of a service.
     pub(super) fn accepted(&mut self, now_ms: u64, (app, service, revision): (&AppId, &str, u64), count: usize) {
-        self.sustained.take(SUSTAINED, now_ms, count as u64);
+        self.sustained.take(SUSTAINED, now_ms, count.div_ceil(tasks_per_record(app)) as u64);
         self.prompt.take(PROMPT, now_ms, count as u64);
         if self.is_crashing(now_ms, app, service, revision) {
             self.crashing.take(CRASHING, now_ms, count as u64);
@@ -96,8 +101,8 @@ impl Brain {
         };
         // Open bids may all be awarded. This auction's own bid is repeated, and does not count.
         let bids = || self.agent.bidder.reservations().filter(|bid| bid.auction != solicit.auction);
-        let general =
-            rate.sustained.available(SUSTAINED, now_ms, count).min(rate.prompt.available(PROMPT, now_ms, count));
+        let sustained = rate.sustained.available(SUSTAINED, now_ms, count) * tasks_per_record(&solicit.app) as u64;
+        let general = sustained.min(rate.prompt.available(PROMPT, now_ms, count));
         let mut most = general.saturating_sub(bids().map(|bid| u64::from(bid.count)).sum());
         if is_crashing(&solicit.app, &solicit.service) {
             let open = bids().filter(|bid| is_crashing(&bid.app, &bid.service)).map(|bid| u64::from(bid.count));

@@ -19,6 +19,9 @@ impl Agent {
         match why {
             StopReason::Isolated | StopReason::Unleased | StopReason::Ungathered | StopReason::Readdressed => 0,
             _ if mine.claim.state != ClaimState::Running || !is_wanted => 0,
+            StopReason::Preempted | StopReason::Draining if mine.claim.task.app.is_framework() => {
+                mine.spec.as_ref().map_or(0, |spec| spec.drain_ms).max(super::frameworks::NOTICE_MS)
+            }
             _ => mine.spec.as_ref().map_or(0, |spec| spec.drain_ms),
         }
     }

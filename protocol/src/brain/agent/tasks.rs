@@ -107,6 +107,9 @@ impl Brain {
     }
 
     pub(in crate::brain) fn write_claim(&mut self, claim: &Claim, urgency: Urgency) {
+        if claim.task.app.is_framework() {
+            return self.write_bundled_claim(claim, urgency);
+        }
         let value = encode(claim);
         self.read_own(Kind::CLAIM, &claim.id.hex(), Some(&value));
         self.cx.write(Kind::CLAIM, &claim.id.hex(), Some(value), urgency);
@@ -249,7 +252,10 @@ impl Brain {
             (state, Some(code)) => format!("{} with code {code}", state.word()),
             (state, None) => state.word().to_string(),
         };
-        self.note_in(&claim.task.app.namespace, claim.state.word(), claim.task.to_string(), text);
+        // A framework gets its own events, and its successful tasks would flood the log.
+        if !claim.task.app.is_framework() || claim.exit_code != Some(0) {
+            self.note_in(&claim.task.app.namespace, claim.state.word(), claim.task.to_string(), text);
+        }
         freed.iter().for_each(|successor| self.agent.start_if_due(&mut self.cx, &self.state, successor));
         self.agent.capacity_freed = true;
         let again = self.agent.bidder.look_again();
@@ -286,6 +292,7 @@ impl Brain {
             }
         }
         self.agent.bidder.recount_inherited();
+        self.restore_bundles();
         self.restore_rights(local);
         self.agent.resume_leases(&mut self.cx, &self.state);
         self.update_availability(false);
@@ -318,7 +325,11 @@ impl Brain {
             }
             // A task that held its lease may have run, and must not run again under the same lease.
             let may_start = mine.spec.as_ref().is_some_and(|spec| is_confirmed || spec.volumes.is_empty());
-            if state <= ClaimState::Starting && may_start && has_rights && mine.claim.fence.is_none() {
+            // A framework's task starts once, and a reboot leaves no trace of whether it did.
+            let booted_at = self.cx.now().wall.saturating_sub(self.cx.now().ms);
+            let may_have_run =
+                mine.claim.fence.is_some() || mine.claim.task.app.is_framework() && mine.claim.accepted_at <= booted_at;
+            if state <= ClaimState::Starting && may_start && has_rights && !may_have_run {
                 // The gang's start command may have been lost in the restart. Its steward will repeat it.
                 if state == ClaimState::Accepted && mine.claim.gang {
                     self.agent.bidder.hold(&id, self.cx.now().ms + GANG_HOLD_MS);
@@ -333,7 +344,7 @@ impl Brain {
                 (mine.claim.state, mine.claim.exit_code) = (ClaimState::Exited, Some(OVERDUE_CODE));
             }
             mine.claim.ended_at = Some(self.cx.now().wall);
-            if mine.claim.fence.is_some() {
+            if may_have_run {
                 mine.claim.started_at.get_or_insert(mine.claim.accepted_at);
             }
             mine.claim.reason = Some("its container no longer existed when the machine restarted".into());
@@ -399,6 +410,7 @@ impl Brain {
         self.stop_drained();
         self.stop_overdue();
         self.rights_tick();
+        self.clean_bundles();
         let is_due = self.agent.turns.again_ms.take_if(|again_ms| *again_ms <= self.cx.now().ms).is_some();
         if std::mem::take(&mut self.agent.capacity_freed) || is_due {
             self.offer_capacity();
@@ -417,7 +429,7 @@ impl Brain {
             .bidder
             .claims
             .values()
-            .filter(|mine| mine.claim.state.has_ended())
+            .filter(|mine| mine.claim.state.has_ended() && !mine.claim.task.app.is_framework())
             .map(|mine| (mine.claim.ended_at.unwrap_or(0), mine.claim.id))
             .collect();
         finished.sort_unstable();

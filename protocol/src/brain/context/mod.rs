@@ -137,6 +137,16 @@ impl Context {
         self.writer.write_local(self.now, local, urgency);
     }
 
+    /// Schedules a flush for records that are encoded only when it is due. Held effects wait for them too.
+    pub(super) fn promise_write(&mut self, urgency: Urgency) {
+        self.writer.promise(self.now, urgency);
+    }
+
+    /// Whether this tick ends with a flush of own writes.
+    pub(super) fn is_flush_due(&self) -> bool {
+        self.writer.deadline().is_some_and(|due_ms| due_ms <= self.now.ms)
+    }
+
     /// Queues an operation on the stored records.
     pub(super) fn store(&mut self, op: StoreOp) {
         self.store.push(op);

@@ -176,6 +176,11 @@ impl Writer {
         self.pending.contains_key(key) || in_flight.any(|record| record.key == *key)
     }
 
+    /// Schedules a flush whose records are queued right before it.
+    pub fn promise(&mut self, now: Now, urgency: Urgency) {
+        self.hurry(now, urgency);
+    }
+
     /// Queues a value for this peer's disk only.
     pub fn write_local(&mut self, now: Now, local: Local, urgency: Urgency) {
         self.local.push(local);
@@ -185,7 +190,7 @@ impl Writer {
     /// Holds an effect until all writes so far are durable. Returns the effect if no write is pending.
     #[must_use]
     pub fn hold(&mut self, effect: Effect) -> Option<Effect> {
-        if !self.pending.is_empty() || !self.local.is_empty() {
+        if self.due_ms.is_some() {
             self.held.push(effect);
         } else if let Some(flight) = &mut self.flight {
             flight.held.push(effect);

@@ -30,11 +30,13 @@ const QUEUED_MAX: usize = 16_384;
 /// A higher sequence number leaves too few for this daemon.
 const SEQ_MAX: u64 = u64::MAX / 2;
 /// The kinds of record that describe the machine that wrote them.
-const OF_THE_MACHINE: [Kind; 9] = [
+const OF_THE_MACHINE: [Kind; 11] = [
     Kind::MACHINE,
     Kind::HARDWARE,
     Kind::TLS_LISTENER,
     Kind::CLAIM,
+    Kind::BUNDLE,
+    Kind::JOURNAL,
     Kind::VERDICT,
     Kind::STEWARDSHIP,
     Kind::VOLUME,

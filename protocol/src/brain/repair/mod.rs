@@ -66,6 +66,7 @@ impl Brain {
             match record.key.kind {
                 // These describe the machine's present state, so a new version replaces the lost one.
                 Kind::CLAIM => ClaimId::from_hex(&record.key.id).into_iter().for_each(|id| self.restate_claim(id)),
+                Kind::BUNDLE => self.restate_bundle(&record.key.id),
                 Kind::MACHINE => self.own_machine().into_iter().for_each(|machine| self.write_machine(machine)),
                 _ => {
                     let one_record = std::slice::from_ref(one);

@@ -25,7 +25,7 @@ struct Recorded {
 
 impl Brain {
     /// How often a namespace of this name has been removed.
-    pub(in crate::brain) fn incarnation(&self, namespace: &str) -> u32 {
+    pub(crate) fn incarnation(&self, namespace: &str) -> u32 {
         self.state.index().namespaces.record(namespace).map_or(0, |record| record.namespace.incarnation)
     }
 

@@ -139,6 +139,7 @@ impl Brain {
             Request::Rollout { change, author, app, service, word } => {
                 self.order_rollout(id, change, &by(author), &app, service.as_deref(), word)
             }
+            Request::Framework { name, call } => return self.call_framework(id, scope, &name, call),
             Request::Unfreeze => {
                 self.unfreeze();
                 let others: Vec<PeerId> = self.cluster.members().live().filter(|peer| *peer != self.cx.me()).collect();
@@ -218,6 +219,9 @@ impl Brain {
     ) -> Result<(), RequestError> {
         let app = match self.state.app_named(&by.namespace, name) {
             Some(app) => app.clone(),
+            None if self.state.table(&AppId::of_framework(&by.namespace, name)).is_some_and(|one| one.is_open()) => {
+                return Err(RequestError::Invalid(format!("a framework is named {name}; give the app another name")));
+            }
             None => {
                 let last = self
                     .state
@@ -516,7 +520,7 @@ impl Brain {
     }
 
     /// Chooses two random peers to hold copies, preferring linked peers.
-    fn copy_holders(&mut self) -> Vec<PeerId> {
+    pub(super) fn copy_holders(&mut self) -> Vec<PeerId> {
         let away = |peer: &PeerId| self.state.index().machines.get(peer).is_some_and(|m| m.restarting_until.is_some());
         let alive =
             |peer: &PeerId| *peer != self.cx.me() && self.cluster.members().state(peer) == State::Alive && !away(peer);

@@ -70,7 +70,7 @@ impl Brain {
         self.note("namespace", format!("namespace {name}"), format!("{user} {verb} namespace {name}"));
     }
 
-    fn existing_namespace(&self, name: &str) -> Result<&Namespace, RequestError> {
+    pub(in crate::brain) fn existing_namespace(&self, name: &str) -> Result<&Namespace, RequestError> {
         self.state.index().namespaces.get(name).ok_or_else(|| RequestError::NotFound(format!("namespace {name}")))
     }
 

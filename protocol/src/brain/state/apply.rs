@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use super::State;
 use crate::api::plan;
 use crate::base::codec::{decode, encode};
-use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, KeyId, PeerId, VolumeId};
+use crate::base::ids::{AppId, ChangeId, ClusterId, KeyId, PeerId, VolumeId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::steward::SETTLE_MS;
@@ -51,7 +51,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    fn reading(self, kind: Kind) -> DecodedValue {
+    pub(super) fn reading(self, kind: Kind) -> DecodedValue {
         match self {
             Value::Gone => DecodedValue::Gone,
             Value::Own(bytes) => DecodedValue::of_value(kind, bytes),
@@ -207,6 +207,8 @@ impl Brain {
             Kind::HARDWARE => self.read_hardware(owner),
             Kind::LISTENERS => self.read_listeners(owner, value.bytes()),
             Kind::CLAIM => self.read_claim(owner, &key.id, value),
+            Kind::BUNDLE => self.read_bundle(owner, &key.id, value.bytes()),
+            Kind::JOURNAL => self.read_segment(owner, &key.id, value.bytes()),
             Kind::VERDICT => {
                 if let Some(verdict) = self.typed::<SuspicionRecord>(owner, value.bytes()) {
                     let is_charge = self.cluster.members().is_charge(&verdict.subject, verdict.life);
@@ -319,29 +321,12 @@ impl Brain {
         self.dirty.notify_machines();
     }
 
-    fn read_claim(&mut self, owner: PeerId, id: &str, value: Value<'_>) {
-        let Some(id) = ClaimId::from_hex(id) else { return self.cx.report(Some(owner), BadInput::Unreadable) };
-        let claim = match value.reading(Kind::CLAIM) {
-            DecodedValue::Gone => None,
-            DecodedValue::Claim(claim) if claim.id == id => Some(claim),
-            _ => return self.cx.report(Some(owner), BadInput::Unreadable),
-        };
-        let ends = claim.as_ref().is_none_or(|claim| claim.state.has_ended());
-        let frees = ends && self.state.index.find(&owner, &id).is_some_and(|held| !held.claim.state.has_ended());
-        self.account_for(&owner, &id, claim.as_deref());
-        let shared = if let Value::Stored(stored) = value { Some(&stored.posting) } else { None };
-        let shared = shared.filter(|_| self.state.shared);
-        if let Some(app) = self.state.index.claim_shared(self.cx.now().ms, owner, id, claim, shared) {
-            self.dirty.mark_app(app);
-        }
-        if frees {
-            self.steward.task_ended();
-        }
-    }
-
     fn read_change(&mut self, owner: PeerId, key: &RecordKey, value: Value<'_>) {
         let is_old = self.state.syncing && !self.state.is_young(&self.cx, &owner, value);
         let Some(change) = self.typed::<ChangeValue>(owner, value.bytes()) else { return };
+        if change.app.is_framework() {
+            return self.cx.report(Some(owner), BadInput::Inapplicable);
+        }
         if !self.state.record_change(&change.app, owner, key.clone()) {
             return;
         }

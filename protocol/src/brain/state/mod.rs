@@ -4,10 +4,14 @@
 //! only through the methods here.
 //!
 //! - `apply`: decodes each kind of record, updates the index and the documents, and notifies other components.
+//! - `claims`: applies claims.
+//! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
 //! - `queries`: lookups that several components and the views share.
 
 mod apply;
+mod claims;
+mod frameworks;
 mod invitations;
 mod queries;
 mod tokens;
@@ -38,6 +42,7 @@ pub(crate) struct State {
     ledger: Ledger,
     index: LedgerIndex,
     documents: Table<AppId, Arc<Document>>,
+    frameworks: frameworks::Frameworks,
     /// The highest protocol floor of any owner.
     floor: Option<ProtocolFloor>,
     /// Documents that are open in memory, least recently used first.
@@ -166,6 +171,10 @@ impl State {
 
     /// Opens an app's document and returns a service as it was at `revision`.
     pub(super) fn service_at(&mut self, app: &AppId, service: &str, revision: u64) -> Option<ServiceSpec> {
+        // A framework's document has no history.
+        if app.is_framework() {
+            return None;
+        }
         self.document(app).service_at(service, revision)
     }
 
@@ -200,6 +209,7 @@ impl State {
         self.ledger = other.ledger.clone();
         self.index = other.index.clone();
         self.floor.clone_from(&other.floor);
+        self.frameworks = other.frameworks.clone();
         self.documents = other.documents.clone();
         self.close_documents();
         if self.index.vitals.is_empty() {

@@ -164,7 +164,8 @@ impl Brain {
 
     /// The steward of an app: the eligible peer with the highest rendezvous weight.
     pub(crate) fn steward_of(&self, app: &AppId) -> Option<PeerId> {
-        self.steward.assignment.steward_of(app)
+        let incumbent = app.is_framework().then(|| self.incumbent(app)).flatten();
+        incumbent.or_else(|| self.steward.assignment.steward_of(app))
     }
 
     /// Whether a peer could reasonably consider itself an app's steward, given that views of the membership differ.
@@ -174,6 +175,7 @@ impl Brain {
         let weight = rendezvous(ring, peer.ring());
         let heavier = assignment.eligible.iter().filter(|(_, place)| rendezvous(ring, *place) > weight);
         heavier.take(PLAUSIBLE).count() < PLAUSIBLE
+            || self.has_led(app, peer)
             || assignment.former.iter().any(|(_, eligible)| heaviest(eligible, ring) == Some(*peer))
     }
 }

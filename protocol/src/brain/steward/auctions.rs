@@ -177,7 +177,7 @@ impl Brain {
         if !candidates.is_empty() && self.place_by_quota((app, name, service), (&slots, together), &candidates, rank) {
             return;
         }
-        let wanted = match together {
+        let mut wanted = match together {
             true => wanted_for_all(&candidates, slots.len() as u32, &need),
             false => wanted(slots.len() as u32, &need),
         };
@@ -196,8 +196,14 @@ impl Brain {
         };
         let over_others = !asked.is_empty();
         if asked.is_empty() {
+            let is_preferred = |peer: &PeerId| app.is_framework() && penalties.values().any(|of| of.contains_key(peer));
+            let preferred: Vec<PeerId> =
+                candidates.iter().map(|one| one.peer).filter(is_preferred).take(ASKED_MAX).collect();
             let cost = cost_by(self.state.index(), &need, &mix);
             asked = choose(candidates, wanted, cost, || self.cx.draw());
+            asked.retain(|peer| !preferred.contains(peer));
+            wanted += preferred.len();
+            asked.splice(..0, preferred);
         }
         if asked.is_empty() {
             let reason = match unmet {
@@ -387,6 +393,11 @@ impl Brain {
             self.steward.auctions.iter().filter(|(_, auction)| auction.deadline_ms <= now).map(|(id, _)| *id).collect();
         for id in due {
             let Some(mut auction) = self.steward.auctions.remove(&id) else { continue };
+            if self.awaits_preferred(&auction) {
+                auction.deadline_ms = auction.round_ms + BIDS_MS;
+                self.steward.auctions.insert(id, auction);
+                continue;
+            }
             let others = auction.next_round(now);
             if others.is_empty() {
                 self.decide(id, auction);
@@ -515,7 +526,10 @@ impl Brain {
             // The app's next reconciliation solicits the machine.
             self.cx.send(from, release);
         } else {
-            let mut slots = self.plan(&app, spec, &service).missing;
+            let mut slots = match app.is_framework() {
+                true => self.framework_slots(&app, &service),
+                false => self.plan(&app, spec, &service).missing,
+            };
             // The room of a task that has just stopped belongs to its prepared replacement.
             let is_replacing = |slot: &Slot| self.prepared_on(&app, &service, revision, &slot.slot).is_some();
             let allowance = self.allowance(&app, &service, service_spec, Some(rank));

@@ -30,7 +30,11 @@ impl Brain {
         gang: bool,
         slots: Vec<Slot>,
     ) {
-        let award = Arc::new(Award { gang, ..self.award(auction, bid, app, service, spec, slots) });
+        let award = Award { gang, ..self.award(auction, bid, app, service, spec, slots) };
+        if app.is_framework() {
+            return self.award_framework_tasks(machine, award);
+        }
+        let award = Arc::new(award);
         let message = Message::Award(award.clone());
         match award.container.mounts.has_named() {
             // The machine needs the change that defines the service, so that change must be durable first.
@@ -65,6 +69,7 @@ impl Brain {
             service: service.to_string(),
             revision: spec.revision(),
             slots,
+            launches: Vec::new(),
             image: stored.map_or(&*spec.image, |stored| unqualify(stored).1).to_string(),
             image_digest,
             image_at,
@@ -90,6 +95,10 @@ impl Brain {
 
     /// Handles a machine's acceptance or rejection of an award.
     pub(in crate::brain) fn handle_award_result(&mut self, from: PeerId, verdict: AwardResult) {
+        let out = self.steward.outstanding.get(&verdict.bid).filter(|out| out.machine == from);
+        if let Some(award) = out.filter(|out| out.app.is_framework()).map(|out| out.award.clone()) {
+            self.framework_award_answered(&award, &verdict);
+        }
         let Some(out) = self.steward.outstanding.get_mut(&verdict.bid).filter(|out| out.machine == from) else {
             return;
         };

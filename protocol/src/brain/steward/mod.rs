@@ -10,6 +10,7 @@
 //! - `penalties`: the machines that a slot prefers or avoids.
 //! - `unhealthy`: replaces unhealthy tasks.
 //! - `autoscale`: resizes services by their CPU use.
+//! - `frameworks`: places the tasks of frameworks.
 //! - `migration`: moves a running task to another machine.
 //! - `status`: records outcomes and pending services in the ledger.
 //! - `explain`: reports the reasons for placement decisions.
@@ -21,6 +22,7 @@ mod auctions;
 mod autoscale;
 mod awards;
 mod explain;
+mod frameworks;
 mod migration;
 mod pacing;
 mod penalties;
@@ -362,6 +364,9 @@ impl Brain {
     /// Takes over or releases an app according to the current assignment. Returns whether this peer is its steward.
     /// `synced` means that another steward may have placed the app, and its claims may still be in transit.
     fn update_assignment(&mut self, app: &AppId, synced: bool) -> bool {
+        if app.is_framework() {
+            return self.steward.stewarded.contains_key(app);
+        }
         if !self.has_work(app) || !self.steward.is_steward_of(&self.cx, app) {
             if let Some(stewarded) = self.steward.stewarded.remove(app) {
                 self.release_app(app, stewarded);
@@ -409,7 +414,7 @@ impl Brain {
     }
 
     /// Starts anti-entropy with two random peers.
-    fn sync_with_random_peers(&mut self) {
+    pub(super) fn sync_with_random_peers(&mut self) {
         let mut others: Vec<PeerId> = self.cluster.members().live().filter(|peer| *peer != self.cx.me()).collect();
         while others.len() > 2 {
             let at = (self.cx.draw() % others.len() as u64) as usize;
@@ -462,6 +467,9 @@ impl Brain {
                 return;
             }
             stewarded.settle_until = None;
+        }
+        if app.is_framework() {
+            return self.place_framework_tasks(app);
         }
         let claims: usize = self.state.index().claims.get(app).map_or(0, |held| held.values().map(Slots::len).sum());
         if claims + document.spec.services.len() > LARGE && now.ms < stewarded.reconciled_ms + RECONCILE_MS {

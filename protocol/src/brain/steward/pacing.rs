@@ -77,6 +77,10 @@ fn desired_size(document: &Document) -> u64 {
 impl Brain {
     /// The cost of reconciling an app, in slots.
     pub(super) fn size_of(&self, app: &AppId) -> u64 {
+        // A framework is reconciled incrementally.
+        if app.is_framework() {
+            return 0;
+        }
         let document = self.state.documents().get(app).filter(|document| !document.deleted);
         let claimed: usize = self.state.index().claims.get(app).map_or(0, |held| held.values().map(Slots::len).sum());
         document.map_or(0, |document| desired_size(document)).max(claimed as u64)

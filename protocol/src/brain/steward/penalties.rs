@@ -10,6 +10,9 @@ use crate::wire::market::Slot;
 impl Brain {
     /// The machines that slots avoid because they keep failing there, or prefer because they are prepared there.
     pub(super) fn penalties(&self, app: &AppId, name: &str, revision: u64, slots: &[Slot]) -> Penalties {
+        if app.is_framework() {
+            return self.preferences(app, slots);
+        }
         let claims = self.state.index().slots(app, name).filter(|_| !self.cx.has(InjectedBug::IgnoreFailures));
         let of = |Slot { slot, .. }: &Slot| {
             let entries = claims.and_then(|claims| claims.get(slot));

@@ -109,7 +109,7 @@ impl Brain {
     /// Writes this peer's stewardship record for an app: revisions, rollouts, and pending services with their reasons.
     pub(super) fn write_stewardship(&mut self, app: &AppId, spec: &AppSpec) {
         let now = self.cx.now().ms;
-        let revisions = self.state.documents().get(app).filter(|document| !document.deleted);
+        let revisions = self.state.documents().get(app).filter(|document| !document.deleted && !app.is_framework());
         let revisions = revisions.map(|document| BTreeMap::clone(&document.revisions)).unwrap_or_default();
         let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
         stewarded.service_states.retain(|service, _| spec.services.contains_key(service));

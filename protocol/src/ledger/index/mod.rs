@@ -497,6 +497,11 @@ impl LedgerIndex {
         entries.iter().find(|entry| entry.owner == *owner && entry.claim.id == *id)
     }
 
+    /// One claim of a machine.
+    pub(crate) fn claim_of(&self, owner: &PeerId, id: &ClaimId) -> Option<&Arc<Claim>> {
+        self.tasks.get(owner)?.get(id)
+    }
+
     /// The claims of one machine.
     pub fn claims_of(&self, owner: &PeerId) -> impl Iterator<Item = &Arc<Claim>> {
         self.tasks.get(owner).into_iter().flat_map(|claims| claims.values())

@@ -1,0 +1,101 @@
+//! Carries out the commands of a framework's leader, and adds a task's own command and variables to its spec.
+
+use std::sync::Arc;
+
+use super::tasks::spec_key;
+use crate::base::codec::encode;
+use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::brain::Brain;
+use crate::brain::context::Urgency;
+use crate::effect::BadInput;
+use crate::ledger::store_op::Local;
+use crate::market::bidder::LocalClaim;
+use crate::model::{ClaimState, TaskSpec};
+use crate::wire::StopReason;
+use crate::wire::framework::Launch;
+
+/// The minimum time between announcing a preemption or a drain to a framework and signalling its task, in ms.
+pub(super) const NOTICE_MS: u64 = 1_000;
+
+/// Completes the spec of a framework's task.
+pub(super) fn with_launch(mut spec: TaskSpec, launch: &Launch) -> TaskSpec {
+    if !launch.command.is_empty() {
+        spec.command.clone_from(&launch.command);
+    }
+    // An id may look like the slot of a job array or of a scheduled run.
+    for name in ["RIALTO_TASK_INDEX", "RIALTO_TASK_COUNT", "RIALTO_RUN_ID", "RIALTO_SCHEDULED_AT"] {
+        spec.environment.remove(name);
+    }
+    spec.environment.extend(launch.environment.clone());
+    spec.environment.insert("RIALTO_FRAMEWORK".into(), spec.task.app.name.clone());
+    spec.environment.insert("RIALTO_TASK_ID".into(), spec.task.slot.clone());
+    spec
+}
+
+impl Brain {
+    /// Whether a peer may give commands about a framework's tasks. Reports it otherwise.
+    fn accepts_commands(&mut self, from: PeerId, app: &AppId) -> bool {
+        let is_leader = from == self.cx.me() || self.may_steward(app, &from);
+        if !is_leader {
+            self.cx.report(Some(from), BadInput::Usurped);
+        }
+        is_leader
+    }
+
+    fn framework_claim(&self, app: &AppId, id: &ClaimId) -> Option<&LocalClaim> {
+        self.agent.bidder.claims.get(id).filter(|mine| mine.claim.task.app == *app && !mine.claim.state.has_ended())
+    }
+
+    fn replace_spec(&mut self, id: &ClaimId, spec: TaskSpec) {
+        self.cx.write_local(Local { key: spec_key(id), value: Some(encode(&spec)) }, Urgency::Now);
+        self.agent.bidder.set_spec(id, Arc::new(spec));
+    }
+
+    pub(in crate::brain) fn stop_framework_claims(
+        &mut self,
+        from: PeerId,
+        app: &AppId,
+        claims: &[(ClaimId, StopReason, Option<u64>)],
+    ) {
+        if !self.accepts_commands(from, app) {
+            return;
+        }
+        for (id, why, grace_ms) in claims {
+            let Some(mine) = self.framework_claim(app, id) else { continue };
+            let is_stopping = mine.claim.state == ClaimState::Stopping;
+            let differs = |(spec, grace_ms): &(&Arc<TaskSpec>, u64)| match is_stopping {
+                true => *grace_ms < spec.grace_ms,
+                false => *grace_ms != spec.grace_ms,
+            };
+            if let Some((spec, grace_ms)) = mine.spec.as_ref().zip(*grace_ms).filter(differs) {
+                self.replace_spec(id, TaskSpec { grace_ms, ..TaskSpec::clone(spec) });
+                if is_stopping {
+                    self.order_stop(id);
+                }
+            }
+            self.stop_claim(*id, *why);
+        }
+    }
+
+    /// Starts members of a complete gang, with the variables that describe it.
+    pub(in crate::brain) fn start_framework_gang(
+        &mut self,
+        from: PeerId,
+        app: &AppId,
+        members: &[(ClaimId, u32)],
+        addresses: &[String],
+    ) {
+        if !self.accepts_commands(from, app) {
+            return;
+        }
+        for (id, rank) in members {
+            let held = self.framework_claim(app, id).filter(|mine| mine.hold_until_ms.is_some());
+            let Some(mut spec) = held.and_then(|mine| mine.spec.as_deref().cloned()) else { continue };
+            let variables =
+                [("RANK", rank.to_string()), ("SIZE", addresses.len().to_string()), ("ADDRESSES", addresses.join(","))];
+            spec.environment.extend(variables.map(|(name, value)| (format!("RIALTO_GANG_{name}"), value)));
+            self.replace_spec(id, spec);
+            self.start_gang(*id);
+        }
+    }
+}

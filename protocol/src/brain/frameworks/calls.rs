@@ -1,0 +1,314 @@
+//! Forwards this peer's framework calls to their leaders, and answers the calls that arrive at a leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::log::Deferred;
+use crate::base::codec::encode;
+use crate::base::ids::{AppId, PeerId};
+use crate::brain::Brain;
+use crate::effect::{Effect, Reply, RequestError};
+use crate::framework::limits::{CALL_BYTES_MAX, FRAMEWORKS_MAX};
+use crate::framework::{Admitted, Call, Caller, Op, Outcome, Refusal, Table};
+use crate::ledger::Edit;
+use crate::ledger::budget::CHANGED_BYTES_MAX;
+use crate::model::access::Scope;
+use crate::model::app::is_dns_label;
+use crate::model::{AppSpec, ServiceSpec};
+use crate::wire::PROTOCOL_SAFETY;
+use crate::wire::framework::Body;
+
+/// Interval at which an unanswered call is repeated, in ms.
+const RESEND_MS: u64 = 500;
+/// How long a call is repeated, in ms. It covers the detection of a dead leader and its succession.
+const CALL_MS: u64 = 20_000;
+/// How long a result waits for this peer's table to include the call, in ms.
+const VISIBLE_MS: u64 = 2_000;
+/// The maximum number and total size of the calls of one namespace that wait at this peer.
+const WAITING_MAX: usize = 512;
+const WAITING_BYTES_MAX: usize = 16 << 20;
+/// Minimum interval between reports of a contact to the leader, in ms.
+const TOUCH_MS: u64 = 300;
+
+/// A call from a client of this peer.
+#[derive(Debug)]
+struct Waiting {
+    request: u64,
+    app: AppId,
+    by: Scope,
+    call: Arc<Call>,
+    bytes: usize,
+    /// The peer that got the call last.
+    leader: Option<PeerId>,
+    again_ms: u64,
+    until_ms: u64,
+    /// The leader's result, with the stream and the segment that include the call.
+    result: Option<(Outcome, (u32, u64))>,
+}
+
+/// The calls that wait for their results.
+#[derive(Debug, Default)]
+pub(super) struct Calls {
+    waiting: BTreeMap<u64, Waiting>,
+    /// No call is due before this monotonic time, in ms.
+    due_ms: Option<u64>,
+}
+
+impl Calls {
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.due_ms
+    }
+}
+
+fn refusal_of(error: RequestError) -> Refusal {
+    match error {
+        RequestError::NotFound(what) => Refusal::NotFound(what),
+        RequestError::Invalid(message) => Refusal::Invalid(message),
+        RequestError::Denied(message) => Refusal::Denied(message),
+        RequestError::Busy => Refusal::Busy(error.to_string()),
+    }
+}
+
+impl Brain {
+    /// Handles a client's call.
+    pub(in crate::brain) fn call_framework(&mut self, request: u64, by: &Scope, name: &str, call: Call) {
+        let app = AppId::of_framework(&by.namespace, name);
+        if call == Call::Touch {
+            let outcome = self.touch(&app);
+            return self.reply(request, outcome);
+        }
+        let bytes = encode(&call).len();
+        if let Err(refusal) = self.check_call(&app, &call, bytes) {
+            return self.reply(request, Outcome::Refused(refusal));
+        }
+        self.note_contact(&app);
+        let (id, now) = (self.cx.draw(), self.cx.now().ms);
+        let (by, call, until_ms) = (by.clone(), Arc::new(call), now + CALL_MS);
+        let waiting = Waiting { request, app, by, call, bytes, leader: None, again_ms: now, until_ms, result: None };
+        self.frameworks.calls.waiting.insert(id, waiting);
+        self.forward_call(id);
+    }
+
+    fn reply(&mut self, request: u64, outcome: Outcome) {
+        self.cx.emit(Effect::Reply { request, reply: Ok(Reply::Framework(outcome)) });
+    }
+
+    fn touch(&mut self, app: &AppId) -> Outcome {
+        let Some(epoch) = self.state.table(app).filter(|table| table.is_open()).map(Table::epoch) else {
+            return Outcome::Refused(Refusal::NotFound(format!("framework {}", app.name)));
+        };
+        if self.frameworks.contacts.get(app).is_none_or(|contact_ms| contact_ms + TOUCH_MS <= self.cx.now().ms) {
+            self.note_contact(app);
+            self.steward_of(app).into_iter().for_each(|leader| self.send_about(leader, app, Body::Touch));
+        }
+        Outcome::Accepted { epoch, created: 0, workers: Vec::new() }
+    }
+
+    /// Makes the checks that need no leader.
+    fn check_call(&mut self, app: &AppId, call: &Call, bytes: usize) -> Result<(), Refusal> {
+        if !is_dns_label(&app.name) {
+            return Err(Refusal::Invalid(
+                "a framework's name must be 1 to 63 lower-case letters, digits and inner hyphens".into(),
+            ));
+        }
+        call.validate()?;
+        if bytes > CALL_BYTES_MAX {
+            return Err(Refusal::Invalid(format!("the call is larger than {} KiB; split it", CALL_BYTES_MAX >> 10)));
+        }
+        let current = self.newest_epoch(app);
+        if let Some(given) = call.epoch().filter(|given| *given < current) {
+            let is_open = self.state.table(app).is_some_and(Table::is_open);
+            let gone = || Refusal::NotFound(format!("framework {}", app.name));
+            return Err(if is_open { Refusal::StaleEpoch { given, current } } else { gone() });
+        }
+        let others = self.frameworks.calls.waiting.values().filter(|one| one.app.namespace == app.namespace);
+        let (count, all_bytes) = others.fold((0, bytes), |(count, all), one| (count + 1, all + one.bytes));
+        if count >= WAITING_MAX || all_bytes > WAITING_BYTES_MAX {
+            return Err(refusal_of(RequestError::Busy));
+        }
+        if matches!(call, Call::Open { epoch: None, .. }) {
+            self.check_opening(app)?;
+            self.require_protocol(PROTOCOL_SAFETY, "the framework API").map_err(refusal_of)?;
+        }
+        Ok(())
+    }
+
+    /// The highest epoch in any stream of a framework.
+    pub(crate) fn newest_epoch(&self, app: &AppId) -> u64 {
+        let tables = self.state.journals().get(app).into_iter().flat_map(|journal| journal.tables());
+        tables.map(|(_, table)| table.epoch()).max().unwrap_or(0)
+    }
+
+    fn check_opening(&self, app: &AppId) -> Result<(), Refusal> {
+        let is_open = |app: &AppId| self.state.table(app).is_some_and(Table::is_open);
+        if is_open(app) {
+            return Ok(());
+        }
+        self.existing_namespace(&app.namespace).map_err(refusal_of)?;
+        if self.state.app_named(&app.namespace, &app.name).is_some() {
+            return Err(Refusal::Conflict(format!("an app is named {}; give the framework another name", app.name)));
+        }
+        let open = self.state.journals().keys().filter(|other| other.namespace == app.namespace && is_open(other));
+        if open.count() >= FRAMEWORKS_MAX {
+            return Err(Refusal::Busy(format!(
+                "a namespace can have {FRAMEWORKS_MAX} open frameworks; remove one with `rialto framework rm`"
+            )));
+        }
+        Ok(())
+    }
+
+    fn forward_call(&mut self, id: u64) {
+        let leader = self.frameworks.calls.waiting.get(&id).and_then(|waiting| self.steward_of(&waiting.app));
+        let again_ms = self.cx.now().ms + RESEND_MS;
+        let Calls { waiting, due_ms } = &mut self.frameworks.calls;
+        let Some(waiting) = waiting.get_mut(&id) else { return };
+        (waiting.leader, waiting.again_ms) = (leader, again_ms);
+        *due_ms = Some(due_ms.map_or(again_ms, |due_ms| due_ms.min(again_ms)));
+        let (app, body) = (waiting.app.clone(), Body::Call { id, by: waiting.by.clone(), call: waiting.call.clone() });
+        leader.into_iter().for_each(move |leader| self.send_about(leader, &app, body.clone()));
+    }
+
+    pub(super) fn handle_result(&mut self, id: u64, outcome: Outcome, position: Option<(u32, u64)>) {
+        let now = self.cx.now().ms;
+        let Some(waiting) = self.frameworks.calls.waiting.get(&id) else { return };
+        match position.filter(|position| !self.includes(&waiting.app, *position)) {
+            Some(position) => {
+                if let Some(waiting) = self.frameworks.calls.waiting.get_mut(&id).filter(|one| one.result.is_none()) {
+                    (waiting.result, waiting.until_ms) = (Some((outcome, position)), now + VISIBLE_MS);
+                }
+            }
+            None => self.finish_call(id, outcome),
+        }
+    }
+
+    fn finish_call(&mut self, id: u64, outcome: Outcome) {
+        if let Some(waiting) = self.frameworks.calls.waiting.remove(&id) {
+            self.reply(waiting.request, outcome);
+        }
+    }
+
+    /// Whether this peer's table includes a segment of a stream.
+    fn includes(&self, app: &AppId, (stream, segment): (u32, u64)) -> bool {
+        let Some((head, table)) = self.state.journals().get(app).and_then(|journal| journal.head()) else {
+            return false;
+        };
+        let earlier = || table.header().ancestors.get(&stream).map_or(0, |ancestor| ancestor.segment);
+        segment <= if table.header().stream == stream { head.applied } else { earlier() }
+    }
+
+    /// Replies to the calls that have become visible or timed out, and repeats the others when that is due.
+    pub(super) fn calls_tick(&mut self, has_changes: bool) {
+        let now = self.cx.now().ms;
+        if !has_changes && self.frameworks.calls.due_ms.is_none_or(|due_ms| now < due_ms) {
+            return;
+        }
+        let (mut finished, mut repeated) = (Vec::new(), Vec::new());
+        for (id, waiting) in &self.frameworks.calls.waiting {
+            let is_late = waiting.until_ms <= now;
+            match &waiting.result {
+                Some((outcome, position)) if is_late || self.includes(&waiting.app, *position) => {
+                    finished.push((*id, outcome.clone()));
+                }
+                Some(_) => {}
+                None if is_late => finished.push((*id, Outcome::Refused(Refusal::TimedOut))),
+                None if waiting.again_ms <= now || waiting.leader != self.steward_of(&waiting.app) => {
+                    repeated.push(*id)
+                }
+                None => {}
+            }
+        }
+        finished.into_iter().for_each(|(id, outcome)| self.finish_call(id, outcome));
+        repeated.into_iter().for_each(|id| self.forward_call(id));
+        let due = |one: &Waiting| if one.result.is_some() { one.until_ms } else { one.again_ms.min(one.until_ms) };
+        self.frameworks.calls.due_ms = self.frameworks.calls.waiting.values().map(due).min();
+    }
+
+    /// Handles a forwarded call. A peer that does not lead the framework yet stays silent, and the sender repeats it.
+    pub(super) fn handle_call(&mut self, from: PeerId, app: &AppId, id: u64, by: &Scope, call: &Call) {
+        self.note_contact(app);
+        if self.steward_of(app) != Some(self.cx.me()) || by.namespace != app.namespace || call.validate().is_err() {
+            return;
+        }
+        if !self.frameworks.leaders.contains_key(app) {
+            let opens = matches!(call, Call::Open { epoch: None, .. });
+            if !opens && !self.state.table(app).is_some_and(Table::is_open) && !self.is_unsettled(app) {
+                let outcome = Outcome::Refused(Refusal::NotFound(format!("framework {}", app.name)));
+                return self.send_about(from, app, Body::Result { id, outcome, position: None });
+            }
+            if !opens || !self.lead_for_opening(app) {
+                return;
+            }
+        }
+        // The epoch may be in a stream that is not merged yet.
+        let Some(table) = self.state.table(app) else { return };
+        if call.epoch().is_some_and(|given| given > table.epoch()) && self.newest_epoch(app) > table.epoch() {
+            return;
+        }
+        let outcome = match table.header().calls.contains(&id) {
+            true if matches!(call, Call::Open { epoch: None, .. }) && table.session().call != id => {
+                Err(Refusal::Conflict("another process has taken the framework over in the meantime".into()))
+            }
+            true => Ok(0),
+            false => self.perform_call(app, id, by, call),
+        };
+        self.note_contact(app);
+        let Some(table) = self.state.table(app) else { return };
+        let outcome = outcome.map(|created| {
+            let workers = if let Call::Group { name, .. } = call { table.workers(name) } else { Vec::new() };
+            let workers = workers.into_iter().map(|(_, task)| task.id.clone()).collect();
+            Outcome::Accepted { epoch: table.epoch(), created, workers }
+        });
+        // A refusal waits too. It may rest on operations that are lost with this leader.
+        self.defer(app, Deferred::Result { to: from, id, outcome: outcome.unwrap_or_else(Outcome::Refused) });
+    }
+
+    /// Appends a call to the journal. Returns the number of new tasks.
+    fn perform_call(&mut self, app: &AppId, id: u64, by: &Scope, call: &Call) -> Result<u32, Refusal> {
+        let (wall, incarnation) = (self.majority_now().wall, self.incarnation(&app.namespace));
+        let caller = Caller { call: id, user: &by.user, leader: self.cx.me(), wall, incarnation };
+        let Some(table) = self.state.table(app) else { return Err(Refusal::TimedOut) };
+        let Admitted { ops, templates, created } = table.admit(&app.name, call, caller)?;
+        let given = if let Call::Open { priority, .. } = call { *priority } else { None };
+        let priority = given.or(table.session().priority);
+        let service = |(name, template): (String, Arc<ServiceSpec>)| {
+            (name, ServiceSpec { priority: priority.unwrap_or(template.priority), ..ServiceSpec::clone(&template) })
+        };
+        let services: BTreeMap<_, _> = templates.into_iter().map(service).collect();
+        if created > 0 || !services.is_empty() {
+            self.check_write_budget()?;
+        }
+        if !services.is_empty() {
+            let spec = AppSpec { services, single_run: false };
+            self.check_policy(by, app, &Edit::Spec(spec)).map_err(refusal_of)?;
+        }
+        if ops.is_empty() {
+            return Ok(0);
+        }
+        let stops = ops.iter().any(|op| matches!(op, Op::Kill(..) | Op::Session(_)));
+        self.append(app, ops.into_iter().chain([Op::Call(id)]));
+        match call {
+            Call::Open { epoch: None, .. } => self.note_framework(app, format!("{} opened it", by.user)),
+            Call::Close { .. } => self.note_framework(app, format!("{} closed it", by.user)),
+            _ => {}
+        }
+        if stops {
+            self.request_sweep(app);
+        }
+        Ok(created)
+    }
+
+    pub(super) fn note_framework(&mut self, app: &AppId, text: String) {
+        self.note_in(&app.namespace, "framework", app.name.clone(), format!("framework {}: {text}", app.name));
+    }
+
+    /// Refuses new work while this peer writes faster, or holds more, than other peers accept from it.
+    fn check_write_budget(&self) -> Result<(), Refusal> {
+        let held = self.state.ledger().owner(&self.cx.me()).map_or(0, |own| own.bytes);
+        if held > CHANGED_BYTES_MAX / 2 || self.frameworks.budget.is_spent(self.cx.now().ms) {
+            return Err(Refusal::Busy(
+                "the framework's leader has reached its write limit; wait a moment, then try again".into(),
+            ));
+        }
+        Ok(())
+    }
+}

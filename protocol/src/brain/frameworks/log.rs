@@ -1,0 +1,377 @@
+//! A leader's write path: applies operations, writes them as segments, and has a second peer confirm them.
+//!
+//! The operations of one commit form a batch. Results, awards and the start of gangs wait until their batch is
+//! confirmed. A peer confirms only the head stream, so a leader that has been replaced can no longer act. A leader
+//! without any live neighbour confirms its batches itself.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use serde_bytes::ByteBuf;
+
+use crate::base::codec::encode;
+use crate::base::ids::{AppId, BidId, PeerId};
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::Brain;
+use crate::brain::context::Urgency;
+use crate::framework::{Confirmed, Op, Outcome, Segment, record_key};
+use crate::ledger::budget::{BURST_BYTES, RATE_BYTES};
+use crate::ledger::record::{Kind, RecordKey};
+use crate::membership::State;
+use crate::wire::Message;
+use crate::wire::framework::Body;
+
+/// The size of a segment's operations, unless one alone is larger. Such a segment fits in a frame.
+const SEGMENT_BYTES: usize = 12 << 10;
+/// The overhead of a segment, in bytes.
+const SEGMENT_OVERHEAD: usize = 320;
+/// A checkpoint follows once the later segments exceed this size, and this multiple of the last checkpoint.
+const LOG_BYTES_MIN: usize = 512 << 10;
+const LOG_FACTOR: usize = 3;
+/// Interval at which a confirmation is requested again, in ms.
+const RETRY_MS: u64 = 200;
+/// The number of segments that a request for confirmation carries. Gossip delivers the others.
+const CARRIED_MAX: usize = 2;
+/// Marks the tokens of those requests.
+const TOKEN_MARK: u64 = 1 << 63;
+/// The maximum number of actions that wait for a confirmation. Further results are dropped, and their calls repeated.
+const DEFERRED_MAX: usize = 8_192;
+/// How long obsolete segments are kept for the reuse of their keys, in ms.
+const OBSOLETE_MS: u64 = 600_000;
+
+/// An action that waits for a confirmation.
+#[derive(Debug)]
+pub(super) enum Deferred {
+    Result { to: PeerId, id: u64, outcome: Outcome },
+    Award(BidId),
+    Send(PeerId, Body),
+}
+
+/// The segments of one commit.
+#[derive(Debug)]
+struct Batch {
+    number: u64,
+    last_segment: u64,
+    /// The keys of its last segments.
+    keys: Vec<RecordKey>,
+    reaches: Confirmed,
+    /// The first segment of the checkpoint that it holds.
+    checkpoint: Option<u64>,
+    /// Whether it was written as confirmed, because no other peer was live.
+    is_alone: bool,
+    is_durable: bool,
+}
+
+/// The state of the stream that this peer writes.
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    pub stream: u32,
+    /// The encoded operations of the next batch.
+    ops: Vec<ByteBuf>,
+    /// Whether the next batch is written even without operations.
+    is_forced: bool,
+    needs_checkpoint: bool,
+    /// The number of the last batch.
+    batches: u64,
+    unconfirmed: VecDeque<Batch>,
+    /// Each action with the batch that it waits for.
+    deferred: VecDeque<(u64, Deferred)>,
+    /// The last confirmed segment.
+    confirmed_segment: u64,
+    /// The confirmed number of submissions that the records state.
+    published: u32,
+    bytes: usize,
+    checkpoint_bytes: usize,
+    /// The indexes of this peer's obsolete records, and the monotonic time since when they are, in ms.
+    obsolete: Vec<u32>,
+    obsolete_ms: u64,
+    next_index: u32,
+    retry_ms: Option<u64>,
+}
+
+impl Log {
+    /// Begins a stream with a checkpoint. Its records get the indexes from `next_index`.
+    pub(super) fn new(stream: u32, next_index: u32) -> Self {
+        Self { stream, next_index, needs_checkpoint: true, ..Self::default() }
+    }
+
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.retry_ms
+    }
+
+    pub(super) fn is_due(&self, now_ms: u64) -> bool {
+        self.retry_ms.is_some_and(|retry_ms| retry_ms <= now_ms)
+    }
+
+    fn has_batch(&self) -> bool {
+        !self.ops.is_empty() || self.is_forced || self.needs_checkpoint
+    }
+
+    /// Whether everything so far is confirmed.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.ops.is_empty() && !self.needs_checkpoint && self.unconfirmed.is_empty()
+    }
+
+    /// Whether another peer has the last checkpoint, and so all that this stream has taken over from others.
+    pub(super) fn has_confirmed(&self) -> bool {
+        !self.needs_checkpoint && self.unconfirmed.iter().all(|batch| batch.checkpoint.is_none())
+    }
+
+    fn token(&self, batch: u64) -> u64 {
+        TOKEN_MARK | u64::from(self.stream) << 31 | batch & 0x7fff_ffff
+    }
+}
+
+/// This peer's allowance for journals, as the monotonic time in µs at which it is whole again. It leaves a part of the
+/// write budget to the peer's other records.
+#[derive(Debug, Default)]
+pub(super) struct Budget(u64);
+
+impl Budget {
+    const BYTES_PER_S: u64 = RATE_BYTES / 8 * 5;
+
+    fn spend(&mut self, now_ms: u64, bytes: usize) {
+        self.0 = self.0.max(now_ms * 1_000) + bytes as u64 * 1_000_000 / Self::BYTES_PER_S;
+    }
+
+    pub(super) fn is_spent(&self, now_ms: u64) -> bool {
+        self.0.saturating_sub(now_ms * 1_000) > BURST_BYTES / 2 * 1_000_000 / Self::BYTES_PER_S
+    }
+}
+
+/// Divides operations among segments. There is always at least one.
+fn cut(ops: Vec<ByteBuf>) -> Vec<Vec<ByteBuf>> {
+    let (mut all, mut last, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for op in ops {
+        if bytes + op.len() > SEGMENT_BYTES && !last.is_empty() {
+            all.push(std::mem::take(&mut last));
+            bytes = 0;
+        }
+        bytes += op.len() + 2;
+        last.push(op);
+    }
+    all.push(last);
+    all
+}
+
+impl Brain {
+    /// Applies operations to a framework that this peer leads, and queues them for the next commit.
+    pub(in crate::brain) fn append(&mut self, app: &AppId, ops: impl IntoIterator<Item = Op>) {
+        let wall = self.majority_now().wall;
+        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
+        let stream = self.state.journal_mut(app).stream_mut(log.stream);
+        let Some(table) = stream.and_then(|stream| stream.table.as_mut()) else { return };
+        let time = (table.header().time != wall).then_some(Op::Time(wall));
+        for op in time.into_iter().chain(ops) {
+            log.ops.push(ByteBuf::from(encode(&op)));
+            table.apply(op);
+        }
+        self.cx.promise_write(Urgency::Now);
+        self.table_changed(app);
+    }
+
+    /// Has the next commit write the whole table, which was changed without operations.
+    pub(super) fn request_checkpoint(&mut self, app: &AppId) {
+        self.frameworks.leaders.get_mut(app).into_iter().for_each(|leader| leader.log.needs_checkpoint = true);
+        self.cx.promise_write(Urgency::Now);
+        self.table_changed(app);
+    }
+
+    /// Performs an action once all operations so far are confirmed.
+    pub(super) fn defer(&mut self, app: &AppId, action: Deferred) {
+        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
+        if log.is_confirmed() || self.cx.has(InjectedBug::ActUnconfirmed) {
+            return self.perform_deferred(app, action);
+        }
+        if log.deferred.len() < DEFERRED_MAX || matches!(action, Deferred::Award(_)) {
+            let is_next = !log.ops.is_empty() || log.needs_checkpoint;
+            let last = log.unconfirmed.back().map_or(log.batches, |batch| batch.number);
+            log.deferred.push_back((if is_next { log.batches + 1 } else { last }, action));
+        }
+    }
+
+    /// Sends an award once its placement is confirmed.
+    pub(in crate::brain) fn defer_award(&mut self, app: &AppId, bid: BidId) {
+        self.defer(app, Deferred::Award(bid));
+    }
+
+    fn perform_deferred(&mut self, app: &AppId, action: Deferred) {
+        match action {
+            Deferred::Result { to, id, outcome } => {
+                let log = self.frameworks.leaders.get(app).map(|leader| &leader.log);
+                let position = log.map(|log| (log.stream, log.confirmed_segment));
+                self.send_about(to, app, Body::Result { id, outcome, position });
+            }
+            Deferred::Award(bid) => self.steward.send_award_now(&self.cx, &bid),
+            Deferred::Send(to, body) => self.send_about(to, app, body),
+        }
+    }
+
+    /// Writes the queued operations of all frameworks. Call it right before a flush.
+    pub(in crate::brain) fn write_journals(&mut self) {
+        let due = self.frameworks.leaders.iter().filter(|(_, leader)| leader.log.has_batch());
+        for app in due.map(|(app, _)| app.clone()).collect::<Vec<_>>() {
+            self.write_batch(&app);
+        }
+    }
+
+    /// Whether no other peer could confirm a batch. A suspected peer still might.
+    fn is_alone(&self) -> bool {
+        let is_away =
+            |peer: &PeerId| self.state.index().machines.get(peer).is_some_and(|m| m.restarting_until.is_some());
+        let members = self.cluster.members();
+        members.live().all(|peer| peer == self.cx.me() || is_away(&peer) && members.state(&peer) == State::Alive)
+    }
+
+    fn write_batch(&mut self, app: &AppId) {
+        let (me, now, is_alone) = (self.cx.me(), self.cx.now().ms, self.is_alone());
+        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
+        let journal = self.state.journal_mut(app);
+        let Some(stream) = journal.stream_mut(log.stream) else { return };
+        let Some(table) = &stream.table else { return };
+        let reaches = Confirmed { submitted: table.header().submitted, event: table.last_event() };
+        let is_checkpoint = log.needs_checkpoint || log.bytes > LOG_BYTES_MIN.max(LOG_FACTOR * log.checkpoint_bytes);
+        let mut ops = std::mem::take(&mut log.ops);
+        // A batch that only publishes the confirmed position needs no confirmation itself.
+        let is_awaited = is_checkpoint || !ops.is_empty() || !log.unconfirmed.is_empty();
+        if is_checkpoint {
+            ops = table.checkpoint().iter().map(|op| ByteBuf::from(encode(op))).collect();
+        }
+        let segments = cut(ops);
+        let (first, last) = (stream.applied + 1, stream.applied + segments.len() as u64);
+        let (term, confirmed) = (stream.term, if is_alone { reaches } else { stream.confirmed });
+        stream.applied = last;
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        for (number, ops) in (first..).zip(segments) {
+            let checkpoint = is_checkpoint.then_some((first, last));
+            let value = encode(&Segment { stream: log.stream, term, number, confirmed, checkpoint, ops });
+            let index = log.obsolete.pop().unwrap_or_else(|| {
+                log.next_index += 1;
+                log.next_index - 1
+            });
+            let key = record_key(app, index);
+            bytes += value.len() + SEGMENT_OVERHEAD;
+            journal.track(me, index, Some((log.stream, number)));
+            self.cx.write(Kind::JOURNAL, &key, Some(value), Urgency::Now);
+            keys.push(RecordKey { kind: Kind::JOURNAL, id: key.into() });
+        }
+        self.frameworks.budget.spend(now, bytes);
+        (log.bytes, log.checkpoint_bytes) =
+            if is_checkpoint { (0, bytes) } else { (log.bytes + bytes, log.checkpoint_bytes) };
+        (log.is_forced, log.needs_checkpoint, log.published) = (false, false, confirmed.submitted);
+        log.batches += 1;
+        if is_awaited {
+            keys.drain(..keys.len().saturating_sub(CARRIED_MAX));
+            let (number, checkpoint) = (log.batches, is_checkpoint.then_some(first));
+            let batch = Batch { number, last_segment: last, keys, reaches, checkpoint, is_alone, is_durable: false };
+            log.unconfirmed.push_back(batch);
+        }
+    }
+
+    /// Handles a durable commit, which holds every batch that has been written.
+    pub(in crate::brain) fn journals_committed(&mut self) {
+        let mut apps = Vec::new();
+        for (app, leader) in &mut self.frameworks.leaders {
+            if let Some(batch) = leader.log.unconfirmed.back_mut().filter(|batch| !batch.is_durable) {
+                batch.is_durable = true;
+                apps.push(app.clone());
+            }
+        }
+        apps.iter().for_each(|app| self.request_confirmation(app));
+    }
+
+    /// Asks two peers to confirm the last durable batch, which confirms all earlier ones too.
+    fn request_confirmation(&mut self, app: &AppId) {
+        let (me, keepers) = (self.cx.me(), self.copy_holders());
+        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
+        log.retry_ms = None;
+        let Some(batch) = log.unconfirmed.iter().rfind(|batch| batch.is_durable) else { return };
+        let (number, token) = (batch.number, log.token(batch.number));
+        if batch.is_alone {
+            return self.confirm_batches(app, number);
+        }
+        let records: Vec<Arc<_>> =
+            batch.keys.iter().filter_map(|key| self.state.ledger().get(&me, key)).cloned().collect();
+        log.retry_ms = Some(self.cx.now().ms + RETRY_MS);
+        for keeper in keepers.into_iter().filter(|_| !records.is_empty()) {
+            self.cx.send(keeper, Message::Keep { token, records: records.clone() });
+        }
+    }
+
+    pub(super) fn retry_confirmation(&mut self, app: &AppId) {
+        let now = self.cx.now().ms;
+        if !self.frameworks.leaders.get(app).is_some_and(|leader| leader.log.is_due(now)) {
+            return;
+        }
+        self.request_confirmation(app);
+        if self.is_alone() {
+            self.force_batch(app, Urgency::Now);
+        }
+    }
+
+    fn force_batch(&mut self, app: &AppId, urgency: Urgency) {
+        self.frameworks.leaders.get_mut(app).into_iter().for_each(|leader| leader.log.is_forced = true);
+        self.cx.promise_write(urgency);
+    }
+
+    /// Handles another peer's response to a request for confirmation. Returns `false` if the token is not of one.
+    pub(in crate::brain) fn handle_confirmation(&mut self, token: u64, is_applied: bool) -> bool {
+        let batch = self.frameworks.leaders.iter().find_map(|(app, super::Leader { log, .. })| {
+            let batch = log.unconfirmed.iter().find(|batch| batch.is_durable && log.token(batch.number) == token)?;
+            Some((app.clone(), batch.number))
+        });
+        batch.filter(|_| is_applied).into_iter().for_each(|(app, number)| self.confirm_batches(&app, number));
+        token & TOKEN_MARK != 0
+    }
+
+    /// Marks the batches up to `number` as confirmed, and performs the actions that waited for them.
+    fn confirm_batches(&mut self, app: &AppId, number: u64) {
+        let (me, now) = (self.cx.me(), self.cx.now().ms);
+        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
+        let journal = self.state.journal_mut(app);
+        let mut reached = None;
+        while log.unconfirmed.front().is_some_and(|batch| batch.number <= number)
+            && let Some(batch) = log.unconfirmed.pop_front()
+        {
+            (log.confirmed_segment, reached) = (batch.last_segment, Some(batch.reaches));
+            if let Some(first) = batch.checkpoint {
+                let old = journal.records_of(me).rev().filter(|(_, id, segment)| *id == log.stream && *segment < first);
+                (log.obsolete, log.obsolete_ms) = (old.map(|(index, ..)| index).collect(), now);
+            }
+        }
+        let (Some(reached), Some(stream)) = (reached, journal.stream_mut(log.stream)) else { return };
+        stream.confirmed = reached;
+        if log.unconfirmed.iter().all(|batch| !batch.is_durable) {
+            log.retry_ms = None;
+        }
+        let ready = log.deferred.iter().take_while(|(batch, _)| *batch <= number).count();
+        let actions: Vec<_> = log.deferred.drain(..ready).collect();
+        if log.published < reached.submitted {
+            self.force_batch(app, Urgency::Ordinary);
+        }
+        actions.into_iter().for_each(|(_, action)| self.perform_deferred(app, action));
+        self.dirty.notify_app(app.clone());
+    }
+
+    /// Writes the rest of a stream that ends, with its last confirmed position.
+    pub(super) fn end_stream(&mut self, app: &AppId) {
+        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
+        let stream = self.state.journals().get(app).and_then(|journal| journal.streams().get(&log.stream));
+        let is_unpublished = stream.is_some_and(|stream| log.published < stream.confirmed.submitted);
+        // The table has the queued operations, so they are written too. It must equal that of the other peers.
+        if is_unpublished || log.has_batch() {
+            self.write_batch(app);
+        }
+    }
+
+    /// Deletes the obsolete segments whose keys were not needed again. `at_once` skips the wait for that.
+    pub(super) fn delete_obsolete_segments(&mut self, app: &AppId, at_once: bool) {
+        let now = self.cx.now().ms;
+        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
+        if at_once || log.obsolete_ms + OBSOLETE_MS <= now {
+            for index in std::mem::take(&mut log.obsolete) {
+                self.write_and_read(Kind::JOURNAL, &record_key(app, index), None, Urgency::Ordinary);
+            }
+        }
+    }
+}
