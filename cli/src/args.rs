@@ -8,6 +8,7 @@ mod apps;
 mod backup;
 mod containers;
 mod contexts;
+mod frameworks;
 mod help;
 mod images;
 mod inspect;
@@ -35,6 +36,7 @@ pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Until, Wait};
 pub use backup::Backup;
 pub use containers::{Attach, Cp, Exec, Port, Stats};
 pub use contexts::{ConnectOptions, Context};
+pub use frameworks::Framework;
 pub use help::parse;
 pub use images::Image;
 pub use inspect::{App, Inspect, InspectKind};
@@ -115,6 +117,8 @@ pub enum CliCommand {
     Rollout(Rollout),
     #[command(subcommand)]
     Job(Job),
+    #[command(subcommand)]
+    Framework(Framework),
     Status(Status),
     Usage(Usage),
     Explain(Explain),

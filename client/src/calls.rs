@@ -4,6 +4,7 @@ mod apps;
 mod cluster;
 mod events;
 mod files;
+mod frameworks;
 mod images;
 mod locks;
 mod rights;
@@ -11,6 +12,7 @@ mod secrets;
 mod tasks;
 mod volumes;
 
+pub use frameworks::EventRange;
 pub use images::Naming;
 pub use tasks::{Part, Wait};
 

@@ -20,6 +20,7 @@ mod calls;
 mod context;
 mod endpoint;
 mod error;
+mod idle;
 mod invitations;
 mod lines;
 mod namespace;
@@ -33,7 +34,7 @@ mod transport;
 use rialto_protocol::base::ids::ChangeId;
 
 pub use backup::BackupDownload;
-pub use calls::{Naming, Part, Wait};
+pub use calls::{EventRange, Naming, Part, Wait};
 pub use context::{BadContext, Context};
 pub use endpoint::{BadEndpoint, Endpoint};
 pub use error::{Error, Tried};

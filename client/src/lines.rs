@@ -34,7 +34,7 @@ impl<T: DeserializeOwned> Lines<T> {
     /// # Errors
     ///
     /// [`Error::BrokeOff`] if the stream was interrupted, [`Error::Unreadable`] if a line cannot be parsed, and
-    /// [`Error::Refused`] if the peer ended the stream because the token is no longer valid.
+    /// [`Error::Refused`] if the peer ended the stream with an error, such as a revoked token.
     pub async fn next(&mut self) -> Result<Option<T>, Error> {
         loop {
             while let Some(at) = self.unread[self.searched..].iter().position(|byte| *byte == b'\n') {
@@ -71,13 +71,15 @@ impl<T: DeserializeOwned> Lines<T> {
     }
 
     fn value(&self, line: &[u8]) -> Result<T, Error> {
+        let value = serde_json::from_slice(line);
+        // A log continues after most errors, and has them among its values.
         if line.starts_with(br#"{"failed":"#)
             && let Ok(LogLine::Failed(error)) = serde_json::from_slice(line)
-            && error.code == ErrorCode::Unauthorized
+            && (error.code == ErrorCode::Unauthorized || value.is_err())
         {
             return Err(Error::Refused(error));
         }
-        serde_json::from_slice(line).map_err(|error| self.unreadable(&error.to_string()))
+        value.map_err(|error| self.unreadable(&error.to_string()))
     }
 
     fn unreadable(&self, why: &str) -> Error {

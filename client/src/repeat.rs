@@ -25,6 +25,8 @@ impl Call {
                 | ["secrets", _, "compare"]
                 | ["images", _, "pull"]
                 | ["machines", _, "drain" | "undrain"]
+                | ["frameworks", _, "tasks" | "ack"]
+                | ["frameworks", _, "tasks", _]
                 | ["backup"]
         );
         self.method == Method::GET || self.method == Method::PUT || has_key || is_idempotent_action

@@ -21,6 +21,7 @@ use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
+use crate::idle::IdleConnections;
 use crate::namespace::Selected;
 use crate::{Endpoint, Error, Lines, Tried, Trust};
 
@@ -47,6 +48,8 @@ pub(crate) struct Call {
     pub response_timeout: Duration,
     /// The protocol to upgrade the connection to.
     pub upgrade: Option<&'static str>,
+    /// Whether the call shares connections with other such calls.
+    pub reuses_connections: bool,
 }
 
 impl Call {
@@ -56,13 +59,14 @@ impl Call {
 
     /// Creates a request without a body.
     pub fn bare(method: Method, path: impl Into<String>) -> Self {
-        Self { method, path: path.into(), body: None, response_timeout: RESPONSE_TIMEOUT, upgrade: None }
+        let (path, response_timeout) = (path.into(), RESPONSE_TIMEOUT);
+        Self { method, path, body: None, response_timeout, upgrade: None, reuses_connections: false }
     }
 
     pub fn with(method: Method, path: impl Into<String>, body: &impl serde::Serialize) -> Self {
         // API types have only string keys and finite numbers, so serialization cannot fail.
         let body = serde_json::to_vec(body).unwrap_or_default();
-        Self { method, path: path.into(), body: Some(body.into()), response_timeout: RESPONSE_TIMEOUT, upgrade: None }
+        Self { body: Some(body.into()), ..Self::bare(method, path) }
     }
 
     /// Extends the timeout by the time that the peer is expected to take.
@@ -82,6 +86,7 @@ pub struct Client {
     trust: Option<Trust>,
     /// The index of the endpoint to try first.
     first: Arc<AtomicUsize>,
+    idle: Arc<IdleConnections>,
 }
 
 impl Client {
@@ -94,6 +99,7 @@ impl Client {
             token: token.map(Into::into),
             trust: None,
             first: Arc::default(),
+            idle: Arc::default(),
         }
     }
 
@@ -180,7 +186,11 @@ impl Client {
         let mut tried = Vec::new();
         let mut failed = None;
         for (index, endpoint) in self.candidates() {
-            let mut connection = match self.connect(index, endpoint).await {
+            let connected = match call.reuses_connections.then(|| self.idle.take(index)).flatten() {
+                Some(connection) => Ok(connection),
+                None => self.connect(index, endpoint).await,
+            };
+            let mut connection = match connected {
                 Ok(connection) => connection,
                 Err(why) => {
                     tried.push(why);
@@ -201,7 +211,11 @@ impl Client {
                 request.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("upgrade"));
                 request.headers_mut().insert(header::UPGRADE, header::HeaderValue::from_static(protocol));
             }
-            match timeout(call.response_timeout, connection.send_request(request)).await {
+            let sent = timeout(call.response_timeout, connection.send_request(request)).await;
+            if call.reuses_connections && matches!(sent, Ok(Ok(_))) {
+                self.idle.keep(index, connection);
+            }
+            match sent {
                 Ok(Ok(response)) => match refused_or(&peer, response).await {
                     // The peer is shutting down or overloaded. Try the next one.
                     Err(error) if error.code() == Some(ErrorCode::Busy) => {

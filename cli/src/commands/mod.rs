@@ -20,6 +20,7 @@ mod events;
 mod exec;
 mod explain;
 mod foresee;
+mod framework;
 mod history;
 mod ids;
 mod image;
@@ -112,6 +113,7 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Rollback(rollback) => rollback::rollback(&client, out, rollback).await?,
         CliCommand::Rollout(rollout) => rollout::rollout(&client, out, rollout).await?,
         CliCommand::Job(job) => rollout::job(&client, out, job).await?,
+        CliCommand::Framework(action) => framework::framework(&client, out, action).await?,
         CliCommand::Ps(ps) => ps::ps(&client, out, ps).await?,
         CliCommand::App(app) => app::app(&client, out, app).await?,
         CliCommand::Inspect(inspect) => inspect::inspect(&client, out, inspect).await?,

@@ -8,7 +8,7 @@ use rialto_protocol::api::{Envelope, ErrorCode, TaskRow, Tasks};
 use rialto_protocol::model::ports::numbers_text;
 use serde_json::json;
 
-use super::watch;
+use super::{framework, watch};
 use crate::args::Ps;
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
@@ -64,7 +64,7 @@ async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
             None => report("no tasks yet; start one with `rialto run host true` or `rialto deploy`"),
             // Report a missing app or service rather than an empty list.
             Some(name) => {
-                name.check(&client.app(name.app).await?.data)?;
+                framework::check_name(client, name).await?;
                 if name.slot.is_some() {
                     let failure = Failure::new(Exit::NotFound, format!("task {} not found", name.whole));
                     return Err(failure.hint(format!("list the tasks with `rialto ps {}`", name.app)));

@@ -35,7 +35,7 @@ pub async fn stats(client: &Client, out: Output, stats: args::Stats) -> Result<(
     };
     let mut before = sample().await?;
     if let (true, Some(app)) = (before.stats.is_empty(), app) {
-        client.app(app).await?;
+        super::framework::check_name(client, crate::name::Name::of(app)).await?;
     }
     if stats.no_stream && before.stats.is_empty() {
         before.remarks.iter().for_each(|remark| report(one_line(remark)));

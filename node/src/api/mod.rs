@@ -20,6 +20,7 @@
 //! | `tokens` | Users' tokens |
 //! | `shared` | The handlers' access to the brain, confined to the caller's namespace |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
+//! | `frameworks` | Frameworks, their groups, named tasks and events |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
 //! | `images` | Image import, pull and transfer; registry credentials |
 //! | `files` | Copies of shipped content, and the placement of volumes before a deploy |
@@ -35,6 +36,7 @@ mod cluster;
 mod dependents;
 mod docker;
 mod files;
+mod frameworks;
 mod hard_limits;
 mod http;
 mod images;
@@ -143,6 +145,7 @@ struct Api {
     validity: Arc<Validity>,
     followers: Followers,
     docker: docker::Cache,
+    resolved_images: frameworks::ResolvedImages,
     /// Held from reading a namespace until writing it, so that concurrent changes at this peer lose nothing.
     namespace_edits: tokio::sync::Mutex<()>,
 }
@@ -221,6 +224,7 @@ pub fn router(state: State) -> Router {
         validity: validity.clone(),
         followers: Followers::default(),
         docker: docker::Cache::default(),
+        resolved_images: Default::default(),
         namespace_edits: Default::default(),
     });
     let api = Shared::new(api, Arc::new(Caller::anonymous()));

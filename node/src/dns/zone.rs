@@ -125,7 +125,7 @@ pub fn find(view: View<'_>, place: &ZoneName) -> Lookup {
     match place {
         ZoneName::Apex | ZoneName::Machines => Lookup::Empty,
         ZoneName::Nothing => Lookup::Nothing,
-        ZoneName::App(app) => there(view.app(app).is_some()),
+        ZoneName::App(app) => there(view.services_of(app).is_some()),
         ZoneName::Service { app, service } | ZoneName::Tasks { app, service } => {
             let endpoints = view.endpoints(app, service).or_else(|| view.resolve_in_app(app, service));
             endpoints.map_or(Lookup::Nothing, Lookup::Endpoints)

@@ -52,7 +52,7 @@ fn untagged(image: &str) -> &str {
 }
 
 impl View<'_> {
-    /// A deployed service counts while it has replicas, and a single run until it has ended.
+    /// A deployed service counts while it has replicas, a single run until it has ended, and a template always.
     fn active(&self, reach: Reach) -> impl Iterator<Item = Active<'_>> {
         self.services_within(reach).filter_map(|(document, name)| {
             let spec = &document.spec.services[name];
@@ -62,7 +62,7 @@ impl View<'_> {
                     claims.flatten().any(|entry| !entry.claim.state.has_ended())
                         || self.waiting(document, name).next().is_some()
                 }
-                false => spec.replicas > 0,
+                false => spec.replicas > 0 || document.app.is_framework(),
             };
             is_active.then_some(Active { app: &document.app, name, spec })
         })

@@ -35,8 +35,8 @@ impl View<'_> {
     /// The tasks that DNS lists for a service, or `None` if the service does not exist. Unhealthy tasks and tasks on
     /// suspect machines are listed only if there are no others.
     pub fn endpoints(&self, app: &str, service: &str) -> Option<Endpoints> {
-        let app = self.brain.state().app_named(self.namespace, app)?;
-        let services = &self.brain.documents().get(app)?.spec.services;
+        let document = self.document_named(app)?;
+        let (app, services) = (&document.app, &document.spec.services);
         // DNS names are case-insensitive.
         let in_any_case = || services.iter().find(|(name, _)| name.eq_ignore_ascii_case(service));
         let (name, spec) = services.get_key_value(service).or_else(in_any_case)?;

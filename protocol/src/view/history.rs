@@ -22,7 +22,7 @@ impl View<'_> {
     pub fn typed_history(&self, name: &str, all: bool) -> Option<TypedHistory> {
         let id = |generation| AppId { namespace: self.namespace.into(), name: name.into(), generation };
         let generations = self.brain.documents().range(id(0)..=id(u32::MAX));
-        let generations = generations.filter(|(app, _)| !self.brain.is_inherited(app));
+        let generations = generations.filter(|(app, _)| !app.is_framework() && !self.brain.is_inherited(app));
         // Among removed apps, a deployed app is preferred to single runs, whose generations are random.
         let gone = || generations.clone().map(|(app, _)| app).max_by_key(|app| (!app.is_drawn(), app.generation));
         let last = self.brain.state().app_named(self.namespace, name).or_else(gone)?;

@@ -14,6 +14,7 @@ mod events;
 mod exits;
 pub mod explain;
 mod frameworks;
+mod framework_tasks;
 mod hardware;
 mod health;
 pub mod history;

@@ -193,7 +193,8 @@ impl View<'_> {
         let local = self.brain.index().claims_of(&me);
         for claim in local.filter(|claim| claim.address.is_none() && !claim.state.has_ended()) {
             let app = &claim.task.app;
-            if is_selected(only, app) {
+            // A framework's tasks change too often for a file in each of them.
+            if !app.is_framework() && is_selected(only, app) {
                 let entry = found.entry(qualify(&app.namespace, &app.name));
                 let new = || AppHosts { readers: Vec::new(), hosts: self.hosts_of(app) };
                 entry.or_insert_with(new).readers.push(claim.id);

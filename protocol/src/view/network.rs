@@ -95,7 +95,9 @@ impl View<'_> {
         let mut apps: BTreeMap<String, AppNet> = BTreeMap::new();
         let wanted = |app: &&AppId| is_selected(only, app);
         let key = |app: &AppId| qualify(&app.namespace, &app.name);
-        for app in self.brain.index().claims.keys().filter(wanted) {
+        // A change to a driver's app can change the networks of its framework.
+        let has_wanted_driver = |app: &AppId| self.driver_of(app).is_some_and(|driver| is_selected(only, &driver.app));
+        for app in self.brain.index().claims.keys().filter(|app| wanted(app) || has_wanted_driver(app)) {
             self.add_members(app, apps.entry(key(app)).or_default());
         }
         for (app, document) in self.living() {

@@ -10,8 +10,18 @@ use crate::model::namespace::qualify;
 pub const INTERNAL: &str = "internal";
 
 impl View<'_> {
-    /// The cluster-wide names of a task's networks.
+    /// The cluster-wide names of a task's networks. A framework's task is also on those of its driver.
     pub(super) fn networks_of(&self, task: &TaskId) -> Vec<String> {
+        let mut networks = self.declared_networks(task);
+        for network in self.driver_of(&task.app).iter().flat_map(|driver| self.declared_networks(driver)) {
+            if !networks.contains(&network) {
+                networks.push(network);
+            }
+        }
+        networks
+    }
+
+    fn declared_networks(&self, task: &TaskId) -> Vec<String> {
         let TaskId { app, service, .. } = task;
         let spec = self.brain.documents().get(app).map(|document| &document.spec);
         let is_divided = || spec.is_some_and(|spec| spec.services.values().any(|one| one.membership.private.is_some()));

@@ -39,9 +39,9 @@ impl View<'_> {
         documents.filter(|(_, document)| !document.deleted && !document.is_empty())
     }
 
-    /// The services of the existing apps.
+    /// The services of the existing apps, and the templates of the open frameworks.
     pub(super) fn services_within(&self, reach: Reach) -> impl Iterator<Item = (&Arc<Document>, &String)> {
-        let documents = self.apps_within(reach).map(|(_, document)| document);
+        let documents = self.apps_within(reach).map(|(_, document)| document).chain(self.frameworks_within(reach));
         documents.flat_map(|document| document.spec.services.keys().map(move |name| (document, name)))
     }
 

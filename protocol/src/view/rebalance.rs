@@ -32,6 +32,7 @@ impl View<'_> {
             *place.services.entry((app, claim.task.service.clone())).or_default() += 1;
             let Some(service) = self.service_of(&claim.task) else { continue };
             if claim.state == ClaimState::Running
+                && !claim.task.app.is_framework()
                 && service.may_overlap()
                 && service.mode != Mode::Global
                 && !self.is_outdated(entry)

@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::codec::DecodeError;
+use crate::base::codec::{DecodeError, decode};
 use crate::base::ids::{ClusterId, PeerId};
-use crate::ledger::record::Stored;
+use crate::ledger::bundle::decode_bundle;
+use crate::ledger::record::{Kind, Stored};
+use crate::model::Claim;
 use crate::view::View;
 
 /// The maximum size of a snapshot.
@@ -69,6 +71,15 @@ impl Snapshot {
         let read: Self =
             cbor4ii::serde::from_slice(bytes).map_err(|error| SnapshotError::Unreadable(error.to_string()))?;
         if read.format == FORMAT { Ok(read) } else { Err(SnapshotError::Format(read.format)) }
+    }
+}
+
+/// The claims in a record of a snapshot. A record holds one claim of an app, or several of a framework.
+pub fn claims_in(stored: &Stored) -> Vec<Claim> {
+    match (stored.record.key.kind, stored.record.value.as_deref()) {
+        (Kind::CLAIM, Some(value)) => decode::<Claim>(value).into_iter().collect(),
+        (Kind::BUNDLE, Some(value)) => decode_bundle(value).unwrap_or_default(),
+        _ => Vec::new(),
     }
 }
 

@@ -9,6 +9,7 @@ use crate::api::{PortRow, TaskRow};
 use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
 use crate::base::time::rfc3339;
 use crate::brain::revision_of;
+use crate::framework::Task;
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
@@ -54,6 +55,8 @@ enum Finished<'a> {
     Claim(&'a ClaimEntry),
     /// An outcome with its app and service.
     Outcome(&'a AppId, &'a str, &'a Outcome),
+    /// A framework's task that was cancelled or lost.
+    Framework(&'a AppId, &'a Task),
 }
 
 impl<'a> Finished<'a> {
@@ -62,6 +65,7 @@ impl<'a> Finished<'a> {
         match self {
             Self::Claim(entry) => entry.claim.ended_at.unwrap_or(0),
             Self::Outcome(.., outcome) => outcome.ended_at.unwrap_or(now),
+            Self::Framework(_, task) => task.at,
         }
     }
 
@@ -72,6 +76,7 @@ impl<'a> Finished<'a> {
                 (&task.app.name, &task.service, &task.slot)
             }
             Self::Outcome(app, service, outcome) => (&app.name, service, &outcome.slot),
+            Self::Framework(app, task) => (&app.name, &task.service, &task.id),
         }
     }
 }
@@ -79,6 +84,7 @@ impl<'a> Finished<'a> {
 impl View<'_> {
     /// The rows of `rialto ps`: live tasks, pending slots and the last 100 finished tasks, sorted by task.
     pub fn tasks(&self, filter: &TaskFilter) -> Vec<TaskRow> {
+        let filter = &self.expand_filter(filter);
         let mut live = Vec::new();
         let mut finished = Vec::new();
         let mut shown: BTreeSet<(AppId, String, String)> = BTreeSet::new();
@@ -125,6 +131,12 @@ impl View<'_> {
                 }
             }
         }
+        for (app, task) in self.unlisted_tasks(filter) {
+            match task.state.is_finished() {
+                true => finished.push(Finished::Framework(app, task)),
+                false => live.push(self.unlisted_row(app, task)),
+            }
+        }
         let now = self.now.wall;
         finished.sort_by_cached_key(|one| (Reverse(one.ended_at(now)), one.task()));
         if !filter.all {
@@ -140,6 +152,7 @@ impl View<'_> {
                 row
             }
             Finished::Outcome(app, service, outcome) => self.outcome_row(app, service, outcome),
+            Finished::Framework(app, task) => self.unlisted_row(app, task),
         }));
         live.sort_by(|one, other| place(one).cmp(&place(other)));
         live
@@ -171,7 +184,7 @@ impl View<'_> {
         row
     }
 
-    fn row(&self, app: &AppId, service: &str, slot: &str) -> TaskRow {
+    pub(super) fn row(&self, app: &AppId, service: &str, slot: &str) -> TaskRow {
         TaskRow {
             task: format!("{}.{service}.{slot}", app.name),
             app: app.name.clone(),
@@ -232,6 +245,8 @@ impl View<'_> {
             reason: self.absence(entry).or_else(|| claim.reason.clone()),
             oom_killed: claim.oom_killed,
             health: claim.health.word().filter(|_| claim.state == ClaimState::Running).map(Into::into),
+            lost: task.app.is_framework() && self.is_reported_lost(entry),
+            done: task.app.is_framework() && claim.state.has_ended(),
             outdated: self.is_outdated(entry),
             accepted_at: Some(rfc3339(claim.accepted_at)),
             ended_at: claim.ended_at.map(rfc3339),
@@ -250,7 +265,8 @@ impl View<'_> {
 
     pub(crate) fn is_outdated(&self, entry: &ClaimEntry) -> bool {
         let task = &entry.claim.task;
-        let document = self.brain.documents().get(&task.app);
+        // A new template does not replace the tasks of a framework.
+        let document = self.brain.documents().get(&task.app).filter(|_| !task.app.is_framework());
         let named = |document: &Arc<Document>| {
             let service = document.spec.services.get(&task.service)?;
             Some(revision_of(document, &task.service, service))
@@ -270,7 +286,7 @@ impl View<'_> {
         }
     }
 
-    fn reasons(&self, app: &AppId, service: &str) -> Vec<String> {
+    pub(super) fn reasons(&self, app: &AppId, service: &str) -> Vec<String> {
         let steward = self.brain.steward_of(app);
         let all = self.brain.index().stewardships.get(app);
         let record = all.and_then(|all| steward.and_then(|peer| all.get(&peer)).or_else(|| all.values().next()));
@@ -290,7 +306,8 @@ impl View<'_> {
     /// Finds the claims of `app`, `app.service` or `app.service.slot`, newest attempt first. `name` may also be a claim
     /// id, or a unique prefix of at least 8 digits.
     pub fn claims(&self, name: &str) -> Vec<ClaimAt> {
-        let mut parts = name.splitn(3, '.');
+        let full_name = self.full_task_name(name);
+        let mut parts = full_name.splitn(3, '.');
         let (app, service, slot) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
         let by_name = |entry: &&ClaimEntry| {
             let task = &entry.claim.task;
@@ -370,6 +387,9 @@ impl View<'_> {
 
     /// The number of a service's pending tasks. Replicas that never had a claim are counted without visiting them.
     fn pending_of(&self, document: &Document, service: &str) -> u32 {
+        if document.app.is_framework() {
+            return self.unplaced(&document.app, service);
+        }
         let spec = &document.spec.services[service];
         if spec.mode == Mode::Global || spec.schedule.is_some() || document.runs.contains_key(service) {
             return self.waiting(document, service).count() as u32;

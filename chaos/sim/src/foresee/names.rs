@@ -19,11 +19,13 @@ pub(super) fn of_app(app: &AppId) -> String {
     in_namespace(&app.namespace, &app.name)
 }
 
-/// The apps of all namespaces, by name.
+/// The apps of all namespaces by name, and the frameworks with their templates.
 pub(super) fn all_apps(view: View<'_>) -> std::collections::BTreeMap<String, AppSpec> {
     let apps = view.namespaces().flat_map(|namespace| {
-        let apps = view.in_namespace(&namespace.name).apps().into_iter();
-        apps.map(|app| (in_namespace(&namespace.name, &app.app), app.spec))
+        let view = view.in_namespace(&namespace.name);
+        let mut apps: Vec<(String, AppSpec)> = view.apps().into_iter().map(|app| (app.app, app.spec)).collect();
+        apps.extend(view.framework_templates().map(|(name, spec)| (name.to_string(), spec.clone())));
+        apps.into_iter().map(|(name, spec)| (in_namespace(&namespace.name, &name), spec))
     });
     apps.collect()
 }

@@ -9,8 +9,8 @@ use rialto_protocol::base::ids::{AppId, PeerId};
 use rialto_protocol::event::Description;
 use rialto_protocol::ledger::record::{Kind, Proof, RecordKey, Stored};
 use rialto_protocol::ledger::{ChangeValue, Document};
-use rialto_protocol::model::{Claim, ClaimState, Guard, Machine as Described, ServiceSpec, TaskSpec};
-use rialto_protocol::view::snapshot::Snapshot;
+use rialto_protocol::model::{ClaimState, Guard, Machine as Described, ServiceSpec, TaskSpec};
+use rialto_protocol::view::snapshot::{Snapshot, claims_in};
 
 use super::{ForeseeError, MACHINES_MAX, NewMachines, schedules};
 use crate::executor::Container;
@@ -129,7 +129,7 @@ fn fill(
     let me = machine.id;
     if !machine.dead {
         machine.disk.local = BTreeMap::from([(MEMBERSHIP.to_string(), snapshot.membership.clone())]);
-        for claim in own.iter().filter_map(|stored| claim_of(stored)).filter(|claim| !claim.state.has_ended()) {
+        for claim in own.iter().flat_map(|stored| claims_in(stored)).filter(|claim| !claim.state.has_ended()) {
             // The task waits for the lock group and must repeat its request. `Guard::Once` is used because running
             // tasks hold no lease in this simulation.
             let waits = claim.state == ClaimState::Accepted && claim.reason.is_some();
@@ -185,11 +185,6 @@ fn describe(machine: &mut Machine, own: Described) {
         executor: own.executor,
         network: own.network.map(|network| network.range),
     });
-}
-
-fn claim_of(stored: &Stored) -> Option<Claim> {
-    let is_claim = stored.record.key.kind == Kind::CLAIM;
-    stored.record.value.as_deref().filter(|_| is_claim).and_then(|value| codec::decode(value).ok())
 }
 
 /// Returns the description of each machine that has not been removed.

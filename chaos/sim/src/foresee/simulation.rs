@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::{ChangeId, ClaimId, TaskId};
+use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
+use rialto_protocol::framework::Call;
 use rialto_protocol::lease::LeaseReport;
 use rialto_protocol::model::{Guard, ServiceSpec};
 use rialto_protocol::view::View;
@@ -273,8 +275,28 @@ impl Simulation {
         (0..self.world.machines.len()).flat_map(of).collect()
     }
 
+    /// Stands in for the drivers of frameworks. They stay connected, and add no tasks.
+    fn keep_frameworks_alive(&mut self) {
+        let Some(at) = self.up().first().copied() else { return };
+        let touches = read_view(&self.world, |view| {
+            let mut touches = Vec::new();
+            for namespace in view.namespaces() {
+                for (name, _) in view.in_namespace(&namespace.name).framework_templates() {
+                    let touch = Request::Framework { name: name.into(), call: Call::Touch };
+                    touches.push(tenants::scoped(&namespace.name, touch));
+                }
+            }
+            touches
+        });
+        for touch in touches.unwrap_or_default() {
+            self.world.ask(at, u64::MAX, touch);
+        }
+    }
+
     fn pass(&mut self, ms: u64) -> Result<(), ForeseeError> {
+        self.keep_frameworks_alive();
         self.world.run_until(self.world.now_ms() + ms);
+        self.world.answers.retain(|answer| !matches!(answer.reply, Ok(Reply::Framework(_))));
         self.world.share();
         self.lived_ms.store(self.world.now_ms(), Ordering::Relaxed);
         match self.world.promises.violations().first() {

@@ -19,7 +19,7 @@ type Pinned = (String, Option<String>);
 impl Shared {
     /// Sets `placement.image_architectures` of each service. Registries are asked only if the machines differ in their
     /// architecture. An unchanged image keeps its earlier result if the registry does not respond.
-    pub(super) async fn with_architectures(&self, app: &str, mut spec: AppSpec) -> Result<AppSpec, Problem> {
+    pub async fn with_architectures(&self, app: &str, mut spec: AppSpec) -> Result<AppSpec, Problem> {
         spec.services.values_mut().for_each(|service| service.placement.image_architectures.clear());
         let is_remote = |service: &ServiceSpec| registry_of(&service.image).is_some();
         if !spec.services.values().any(is_remote) {

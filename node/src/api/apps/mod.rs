@@ -41,7 +41,13 @@ pub async fn list(api: Shared) -> Result<Json<Envelope<Apps>>, Problem> {
 }
 
 pub async fn one(api: Shared, Segment(name): Segment) -> Result<Json<Envelope<App>>, Problem> {
-    api.answer(move |view| view.app(&name).ok_or_else(|| no_such_app(&name))).await
+    api.answer(move |view| {
+        view.app(&name).ok_or_else(|| match view.is_open_framework(&name) {
+            true => no_such_app(&name).hint(format!("{name} is a framework; see `rialto framework --help`")),
+            false => no_such_app(&name),
+        })
+    })
+    .await
 }
 
 pub async fn deploy(
@@ -61,12 +67,7 @@ pub async fn deploy(
     };
     api.check_images(&app, &spec, lookups).await?;
     let spec = api.with_architectures(&app, spec).await?;
-    let wanted = spec.clone();
-    let shown = api.read(move |view| view.unallowed_folder(&wanted));
-    if let Some((service, why)) = shown.await? {
-        let problem = Problem::new(ErrorCode::Unplaceable, why).at(format!("spec.services.{service}.container.mounts"));
-        return Err(problem.hint("allow the bind mount with 'allow' in a machine's rialtod.toml"));
-    }
+    api.check_bind_mounts(&spec).await?;
     let mut answer = api.change(Request::Deploy { change, author: api.user(), app, spec }).await?;
     answer.0.data.remarks = remarks;
     Ok(answer)
@@ -246,6 +247,14 @@ pub fn no_such_app(name: &str) -> Problem {
 }
 
 impl Shared {
+    /// Rejects a spec with a bind mount that no machine allows.
+    pub async fn check_bind_mounts(&self, spec: &AppSpec) -> Result<(), Problem> {
+        let spec = spec.clone();
+        let Some((service, why)) = self.read(move |view| view.unallowed_folder(&spec)).await? else { return Ok(()) };
+        let problem = Problem::new(ErrorCode::Unplaceable, why).at(format!("spec.services.{service}.container.mounts"));
+        Err(problem.hint("allow the bind mount with 'allow' in a machine's rialtod.toml"))
+    }
+
     /// Sends a document change to the brain and waits for the reply.
     pub async fn change(&self, request: Request) -> Result<Json<Envelope<Changed>>, Problem> {
         match self.request(request).await? {

@@ -23,6 +23,9 @@ use super::forward::{CallError, Peers};
 /// The header in which a peer names the caller that it acts for. Only requests from the mesh are searched for it.
 const CALLER_HEADER: HeaderName = HeaderName::from_static("rialto-caller");
 
+/// The start of the user name of a task, which continues with the task's name. No other user's name contains a space.
+pub(super) const TASK_USER_PREFIX: &str = "task ";
+
 /// The result of authentication. A listener that knows its client puts one in the request's extensions, and the
 /// request then needs no token.
 #[derive(Clone, Debug)]
@@ -77,6 +80,13 @@ impl Caller {
     /// A caller who has not authenticated.
     pub fn anonymous() -> Self {
         Self::new(Credential::new(Authority::Task(Scope::new(NAMESPACE, "anonymous", Role::Viewer))), NAMESPACE.into())
+    }
+
+    /// The app and the service of a caller that uses a workload identity.
+    pub fn task(&self) -> Option<(&str, &str)> {
+        let Authority::Task(scope) = &self.authority else { return None };
+        let mut parts = scope.user.strip_prefix(TASK_USER_PREFIX)?.split('.');
+        Some((parts.next()?, parts.next()?))
     }
 
     pub(super) fn new(Credential { authority, namespace: named, ended }: Credential, namespace: String) -> Self {

@@ -26,6 +26,7 @@ use tower::ServiceExt;
 
 use super::auth::{OverTls, Transport};
 use super::principal::user_name;
+use super::tcp_socket::TcpSocket;
 use super::tls::TlsListener;
 use crate::certificates::CurrentCertificates;
 
@@ -164,7 +165,10 @@ pub(super) async fn serve<L, D>(
             accepted = accepted => accepted,
             () = closing.cancelled() => break,
         };
-        let (service, transport, closing) = (service.clone(), transport(&stream), closing.clone());
+        let (mut service, transport, closing) = (service.clone(), transport(&stream), closing.clone());
+        if let Some(socket) = TcpSocket::of(&stream) {
+            service.extensions.insert(socket);
+        }
         open.spawn(async move {
             serve_connection(service, transport.await, stream, closing).await;
             drop(slot);

@@ -21,6 +21,7 @@ pub mod listeners;
 pub mod ndjson;
 pub mod principal;
 pub mod stamp;
+pub mod tcp_socket;
 pub mod tls;
 pub mod token;
 pub mod upload;

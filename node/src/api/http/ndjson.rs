@@ -43,6 +43,11 @@ impl Lines {
         self.send(&LogLine::Failed(problem.into_body())).await
     }
 
+    /// Waits until the queue has room, or the client has disconnected.
+    pub async fn writable(&self) {
+        let _ = self.0.reserve().await;
+    }
+
     pub async fn closed(&self) {
         self.0.closed().await
     }

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::auth::Transport;
-use super::caller::Credential;
+use super::caller::{Credential, TASK_USER_PREFIX};
 use super::listeners::{Service, serve};
 use crate::executor::{WorkloadApi, WorkloadSocket};
 
@@ -45,8 +45,7 @@ async fn serve_workload(router: Router, socket: WorkloadSocket, closing: Cancell
         Ok(listener) => listener,
         Err(error) => return tracing::warn!(%error, task = workload.task, "cannot serve the task's API socket"),
     };
-    // No user's name contains a space.
-    let scope = Scope::new(workload.namespace, format!("task {}", workload.task), workload.role);
+    let scope = Scope::new(workload.namespace, format!("{TASK_USER_PREFIX}{}", workload.task), workload.role);
     let mut extensions = Extensions::new();
     extensions.insert(Credential::of_task(scope, ended.clone()));
     let service = Service { router, extensions, connections_max: CONNECTIONS_MAX };

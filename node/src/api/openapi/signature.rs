@@ -13,7 +13,7 @@ use serde_json::json;
 use super::Operation;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
-use crate::api::http::extract::{self, Options, Segment};
+use crate::api::http::extract::{self, Options, Segment, Segments};
 use crate::api::http::ndjson;
 use crate::api::http::principal::Identity;
 
@@ -53,6 +53,7 @@ pub trait Input {
 impl Input for Shared {}
 impl Input for Identity {}
 impl Input for Segment {}
+impl Input for Segments {}
 impl Input for HeaderMap {}
 impl Input for Request {}
 impl<T> Input for Option<Extension<T>> {}

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use rialto_protocol::api::{
-    AppEvent, AppEvents, Changed, Envelope, EventRow, Events, Explanation, ImageDetail, LockLine, LockQueue, LogLine,
+    AppEvent, AppEvents, Changed, Envelope, EventRow, Events, Explanation, FrameworkEvent, ImageDetail, LockLine, LockQueue, LogLine,
     PullLine, TaskRow, VolumeRow,
 };
 use rialto_protocol::model::access::Role;
@@ -11,7 +11,7 @@ use super::route::{Section, delete, get, patch, post, put};
 use crate::api::http::authorize::Access;
 use crate::api::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, ServerSentEvents, Session};
 use crate::api::{
-    apps, cluster, dependents, files, hard_limits, images, locks, namespaces, openapi, secrets, tasks, tokens, usage,
+    apps, cluster, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi, secrets, tasks, tokens, usage,
     volumes,
 };
 
@@ -40,6 +40,7 @@ pub fn sections() -> Vec<Section> {
         namespace_routes(),
         app_routes(),
         task_routes(),
+        framework_routes(),
         image_routes(),
         volume_routes(),
         file_routes(),
@@ -249,6 +250,35 @@ fn task_routes() -> Section {
         get("/v1/stats", VIEWER, tasks::stats::read).for_peers().about("Get the resource usage of running tasks."),
     ];
     Section { name: "Tasks", introduction, routes }
+}
+
+fn framework_routes() -> Section {
+    let introduction = "Programs that manage their own tasks. See [Frameworks](frameworks.md).";
+    let routes = vec![
+        get("/v1/frameworks", VIEWER, frameworks::list).about("List the open frameworks."),
+        get("/v1/frameworks/{framework}", VIEWER, frameworks::one)
+            .about("Get a framework. The response has its groups, its tasks and the event cursor of that state."),
+        put("/v1/frameworks/{framework}", DEPLOYER, frameworks::open).about(
+            "Open a framework. Without `epoch`, the call takes over an open framework and its tasks. With `epoch`, \
+             it renews that epoch.",
+        ),
+        delete("/v1/frameworks/{framework}", DEPLOYER, frameworks::close).about("Close a framework and stop its tasks."),
+        put("/v1/frameworks/{framework}/groups/{group}", DEPLOYER, frameworks::set_group)
+            .about("Create or change a group of workers. See [Groups](frameworks.md#groups)."),
+        post("/v1/frameworks/{framework}/tasks", DEPLOYER, frameworks::submit)
+            .about("Add named tasks. An id that is already known and not acknowledged is ignored."),
+        delete("/v1/frameworks/{framework}/tasks/{id}", DEPLOYER, frameworks::kill)
+            .about("Stop a framework's task. A pending task is cancelled."),
+        get("/v1/frameworks/{framework}/events", VIEWER, frameworks::events::read)
+            .returns::<Ndjson<FrameworkEvent>>()
+            .about(
+                "Read a framework's events. An empty line is a heartbeat. A stream that fails ends with the line \
+                 `{\"failed\": ERROR}`. See [Events](frameworks.md#events).",
+            ),
+        post("/v1/frameworks/{framework}/ack", DEPLOYER, frameworks::ack)
+            .about("Acknowledge events. The cluster then drops the tasks that had finished at the cursor."),
+    ];
+    Section { name: "Frameworks", introduction, routes }
 }
 
 fn image_routes() -> Section {

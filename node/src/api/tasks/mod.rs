@@ -80,6 +80,7 @@ pub async fn one(
     Segment(name): Segment,
     Options(options): Options<WaitOptions>,
 ) -> Result<Json<Envelope<TaskRow>>, Problem> {
+    let (name, scope) = api.read(move |view| (view.full_task_name(&name), watch::scope_of(view, &name))).await?;
     let target = Target::of(&name);
     let Target::Tasks { slot: Some(_), .. } = target else {
         return Err(Problem::invalid(format!("`{name}` is not a task name"))
@@ -89,9 +90,9 @@ pub async fn one(
     let row_of =
         |seen: &AppSnapshot| present(seen.rows.iter().filter(|row| target.means(row))).into_values().next().cloned();
     let row = match options.wait {
-        None => row_of(&api.watch(target.app()).await?.seen),
+        None => row_of(&api.watch(&scope).await?.seen),
         Some(until) => {
-            wait(&api, target.app(), options.timeout_ms, |seen| match row_of(seen) {
+            wait(&api, &scope, options.timeout_ms, |seen| match row_of(seen) {
                 None => Some(None),
                 Some(row) => {
                     let done = is_final(&row, seen.app.as_ref()) || until == Until::Running && is_up(&row);

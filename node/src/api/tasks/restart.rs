@@ -6,7 +6,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
-use rialto_protocol::api::TaskRow;
+use rialto_protocol::api::{ErrorCode, TaskRow};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event;
 
@@ -27,6 +27,11 @@ pub async fn restart(
     _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
     let claim = running(&api, &name).await?;
+    let app = claim.row.app.clone();
+    if api.read(move |view| view.is_open_framework(&app)).await? {
+        let message = format!("{} belongs to a framework, which runs each task once", claim.row.task);
+        return Err(Problem::new(ErrorCode::Conflict, message).at("task").hint("have the framework replace the task"));
+    }
     if claim.owner == api.me {
         api.request(event::Request::Restart(claim.claim)).await?;
         let answer: Json<_> = api.answer_with(claim.row).await?;

@@ -56,6 +56,7 @@ pub async fn read(
 async fn own(api: &Shared, filter: TaskFilter) -> Result<Stats, Problem> {
     let usage = api.containers.usage().await;
     let known = api.read(move |view| {
+        let filter = view.expand_filter(&filter);
         let known = usage.into_iter().filter_map(|usage| Some((view.own_task(&usage.claim)?.clone(), usage)));
         let known = known.filter(|(task, _)| task.app.namespace == view.current_namespace());
         known.filter(|(task, _)| filter.takes(&task.app.name, &task.service, &task.slot)).collect::<Vec<_>>()

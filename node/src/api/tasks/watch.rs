@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use rialto_protocol::api::{App, TaskRow};
 use rialto_protocol::model::namespace::{qualify, unqualify};
+use rialto_protocol::view::explain::Subject;
 use rialto_protocol::view::{ClaimAt, TaskFilter, View};
 use rialto_protocol::{Brain, Now};
 use tokio::sync::{Notify, watch};
@@ -28,27 +29,41 @@ pub struct AppSnapshot {
     pub rows: Vec<TaskRow>,
     /// The claims, newest generation and newest attempt first.
     pub claims: Vec<ClaimAt>,
+    /// Whether the name is that of an open framework, which may add tasks at any time.
+    pub is_framework: bool,
     /// The snapshot's sequence number.
     pub at: u64,
 }
 
+/// The name to watch for the tasks that `name` selects. That is their app, but only the named part of a framework,
+/// whose other tasks may change thousands of times a second.
+pub fn scope_of(view: View<'_>, name: &str) -> String {
+    if view.is_open_framework(app_of(name)) { view.full_task_name(name) } else { app_of(name).into() }
+}
+
+fn app_of(name: &str) -> &str {
+    name.split_once('.').map_or(name, |(app, _)| app)
+}
+
 impl AppSnapshot {
-    fn of(view: View<'_>, app: &str, at: u64) -> Self {
-        let filter = TaskFilter { app: Some(app.to_string()), all: true, ..Default::default() };
-        let claims = view.claims(app);
+    fn of(view: View<'_>, name: &str, at: u64) -> Self {
+        let Subject { app, service, slot } = Subject::of(name);
+        let is_framework = view.is_open_framework(&app);
+        let filter = TaskFilter { app: Some(app), service, slot, all: true };
+        let claims = view.claims(name);
         let mut rows = view.tasks(&filter);
         // Attempt numbers restart in each generation, so sort the rows by the order of the claims.
         let places: HashMap<String, usize> =
             claims.iter().enumerate().map(|(place, claim)| (claim.claim.hex(), place)).collect();
-        let app = view.app(app);
+        let app = view.app(app_of(name));
         let absent: HashSet<String> =
             claims.iter().filter(|claim| !claim.reachable).map(|claim| claim.claim.hex()).collect();
         for row in rows.iter_mut().filter(|row| row.claim.as_ref().is_some_and(|claim| absent.contains(claim))) {
             // Do not wait for a task that is no longer desired and whose machine is unreachable.
-            row.lost |= !has_ended(row) && !is_wanted(row, app.as_ref());
+            row.lost |= !is_framework && !has_ended(row) && !is_wanted(row, app.as_ref());
         }
         rows.sort_by_key(|row| row.claim.as_ref().and_then(|claim| places.get(claim)).copied().unwrap_or(usize::MAX));
-        Self { app, rows, claims, at }
+        Self { app, rows, claims, is_framework, at }
     }
 }
 
@@ -101,7 +116,7 @@ impl Watches {
         Self { inner, task }
     }
 
-    /// Subscribes to an app. Returns `None` if the peer is shutting down.
+    /// Subscribes to an app, or to a name from [`scope_of`]. Returns `None` if the peer is shutting down.
     pub async fn watch(&self, namespace: &str, app: &str) -> Option<Watcher> {
         let app = qualify(namespace, app);
         let latest = {
@@ -161,7 +176,7 @@ impl Inner {
     fn watched(&self, scope: &Scope) -> (bool, Vec<String>) {
         let mut apps = self.apps.lock().expect("the lock is not poisoned");
         apps.retain(|_, sender| sender.receiver_count() > 0);
-        (apps.is_empty(), apps.keys().filter(|app| scope.holds(app)).cloned().collect())
+        (apps.is_empty(), apps.keys().filter(|app| scope.holds(app_of(app))).cloned().collect())
     }
 
     fn publish(&self, watched: Vec<String>, snapshots: Vec<AppSnapshot>) {

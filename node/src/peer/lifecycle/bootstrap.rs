@@ -96,7 +96,8 @@ fn abandon_cluster(config: &Config, data_dir: &DataDir, membership: &ClusterMemb
 
 fn is_alone(view: &View<'_>) -> bool {
     let others = view.machines().into_iter().filter(|machine| machine.state != "left").count();
-    others <= 1 && view.everywhere().all(|view| view.apps().iter().all(|app| is_over(&view, app)))
+    let is_idle = |view: View<'_>| view.frameworks().is_empty() && view.apps().iter().all(|app| is_over(&view, app));
+    others <= 1 && view.everywhere().all(is_idle)
 }
 
 /// Whether the app is a finished one-off run. Such a run stays listed for a while but is not active.

@@ -130,7 +130,7 @@ fn live_tasks(view: View<'_>, me: &PeerId) -> Vec<u64> {
     });
     let (mut live, mut global) = (Vec::new(), Vec::new());
     for (view, app) in apps {
-        let spec = view.app(&app).map(|app| app.spec).unwrap_or_default();
+        let spec = view.services_of(&app).cloned().unwrap_or_default();
         let may_live = ["accepted", "starting", "running", "stopping"];
         for claim in view.claims(&app) {
             if claim.owner == *me && may_live.contains(&claim.row.state.as_str()) {

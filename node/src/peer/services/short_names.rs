@@ -58,13 +58,14 @@ fn missing(view: &View<'_>, me: PeerId) -> BTreeSet<(String, String)> {
 
 fn missing_in(view: &View<'_>) -> BTreeSet<String> {
     let is_missing = |service: &ServiceSpec| {
-        service.replicas > 0
-            && service.pull != PullPolicy::Never
+        service.pull != PullPolicy::Never
             && service.image_digest.is_none()
             && service.image != "host"
             && registry_of(&service.image).is_none()
             && !view.has_image(&service.image)
     };
     let apps = view.apps().into_iter().filter(|app| !app.spec.single_run);
-    apps.flat_map(|app| app.spec.services.into_values()).filter(is_missing).map(|service| service.image).collect()
+    let services = apps.flat_map(|app| app.spec.services.into_values()).filter(|service| service.replicas > 0);
+    let templates = view.framework_templates().flat_map(|(_, spec)| spec.services.values().cloned());
+    services.chain(templates).filter(is_missing).map(|service| service.image).collect()
 }

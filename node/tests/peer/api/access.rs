@@ -49,6 +49,15 @@ const EXPECTED: &str = "
     GET    /v1/explain/{name}                 viewer   peer
     POST   /v1/files/missing                  deployer
     POST   /v1/files/{name}/copies            deployer peer
+    GET    /v1/frameworks                     viewer
+    GET    /v1/frameworks/{framework}         viewer
+    PUT    /v1/frameworks/{framework}         deployer
+    DELETE /v1/frameworks/{framework}         deployer
+    POST   /v1/frameworks/{framework}/ack     deployer
+    GET    /v1/frameworks/{framework}/events  viewer
+    PUT    /v1/frameworks/{framework}/groups/{group} deployer
+    POST   /v1/frameworks/{framework}/tasks   deployer
+    DELETE /v1/frameworks/{framework}/tasks/{id} deployer
     GET    /v1/healthz                        anyone   peer
     GET    /v1/images                         viewer
     POST   /v1/images                         deployer

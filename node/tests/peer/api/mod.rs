@@ -6,4 +6,5 @@ mod explain;
 mod fixture;
 mod follow;
 mod openapi;
+mod frameworks;
 mod tokens;

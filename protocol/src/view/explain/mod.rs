@@ -2,8 +2,9 @@
 //!
 //! This module makes no decisions. It describes the results of the steward's machine filter, of its last auction and of
 //! reconciliation. `tasks` covers each slot, `machines` each machine, `volumes` the queries about volumes and secrets,
-//! and `quota` the namespace's share.
+//! `quota` the namespace's share, and `frameworks` the tasks of a framework.
 
+mod frameworks;
 mod machines;
 mod quota;
 mod rights;
@@ -58,16 +59,19 @@ impl View<'_> {
     ///
     /// Fails if the app, service or task does not exist.
     pub fn explain(&self, subject: &Subject) -> Result<Explanation, ExplainError> {
-        let missing = || ExplainError::NoApp(subject.app.clone());
-        let app = self.brain.state().app_named(self.namespace, &subject.app).ok_or_else(missing)?;
-        let document = self.brain.documents().get(app).ok_or_else(missing)?;
-        let services = &document.spec.services;
+        let document = self.document_named(&subject.app).ok_or_else(|| ExplainError::NoApp(subject.app.clone()))?;
+        let (app, services) = (&document.app, &document.spec.services);
+        let id = subject.service.as_ref().filter(|_| subject.slot.is_none());
+        let subject = match id.and_then(|id| self.template_of(&app.name, id)) {
+            Some(service) => Subject { app: app.name.clone(), service: Some(service.into()), slot: id.cloned() },
+            None => subject.clone(),
+        };
         if let Some(service) = &subject.service {
             let has = || services.keys().cloned().collect::<Vec<_>>().join(", ");
             let no_service = || ExplainError::NoService { app: app.name.clone(), service: service.clone(), has: has() };
             let spec = services.get(service).ok_or_else(no_service)?;
             let shown = self.brain.shown_slots(app, document, service, spec);
-            let is_one = |slot: &String| shown.contains(slot);
+            let is_one = |slot: &String| app.is_framework() || shown.contains(slot);
             if let Some(slot) = subject.slot.as_ref().filter(|slot| !is_one(slot)) {
                 let (app, service, replicas) = (app.name.clone(), service.clone(), spec.replicas);
                 return Err(ExplainError::NoTask { app, service, slot: slot.clone(), replicas });
@@ -82,19 +86,21 @@ impl View<'_> {
             by_steward: self.brain.steward_of(app) == Some(self.brain.me()),
             services: meant
                 .map(|service| self.explain_service(app, document, service, subject.slot.as_deref()))
+                .filter(|one| one.wanted > 0 || !app.is_framework() || subject.service.is_some())
                 .collect(),
             remarks: self.remarks(),
         })
     }
 
-    /// The steward of the existing app with this name.
+    /// The steward of the existing app, or the leader of the open framework, with this name.
     pub fn steward(&self, app: &str) -> Option<PeerId> {
-        self.brain.steward_of(self.brain.state().app_named(self.namespace, app)?)
+        self.brain.steward_of(&self.document_named(app)?.app)
     }
 
     fn explain_service(&self, app: &AppId, document: &Document, name: &str, slot: Option<&str>) -> ServiceExplained {
         let spec = &document.spec.services[name];
-        let attempts = self.brain.attempts(app, &document.spec, name);
+        let mut attempts = self.brain.attempts(app, &document.spec, name);
+        attempts.plan.together |= app.is_framework() && spec.gang;
         let mut told = ServiceExplained {
             service: name.to_string(),
             wanted: if slot.is_some() { 1 } else { self.brain.shown_slots(app, document, name, spec).len() as u32 },
@@ -107,7 +113,10 @@ impl View<'_> {
             tasks: Vec::new(),
             machines: Vec::new(),
         };
-        let placeless = self.explain_tasks(app, document, name, slot, &attempts, &mut told);
+        let placeless = match app.is_framework() {
+            true => self.explain_framework_tasks(app, spec, slot, &attempts, &mut told),
+            false => self.explain_tasks(app, document, name, slot, &attempts, &mut told),
+        };
         if told.waiting > 0 || placeless > 0 {
             told.steward = self.explain_steward(&attempts, placeless);
         }

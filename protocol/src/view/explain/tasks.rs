@@ -69,7 +69,7 @@ impl View<'_> {
         placeless
     }
 
-    fn why(
+    pub(super) fn why(
         &self,
         slot: &str,
         gang: bool,

@@ -269,13 +269,11 @@ impl View<'_> {
     fn services_with_secret(&self, name: &str) -> Vec<String> {
         use crate::model::volume::Content;
         let mut found = Vec::new();
-        for (app, document) in self.apps_within(Reach::Namespace) {
-            for (service, spec) in &document.spec.services {
-                let is_it =
-                    |content: &Content| matches!(content, Content::Sealed(named) if named.of(&app.name) == name);
-                if spec.container.mounts.files.iter().any(|file| is_it(&file.content)) {
-                    found.push(format!("{}/{service}", app.name));
-                }
+        for (document, service) in self.services_within(Reach::Namespace) {
+            let (app, spec) = (&document.app, &document.spec.services[service]);
+            let is_it = |content: &Content| matches!(content, Content::Sealed(named) if named.of(&app.name) == name);
+            if spec.container.mounts.files.iter().any(|file| is_it(&file.content)) {
+                found.push(format!("{}/{service}", app.name));
             }
         }
         found

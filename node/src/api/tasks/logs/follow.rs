@@ -26,6 +26,8 @@ use crate::api::tasks::watch::{AppSnapshot, Watcher};
 
 /// Maximum number of logs of ended claims that are read concurrently.
 const ENDED_READS_MAX: usize = 8;
+/// The number of a framework's logs in progress above which no further ones are begun.
+const FRAMEWORK_READS_MAX: usize = 1_024;
 
 /// The parameters of a follow request.
 pub struct Follow {
@@ -54,7 +56,16 @@ pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Line
     let mut over = pin!(sleep_until_wall(&api, part.until));
     let mut earlier: Option<EarlierAttempts> = None;
     loop {
-        let fresh = selector.fresh(&watcher.seen);
+        if watcher.seen.is_framework {
+            // A framework's tasks never stop coming. A slow client misses some, instead of having them queued.
+            api.closing.run_until_cancelled(lines.writable()).await;
+            selector.forget_dropped(&watcher.seen);
+            sent.forget_dropped(&watcher.seen);
+        }
+        let fresh = match watcher.seen.is_framework && printing.len() >= FRAMEWORK_READS_MAX {
+            true => Vec::new(),
+            false => selector.fresh(&watcher.seen),
+        };
         let earlier = earlier.get_or_insert_with(|| EarlierAttempts::select(&target, &watcher.seen, part, &fresh));
         let fresh = fresh.into_iter().map(|(claim, part)| (claim, LogCursor::start_of(part)));
         for (claim, cursor) in fresh.chain(take_resumable(&mut suspended, &watcher.seen)) {
@@ -145,6 +156,7 @@ async fn sleep_until_wall(api: &Shared, until: Option<u64>) {
 /// Whether the target will produce no more output.
 fn is_complete(target: &Target, seen: &AppSnapshot) -> bool {
     match target {
+        Target::Tasks { slot: None, .. } if seen.is_framework => false,
         Target::Tasks { .. } => is_finished(target, seen.app.as_ref(), &seen.rows),
         Target::Claim { claim, .. } => {
             let claim = seen.claims.iter().find(|other| other.claim.hex() == *claim);
@@ -171,6 +183,13 @@ impl ClaimSelector {
     fn skip_existing(&mut self, seen: &AppSnapshot) {
         self.begun = true;
         self.seen.extend(seen.claims.iter().map(|claim| claim.claim));
+    }
+
+    /// Forgets the claims that no longer exist.
+    fn forget_dropped(&mut self, seen: &AppSnapshot) {
+        if self.seen.len() > 2 * seen.claims.len() {
+            self.seen = seen.claims.iter().map(|claim| claim.claim).filter(|claim| self.seen.contains(claim)).collect();
+        }
     }
 
     /// Returns the selected claims that were not returned before, each with the range to read.
@@ -207,6 +226,13 @@ impl ClaimSelector {
 struct SentStates(BTreeMap<String, TaskRow>);
 
 impl SentStates {
+    /// Forgets the tasks that no longer exist.
+    fn forget_dropped(&mut self, seen: &AppSnapshot) {
+        if self.0.len() > 2 * seen.rows.len() {
+            self.0 = seen.rows.iter().filter_map(|row| self.0.remove_entry(&row.task)).collect();
+        }
+    }
+
     /// Sends the states that changed. The end of a claim is held back until all its output has been sent.
     async fn send_changes(
         &mut self,

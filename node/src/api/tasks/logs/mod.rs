@@ -10,6 +10,7 @@ mod reader;
 pub mod store;
 
 use axum::response::Response;
+use rialto_protocol::view::explain::Subject;
 use rialto_protocol::view::{ClaimAt, TaskFilter};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -20,6 +21,7 @@ use crate::api::http::extract::{Options, Segment, switch};
 use crate::api::http::ndjson::{Lines, stream_of};
 use crate::api::http::principal::Identity;
 use crate::api::tasks::progress::Target;
+use crate::api::tasks::watch::scope_of;
 use cursor::LogCursor;
 use earlier::{EarlierAttempts, print_earlier};
 use follow::{ClaimSelector, Follow, follow};
@@ -61,8 +63,8 @@ pub async fn read(
     let wall = api.handle.read(|_, now| now.wall).await.ok_or_else(Problem::going_down)?;
     let following = following && !previous && until.is_none_or(|until| until > wall);
     let permit = api.follower()?;
-    let target = find(&api, &name).await?;
-    let watcher = api.watch(target.app()).await?;
+    let (target, scope) = find(&api, &name).await?;
+    let watcher = api.watch(&scope).await?;
     let (fresh, mut earlier) = if previous {
         let claims = earlier::previous(&target, &watcher.seen);
         if claims.is_empty() {
@@ -112,24 +114,26 @@ pub async fn read(
     Ok(stream_of(body))
 }
 
-/// Resolves a name to an app, a service, a task, or a claim by a prefix of its id.
-async fn find(api: &Shared, name: &str) -> Result<Target, Problem> {
-    let tasks = Target::of(name);
-    let Target::Tasks { app, service, slot } = tasks.clone() else { return Ok(tasks) };
+/// Resolves a name to an app, a service, a task, or a claim by a prefix of its id. Also returns the name to watch.
+async fn find(api: &Shared, name: &str) -> Result<(Target, String), Problem> {
     let asked = name.to_string();
     let found = api.read(move |view| {
         let claims = view.find_claims(&asked)?;
         let by_number = |claim: &&ClaimAt| asked.len() >= 8 && claim.claim.hex().starts_with(&asked);
         if let Some(claim) = claims.first().filter(by_number).filter(|claim| claim.row.app != asked) {
-            return Ok(Some(Target::Claim { app: claim.row.app.clone(), claim: claim.claim.hex() }));
+            let target = Target::Claim { app: claim.row.app.clone(), claim: claim.claim.hex() };
+            return Ok(Some((target, scope_of(view, &claim.row.task))));
         }
-        let wanted = match (&service, view.app(&app)) {
+        let name = view.full_task_name(&asked);
+        let Subject { app, service, slot } = Subject::of(&name);
+        let wanted = match (&service, view.services_of(&app)) {
             (None, Some(_)) => true,
-            (Some(service), Some(app)) if slot.is_none() => app.spec.services.contains_key(service),
+            (Some(service), Some(spec)) if slot.is_none() => spec.services.contains_key(service),
             _ => false,
         };
         let filter = TaskFilter { app: Some(app), service, slot, all: true };
-        Ok::<_, Problem>((wanted || !claims.is_empty() || !view.tasks(&filter).is_empty()).then_some(tasks))
+        let exists = wanted || !claims.is_empty() || !view.tasks(&filter).is_empty();
+        Ok::<_, Problem>(exists.then(|| (Target::of(&name), scope_of(view, &name))))
     });
     let found = found.await??;
     found.ok_or_else(|| Problem::not_found(name).hint("use APP, APP.SERVICE or APP.SERVICE.SLOT"))
