@@ -6,6 +6,7 @@
 mod dns;
 mod exits;
 mod failover;
+mod frameworks;
 mod graph;
 mod idle;
 mod namespaces;
@@ -20,6 +21,7 @@ mod shipping;
 mod stream;
 mod tenants;
 
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -29,7 +31,7 @@ use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 15] = [
+const PARTS: [&str; 17] = [
     "run",
     "place",
     "stream",
@@ -45,6 +47,8 @@ const PARTS: [&str; 15] = [
     "namespaces",
     "reclaim",
     "python",
+    "framework",
+    "framework-memory",
 ];
 
 /// Measures Rialto on real peers.
@@ -54,9 +58,15 @@ struct Arguments {
     #[arg(long)]
     quick: bool,
     /// Run only these parts: run, place, stream, graph, ship, rest, crowd, death, exit, revoke, names, tenants, namespaces,
-    /// reclaim, python.
+    /// reclaim, python, framework, framework-memory.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
+    /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
+    #[arg(long, value_name = "N")]
+    tasks: Option<NonZeroUsize>,
+    /// The number of tasks with one call each in the part framework [default: 20,000].
+    #[arg(long, value_name = "N")]
+    singles: Option<NonZeroUsize>,
 }
 
 impl Arguments {
@@ -128,6 +138,15 @@ fn main() -> Result<()> {
     }
     if arguments.wants("python") {
         python::measure(&mut results, arguments.samples(2_000, 10_000), arguments.samples(2, 10))?;
+    }
+    if arguments.wants("framework") {
+        let tasks = arguments.tasks.map_or(arguments.samples(10_000, 100_000), NonZeroUsize::get);
+        let singles = arguments.singles.map_or(arguments.samples(2_000, 20_000), NonZeroUsize::get);
+        frameworks::measure_rates(&mut results, tasks, singles)?;
+    }
+    if arguments.wants("framework-memory") {
+        let tasks = arguments.tasks.map_or(arguments.samples(50_000, 1_000_000), NonZeroUsize::get);
+        frameworks::measure_memory(&mut results, tasks)?;
     }
     results.print();
     Ok(())
