@@ -47,7 +47,9 @@ impl Driver {
         let began = Instant::now();
         loop {
             match self.runtime.block_on(call(&self.client)) {
-                Err(error) if is_temporary(&error) && began.elapsed() < 2 * TIMEOUT => std::thread::sleep(RETRY_INTERVAL),
+                Err(error) if is_temporary(&error) && began.elapsed() < 2 * TIMEOUT => {
+                    std::thread::sleep(RETRY_INTERVAL)
+                }
                 result => return result,
             }
         }

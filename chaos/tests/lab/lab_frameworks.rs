@@ -118,7 +118,8 @@ fn tasks_share_a_network_with_each_other_and_with_their_driver() {
     let (rows, _) = machine.ps_until("the driver", TIMEOUT, runs).unwrap();
     let address_of = |service: &str| rows.iter().find(|row| row.service == service).unwrap().address.clone().unwrap();
 
-    let open = r#"curl -s --unix-socket "$RIALTO_SOCKET" -X PUT -d '{"failover_seconds": 600}' localhost/v1/frameworks/net"#;
+    let open =
+        r#"curl -s --unix-socket "$RIALTO_SOCKET" -X PUT -d '{"failover_seconds": 600}' localhost/v1/frameworks/net"#;
     let opened: Value = inside(machine, "ops.driver.1", open).json().unwrap();
     let mut driver = Driver::with_epoch("net", opened["epoch"].as_u64().unwrap(), &[machine]);
     driver.submit(json!([

@@ -22,7 +22,9 @@ pub async fn framework(client: &Client, out: Output, action: Action) -> Result<(
                 return out.data(&frameworks, String::new);
             }
             let rows: Vec<Vec<String>> = frameworks.iter().map(|one| row(one, answer.as_of)).collect();
-            out.data(&frameworks, || table::table(&["NAME", "USER", "OPENED", "TASKS", "ALLOCATED", "SHARE"], &[], &rows))
+            out.data(&frameworks, || {
+                table::table(&["NAME", "USER", "OPENED", "TASKS", "ALLOCATED", "SHARE"], &[], &rows)
+            })
         }
         Action::Inspect { name } => {
             let answer = client.inspect_framework(&name).await?;

@@ -30,9 +30,9 @@ impl View<'_> {
 
     /// Expands `FRAMEWORK.ID` to the full name of that task. Other names are unchanged.
     pub fn full_task_name(&self, name: &str) -> String {
-        let expanded = name.split_once('.').and_then(|(framework, id)| {
-            Some(format!("{framework}.{}.{id}", self.template_of(framework, id)?))
-        });
+        let expanded = name
+            .split_once('.')
+            .and_then(|(framework, id)| Some(format!("{framework}.{}.{id}", self.template_of(framework, id)?)));
         expanded.unwrap_or_else(|| name.into())
     }
 
@@ -72,7 +72,8 @@ impl View<'_> {
     /// The documents of the open frameworks.
     pub(super) fn frameworks_within(&self, reach: Reach) -> impl Iterator<Item = &Arc<Document>> {
         let only = self.only(reach);
-        let apps = self.brain.state().journals().keys().filter(move |app| only.is_none_or(|only| app.namespace == only));
+        let apps =
+            self.brain.state().journals().keys().filter(move |app| only.is_none_or(|only| app.namespace == only));
         apps.filter_map(|app| self.brain.documents().get(app)).filter(|document| !document.deleted)
     }
 
@@ -104,7 +105,8 @@ impl View<'_> {
             let is_named = filter.app.as_ref().is_none_or(|name| *name == app.name);
             let Some(table) = self.brain.state().table(app).filter(|_| is_named) else { continue };
             let is_listed = |task: &Task| {
-                let is_up = task.placement.as_ref().is_some_and(|at| self.brain.members().state(&at.machine) <= State::Suspect);
+                let is_up =
+                    task.placement.as_ref().is_some_and(|at| self.brain.members().state(&at.machine) <= State::Suspect);
                 self.brain.claim_of_task(app, task).is_some_and(|claim| is_up || claim.state.has_ended())
             };
             let tasks = table.tasks().values().filter(|task| filter.takes(&app.name, &task.service, &task.id));

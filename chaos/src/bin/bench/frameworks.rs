@@ -84,7 +84,12 @@ pub fn measure_memory(results: &mut Results, tasks: usize) -> Result<()> {
     })?;
     let last = *samples.last().context("no samples")?;
     let growth = last - samples[(samples.len() - 1) / 2];
-    results.add(format!("memory (RSS) of the largest peer after {tasks} tasks"), "MB", vec![last], Target::AtMost(100.0));
+    results.add(
+        format!("memory (RSS) of the largest peer after {tasks} tasks"),
+        "MB",
+        vec![last],
+        Target::AtMost(100.0),
+    );
     results.add("  after each tenth of that run", "MB", samples, Target::NearlyAllAtMost(100.0));
     results.add("  its growth in the second half", "MB", vec![growth], Target::AtMost(5.0));
     results.add("  tasks in each tenth", "/s", rates, Target::None);
@@ -118,7 +123,8 @@ fn run(lab: &Lab, name: &'static str, load: Load, sample: impl FnMut(usize)) -> 
             anyhow::Ok(())
         };
         let (cursor, cursors) = watch::channel(String::new());
-        let (rates, (), ()) = tokio::try_join!(framework.follow(cursor, sample), framework.acknowledge(cursors), submit)?;
+        let (rates, (), ()) =
+            tokio::try_join!(framework.follow(cursor, sample), framework.acknowledge(cursors), submit)?;
         framework.client.close_framework(name, Some(framework.epoch)).await?;
         anyhow::Ok(rates)
     })

@@ -2,8 +2,8 @@
 
 use axum::Json;
 use rialto_protocol::api::{
-    AppEvent, AppEvents, Changed, Envelope, EventRow, Events, Explanation, FrameworkEvent, ImageDetail, LockLine, LockQueue, LogLine,
-    PullLine, TaskRow, VolumeRow,
+    AppEvent, AppEvents, Changed, Envelope, EventRow, Events, Explanation, FrameworkEvent, ImageDetail, LockLine,
+    LockQueue, LogLine, PullLine, TaskRow, VolumeRow,
 };
 use rialto_protocol::model::access::Role;
 
@@ -11,8 +11,8 @@ use super::route::{Section, delete, get, patch, post, put};
 use crate::api::http::authorize::Access;
 use crate::api::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, ServerSentEvents, Session};
 use crate::api::{
-    apps, cluster, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi, secrets, tasks, tokens, usage,
-    volumes,
+    apps, cluster, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi, secrets, tasks,
+    tokens, usage, volumes,
 };
 
 /// Needs no credentials.
@@ -262,7 +262,8 @@ fn framework_routes() -> Section {
             "Open a framework. Without `epoch`, the call takes over an open framework and its tasks. With `epoch`, \
              it renews that epoch.",
         ),
-        delete("/v1/frameworks/{framework}", DEPLOYER, frameworks::close).about("Close a framework and stop its tasks."),
+        delete("/v1/frameworks/{framework}", DEPLOYER, frameworks::close)
+            .about("Close a framework and stop its tasks."),
         put("/v1/frameworks/{framework}/groups/{group}", DEPLOYER, frameworks::set_group)
             .about("Create or change a group of workers. See [Groups](frameworks.md#groups)."),
         post("/v1/frameworks/{framework}/tasks", DEPLOYER, frameworks::submit)

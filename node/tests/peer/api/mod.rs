@@ -5,6 +5,6 @@ mod calls;
 mod explain;
 mod fixture;
 mod follow;
-mod openapi;
 mod frameworks;
+mod openapi;
 mod tokens;

@@ -35,7 +35,9 @@ impl View<'_> {
                     if explained.tasks.len() < TASKS_MAX {
                         let volume = volume.clone().filter(|_| task.is_unplaced());
                         let why = volume.unwrap_or_else(|| self.why_not_started(app, task, template.gang, attempts));
-                        explained.tasks.push(WaitingTask { task: format!("{}.{}.{}", app.name, task.service, task.id), why });
+                        explained
+                            .tasks
+                            .push(WaitingTask { task: format!("{}.{}.{}", app.name, task.service, task.id), why });
                     }
                 }
             }
@@ -48,7 +50,9 @@ impl View<'_> {
         let entries = entries.map_or(&[][..], Vec::as_slice);
         let Some(placement) = &task.placement else { return self.why(&task.id, gang, None, entries, attempts) };
         match entries.iter().find(|entry| entry.owner == placement.machine && entry.claim.bid == placement.bid) {
-            Some(entry) => self.absence(entry).unwrap_or_else(|| self.why(&task.id, gang, Some(entry), entries, attempts)),
+            Some(entry) => {
+                self.absence(entry).unwrap_or_else(|| self.why(&task.id, gang, Some(entry), entries, attempts))
+            }
             None => format!("awarded to {}; waiting for its confirmation", self.name_of(&placement.machine)),
         }
     }
