@@ -10,6 +10,7 @@
 //! |---|---|
 //! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `deploys`, `contention`, `invitations`, `tokens`, `autoscaling` |
 //! | The hard-limit phase, also as a run of its own | [`hard_limits`] |
+//! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `rights` |
 //! | Simulated parts | [`machine`], [`disk`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
@@ -28,6 +29,7 @@ mod disk_faults;
 pub mod executor;
 pub mod faults;
 pub mod foresee;
+pub mod frameworks;
 pub mod hard_limits;
 mod hostile;
 pub mod injected_bug;

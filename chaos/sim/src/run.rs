@@ -7,6 +7,7 @@ use rialto_protocol::base::ids::{PeerId, TaskId};
 use rialto_protocol::event::Request;
 
 use crate::faults::{Plan, Step};
+use crate::frameworks::Driver;
 use crate::injected_bug::InjectedBug;
 use crate::invariants::finished::Finished;
 use crate::invariants::history::Run as Made;
@@ -81,6 +82,7 @@ pub(super) struct Run {
     pub(super) world: World,
     pub(super) work: Workload,
     pub(super) tenants: Option<Tenants>,
+    framework: Option<Driver>,
     plan: Plan,
     pub(super) rng: SimRng,
     probes: Vec<Probe>,
@@ -146,11 +148,13 @@ pub fn run(settings: &Settings) -> Outcome {
     let (probes, demands) = (Vec::new(), Vec::new());
     let founders = *machines;
     let tenants = Tenants::draw(*seed).filter(|_| scenario.is_none() && plan.earlier.is_empty());
+    let framework = Driver::draw(*seed).filter(|_| scenario.is_none() && plan.earlier.is_empty());
     let mut run = Run {
         founders,
         world,
         work,
         tenants,
+        framework,
         plan,
         rng,
         probes,
@@ -255,6 +259,7 @@ impl Run {
             let next_step = steps.peek().map_or(u64::MAX, |(at, _)| founded + at);
             let next = next_step.min(next_work).min(next_look).min(end);
             self.world.run_until(next);
+            self.framework.iter_mut().for_each(|driver| driver.poll(&mut self.world));
             self.work.hear(&mut self.world);
             while let Some((_, step)) = steps.next_if(|(at, _)| founded + at <= next) {
                 self.take(founded, step);
@@ -262,6 +267,7 @@ impl Run {
             if next_work <= next {
                 self.work.act(&mut self.world);
                 self.tenants.iter_mut().for_each(|tenants| tenants.act(&mut self.world));
+                self.framework.iter_mut().for_each(|driver| driver.act(&mut self.world));
                 next_work = next + self.work.pause_ms();
                 if next_work > founded + self.plan.work_ms {
                     next_work = u64::MAX;
@@ -410,7 +416,8 @@ impl Run {
             self.rejoin_unknown_machines();
             let now = self.world.now_ms();
             let over = since.is_some_and(|since| now - since >= SETTLED_MS);
-            if !settles::unsettled_work(&self.world, drained).is_empty() {
+            let has_framework = self.framework.as_mut().is_some_and(|driver| driver.close(&mut self.world));
+            if has_framework || !settles::unsettled_work(&self.world, drained).is_empty() {
                 since = None;
             } else if over || since.is_none() && now >= thorough {
                 // The expensive checks run at the start and the end of the stable period. The most expensive one, the

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rialto_protocol::base::codec;
 use rialto_protocol::base::ids::{ClaimId, PeerId, TaskId};
+use rialto_protocol::ledger::bundle::decode_bundle;
 use rialto_protocol::ledger::record::Kind;
 use rialto_protocol::model::resources::{GPU_SHARE, GPUS};
 use rialto_protocol::model::{Claim, Resources};
@@ -74,6 +75,10 @@ impl Capacity {
         for ((_, key), stored) in own {
             let claim = stored.record.value.as_ref().and_then(|value| codec::decode(value).ok());
             self.durable(machine, &key.id, claim);
+        }
+        let bundles = disk.records.iter().filter(|((by, key), _)| by == owner && key.kind == Kind::BUNDLE);
+        for claim in bundles.filter_map(|(_, stored)| decode_bundle(stored.record.value.as_deref()?)).flatten() {
+            self.durable(machine, &claim.id.hex().into(), Some(claim));
         }
     }
 

@@ -13,7 +13,8 @@
 //! | Scheduling | [`priority`], [`gangs`], [`graph`], [`cron`], [`volumes`], [`addresses`] |
 //! | Rollouts | [`rollout`], [`rollout_ends`] |
 //!
-//! The module `clones` checks [`ONE_IDENTITY`]. [`history`] records the container runs on which several checks rely.
+//! The module `clones` checks [`ONE_IDENTITY`], and `frameworks` checks [`FRAMEWORKS`]. [`history`] records the
+//! container runs on which several checks rely.
 
 pub mod acknowledged;
 pub mod addresses;
@@ -42,10 +43,12 @@ pub(crate) mod tokens;
 pub mod volumes;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use rialto_protocol::base::codec;
 use rialto_protocol::base::ids::{AppId, ClaimId, PeerId, TaskId};
 use rialto_protocol::effect::BadInput;
+use rialto_protocol::ledger::bundle::decode_bundle;
 use rialto_protocol::ledger::record::{Draft, Kind, Signature, Stored};
 use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::model::{Claim, Resources};
@@ -123,6 +126,8 @@ pub const GUARANTEES: &str = "guarantees";
 pub const STRICT: &str = "strict-apart";
 /// A namespace never exceeds its hard limit, and can use all of it.
 pub const HARD_LIMIT: &str = "hard-limit";
+/// A framework's task is neither lost nor left behind, and starts once unless there is a partition.
+pub const FRAMEWORKS: &str = "framework-tasks";
 /// P7: any surviving subset of machines keeps working.
 pub const SURVIVORS: &str = "survivors";
 /// The brain does not panic, spin or respond twice to a request.
@@ -210,6 +215,14 @@ impl Invariants {
         let result = self.owners.durable(machine, owner, stored);
         self.judge(OWNERS, at_ms, result);
         let record = &stored.record;
+        if record.key.kind == Kind::BUNDLE {
+            let Some(claims) = decode_bundle(record.value.as_deref().unwrap_or_default()) else {
+                return self.broken(BRAIN, at_ms, format!("m{machine} wrote a bundle that cannot be decoded"));
+            };
+            for claim in claims {
+                self.claim_durable(at_ms, (machine, owner), &claim.id.hex().into(), Some(claim), executor);
+            }
+        }
         if record.key.kind != Kind::CLAIM {
             return;
         }
@@ -221,12 +234,23 @@ impl Invariants {
                 return self.broken(BRAIN, at_ms, format!("m{machine} wrote a claim that cannot be decoded: {error}"));
             }
         };
-        let result = release_order::durable(machine, &record.key.id, claim.as_ref(), executor);
+        self.claim_durable(at_ms, (machine, owner), &record.key.id, claim, executor);
+    }
+
+    fn claim_durable(
+        &mut self,
+        at_ms: u64,
+        (machine, owner): (usize, &PeerId),
+        id: &Arc<str>,
+        claim: Option<Claim>,
+        executor: &VirtualExecutor,
+    ) {
+        let result = release_order::durable(machine, id, claim.as_ref(), executor);
         self.judge(FREED_LAST, at_ms, result);
-        let result = self.resurrection.durable(machine, owner, &record.key.id, claim.as_ref());
+        let result = self.resurrection.durable(machine, owner, id, claim.as_ref());
         self.judge(RESURRECTION, at_ms, result);
         claim.iter().for_each(|claim| self.hard_limits.durable(claim));
-        self.capacity.durable(machine, &record.key.id, claim);
+        self.capacity.durable(machine, id, claim);
     }
 
     /// Checks a machine's capacity after its durable claims have changed.

@@ -8,6 +8,7 @@ mod corruption;
 mod disks;
 mod fair_share;
 mod foresee;
+mod frameworks;
 mod gc;
 mod gossip;
 mod handover;
