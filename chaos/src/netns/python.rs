@@ -18,6 +18,10 @@ impl Lab {
     /// Creates a virtual environment with the SDK, Dask and pytest in the lab's directory, and returns its interpreter.
     /// Returns `None` if `scripts/setup` has not installed those packages.
     pub fn install_python(&self) -> Result<Option<PathBuf>> {
+        self.install_python_by(&["-a", "--symbolic-link"])
+    }
+
+    fn install_python_by(&self, copy_flags: &[&str]) -> Result<Option<PathBuf>> {
         let me = std::env::current_exe().map_err(LabError::io("finding this program"))?;
         let Some(tools) = me.ancestors().map(|up| up.join("python/sdk")).find(|tools| tools.join("ready").exists())
         else {
@@ -25,7 +29,7 @@ impl Lab {
         };
         let opt = self.folder().join("opt");
         std::fs::create_dir_all(&opt).map_err(LabError::io("creating the Python environment"))?;
-        run_within(Command::new("cp").arg("-a").arg(tools).arg(opt.join("rialto")), INSTALL_TIMEOUT)?.ok()?;
+        run_within(Command::new("cp").args(copy_flags).arg(tools).arg(opt.join("rialto")), INSTALL_TIMEOUT)?.ok()?;
         let python = opt.join("rialto/bin/python");
         let mut install = Command::new(&python);
         install.args(["-m", "pip", "install", "--no-index", "--no-build-isolation", "--no-cache-dir"]);
@@ -39,7 +43,8 @@ impl Lab {
         if !self.has_wires() {
             return Err(LabError::Impossible("a lab on the loopback interface has no mount namespaces".into()));
         }
-        if self.install_python()?.is_none() {
+        // Containers cannot follow links into the target directory.
+        if self.install_python_by(&["-a"])?.is_none() {
             return Ok(None);
         }
         // A machine that is off has no mount namespace either.

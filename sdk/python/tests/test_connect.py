@@ -23,8 +23,8 @@ def test_settings_are_used_in_the_order_of_the_cli(lab, monkeypatch, tmp_path):
     assert user(rialto.connect(context="prod")) == "ada"
 
     (tmp_path / "root.pem").write_text(lab.cli("context", "root"))
-    monkeypatch.setenv("RIALTO_API", lab.url("m1").replace("7443", "1") + "," + lab.url("m1"))
     monkeypatch.setenv("RIALTO_API_TOKEN", lab.cli("token", "create", "--user", "bob", "--role", "viewer"))
+    monkeypatch.setenv("RIALTO_API", lab.url("m1").replace("7443", "1") + "," + lab.url("m1"))
     with pytest.raises(rialto.Unavailable, match="certificate"):
         rialto.connect(timeout=0)
     viewer = rialto.connect(ca_cert=tmp_path / "root.pem")
@@ -36,7 +36,7 @@ def test_settings_are_used_in_the_order_of_the_cli(lab, monkeypatch, tmp_path):
 
 
 def test_a_namespace_confines_the_calls(lab, cluster):
-    lab.cli("namespace", "create", "team")
+    lab.cli("namespace", "create", "team", "--allow", "image=host")
     team = rialto.connect(lab.socket("m1"), namespace="team")
     app = team.deploy("private", {"none": rialto.service("host", ["true"], replicas=0)})
     assert team.apps() == ["private"]

@@ -32,7 +32,7 @@ def test_a_run_can_be_entered_and_killed(cluster):
 
 
 def test_a_run_that_cannot_start_says_why(cluster):
-    with pytest.raises(rialto.ApiError, match="cpu") as raised:
+    with pytest.raises(rialto.ApiError, match="5000 cores") as raised:
         cluster.run("host", ["true"], cpus=5000)
     assert raised.value.code == "unplaceable"
     with pytest.raises(rialto.Invalid):
@@ -42,7 +42,7 @@ def test_a_run_that_cannot_start_says_why(cluster):
 
 def test_an_app_is_deployed_discovered_scaled_and_removed(cluster, until):
     web = rialto.service(
-        "host", ["sh", "-c", "echo up; sleep 600"], ports=[80], spec={"stop_grace_ms": 1, "drain_ms": 0}
+        "host", ["sh", "-c", "echo up; exec busybox httpd -f"], ports=[80], spec={"stop_grace_ms": 1, "drain_ms": 0}
     )
     app = cluster.deploy("shop", {"web": web})
     assert [task.task for task in app.wait()] == ["shop.web.1"]

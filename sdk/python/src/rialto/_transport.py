@@ -53,6 +53,8 @@ class Request:
     response_seconds: float = _RESPONSE_SECONDS
     retry_seconds: float | None = None
     upgrade: str | None = None
+    # The number of attempts that a peer has neither accepted nor refused. They may still take effect.
+    unanswered: int = 0
 
 
 def path(*segments: str) -> str:
@@ -214,8 +216,12 @@ class Transport:
                     failures[address] = error
                 else:
                     try:
-                        return self._exchange(connection, request, is_stream)
+                        request.unanswered += 1
+                        response = self._exchange(connection, request, is_stream)
+                        request.unanswered -= 1
+                        return response
                     except errors.ApiError as error:
+                        request.unanswered -= error.code not in request.transient
                         if error.code != "busy" and error.code not in request.transient:
                             raise
                         failures[address] = error

@@ -7,9 +7,9 @@ import logging
 import math
 import threading
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -24,6 +24,8 @@ _BATCH_TASKS_MAX = 1000
 _BATCH_BYTES_MAX = 512 << 10
 _ACK_SECONDS = 0.1
 _RETRY_SECONDS = 0.3
+# A peer repeats a call for up to 20 s, even after the client has lost its connection.
+_DOUBT_SECONDS = 25.0
 _RENEW_SECONDS_MAX = 10.0
 # A stream without an event or a heartbeat for this long has lost its peer.
 _SILENCE_SECONDS = 20.0
@@ -114,8 +116,9 @@ class Framework:
         self._releasable: str | None = None
         self._acknowledged: str | None = None
         # An acknowledged id would start again if a launch repeated it. Acknowledgements therefore stop before the end
-        # of a task whose launch has not returned yet.
+        # of a task whose launch may still take effect.
         self._launching: Counter[str] = Counter()
+        self._in_doubt: deque[tuple[float, Counter[str]]] = deque()
         self._ended_early: set[str] = set()
         self._failover = failover
         body = {"failover_seconds": failover, "priority": priority, "epoch": epoch}
@@ -151,11 +154,24 @@ class Framework:
         return list(self._call("PUT", "groups", group, body=body).get("workers", []))
 
     def launch(self, tasks: Iterable[NamedTask]) -> int:
-        """Submits any number of tasks in batches. Returns how many were new; a repeated id is ignored."""
+        """Submits any number of tasks in batches. Returns how many were new; a repeated id is ignored.
+
+        The count can be too low after a failover, because the first attempt may have created some of the tasks.
+        """
         created = 0
         for batch in _batches(map(_encode, tasks)):
-            with self._holding_acknowledgements([task["id"] for task in batch]):
-                created += self._call("POST", "tasks", body={"epoch": self.epoch, "tasks": batch})["created"]
+            ids = Counter(task["id"] for task in batch)
+            body = {"epoch": self.epoch, "tasks": batch}
+            request = Request("POST", path("frameworks", self.name, "tasks"), body=body, transient=_TRANSIENT)
+            with self._lock:
+                self._launching.update(ids)
+            try:
+                created += self._transport.call(request)["created"]
+            finally:
+                if request.unanswered:
+                    self._in_doubt.append((time.monotonic() + _DOUBT_SECONDS, ids))
+                else:
+                    self._settle(ids)
         return created
 
     def kill(self, id: str, grace: float | None = None) -> None:
@@ -247,17 +263,12 @@ class Framework:
                 with self._lock:
                     self._stream = None
 
-    @contextmanager
-    def _holding_acknowledgements(self, ids: list[str]) -> Iterator[None]:
+    def _settle(self, ids: Counter[str]) -> None:
+        """Records that a launch of these ids can no longer take effect."""
         with self._lock:
-            self._launching.update(ids)
-        try:
-            yield
-        finally:
-            with self._lock:
-                self._launching -= Counter(ids)
-                self._ended_early &= self._launching.keys()
-                self._release()
+            self._launching -= ids
+            self._ended_early &= self._launching.keys()
+            self._release()
 
     def _release(self) -> None:
         if not self._ended_early:
@@ -273,6 +284,8 @@ class Framework:
         renewed, warned = time.monotonic(), -math.inf
         while not self._detached.wait(_ACK_SECONDS):
             now = time.monotonic()
+            while self._in_doubt and self._in_doubt[0][0] < now:
+                self._settle(self._in_doubt.popleft()[1])
             try:
                 # An open stream keeps the framework alive by itself.
                 if self._stream is None and now - renewed >= min(self._failover / 3, _RENEW_SECONDS_MAX):

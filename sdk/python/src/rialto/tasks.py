@@ -109,7 +109,7 @@ class Task:
         The command is never repeated. If the connection fails, this raises `Unavailable`.
         """
         command, deadline = specs.words(command), Deadline(timeout)
-        if self.status().state in ("pending", "starting"):
+        if self.status().state != "running":
             self.wait_running(timeout)
         options: dict[str, Any] = {"environment": environment, "user": user, "working_dir": working_dir}
         streams: dict[int, bytearray] = {Frame.OUTPUT: bytearray(), Frame.ERROR_OUTPUT: bytearray()}
