@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Packs programs from Debian's own packages into OCI archives: real images for whoever has no registry at hand.
 #
-#   examples/images/build.sh DIR [nginx] [redis] [postgres] [spark]
+#   examples/images/build.sh DIR [nginx] [redis] [postgres] [debian-python] [spark]
 #
 # writes DIR/NAME.tar for each, to be brought in by `rialto image import DIR/NAME.tar`. All stand on one layer, a minimal Debian, which
 # is kept in DIR/layout: another run with more names adds to it. Without names it makes the first three; spark, of 600 MB, is PyPI's
@@ -16,7 +16,7 @@ shift
 names=("$@")
 (($#)) || names=(nginx redis postgres)
 for name in "${names[@]}"; do
-  [[ $name =~ ^(nginx|redis|postgres|spark)$ ]] || { echo "build: no such image: $name (nginx, redis, postgres or spark)" >&2; exit 2; }
+  [[ $name =~ ^(nginx|redis|postgres|debian-python|spark)$ ]] || { echo "build: no such image: $name (nginx, redis, postgres or spark)" >&2; exit 2; }
 done
 ((EUID == 0)) || { echo "build: only root can make a root" >&2; exit 1; }
 for tool in debootstrap umoci skopeo; do
@@ -105,6 +105,10 @@ image() {
       cp "$here/postgres-start" "$root/usr/local/bin/"
       config=(--config.cmd postgres-start --config.user postgres --config.exposedports 5432/tcp --config.stopsignal SIGINT
         --config.volume /var/lib/postgresql/data --config.env PGDATA=/var/lib/postgresql/data)
+      ;;
+    debian-python)
+      install "$root" python3-flask python3-psycopg2 python3-redis gunicorn
+      config=(--config.cmd python3 --config.env PATH=/usr/local/bin:/usr/bin:/bin)
       ;;
     spark)
       install "$root" openjdk-17-jre-headless python3 procps

@@ -18,7 +18,7 @@ pub fn import(lab: &Lab, names: &[&str]) -> bool {
 }
 
 /// Returns the image archives, and builds those that are missing or older than the build script.
-fn images(names: &[&str]) -> Option<Vec<PathBuf>> {
+pub fn images(names: &[&str]) -> Option<Vec<PathBuf>> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("images");
     let script = example("images/build.sh");
     let changed = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();

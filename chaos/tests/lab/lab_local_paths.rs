@@ -57,7 +57,7 @@ fn versions(machine: &Machine) -> usize {
 #[test]
 fn shipped_content_rolls_out_rolls_back_and_survives_its_machines() {
     let Some((_permit, mut lab)) = cluster_of(4, 5) else { return };
-    lab.machine(0).done(&["namespace", "create", "team"]).unwrap();
+    lab.machine(0).done(&["namespace", "create", "team", "--allow", "image=host"]).unwrap();
     let mounts = "['./site:/srv/site:ro', './app.conf:/srv/app.conf']";
     let file = format!("services: {{web: {{{IDLE}, scale: 2, volumes: {mounts}}}}}");
     let files = [("compose.yaml", &*file), ("app.conf", "conf"), ("site/page", "one"), ("site/bin/run", "echo ran")];

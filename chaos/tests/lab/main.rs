@@ -19,6 +19,7 @@ mod lab_dns;
 mod lab_docker_api;
 mod lab_docker_habits;
 mod lab_examples;
+mod lab_examples_guestbook;
 mod lab_examples_https;
 mod lab_examples_load;
 mod lab_examples_python;

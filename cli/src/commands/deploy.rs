@@ -47,7 +47,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     let mut loaded = deadline.excluding(|| file::read(&deploy.files))?;
     file::warn(&loaded.warnings);
     let secrets = secrets::load(&loaded.secrets, &loaded.app)?;
-    let mut paths = LocalPaths::compare(client, &mut loaded).await?;
+    let mut paths = LocalPaths::compare(client, &mut loaded, Some(deadline)).await?;
     let selection = match (deploy.build, deploy.no_build) {
         (true, _) => Selection::All,
         (_, true) => Selection::None,

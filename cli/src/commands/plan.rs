@@ -20,7 +20,7 @@ use crate::{credentials, human};
 /// Compares the Compose files with the deployed app.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
     let mut loaded = file::read(&plan.files)?;
-    let mut notes = LocalPaths::compare(client, &mut loaded).await?.notes;
+    let mut notes = LocalPaths::compare(client, &mut loaded, None).await?.notes;
     if !loaded.builds.is_empty() {
         let deployed = deployed_spec(client, &loaded.app).await?;
         notes.extend(build::describe(&mut loaded, deployed.as_ref()));

@@ -295,7 +295,7 @@ fn start_first_notes(app: &str, spec: &AppSpec) -> Vec<String> {
 pub fn volume_notes(app: &str, spec: &AppSpec, volumes: Option<&[VolumeRow]>) -> Vec<String> {
     let of = |(service, spec): (&String, &ServiceSpec)| {
         let names = spec.container.mounts.volumes.iter().filter_map(|volume| Some(volume.name.as_ref()?.of(app)));
-        let text = names.map(|name| {
+        let text = names.collect::<BTreeSet<_>>().into_iter().map(|name| {
             let counts = |row: &&VolumeRow| row.name == name && matches!(row.state.as_str(), "here" | "down");
             match volumes.map(|rows| rows.iter().find(counts)) {
                 None => format!("{service} runs on the machine that has volume {name}"),

@@ -52,18 +52,23 @@ impl LocalPaths {
         Ok(paths)
     }
 
-    /// Replaces the local paths in the app's spec, and compares them with the cluster.
-    pub async fn compare(client: &Client, loaded: &mut LoadedApp) -> Result<Self, Failure> {
+    /// Replaces the local paths in the app's spec, and compares them with the cluster. The time for reading them does not
+    /// count towards `deadline`.
+    pub async fn compare(
+        client: &Client,
+        loaded: &mut LoadedApp,
+        deadline: Option<&Deadline>,
+    ) -> Result<Self, Failure> {
         if sources(&loaded.spec).is_empty() {
             return Ok(Self::default());
         }
         let mut volumes = client.volumes().await?.data.volumes;
         volumes.retain(|row| ["here", "down", VOLUME_AWAITED].contains(&row.state.as_str()));
         let deployed = super::deployed_spec(client, &loaded.app).await?;
-        let (mut paths, directories) = Self::resolve(loaded, &volumes, deployed.as_ref())?;
+        let (mut paths, directories) = untimed(deadline, || Self::resolve(loaded, &volumes, deployed.as_ref()))?;
         for directory in directories {
             let row = volumes.iter().find(|row| row.name == directory.volume);
-            paths.compare_directory(client, directory, row).await?;
+            paths.compare_directory(client, directory, row, deadline).await?;
         }
         Ok(paths)
     }
@@ -109,7 +114,10 @@ impl LocalPaths {
             let has_changed = before.any(|old| old.source == source && old.digest != shipment.digest);
             paths.note(match (path.exists(), has_changed) {
                 (false, _) => format!("{source} does not exist, so tasks see an empty directory"),
-                (true, true) => format!("{source} has changed and ships with the app ({}){writes}", shipment.size()),
+                (true, true) if !writes.is_empty() => {
+                    format!("{source} has changed, and replaces the copy that tasks may have written to")
+                }
+                (true, true) => format!("{source} has changed and ships with the app ({})", shipment.size()),
                 (true, false) => format!("{source} ships with the app ({}){writes}", shipment.size()),
             });
             paths.shipments.push(shipment);
@@ -122,14 +130,16 @@ impl LocalPaths {
         client: &Client,
         Directory { source, path, volume }: Directory,
         row: Option<&VolumeRow>,
+        deadline: Option<&Deadline>,
     ) -> Result<(), Failure> {
         let is_new = match row {
             None => true,
             // An interrupted copy leaves an empty volume that no service mounts.
             Some(row) => row.state == "here" && row.services.is_empty() && seed::is_empty(client, &volume).await?,
         };
+        let read = || untimed(deadline, || Seed::read(&path));
         if is_new && path.exists() {
-            let seed = Seed::read(&path).map_err(|error| refused(&source, &error))?;
+            let seed = read().map_err(|error| refused(&source, &error))?;
             if let Some(link) = &seed.escaping_link {
                 let hint = format!(
                     "mount the link's target instead, or keep the link as it is with `rialto volume restore {volume} {}`",
@@ -146,7 +156,7 @@ impl LocalPaths {
             return Ok(());
         };
         let state = match row.state == "here" && path.exists() {
-            true => seed::has_changed(client, &volume, &path).await,
+            true => seed::has_changed(client, &volume, read()).await,
             false => Ok(false),
         };
         let dir = quoted(&path);
@@ -209,6 +219,13 @@ impl LocalPaths {
             report(format!("created volume {volume} on {}", row.machine));
         }
         Ok(())
+    }
+}
+
+fn untimed<T>(deadline: Option<&Deadline>, work: impl FnOnce() -> T) -> T {
+    match deadline {
+        Some(deadline) => deadline.excluding(work),
+        None => work(),
     }
 }
 

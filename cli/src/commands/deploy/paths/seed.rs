@@ -146,8 +146,8 @@ pub async fn is_empty(client: &Client, volume: &str) -> Result<bool, Failure> {
 }
 
 /// Whether a local directory differs from the one that was last copied into its volume.
-pub async fn has_changed(client: &Client, volume: &str, root: &Path) -> Result<bool, String> {
-    let local = Seed::read(root).map_err(|error| error.to_string())?;
+pub async fn has_changed(client: &Client, volume: &str, local: io::Result<Seed>) -> Result<bool, String> {
+    let local = local.map_err(|error| error.to_string())?;
     let stored = timeout(READ_TIMEOUT, fingerprint(client, volume)).await;
     let stored = stored.map_err(|_| "its machine did not respond")?.map_err(|failure| failure.message)?;
     Ok(stored.map_or(local.files > 0, |stored| stored != local.fingerprint.as_bytes()))

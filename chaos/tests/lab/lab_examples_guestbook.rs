@@ -1,0 +1,82 @@
+//! `examples/guestbook` on three peers: nginx, Flask, PostgreSQL and Redis from one `rialto deploy`.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use rialto_chaos::netns::{Lab, example, run, run_within, until};
+use serde_json::{Value, json};
+
+use crate::builder::with_buildah;
+use crate::{TIMEOUT, cluster_of, images, live};
+
+/// The timeout of a deploy, which covers the build, unpacking the images and initialising the database.
+const DEPLOYING: Duration = Duration::from_secs(480);
+/// The index of the machine outside the cluster.
+const OUTSIDE: usize = 3;
+
+/// Requests a path from a machine's loopback port until it responds.
+fn curl(lab: &Lab, at: usize, path: &str, options: &[&str]) -> String {
+    let request = || {
+        let mut curl = lab.machine(at).inside("curl");
+        curl.args(["-fsS", "--noproxy", "*"]).args(options).arg(format!("http://127.0.0.1:8080{path}"));
+        run_within(&mut curl, TIMEOUT).and_then(|output| output.ok()).map_err(|error| error.to_string())
+    };
+    until(path, 2 * TIMEOUT, request).unwrap().0.stdout
+}
+
+#[test]
+#[ignore = "builds four images from Debian's packages; run by `make examples`"]
+fn the_guestbook_runs_from_one_deploy_and_keeps_its_data() {
+    let Some((_permit, lab)) = cluster_of(3, 4) else { return };
+    let Some(base) = images::images(&["debian-python"]) else { return };
+    if !images::import(&lab, &["nginx", "postgres", "redis"]) {
+        return;
+    }
+    let buildah = |arguments: &[&str]| {
+        run_within(with_buildah(&lab, Command::new("buildah").args(arguments)), DEPLOYING).unwrap().ok().unwrap().stdout
+    };
+    let id = buildah(&["pull", "--quiet", &format!("oci-archive:{}", base[0].display())]);
+    buildah(&["tag", id.trim(), "localhost/debian-python"]);
+    let dir = lab.folder().join("guestbook");
+    run("cp", &["-r".as_ref(), example("guestbook").as_os_str(), dir.as_os_str()]).unwrap();
+    // Data that Redis wrote under Docker.
+    fs::create_dir_all(dir.join("data/redis")).unwrap();
+    fs::write(dir.join("data/redis/appendonly.aof"), "*3\r\n$3\r\nSET\r\n$6\r\nvisits\r\n$3\r\n100\r\n").unwrap();
+    let deploy = || {
+        let mut command = lab.machine(1).cli_command(&["deploy"]);
+        with_buildah(&lab, command.current_dir(&dir).env("DB_PASSWORD", "example"));
+        run_within(&mut command, DEPLOYING).unwrap().ok().unwrap()
+    };
+    println!("{}", deploy().stderr);
+
+    let entries =
+        |at, options: &[&str]| serde_json::from_str::<Value>(&curl(&lab, at, "/api/entries", options)).unwrap();
+    assert_eq!(entries(0, &["-d", "text=hello"]), json!({"entries": ["hello"], "visits": 101}));
+    for at in 0..3 {
+        assert!(curl(&lab, at, "/", &[]).contains("<h1>Guestbook</h1>"));
+        assert_eq!(entries(at, &[])["entries"], json!(["hello"]));
+        let port = SocketAddr::from((lab.machine(at).address(), 8080));
+        assert!(lab.machine(OUTSIDE).fetch(port, "/").is_err(), "the port is open only on the loopback interface");
+    }
+    let resolves = |task: &str| lab.machine(0).cli(&["exec", task, "--", "getent", "hosts", "db"]).unwrap().code == 0;
+    assert_eq!([resolves("guestbook.app.1"), resolves("guestbook.proxy.1")], [true, false]);
+
+    // A changed page restarts only the proxy, although the app is built again.
+    let claims = || {
+        let rows = lab.machine(1).ps().unwrap();
+        let others = live(&rows, "guestbook").into_iter().filter(|row| !row.task.contains("proxy"));
+        others.map(|row| row.claim.clone()).collect::<Vec<_>>()
+    };
+    let before = claims();
+    fs::write(dir.join("public/index.html"), "changed").unwrap();
+    deploy();
+    assert_eq!((curl(&lab, 2, "/", &[]).as_str(), claims()), ("changed", before));
+
+    for service in ["guestbook.db", "guestbook.cache"] {
+        lab.machine(0).done(&["restart", service]).unwrap();
+    }
+    let after = entries(2, &[]);
+    assert!(after["entries"] == json!(["hello"]) && after["visits"].as_u64() > Some(104), "{after}");
+}
