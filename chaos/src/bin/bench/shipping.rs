@@ -19,7 +19,8 @@ const FILE_BYTES: u64 = 100_000;
 const APP: &str = "services: {web: {image: host, command: sleep 3600, scale: 0, volumes: ['./site:/srv:ro']}}";
 /// Packs `site` as the only layer of the OCI archive `image.tar`.
 const PACK: &str = "rm -rf layout && umoci init --layout layout && umoci new --image layout:site \
-    && umoci insert --image layout:site site /srv && tar -C layout -cf image.tar .";
+    && tar -cf layer.tar site && umoci raw add-layer --image layout:site layer.tar \
+    && tar -C layout -cf image.tar .";
 
 pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
     let mut lab = Lab::new(PEERS)?;
