@@ -47,6 +47,7 @@ mod lab_names;
 mod lab_namespace_network;
 mod lab_namespace_objects;
 mod lab_network;
+mod lab_openapi;
 mod lab_overload;
 mod lab_partition;
 mod lab_phases;

@@ -16,14 +16,14 @@ use serde::Deserialize;
 
 use crate::api::Shared;
 use crate::api::http::error::Problem;
-use crate::api::http::extract::Options;
+use crate::api::http::extract::{Options, switch};
 
 /// The query of `POST /v1/locks/force-new-group`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Force {
     /// Must be `true`. It confirms that grants which this peer has not seen are lost.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "switch")]
     lose_leases: bool,
 }
 

@@ -18,8 +18,7 @@ use super::http::authorize::Access;
 use super::http::error::Problem;
 use super::routes::{self, Route};
 
-const INTRODUCTION: &str = "Every peer serves the same API. A request body must not contain unknown fields. A later \
-    version may add fields to a response.";
+const INTRODUCTION: &str = "Every peer serves the same API. A later version may add fields to any response.";
 
 pub async fn serve(_: Shared) -> Result<Json<&'static Value>, Problem> {
     static DOCUMENT: LazyLock<Value> = LazyLock::new(openapi);
@@ -51,7 +50,10 @@ pub fn openapi() -> Value {
     }
     let error = responses.subschema_for::<ErrorBody>();
     let mut definitions: Map<String, Value> = responses.take_definitions(true);
-    definitions.extend(requests.take_definitions(true));
+    for (name, mut schema) in requests.take_definitions(true) {
+        schemas::deny_unknown_fields(&mut schema);
+        definitions.insert(name, schema);
+    }
     let tags = sections.iter().map(|section| json!({ "name": section.name, "description": section.introduction }));
     let mut document = json!({
         "openapi": "3.1.0",
@@ -126,6 +128,10 @@ impl<'a> Operation<'a> {
             let mut parameter = json!({ "name": name, "in": "query", "required": required });
             if let Some(description) = schema.as_object_mut().and_then(|schema| schema.remove("description")) {
                 parameter["description"] = description;
+            }
+            if schema["type"] == "boolean" {
+                // `?all` means `?all=true`.
+                parameter["allowEmptyValue"] = true.into();
             }
             parameter["schema"] = schema;
             self.parameter(parameter);

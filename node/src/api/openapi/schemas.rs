@@ -44,6 +44,17 @@ fn plain(comment: &str) -> String {
     text + rest
 }
 
+/// States that a request must not contain unknown fields, which the body's extractor rejects at any depth.
+pub fn deny_unknown_fields(schema: &mut Value) {
+    let Some(keywords) = schema.as_object_mut() else { return };
+    if let Some(Value::Array(variants)) = keywords.get_mut("oneOf") {
+        variants.iter_mut().for_each(deny_unknown_fields);
+    } else if let Some(Value::Object(fields)) = keywords.get_mut("properties") {
+        fields.values_mut().for_each(deny_unknown_fields);
+        keywords.entry("additionalProperties").or_insert(false.into());
+    }
+}
+
 /// Removes `null` from the schema of an `Option`. A query parameter is absent instead.
 pub fn without_null(schema: &Value) -> Value {
     let mut schema = schema.clone();
