@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
 # Packs programs from Debian's own packages into OCI archives: real images for whoever has no registry at hand.
 #
-#   examples/images/build.sh DIR [nginx] [redis] [postgres] [debian-python] [spark]
+#   examples/images/build.sh DIR [nginx] [redis] [postgres] [debian-python] [spark] [spark-rialto] [dask]
 #
 # writes DIR/NAME.tar for each, to be brought in by `rialto image import DIR/NAME.tar`. All stand on one layer, a minimal Debian, which
-# is kept in DIR/layout: another run with more names adds to it. Without names it makes the first three; spark, of 600 MB, is PyPI's
-# pyspark on Debian's Java. Needs root, debootstrap, umoci and skopeo, and Python's pip for spark.
+# is kept in DIR/layout: another run with more names adds to it. Without names it makes the first three. spark, of 600 MB, is PyPI's
+# pyspark on Debian's Java, and spark-rialto adds the plugin from sdk/spark. dask has Dask and the SDK from sdk/python.
+# Needs root, debootstrap, umoci and skopeo; also Python's pip for the last three, and javac for spark-rialto.
 set -euo pipefail
 
 suite=bookworm
+dask_version=2026.11.0
 usage() { sed -n '4,5s/^# *//p' "$0" >&2; exit 2; }
 (($# >= 1)) || usage
 dir=$1
@@ -16,7 +18,7 @@ shift
 names=("$@")
 (($#)) || names=(nginx redis postgres)
 for name in "${names[@]}"; do
-  [[ $name =~ ^(nginx|redis|postgres|debian-python|spark)$ ]] || { echo "build: no such image: $name (nginx, redis, postgres or spark)" >&2; exit 2; }
+  [[ $name =~ ^(nginx|redis|postgres|debian-python|spark|spark-rialto|dask)$ ]] || { echo "build: no such image: $name" >&2; usage; }
 done
 ((EUID == 0)) || { echo "build: only root can make a root" >&2; exit 1; }
 for tool in debootstrap umoci skopeo; do
@@ -112,26 +114,56 @@ image() {
       ;;
     spark)
       install "$root" openjdk-17-jre-headless python3 procps
-      python3 -m pip download --quiet --no-deps --dest "$work" pyspark==3.5.5 >"$work/log" 2>&1 || unfetched
+      python3 -m pip download --quiet --no-deps --dest "$work" pyspark==4.3.0 >"$work/log" 2>&1 || unfetched
       mkdir -p "$root/opt/spark/python/lib"
       # What its own installer would put beside the Python package, and no more.
       tar -xzf "$work"/pyspark-*.tar.gz -C "$root/opt/spark" --strip-components=2 --wildcards '*/deps/bin' '*/deps/jars'
       tar -xzf "$work"/pyspark-*.tar.gz -C "$root/opt/spark/python" --strip-components=1 --wildcards '*/pyspark' '*/lib/*.zip'
       rm -f "$work"/pyspark-*.tar.gz
+      # The plugin is compiled against these.
+      rm -rf "$dir/spark-jars"
+      cp -rl "$root/opt/spark/jars" "$dir/spark-jars"
       chroot "$root" useradd --create-home spark
       config=(--config.user spark --config.workingdir /home/spark --config.env SPARK_HOME=/opt/spark
         --config.env PYTHONPATH="/opt/spark/python:$(cd "$root" && printf /%s opt/spark/python/lib/py4j-*.zip)"
         --config.env PYSPARK_PYTHON=python3 --config.env PATH=/opt/spark/bin:/usr/local/bin:/usr/bin:/bin)
       ;;
+    dask)
+      install "$root" python3
+      local pip=(python3 -m pip install --quiet --target "$root/opt/python")
+      "${pip[@]}" --python-version 3.11 --only-binary :all: "distributed==$dask_version" >"$work/log" 2>&1 || unfetched
+      # pip builds a package in its source directory.
+      cp -r "$here/../../sdk/python" "$work/sdk"
+      "${pip[@]}" --no-deps "$work/sdk" >"$work/log" 2>&1 || unfetched
+      chroot "$root" useradd --create-home dask
+      config=(--config.user dask --config.workingdir /home/dask --config.env PYTHONPATH=/opt/python
+        --config.env PATH=/usr/local/bin:/usr/bin:/bin)
+      ;;
   esac
   slim "$root"
   umoci repack --image "$layout:$name" "$work/$name"
   umoci config --image "$layout:$name" "${config[@]}"
-  rm -rf "${work:?}/$name" "$dir/$name.tar"
-  skopeo copy -q "oci:$layout:$name" "oci-archive:$dir/$name.tar:$name:latest"
-  echo "$dir/$name.tar"
+  rm -rf "${work:?}/$name"
+  archive "$name"
+}
+
+# The plugin is a layer of its own, so a change to it does not pack Spark again.
+spark_rialto() {
+  [[ $dir/spark.tar -nt $0 ]] || image spark
+  "$here/../../sdk/spark/build.sh" "$work/rialto-spark.jar" "$dir/spark-jars"
+  chmod 644 "$work/rialto-spark.jar"
+  umoci insert --image "$layout:spark" --tag spark-rialto "$work/rialto-spark.jar" /opt/spark/jars/rialto-spark.jar
+  archive spark-rialto
+}
+
+archive() {
+  rm -f "$dir/$1.tar"
+  skopeo copy -q "oci:$layout:$1" "oci-archive:$dir/$1.tar:$1:latest"
+  echo "$dir/$1.tar"
 }
 
 here=$(dirname "$(realpath "$0")")
 grep -x base >/dev/null < <(umoci ls --layout "$layout" 2>/dev/null) || { rm -rf "$layout"; base; }
-for name in "${names[@]}"; do image "$name"; done
+for name in "${names[@]}"; do
+  if [[ $name = spark-rialto ]]; then spark_rialto; else image "$name"; fi
+done

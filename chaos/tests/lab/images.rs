@@ -10,21 +10,25 @@ use rialto_chaos::netns::{Lab, example};
 /// Imports the images, each at a different machine. Reports a skip and returns false if the packages cannot be
 /// downloaded.
 pub fn import(lab: &Lab, names: &[&str]) -> bool {
-    let Some(images) = images(names) else { return false };
+    let Some(images) = build(names) else { return false };
     for (at, image) in images.iter().enumerate() {
         lab.machine(at % 3).done(&["image", "import", &image.to_string_lossy()]).unwrap();
     }
     true
 }
 
-/// Returns the image archives, and builds those that are missing or older than the build script.
-pub fn images(names: &[&str]) -> Option<Vec<PathBuf>> {
+/// Returns the image archives, and builds those that are missing or older than their sources.
+pub fn build(names: &[&str]) -> Option<Vec<PathBuf>> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("images");
     let script = example("images/build.sh");
-    let changed = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
-    let since = changed(&script).max(changed(&example("images/postgres-start"))).unwrap_or(SystemTime::UNIX_EPOCH);
+    let since = |name: &str| match name {
+        "postgres" => changed(&example("images/postgres-start")),
+        "spark-rialto" => changed(&example("../sdk/spark")),
+        "dask" => changed(&example("../sdk/python")),
+        _ => None,
+    };
     let archive = |name: &&str| folder.join(format!("{name}.tar"));
-    let made = |name: &&str| changed(&archive(name)).is_some_and(|at| at > since);
+    let made = |name: &&str| changed(&archive(name)) > changed(&script).max(since(name));
     let missing: Vec<&str> = names.iter().copied().filter(|name| !made(name)).collect();
     if !missing.is_empty() {
         let built = Command::new(script).arg(&folder).args(&missing).output().unwrap();
@@ -38,4 +42,12 @@ pub fn images(names: &[&str]) -> Option<Vec<PathBuf>> {
         assert!(built.status.success(), "{printed}");
     }
     Some(names.iter().map(archive).collect())
+}
+
+/// The time of the last change to a file, or to any file in a directory.
+fn changed(path: &Path) -> Option<SystemTime> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().filter_map(|entry| changed(&entry.path())).max(),
+        Err(_) => fs::metadata(path).and_then(|file| file.modified()).ok(),
+    }
 }

@@ -30,7 +30,7 @@ fn curl(lab: &Lab, at: usize, path: &str, options: &[&str]) -> String {
 #[ignore = "builds four images from Debian's packages; run by `make examples`"]
 fn the_guestbook_runs_from_one_deploy_and_keeps_its_data() {
     let Some((_permit, lab)) = cluster_of(3, 4) else { return };
-    let Some(base) = images::images(&["debian-python"]) else { return };
+    let Some(base) = images::build(&["debian-python"]) else { return };
     if !images::import(&lab, &["nginx", "postgres", "redis"]) {
         return;
     }

@@ -24,6 +24,7 @@ mod lab_examples_https;
 mod lab_examples_load;
 mod lab_examples_python;
 mod lab_examples_spark;
+mod lab_examples_spark_plugin;
 mod lab_failover;
 mod lab_faults;
 mod lab_firewall;
