@@ -45,7 +45,8 @@ fn spark_starts_and_ends_its_executors() {
     let (code, log, executors) = run(&lab, "spark-rialto");
     assert_eq!(code, Some(0), "{log}");
     let text = lab.machine(0).done(&["run", "spark-rialto", "cat", TEXT]).unwrap().stdout.to_lowercase();
-    let words: Vec<&str> = text.split(|letter: char| !letter.is_ascii_lowercase()).filter(|word| !word.is_empty()).collect();
+    let words: Vec<&str> =
+        text.split(|letter: char| !letter.is_ascii_lowercase()).filter(|word| !word.is_empty()).collect();
     let counts = format!("words {} different {}", words.len(), words.iter().collect::<BTreeSet<_>>().len());
     for line in ["executors before: 0", &counts, "executors when idle: 0", "the large stage ran in profile1-1"] {
         assert!(log.contains(line), "no `{line}` in:\n{log}");
