@@ -132,6 +132,11 @@ fn tasks_share_a_network_with_each_other_and_with_their_driver() {
     assert_reaches(machine, "ops.driver.1", &server);
     assert_reaches(machine, "net.b", &address_of("driver"));
     assert_reaches(machine, "net.b", "driver.ops");
+    assert_reaches(machine, "net.b", "driver-1");
+    let host_name = inside(machine, "net.a", "hostname").stdout;
+    for task in ["net.b", "ops.driver.1"] {
+        assert_reaches(machine, task, host_name.trim());
+    }
     assert_reaches(machine, "shop.other.1", &address_of("other"));
     assert_ne!(inside(machine, "net.b", &fetch(&address_of("other"))).code, 0);
 

@@ -175,7 +175,7 @@ fn networks_isolate_and_every_name_resolves() {
     cluster.resolves("proxy.proxy.1", &[("web", &*web_service), ("web-1", &*web), ("api-v2", UNKNOWN)]);
     cluster.connects("proxy.proxy.1", &[("web:8080", "web"), (&format!("{api}:8080"), UNREACHABLE)]);
     cluster.resolves("my_shop.agent.m1", &[("agent-m1", &*m1), ("agent-m2", &*m2), ("r1", &*api), ("pg", PG)]);
-    cluster.resolves("my_shop.batch.1", &[("batch-1", "127.0.0.1"), ("web", UNKNOWN)]);
+    assert_eq!(cluster.exec("my_shop.batch.1", &["hostname", "-i"]), "127.0.0.1\n");
     cluster
         .connects("my_shop.batch.1", &[(&*to_web, UNREACHABLE), (&*outside, UNREACHABLE), ("127.0.0.1:1", "refused")]);
 

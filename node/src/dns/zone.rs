@@ -144,7 +144,9 @@ pub fn find(view: View<'_>, place: &ZoneName) -> Lookup {
         ZoneName::Task { app, service, slot } => match view.endpoints(app, service) {
             Some(mut all) => {
                 all.tasks.retain(|task| task.slot == *slot);
-                if all.tasks.is_empty() { Lookup::Nothing } else { Lookup::Endpoints(all) }
+                // A task keeps its own name while it does not serve.
+                let found = if all.tasks.is_empty() { view.slot_endpoints(app, service, slot) } else { Some(all) };
+                found.map_or(Lookup::Nothing, Lookup::Endpoints)
             }
             None => Lookup::Nothing,
         },

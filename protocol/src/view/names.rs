@@ -83,7 +83,20 @@ impl View<'_> {
     }
 
     /// Resolves a lower-case name for a task. Services of its own app take precedence over those of other apps.
+    /// A framework's tasks also resolve what their driver does, and the driver resolves them.
     pub fn resolve_for(&self, client: &TaskId, name: &str) -> Option<Endpoints> {
+        let of_driver = || self.resolve_on_networks(&self.driver_of(&client.app)?, name);
+        let is_client = |driver: TaskId| driver.app == client.app && driver.service == client.service;
+        let of_frameworks = || {
+            let frameworks = self.frameworks_within(Reach::Namespace);
+            let driven = frameworks.filter(|document| self.driver_of(&document.app).is_some_and(is_client));
+            let templates: Vec<_> = driven.flat_map(|document| Candidate::all(&document.app, &document.spec)).collect();
+            self.resolve_among(&templates, None, name)
+        };
+        self.resolve_on_networks(client, name).or_else(of_driver).or_else(of_frameworks)
+    }
+
+    fn resolve_on_networks(&self, client: &TaskId, name: &str) -> Option<Endpoints> {
         let spec = &self.brain.documents().get(&client.app)?.spec;
         let service = spec.services.get(&client.service)?;
         let link = service.membership.links.iter().find(|link| link.alias.eq_ignore_ascii_case(name));
@@ -121,6 +134,14 @@ impl View<'_> {
         let app = self.brain.state().app_named(self.namespace, app)?;
         let candidates: Vec<_> = Candidate::all(app, &self.brain.documents().get(app)?.spec).collect();
         self.resolve_among(&candidates, None, name)
+    }
+
+    /// The task in one slot of a service, whatever its health. `None` if the slot has no live task.
+    pub fn slot_endpoints(&self, app: &str, service: &str, slot: &str) -> Option<Endpoints> {
+        let document = self.document_named(app)?;
+        let one = Candidate::all(&document.app, &document.spec).find(|one| one.name.eq_ignore_ascii_case(service))?;
+        let entries = self.brain.index().slots(one.app, one.name)?.get(slot)?;
+        self.endpoints_of(one.service, self.current(entries))
     }
 
     fn resolve_among(
@@ -166,8 +187,16 @@ impl View<'_> {
                 all.filter(|entry| is_name(&self.host_name_of(entry, one.service))).collect()
             }
         };
-        let tasks: Vec<_> = entries.into_iter().filter_map(|entry| self.endpoint(entry, one.service)).collect();
-        (!tasks.is_empty()).then(|| Endpoints { address: None, ports: one.service.ports.clone(), tasks })
+        self.endpoints_of(one.service, entries.into_iter())
+    }
+
+    fn endpoints_of<'e>(
+        &self,
+        service: &ServiceSpec,
+        entries: impl Iterator<Item = &'e ClaimEntry>,
+    ) -> Option<Endpoints> {
+        let tasks: Vec<_> = entries.filter_map(|entry| self.endpoint(entry, service)).collect();
+        (!tasks.is_empty()).then(|| Endpoints { address: None, ports: service.ports.clone(), tasks })
     }
 
     /// The claims of a slot that hold its names: the live ones, without those that stop while another is starting.

@@ -14,7 +14,7 @@ use crate::model::app::STEWARD;
 use crate::model::change::ChangeKind;
 use crate::model::volume::{Named, VolumeMount};
 use crate::model::{
-    AppSpec, Claim, Outcome, RequestedRun, Restart, RolloutCommand, RolloutRequest, Schedule, ServiceSpec,
+    AppSpec, Claim, Health, Outcome, RequestedRun, Restart, RolloutCommand, RolloutRequest, Schedule, ServiceSpec,
 };
 use crate::view::explain::Subject;
 use crate::wire::Stamp;
@@ -85,6 +85,25 @@ fn peer(service: &ServiceSpec, outcome: Option<Outcome>, claims: Vec<(PeerId, Cl
 /// The explanation of that service.
 fn explained(brain: &Brain) -> ServiceExplained {
     brain.view(brain.now()).explain(&Subject::of("job")).unwrap().services.remove(0)
+}
+
+#[test]
+fn a_task_has_its_names_while_it_starts_next_to_a_healthy_one() {
+    let service = work(2);
+    let task = |slot: u8, health| {
+        let running = claim(&service, slot.into(), ClaimState::Running);
+        let task = TaskId { slot: slot.to_string(), ..running.task.clone() };
+        (ME, Claim { task, health, address: Some([10, 208, 0, slot].into()), ..running })
+    };
+    let brain = peer(&service, None, vec![task(1, Health::Healthy), task(2, Health::Starting)]);
+    let view = brain.view(brain.now());
+    let client = view.name_client([10, 208, 0, 1].into()).unwrap().task;
+    let addresses =
+        |found: Option<Endpoints>| found.unwrap().tasks.into_iter().map(|task| task.address).collect::<Vec<_>>();
+    assert_eq!(addresses(view.resolve_for(&client, "work")), ["10.208.0.1"]);
+    assert_eq!(addresses(view.resolve_for(&client, "work-2")), ["10.208.0.2"]);
+    assert_eq!(addresses(view.slot_endpoints("job", "work", "2")), ["10.208.0.2"]);
+    assert_eq!(view.resolve_for(&client, "work-3"), None);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::volume::{Named, VolumeMount};
 use rialto_protocol::model::{Condition, ServiceSpec};
+use rialto_sim::SimRng;
 use rialto_sim::test_cluster::{TestCluster, service};
 
 fn guest(replicas: u32) -> ServiceSpec {
@@ -25,7 +26,7 @@ fn pairs(cluster: &TestCluster) -> Vec<(usize, ClaimId)> {
 
 #[test]
 fn guests_follow_their_owners_through_a_rollout_and_the_loss_of_a_machine() {
-    for seed in 1..=4 {
+    for seed in 1..=2 {
         let mut cluster = TestCluster::new(seed, 5);
         let is_settled = |cluster: &TestCluster| pairs(cluster).len() == 2 && cluster.all().get("shop") == Some(&4);
         cluster.deploy("shop", vec![("vpn", service(2, 100)), ("app", guest(2))]);
@@ -42,6 +43,30 @@ fn guests_follow_their_owners_through_a_rollout_and_the_loss_of_a_machine() {
         cluster.at = (lost + 1) % 5;
         cluster.world.crash(lost, true);
         cluster.wait("two pairs again", 120_000, is_settled);
+    }
+}
+
+#[test]
+fn guests_and_owners_pair_up_again_after_random_faults() {
+    for seed in 1..=6 {
+        let (mut cluster, mut rng) = (TestCluster::new(seed, 4), SimRng::new(seed, "shared networks"));
+        cluster.deploy("shop", vec![("vpn", service(2, 100)), ("app", guest(2))]);
+        cluster.run(2_000);
+        for _ in 0..6 {
+            let (machine, lasts_ms) = (rng.below(4) as usize, rng.between(100, 20_000));
+            if rng.chance(0.4) {
+                cluster.cut_off(machine);
+                cluster.run(lasts_ms);
+                cluster.world.network.mend_all();
+            } else {
+                cluster.world.crash(machine, rng.chance(0.5));
+                cluster.run(lasts_ms);
+                cluster.world.start(machine);
+            }
+            cluster.run(rng.between(100, 5_000));
+        }
+        let is_settled = |cluster: &TestCluster| pairs(cluster).len() == 2 && cluster.all().get("shop") == Some(&4);
+        cluster.wait("two pairs", 180_000, is_settled);
     }
 }
 
