@@ -17,8 +17,8 @@ This page lists every key of the [Compose specification](https://compose-spec.io
 | Status | Meaning |
 |---|---|
 | supported | Rialto applies the key. |
-| ignored | The app behaves the same without the key. Rialto prints a warning, and `--strict` makes that an error. |
-| rejected | The app would behave differently without the key, so the deploy fails. |
+| ignored | The app runs without the key. A warning states the difference, and `--strict` makes that an error. |
+| rejected | The app is unlikely to work without the key, so the deploy fails. |
 
 Unknown keys are rejected. Extension keys (`x-…`) are allowed anywhere. A number is accepted wherever the specification
 expects a string, and keeps its spelling.

@@ -37,6 +37,10 @@ pub fn parse(
     let mut unset = Vec::new();
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut line = 1;
+    // Compose would read such a file as one line, and silently lose its variables.
+    if !rest.contains('\n') && rest.trim().contains('\r') {
+        return Err(SyntaxError { line, message: "the lines end in CR; save the file with LF or CRLF".into() });
+    }
     while !rest.is_empty() {
         let begun = line;
         let wrong = move |message: &str| SyntaxError { line: begun, message: message.into() };
@@ -241,6 +245,7 @@ mod tests {
             ("A='1\n2", 1),
             ("A=\"1\n2\"\nB=\"x\" y z\n", 3),
             ("A B=1", 1),
+            ("# a comment\rA=1\r", 1),
             ("A=1\nB=${ x}", 2),
             ("A=${B:?is needed}", 1),
         ] {

@@ -167,9 +167,20 @@ pub fn read(text: &str, file: u16) -> Result<(Vec<Node>, Unquoted), SyntaxError>
         Err(error) => {
             let start = Position { file, line: 1, column: 1 };
             let place = error.location().map_or(start, |location| place(location, file));
-            Err(SyntaxError { place, message: message(&error) })
+            let cause = pasted_text(text, place.line).map(|cause| format!("; {cause}")).unwrap_or_default();
+            Err(SyntaxError { place, message: message(&error) + &cause })
         }
     }
+}
+
+/// Names a leftover of copying from a web page, if the line of an error or the line before it has one.
+fn pasted_text(text: &str, line: u32) -> Option<String> {
+    let mut near = (1..=line).zip(text.lines()).skip(line.saturating_sub(2) as usize);
+    near.find_map(|(number, text)| match text {
+        _ if text.starts_with("```") => Some(format!("remove the Markdown fence in line {number}")),
+        _ if text.contains('\u{a0}') => Some(format!("replace the no-break space in line {number} with a space")),
+        _ => None,
+    })
 }
 
 fn message(error: &serde_saphyr::Error) -> String {

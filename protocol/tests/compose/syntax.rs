@@ -74,6 +74,12 @@ fn each_difference_has_one_warning_that_states_it() {
 }
 
 #[test]
+fn a_syntax_error_names_what_was_pasted_from_a_web_page() {
+    assert!(error("```yaml\nservices: {}\n```\n").contains("remove the Markdown fence in line 1"));
+    assert!(error("name:\u{a0}shop\nservices: {}\n").contains("no-break space in line 1"));
+}
+
+#[test]
 fn every_warning_is_reported() {
     let services: String = (0..300).map(|n| format!("  s{n}: {{image: web, cpuset: '0', user: $U{n}}}\n")).collect();
     let warnings = read(&format!("services:\n{services}")).warnings;
