@@ -77,8 +77,8 @@ pub fn of(service: &Value, config: &Value) -> Facts {
         set(&format!("network.{}", if is_private { name.as_str() } else { text(&declared["name"]) }), json!(true));
         items(&network["aliases"]).iter().for_each(|alias| set(&format!("alias.{}", text(alias)), json!(true)));
     }
-    // Rialto treats the default bridge as the app's default network.
-    if service["network_mode"] == "bridge" {
+    // Rialto treats the default bridge as the app's default network. An empty mode lists no network but uses that one.
+    if service["networks"].is_null() && ["", "bridge"].contains(&text(&service["network_mode"])) {
         set("network.default", json!(true));
     }
     facts.extend(health(&service["healthcheck"]));

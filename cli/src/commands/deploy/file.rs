@@ -66,8 +66,9 @@ pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
         sources.push(Source { name: shown(path), text: text(path).map_err(|error| unreadable(path, &error))? });
     }
     let first = paths[0].clone();
+    let inputs = LocalFiles { app: files.app.as_deref() };
     let read =
-        compose::load_files(sources, &options, &LocalFiles).map_err(|problems| refused(&shown(&first), &problems))?;
+        compose::load_files(sources, &options, &inputs).map_err(|problems| refused(&shown(&first), &problems))?;
     let AppFile { name, mut spec, secrets, builds, warnings, conditions } = read;
     embed_seccomp_profiles(&mut spec, &first)?;
     let app = match files.app.clone().or(name) {
@@ -115,9 +116,12 @@ fn shown(path: &Path) -> String {
 }
 
 /// Gives the Compose loader access to the local file system and environment.
-struct LocalFiles;
+struct LocalFiles<'a> {
+    /// The value of `--app`, which is also the value of `COMPOSE_PROJECT_NAME`.
+    app: Option<&'a str>,
+}
 
-impl Inputs for LocalFiles {
+impl Inputs for LocalFiles<'_> {
     fn read(&self, from: &str, path: &str) -> Result<Source, ReadError> {
         let dir = Path::new(from).parent().unwrap_or(Path::new(""));
         let path = direct(&dir.join(path));
@@ -130,7 +134,7 @@ impl Inputs for LocalFiles {
     }
 
     fn variable(&self, name: &str) -> Option<String> {
-        env::var(name).ok()
+        self.app.filter(|_| name == "COMPOSE_PROJECT_NAME").map(Into::into).or_else(|| env::var(name).ok())
     }
 
     fn directory_name(&self, file: &str) -> Option<String> {
@@ -173,7 +177,7 @@ fn embed_seccomp_profiles(spec: &mut AppSpec, file: &Path) -> Result<(), Failure
 
 /// Returns the files in `COMPOSE_FILE`, or else the default files of the current directory.
 fn unnamed(options: &mut Options) -> Result<Vec<PathBuf>, Failure> {
-    let named = compose::named_files(options, &LocalFiles);
+    let named = compose::named_files(options, &LocalFiles { app: None });
     let Some(first) = named.first() else { return found(Path::new("")) };
     if options.env_files.is_empty() {
         // The `.env` of the current directory also applies to files elsewhere, and overrides the `.env` next to them.
@@ -277,6 +281,16 @@ mod tests {
         assert_eq!(name("My Shop", FILE, None).unwrap(), "my-shop");
         assert_eq!(name("日本", FILE, None).unwrap_err().exit, Exit::Refused);
         assert_eq!(name("machine", FILE, None).unwrap_err().exit, Exit::Refused);
+    }
+
+    #[test]
+    fn a_utf_16_file_is_read_and_the_flag_sets_the_project_variable() {
+        let root = tempfile::tempdir().unwrap();
+        let text = "\u{feff}services: {web: {image: host, user: größe-$COMPOSE_PROJECT_NAME}}";
+        let path = root.path().join("c.yaml");
+        std::fs::write(&path, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()).unwrap();
+        let app = read(&AppFiles { app: Some("shop".into()), ..files(&path) }).unwrap();
+        assert_eq!(app.spec.services["web"].container.user.as_deref(), Some("größe-shop"));
     }
 
     #[test]

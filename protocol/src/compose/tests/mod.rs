@@ -206,7 +206,7 @@ fn errors_have_a_position_and_a_hint() {
     insta::assert_snapshot!("environment", service("environment: {A: , 'B ': 1, D: [1], E: $HOME, F: '${F:-x}'}"));
     insta::assert_snapshot!("environment_list", service("environment: [A, =1, B=1, B=2]"));
     insta::assert_snapshot!("command", service("command: echo 'a"));
-    insta::assert_snapshot!("command_list", service("command: ['', [a]]"));
+    insta::assert_snapshot!("command_list", service("command: ['', a, [a]]"));
     insta::assert_snapshot!("restart", service("restart: allways"));
     insta::assert_snapshot!(
         "deploy",

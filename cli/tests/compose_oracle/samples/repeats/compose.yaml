@@ -31,7 +31,7 @@ services:
       - host:/host
 volumes:
   data:
-  other: {name: "${UNSET:-}"}
+  other:
   films:
     driver_opts: {type: nfs, o: "addr=192.0.2.1,nfsvers=4", device: ":/films"}
   host:
