@@ -144,6 +144,10 @@ impl View<'_> {
                 continue;
             }
             let mut networks = self.networks_of(&claim.task);
+            if networks.is_empty() {
+                // Every task is a member of some network. Other machines reset the connections to all other addresses.
+                networks.push(format!("alone {address}"));
+            }
             for network in &networks {
                 net.members.entry(network.clone()).or_default().insert(address);
             }

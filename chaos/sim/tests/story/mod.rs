@@ -11,6 +11,7 @@ mod foresee;
 mod frameworks;
 mod gc;
 mod gossip;
+mod gpus;
 mod handover;
 mod hard_limits;
 mod invitations;

@@ -417,7 +417,8 @@ impl Brain {
         if let Some(instant) = array::instant(&claim.task.slot) {
             set("RIALTO_SCHEDULED_AT".into(), rfc3339(instant));
         }
-        let tcp = claim.ports.iter().filter(|port| port.protocol == "tcp");
+        // A program opens the ports of a large range on demand, so readiness does not wait for them.
+        let tcp = claim.ports.iter().filter(|port| port.protocol == "tcp" && port.following == 0);
         TaskSpec {
             task: claim.task.clone(),
             attempt: claim.attempt,

@@ -9,7 +9,7 @@ use crate::base::ids::{AppId, PeerId};
 use crate::brain::PlacementAttempts;
 use crate::market::reasons::FilterReason;
 use crate::membership::State;
-use crate::model::resources::PORT_PREFIX;
+use crate::model::resources::{GPU_PREFIX, PORT_PREFIX};
 use crate::model::{Machine, Mode, Resources, ServiceSpec};
 use crate::view::View;
 use crate::wire::market::{DeclineReason, full};
@@ -179,7 +179,10 @@ fn declined(reason: DeclineReason) -> Why {
         DeclineReason::Full(dimension) if dimension == full::START_RATE => {
             say("start-rate", "it limits the rate at which tasks start".into())
         }
-        DeclineReason::Full(dimension) => Why::Full(dimension),
+        DeclineReason::Full(dimension) => match dimension.strip_prefix(GPU_PREFIX) {
+            Some(number) => say("full", format!("its GPU {number} is in use")),
+            None => Why::Full(dimension),
+        },
         DeclineReason::TooSmall(dimension) => Why::TooSmall(dimension),
         DeclineReason::Constraint(constraint) => say("constraint", format!("the constraint {constraint} is not met")),
         DeclineReason::Draining => Why::Away { code: "draining", text: "draining".into() },
