@@ -113,7 +113,8 @@ final class ApiClient implements Closeable {
             int next = (index + 1) % connection.peers.size();
             // A peer that does not know the framework may be behind the others.
             boolean isPeersFault = ApiException.isTransient(error) || ApiException.isNotFound(error);
-            if (isPeersFault && next != index && current.compareAndSet(index, next)) {
+            boolean isClosing = Thread.currentThread().isInterrupted();
+            if (isPeersFault && !isClosing && next != index && current.compareAndSet(index, next)) {
                 LOG.info("Changing from peer {} to {}: {}", peer, connection.peers.get(next), error.getMessage());
             }
             throw error instanceof ApiException ? error : new IOException(peer + ": " + error.getMessage(), error);

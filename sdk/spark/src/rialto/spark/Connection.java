@@ -3,6 +3,7 @@ package rialto.spark;
 import java.io.IOException;
 import java.io.InputStream;
 import java.net.URI;
+import java.net.URISyntaxException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
@@ -58,12 +59,16 @@ final class Connection {
         if (text.startsWith("/")) {
             return URI.create(UNIX + ":" + Path.of(text).toUri().getRawPath());
         }
-        URI address = URI.create(text.contains("://") ? text : "https://" + text);
-        if (address.getHost() == null || !List.of("http", "https").contains(address.getScheme())) {
-            throw new IllegalArgumentException(
-                    "invalid address of a Rialto peer: '" + text + "'; use HOST:PORT, http://HOST:PORT or /PATH");
+        String invalid = "invalid address of a Rialto peer: '" + text + "'; use HOST:PORT, http://HOST:PORT or /PATH";
+        try {
+            URI address = new URI(text.contains("://") ? text : "https://" + text);
+            if (address.getHost() == null || !List.of("http", "https").contains(address.getScheme())) {
+                throw new IllegalArgumentException(invalid);
+            }
+            return address;
+        } catch (URISyntaxException error) {
+            throw new IllegalArgumentException(invalid, error);
         }
-        return address;
     }
 
     private static String read(String file) {

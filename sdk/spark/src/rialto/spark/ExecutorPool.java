@@ -37,6 +37,8 @@ final class ExecutorPool {
     /** Spark needs numbers as executor IDs. Each group has a range of this size, which its workers' numbers index. */
     private static final int IDS_PER_GROUP = 10_000_000;
     private static final int REPLACE_SECONDS_MAX = 30;
+    private static final int SLOW_SECONDS = 10;
+    private static final int RESEND_SECONDS = 30;
 
     private final Framework framework;
     private final Listener listener;
@@ -136,7 +138,7 @@ final class ExecutorPool {
         }
     }
 
-    private void update(Group group, long seconds) {
+    private synchronized void update(Group group, long seconds) {
         group.isOutdated = true;
         schedule(() -> send(group), seconds);
     }
@@ -151,7 +153,12 @@ final class ExecutorPool {
             group.toRemove.clear();
             group.isOutdated = false;
         }
+        long began = System.nanoTime();
         framework.putGroup(group.name, request);
+        if (System.nanoTime() - began > TimeUnit.SECONDS.toNanos(SLOW_SECONDS)) {
+            // An attempt that timed out may still take effect, and undo a later change of the size.
+            schedule(() -> update(group, 0), RESEND_SECONDS);
+        }
     }
 
     private void acknowledge() throws IOException {
