@@ -152,7 +152,8 @@ spark_rialto() {
   [[ $dir/spark.tar -nt $0 ]] || image spark
   "$here/../../sdk/spark/build.sh" "$work/rialto-spark.jar" "$dir/spark-jars"
   chmod 644 "$work/rialto-spark.jar"
-  umoci insert --image "$layout:spark" --tag spark-rialto "$work/rialto-spark.jar" /opt/spark/jars/rialto-spark.jar
+  tar -cf "$work/plugin.tar" -C "$work" --transform 's|^|opt/spark/jars/|' rialto-spark.jar
+  umoci raw add-layer --image "$layout:spark" --tag spark-rialto "$work/plugin.tar"
   archive spark-rialto
 }
 
