@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::Stdio;
 
-use rialto_chaos::netns::Machine;
+use rialto_chaos::netns::{Machine, run_within};
 use serde_json::{Value, json};
 
 use crate::lab_terminal::Terminal;
@@ -44,6 +44,15 @@ fn docker_habits_work() {
     run(machine, "--rm --name writer -v notes:/notes", "echo kept >/notes/file");
     assert_eq!(run(machine, "-v notes:/in:ro", "cat /in/file; ! touch /in/new"), "kept\n");
     assert_eq!(machine.cli(&words("inspect writer")).unwrap().code, 3);
+
+    // Local paths are copied to the task's machine, and a written directory becomes a volume.
+    std::fs::create_dir(lab.folder().join("work")).unwrap();
+    std::fs::write(lab.folder().join("work/input"), "local\n").unwrap();
+    let flags = words("run --name copy --constraint node.hostname==m2 -v ./variables:/in:ro -v ./work:/work host sh -c");
+    let mut copy = machine.cli_command(&[&flags[..], &["tail -1 /in; cat /work/input"]].concat());
+    let copied = run_within(copy.current_dir(lab.folder()), 2 * TIMEOUT).unwrap().ok().unwrap();
+    assert_eq!(copied.stdout, "B=file\nlocal\n");
+    assert!(copied.stderr.contains("rialto volume backup copy/"), "{copied:?}");
 
     // All input reaches a task on another machine, and so does its end.
     let count = machine.cli_command(&words("run -i --constraint node.hostname==m2 host wc -c"));

@@ -1,10 +1,11 @@
 //! `rialto run`: starts a one-off task and follows it until it ends.
 //!
-//! `spec` builds the app and `input` feeds the task. `signals` and `stopping` stop it early, `cursor` resumes its output
-//! after a reconnect, and `outcome` chooses the exit code.
+//! `spec` builds the app, `local_paths` uploads its files and `input` feeds the task. `signals` and `stopping` stop it
+//! early, `cursor` resumes its output after a reconnect, and `outcome` chooses the exit code.
 
 pub(super) mod cursor;
 mod input;
+mod local_paths;
 mod outcome;
 mod signals;
 mod spec;
@@ -46,7 +47,8 @@ pub async fn run(client: &Client, out: Output, run: Run) -> Result<Exit, Failure
     let (timeout, detach, remove) = (run.timeout, run.detach, run.rm);
     let (interactive, tty) = (run.container.interactive, run.container.tty);
     super::exec::check_terminal(interactive && tty && !detach)?;
-    let body = RunBody { change: change.hex(), app: app.clone(), spec: spec::spec(run)? };
+    let spec = local_paths::transfer(client, &app, spec::spec(run)?).await?;
+    let body = RunBody { change: change.hex(), app: app.clone(), spec };
     if detach {
         client.start(&body).await?;
         out.data(&json!({ "task": task, "app": app }), || task.clone())?;

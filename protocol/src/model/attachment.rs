@@ -197,7 +197,7 @@ impl AppSpec {
     }
 
     /// The networks of a service of `app`, by their namespace-wide names.
-    pub(crate) fn networks_of(&self, app: &str, service: &ServiceSpec) -> Vec<String> {
+    pub fn networks_of(&self, app: &str, service: &ServiceSpec) -> Vec<String> {
         let service = self.network_owner(service);
         if service.container.network.disabled {
             return Vec::new();

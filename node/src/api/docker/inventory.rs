@@ -8,7 +8,7 @@ use rialto_protocol::api::MachineRow;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::metadata::exposed_ports;
 use rialto_protocol::model::ports::numbers;
-use rialto_protocol::model::{Claim, ClaimState, Range, ServiceSpec};
+use rialto_protocol::model::{Claim, ClaimState, NetworkMode, Range, ServiceSpec};
 use rialto_protocol::view::{AppClaims, View};
 use serde::Deserialize;
 
@@ -116,10 +116,10 @@ impl Inventory {
         for app in &apps {
             for (name, spec) in &app.spec.services {
                 let image = images.get(&image_key(spec)).map_or(&unknown, |image| &**image);
-                let mut service = Service::new(&cluster, &app.name, name, spec);
+                let mut service = Service::new(&cluster, app, name, spec);
                 let claims = app.claims.iter().filter(|(_, claim)| claim.task.service == *name);
                 service.tasks =
-                    claims.map(|(owner, claim)| Task::new(&cluster, &service, image, owner, claim)).collect();
+                    claims.map(|(owner, claim)| Task::new(&cluster, app, &service, image, owner, claim)).collect();
                 service.tasks.sort_by_key(|task| !task.is_running());
                 services.push(service);
             }
@@ -151,7 +151,12 @@ pub fn address_of(machine: &MachineRow) -> Option<IpAddr> {
 }
 
 impl Service {
-    fn new(cluster: &Cluster, app: &str, name: &str, spec: &ServiceSpec) -> Self {
+    fn new(cluster: &Cluster, app: &AppClaims, name: &str, spec: &ServiceSpec) -> Self {
+        let networks = match spec.network_mode {
+            NetworkMode::Host => vec![HOST_NETWORK.into()],
+            NetworkMode::Task => app.spec.networks_of(&app.name, spec),
+        };
+        let app = app.name.as_str();
         let full_name = format!("{app}_{name}");
         let mut labels = spec.metadata.deploy_labels.clone();
         labels.insert(STACK_LABEL.into(), app.into());
@@ -165,14 +170,14 @@ impl Service {
             spec: spec.clone(),
             labels,
             container_labels,
-            networks: super::networks::of_service(app, spec),
+            networks,
             tasks: Vec::new(),
         }
     }
 }
 
 impl Task {
-    fn new(cluster: &Cluster, service: &Service, image: &Image, owner: &PeerId, claim: &Claim) -> Self {
+    fn new(cluster: &Cluster, app: &AppClaims, service: &Service, image: &Image, owner: &PeerId, claim: &Claim) -> Self {
         let (id, node_id, task) = (claim.id.hex(), owner.hex(), &claim.task);
         let mut labels = image.labels.clone();
         labels.extend(service.container_labels.clone());
@@ -181,16 +186,18 @@ impl Task {
         labels.insert("com.docker.swarm.service.name".into(), service.name.clone());
         let ports = ports(&service.spec, image, claim);
         let hash = blake3::hash(format!("{labels:?} {ports:?}").as_bytes()).to_hex();
-        let (address, networks) = match claim.address {
+        let (address, networks) = match claim.address.or_else(|| shared_address(app, &service.spec, owner)) {
             Some(address) => (Some(address.into()), service.networks.clone()),
+            None if service.spec.container.network.is_unattached() => (None, Vec::new()),
             None => {
                 let machine = cluster.machines.iter().find(|machine| machine.id == node_id);
                 (machine.and_then(address_of), vec![HOST_NETWORK.into()])
             }
         };
+        let named = service.spec.membership.container_name.clone().filter(|_| service.spec.replicas <= 1);
         Self {
             container_id: format!("{id}{}", &hash[..32]),
-            container_name: format!("{}-{}-{}", task.app.name, task.service, task.slot),
+            container_name: named.unwrap_or_else(|| format!("{}-{}-{}", task.app.name, task.service, task.slot)),
             address: address.filter(|_| !claim.state.has_ended()),
             claim: claim.clone(),
             id,
@@ -205,6 +212,13 @@ impl Task {
     pub fn is_running(&self) -> bool {
         self.claim.state == ClaimState::Running
     }
+}
+
+/// With `network_mode: service:NAME`, the address of that service's task on the same machine.
+fn shared_address(app: &AppClaims, spec: &ServiceSpec, machine: &PeerId) -> Option<Ipv4Addr> {
+    let service = spec.container.network.shared_with.as_ref()?;
+    let mut here = app.claims.iter().filter(|(owner, _)| owner == machine).map(|(_, claim)| claim);
+    here.find(|claim| claim.task.service == *service && claim.state == ClaimState::Running)?.address
 }
 
 fn ports(spec: &ServiceSpec, image: &Image, claim: &Claim) -> Ports {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use rialto_protocol::model::{NetworkMode, ServiceSpec};
 use serde_json::{Value, json};
 
 use super::inventory::{Cluster, HOST_NETWORK, Inventory, Labels};
@@ -11,14 +10,6 @@ use crate::api::http::error::Problem;
 
 const DRIVER: &str = "overlay";
 const SCOPE: &str = "swarm";
-
-/// The names of a service's networks: `APP_NAME` for the app's own, as in Compose, and the plain name for shared ones.
-pub fn of_service(app: &str, spec: &ServiceSpec) -> Vec<String> {
-    match spec.network_mode {
-        NetworkMode::Host => vec![HOST_NETWORK.into()],
-        NetworkMode::Task => std::iter::once(format!("{app}_default")).chain(spec.networks.clone()).collect(),
-    }
-}
 
 pub fn list(inventory: &Inventory, query: &Query) -> Result<Value, Problem> {
     query.allow_filters(&["driver", "id", "label", "name", "scope", "type"])?;
