@@ -4,7 +4,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::Command;
 
-use rialto_chaos::netns::{Lab, Machine, Output, run_within, until};
+use rialto_chaos::netns::{Lab, Machine, run_within, until};
 use serde_json::{Value, json};
 
 use crate::permit::permit;
@@ -57,11 +57,12 @@ fn call(lab: &Lab, task: &str, method: &str, path: &str) -> (u16, String) {
     (status.parse().unwrap(), body.into())
 }
 
-fn docker(program: &Path, machine: &Machine, arguments: &str) -> Output {
+/// Builds a docker command for a peer's socket.
+fn docker(program: &Path, machine: &Machine, arguments: &str) -> Command {
     let mut command = Command::new(program);
     command.env_clear().env("DOCKER_CONFIG", machine.data().join("no-docker-config"));
     command.arg("-H").arg(format!("unix://{}", machine.socket().display())).args(arguments.split(' '));
-    run_within(&mut command, TIMEOUT).unwrap()
+    command
 }
 
 #[test]
@@ -146,6 +147,7 @@ fn tasks_read_their_namespace_through_the_docker_socket() {
     assert!(lab.machine(0).tasks().unwrap().iter().any(|now| now.claim == row.claim && now.state == "running"));
 
     let Some(program) = tool("docker") else { return };
+    let ask = |arguments: &str| run_within(&mut docker(&program, lab.machine(0), arguments), TIMEOUT).unwrap();
     for (arguments, expected) in [
         ("service ls --format {{.Name}},{{.Mode}},{{.Replicas}},{{.Ports}}", "shop_web,replicated,2/2,*:8080->80/tcp"),
         ("service ps shop_probe --format {{.Node}},{{.DesiredState}}", "m2,Running"),
@@ -157,9 +159,18 @@ fn tasks_read_their_namespace_through_the_docker_socket() {
         ("network ls", "shop_default"),
         ("info --format {{.Swarm.Nodes}}", "2"),
     ] {
-        let printed = docker(&program, lab.machine(0), arguments).ok().unwrap().stdout;
+        let printed = ask(arguments).ok().unwrap().stdout;
         assert!(printed.contains(expected), "docker {arguments}: {printed}");
     }
-    let refused = docker(&program, lab.machine(0), "service scale --detach shop_web=3");
+    let refused = ask("service scale --detach shop_web=3");
     assert!(refused.code != 0 && refused.stderr.contains("read-only"), "{refused:?}");
+
+    // A token selects its namespace.
+    let create = ["token", "create", "--user", "ada", "--namespace", "team", "--role", "viewer"];
+    let header = format!("Authorization=Bearer {}", lab.machine(0).done(&create).unwrap().stdout.trim());
+    let mut list = docker(&program, lab.machine(0), "service ls --format {{.Name}}");
+    assert_eq!(
+        run_within(list.env("DOCKER_CUSTOM_HEADERS", header), TIMEOUT).unwrap().ok().unwrap().stdout,
+        "own_run\n"
+    );
 }

@@ -48,7 +48,8 @@ fn docker_habits_work() {
     // Local paths are copied to the task's machine, and a written directory becomes a volume.
     std::fs::create_dir(lab.folder().join("work")).unwrap();
     std::fs::write(lab.folder().join("work/input"), "local\n").unwrap();
-    let flags = words("run --name copy --constraint node.hostname==m2 -v ./variables:/in:ro -v ./work:/work host sh -c");
+    let flags =
+        words("run --name copy --constraint node.hostname==m2 -v ./variables:/in:ro -v ./work:/work host sh -c");
     let mut copy = machine.cli_command(&[&flags[..], &["tail -1 /in; cat /work/input"]].concat());
     let copied = run_within(copy.current_dir(lab.folder()), 2 * TIMEOUT).unwrap().ok().unwrap();
     assert_eq!(copied.stdout, "B=file\nlocal\n");

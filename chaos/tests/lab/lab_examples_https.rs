@@ -99,8 +99,8 @@ fn traefik_serves_two_apps_with_acme_certificates() {
     environment: {LEGO_CA_CERTIFICATES: /pebble.pem}
     configs: [{source: pebble, target: /pebble.pem}]
     deploy: {placement: {constraints: [node.hostname == m1]}}
-configs: {pebble: {file: CERTIFICATE}}";
-    let trust = app_file(&lab, "trust", &trust.replace("CERTIFICATE", folder.join("pebble.pem").to_str().unwrap()));
+configs: {pebble: {file: PEM_PATH}}";
+    let trust = app_file(&lab, "trust", &trust.replace("PEM_PATH", folder.join("pebble.pem").to_str().unwrap()));
     let acme = format!("https://{}:14000/dir", lab.machine(OUTSIDE).address());
     for files in
         [vec![example("https/compose.yaml"), trust], vec![example("https/blog.yaml")], vec![example("https/shop.yaml")]]

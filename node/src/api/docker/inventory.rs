@@ -177,7 +177,14 @@ impl Service {
 }
 
 impl Task {
-    fn new(cluster: &Cluster, app: &AppClaims, service: &Service, image: &Image, owner: &PeerId, claim: &Claim) -> Self {
+    fn new(
+        cluster: &Cluster,
+        app: &AppClaims,
+        service: &Service,
+        image: &Image,
+        owner: &PeerId,
+        claim: &Claim,
+    ) -> Self {
         let (id, node_id, task) = (claim.id.hex(), owner.hex(), &claim.task);
         let mut labels = image.labels.clone();
         labels.extend(service.container_labels.clone());
@@ -186,7 +193,7 @@ impl Task {
         labels.insert("com.docker.swarm.service.name".into(), service.name.clone());
         let ports = ports(&service.spec, image, claim);
         let hash = blake3::hash(format!("{labels:?} {ports:?}").as_bytes()).to_hex();
-        let (address, networks) = match claim.address.or_else(|| shared_address(app, &service.spec, owner)) {
+        let (address, networks) = match own_address(app, claim) {
             Some(address) => (Some(address.into()), service.networks.clone()),
             None if service.spec.container.network.is_unattached() => (None, Vec::new()),
             None => {
@@ -214,11 +221,12 @@ impl Task {
     }
 }
 
-/// With `network_mode: service:NAME`, the address of that service's task on the same machine.
-fn shared_address(app: &AppClaims, spec: &ServiceSpec, machine: &PeerId) -> Option<Ipv4Addr> {
-    let service = spec.container.network.shared_with.as_ref()?;
-    let mut here = app.claims.iter().filter(|(owner, _)| owner == machine).map(|(_, claim)| claim);
-    here.find(|claim| claim.task.service == *service && claim.state == ClaimState::Running)?.address
+/// A task's address in the task network. With `network_mode: service:NAME`, it is that of another task.
+fn own_address(app: &AppClaims, claim: &Claim) -> Option<Ipv4Addr> {
+    match claim.network_of {
+        Some(other) => app.claims.iter().find(|(_, claim)| claim.id == other)?.1.address,
+        None => claim.address,
+    }
 }
 
 fn ports(spec: &ServiceSpec, image: &Image, claim: &Claim) -> Ports {
