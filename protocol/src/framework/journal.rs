@@ -20,6 +20,30 @@ pub(crate) struct Confirmed {
     pub submitted: u32,
     /// The number of the last event. The writer shows no later one to a client.
     pub event: u64,
+    /// The epoch. No client has received a later one.
+    pub epoch: u64,
+}
+
+impl Confirmed {
+    /// The whole of a table.
+    pub(crate) fn all_of(table: &Table) -> Self {
+        Self { submitted: table.header.submitted, event: table.last_event(), epoch: table.epoch() }
+    }
+
+    /// The part of this position that a table has reached.
+    pub(crate) fn within(self, table: &Table) -> Self {
+        let all = Self::all_of(table);
+        Self {
+            submitted: self.submitted.min(all.submitted),
+            event: self.event.min(all.event),
+            epoch: self.epoch.min(all.epoch),
+        }
+    }
+
+    /// Whether a merge would include more with this position than with `other`.
+    pub(crate) fn exceeds(self, other: Self) -> bool {
+        self.submitted > other.submitted || self.epoch > other.epoch
+    }
 }
 
 /// The value of a `journal` record.
@@ -100,6 +124,7 @@ impl Stream {
         self.confirmed = Confirmed {
             submitted: self.confirmed.submitted.max(segment.confirmed.submitted),
             event: self.confirmed.event.max(segment.confirmed.event),
+            epoch: self.confirmed.epoch.max(segment.confirmed.epoch),
         };
         if segment.number <= self.applied {
             return;

@@ -3,40 +3,42 @@
 //! Each table knows which submissions it has included. A task that one side has included and no longer holds was
 //! acknowledged there, so the merge tells it from a new task without remembering ids.
 
-use super::table::{Ancestor, Group};
-use super::{Cause, Op, Submission, Table, Task, TaskState, Update};
+use super::table::{Ancestor, Group, Session};
+use super::{Cause, Confirmed, Op, Submission, Table, Task, TaskState, Update};
 
 /// The reason for the end of a task whose result only an older epoch has received.
 const ENDED_ELSEWHERE: &str = "it ended on the other side of a partition, and an earlier epoch got the result";
 
 impl Table {
-    /// Whether this table includes another stream up to a segment and a number of submissions.
-    pub(crate) fn includes(&self, other: &Table, segment: u64, submitted: u32) -> bool {
-        let known = self.header.ancestors.get(&other.header.stream);
+    /// Whether this table includes another stream up to a segment, as far as that counts.
+    pub(crate) fn includes(&self, other: &Table, segment: u64, counted: Confirmed) -> bool {
+        let covers = |known: &Ancestor| known.segment >= segment && known.submitted >= counted.submitted;
         other.header.term <= self.header.forgotten_term
-            || known.is_some_and(|known| known.segment >= segment && known.submitted >= submitted)
+            || counted.epoch <= self.epoch() && self.header.ancestors.get(&other.header.stream).is_some_and(covers)
     }
 
-    /// Merges another stream's table as of `segment`. Its own submissions count up to the number `submitted`.
-    pub(crate) fn merge(&mut self, other: &Table, segment: u64, submitted: u32) {
-        let (ours, theirs) = (self.header.session.clone(), &other.header.session);
-        if theirs.reopened > ours.epoch {
+    /// Merges another stream's table as of `segment`. Its own submissions and its epoch count up to `counted`.
+    pub(crate) fn merge(&mut self, other: &Table, segment: u64, counted: Confirmed) {
+        let Confirmed { submitted, epoch, .. } = counted;
+        let (ours, theirs) = (self.header.session.clone(), Session { epoch, ..other.header.session.clone() });
+        if theirs.epoch > ours.epoch && theirs.reopened > ours.epoch {
             self.apply(Op::Clear);
         }
-        if theirs.epoch >= ours.reopened {
-            if theirs.epoch > ours.epoch || theirs.epoch == ours.epoch && theirs.closed_at > ours.closed_at {
-                self.header.session = theirs.clone();
-            }
+        if theirs.epoch > ours.epoch || theirs.epoch == ours.epoch && theirs.closed_at > ours.closed_at {
+            self.header.session = theirs.clone();
+        }
+        // The tasks of a framework that was closed and opened again are of no concern.
+        if theirs.epoch >= ours.reopened.max(theirs.reopened) {
             self.merge_groups(other);
-            self.drop_acknowledged(other, ours.epoch);
+            self.drop_acknowledged(other, ours.epoch > theirs.epoch);
             let mut tasks: Vec<_> = other.tasks.iter().collect();
             tasks.retain(|(one, _)| one.stream() != other.header.stream || one.number() <= submitted);
             tasks.sort_by_key(|(_, task)| task.order);
             for (submission, task) in tasks {
                 self.merge_task(*submission, task, theirs.epoch > ours.epoch);
             }
-            self.kill_all_if_closed();
         }
+        self.kill_all_if_closed();
         let itself = Ancestor { term: other.header.term, segment, submitted, shared_events: 0 };
         let all = other.header.ancestors.iter().chain([(&other.header.stream, &itself)]);
         for (stream, theirs) in all.filter(|(stream, _)| **stream != self.header.stream) {
@@ -62,10 +64,10 @@ impl Table {
     }
 
     /// Handles the tasks that were acknowledged on the other side. A newer epoch on this side still needs their end.
-    fn drop_acknowledged(&mut self, other: &Table, epoch: u64) {
+    fn drop_acknowledged(&mut self, other: &Table, has_newer_epoch: bool) {
         let is_gone = |one: &&Submission| other.has_included(**one) && !other.tasks.contains_key(*one);
         for submission in self.tasks.keys().filter(is_gone).copied().collect::<Vec<_>>() {
-            match epoch > other.epoch() {
+            match has_newer_epoch {
                 true => self.update(ended_elsewhere(submission)),
                 false => self.remove(submission),
             }

@@ -87,7 +87,7 @@ fn a_merge_keeps_new_tasks_and_does_not_revive_acknowledged_ones() {
     submit(&mut right, ["both", "new-right"]).unwrap();
     let cursor = left.cursor(left.last_event());
     for _ in 0..2 {
-        right.merge(&left, 9, left.header().submitted - 1);
+        right.merge(&left, 9, Confirmed { submitted: left.header().submitted - 1, ..Confirmed::all_of(&left) });
         assert_eq!(ids(&right), ["both", "kept", "new-left", "new-right"]);
     }
     assert_eq!(right.resume(Some(&cursor)), Ok(right.header().acked), "the reader gets all unacknowledged events");
@@ -105,9 +105,21 @@ fn a_newer_epoch_learns_the_end_of_a_task_that_an_older_one_acknowledged() {
         complete(&mut old, "a");
         let epoch = new.epoch();
         let (mut head, other) = if is_head { (new, old) } else { (old, new) };
-        head.merge(&other, 9, other.header().submitted);
+        head.merge(&other, 9, Confirmed::all_of(&other));
         assert_eq!((head.epoch(), head.find("a").unwrap().1.state), (epoch, TaskState::Lost));
     }
+}
+
+#[test]
+fn an_epoch_that_no_client_has_received_does_not_count() {
+    let mut crashed = opened();
+    submit(&mut crashed, ["a"]).unwrap();
+    let (confirmed, mut successor) = (Confirmed::all_of(&crashed), crashed.clone());
+    open(&mut crashed);
+    successor.begin_stream(2, 2, 5);
+    complete(&mut successor, "a");
+    successor.merge(&crashed, 6, confirmed);
+    assert_eq!((successor.epoch(), successor.task_count()), (confirmed.epoch, 0));
 }
 
 /// The segments of a stream with two checkpoints, and its final table.

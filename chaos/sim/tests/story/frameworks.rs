@@ -275,6 +275,7 @@ fn the_ledger_stays_level_and_a_closed_framework_is_deleted() {
     cluster.run(240_000);
     for at in 0..3 {
         assert!(matches!(cluster.view(at).framework_events("jobs", None, 1), Err(Refusal::NotFound(_))));
-        assert!(cluster.world.machines[at].brain.as_ref().unwrap().held().1 < late.1 / 10);
+        let (_, bytes) = cluster.world.machines[at].brain.as_ref().unwrap().held();
+        assert!(bytes < late.1 / 4, "{bytes} bytes are left of {late:?}");
     }
 }

@@ -133,10 +133,14 @@ impl Brain {
         Ok(())
     }
 
-    /// The highest epoch in any stream of a framework.
+    /// The highest epoch that a client of a framework may have received.
     pub(crate) fn newest_epoch(&self, app: &AppId) -> u64 {
         let tables = self.state.journals().get(app).into_iter().flat_map(|journal| journal.tables());
-        tables.map(|(_, table)| table.epoch()).max().unwrap_or(0)
+        tables
+            .map(|(stream, _)| stream.confirmed.epoch)
+            .chain(self.state.table(app).map(Table::epoch))
+            .max()
+            .unwrap_or(0)
     }
 
     fn check_opening(&self, app: &AppId) -> Result<(), Refusal> {

@@ -104,14 +104,15 @@ impl Brain {
         let (me, id, now) = (self.cx.me(), self.cx.draw() as u32, self.cx.now().ms);
         let journal = self.state.journal_mut(app);
         let term = journal.streams().values().map(|stream| stream.term).max().unwrap_or(0).saturating_add(1);
-        let (mut table, segment, event) = match journal.head() {
-            Some((head, table)) => (table.clone(), head.applied, head.visible(me)),
-            None => (Table::default(), 0, 0),
+        let (mut table, segment, inherited) = match journal.head() {
+            Some((head, table)) if head.writer == me => (table.clone(), head.applied, head.confirmed),
+            Some((head, table)) => (table.clone(), head.applied, Confirmed::all_of(table)),
+            None => (Table::default(), 0, Confirmed::default()),
         };
         table.begin_stream(id, term, segment);
         let next_index = journal.records_of(me).next_back().map_or(0, |(index, ..)| index.saturating_add(1));
         let mut stream = Stream::new(me, term, Some(table));
-        stream.confirmed = Confirmed { submitted: 0, event };
+        stream.confirmed = Confirmed { submitted: 0, ..inherited };
         journal.begin(id, stream);
         let (log, tasks, expiry) = (log::Log::new(id, next_index), tasks::Tracker::default(), expiry::Expiry::new(now));
         self.frameworks.candidates.remove(app);
@@ -128,40 +129,41 @@ impl Brain {
         self.release_framework(app);
     }
 
-    /// The number of a stream's own submissions that count.
+    /// The part of a stream that counts in a merge.
     ///
-    /// No client was promised an unconfirmed one. Its client has sent it again to the successor, where it may have run
-    /// and been acknowledged since, so it is dropped. A writer that has been down for a while may have had no time to
-    /// publish a confirmation. Its records have come from another peer, which proves that they were replicated.
-    fn counted(&self, stream: &Stream, table: &Table) -> u32 {
+    /// No client was promised an unconfirmed submission or epoch. Its client has repeated the call at the successor,
+    /// where the task may have run and been acknowledged since, so it is dropped. A writer that is down may have had no
+    /// time to publish a confirmation. Records that arrive in its absence have been replicated, so they count.
+    fn counted(&self, stream: &Stream, table: &Table) -> Confirmed {
         let (members, now) = (self.cluster.members(), self.cx.now().ms);
-        let is_gone = members.state(&stream.writer) > State::Suspect && stream.received_ms + SETTLE_MS <= now;
+        let is_gone = members.state(&stream.writer) > State::Suspect
+            && members.since(&stream.writer).is_some_and(|since_ms| since_ms <= stream.received_ms)
+            && stream.received_ms + SETTLE_MS <= now;
         match is_gone || self.cx.has(InjectedBug::MergeUnconfirmed) {
-            true => table.header().submitted,
-            false => stream.confirmed.submitted.min(table.header().submitted),
+            true => Confirmed::all_of(table),
+            false => stream.confirmed.within(table),
         }
     }
 
-    /// A stream that the head does not include, with the number of its submissions that count.
-    fn unmerged<'a>(&self, journal: &'a Journal) -> Option<(&'a Stream, &'a Table, u32)> {
+    /// A stream that the head does not include, with the part that counts.
+    fn unmerged<'a>(&self, journal: &'a Journal) -> Option<(&'a Stream, &'a Table, Confirmed)> {
         let (_, head) = journal.head()?;
         let others = journal.tables().filter(|(_, table)| table.header().stream != head.header().stream);
         let mut counted = others.map(|(stream, table)| (stream, table, self.counted(stream, table)));
-        counted.find(|(stream, table, submitted)| !head.includes(table, stream.applied, *submitted))
+        counted.find(|(stream, table, part)| !head.includes(table, stream.applied, *part))
     }
 
     fn merge_streams(&mut self, app: &AppId) {
         let Some(id) = self.frameworks.leaders.get(app).map(|leader| leader.log.stream) else { return };
         for _ in 0..self.state.journals().get(app).map_or(0, |journal| journal.streams().len()) {
             let found = self.state.journals().get(app).and_then(|journal| self.unmerged(journal));
-            let Some((segment, other, submitted)) =
-                found.map(|(one, table, count)| (one.applied, table.clone(), count))
+            let Some((segment, other, counted)) = found.map(|(one, table, count)| (one.applied, table.clone(), count))
             else {
                 return;
             };
             self.append(app, []);
             let own = self.state.journal_mut(app).stream_mut(id).and_then(|stream| stream.table.as_mut());
-            own.into_iter().for_each(|own| own.merge(&other, segment, submitted));
+            own.into_iter().for_each(|own| own.merge(&other, segment, counted));
             self.request_checkpoint(app);
             self.request_sweep(app);
         }
@@ -183,7 +185,7 @@ impl Brain {
         let is_over = is_old && journal.streams().len() == 1 && !self.needs_leader(app);
         let is_obsolete = |id: u32, stream: &Stream| match &stream.table {
             _ if id == table.header().stream => is_over,
-            Some(own) => table.includes(own, stream.applied, stream.confirmed.submitted.min(own.header().submitted)),
+            Some(own) => table.includes(own, stream.applied, stream.confirmed.within(own)),
             None => stream.term < head.term,
         };
         let own = journal.streams().iter().filter(|(id, stream)| stream.writer == me && is_obsolete(**id, stream));

@@ -78,8 +78,8 @@ pub(super) struct Log {
     deferred: VecDeque<(u64, Deferred)>,
     /// The last confirmed segment.
     confirmed_segment: u64,
-    /// The confirmed number of submissions that the records state.
-    published: u32,
+    /// The confirmed position that the records state.
+    published: Confirmed,
     bytes: usize,
     checkpoint_bytes: usize,
     /// The indexes of this peer's obsolete records, and the monotonic time since when they are, in ms.
@@ -229,7 +229,7 @@ impl Brain {
         let journal = self.state.journal_mut(app);
         let Some(stream) = journal.stream_mut(log.stream) else { return };
         let Some(table) = &stream.table else { return };
-        let reaches = Confirmed { submitted: table.header().submitted, event: table.last_event() };
+        let reaches = Confirmed::all_of(table);
         let is_checkpoint = log.needs_checkpoint || log.bytes > LOG_BYTES_MIN.max(LOG_FACTOR * log.checkpoint_bytes);
         let mut ops = std::mem::take(&mut log.ops);
         // A batch that only publishes the confirmed position needs no confirmation itself.
@@ -258,7 +258,7 @@ impl Brain {
         self.frameworks.budget.spend(now, bytes);
         (log.bytes, log.checkpoint_bytes) =
             if is_checkpoint { (0, bytes) } else { (log.bytes + bytes, log.checkpoint_bytes) };
-        (log.is_forced, log.needs_checkpoint, log.published) = (false, false, confirmed.submitted);
+        (log.is_forced, log.needs_checkpoint, log.published) = (false, false, confirmed);
         log.batches += 1;
         if is_awaited {
             keys.drain(..keys.len().saturating_sub(CARRIED_MAX));
@@ -346,7 +346,7 @@ impl Brain {
         }
         let ready = log.deferred.iter().take_while(|(batch, _)| *batch <= number).count();
         let actions: Vec<_> = log.deferred.drain(..ready).collect();
-        if log.published < reached.submitted {
+        if reached.exceeds(log.published) {
             self.force_batch(app, Urgency::Ordinary);
         }
         actions.into_iter().for_each(|(_, action)| self.perform_deferred(app, action));
@@ -357,7 +357,7 @@ impl Brain {
     pub(super) fn end_stream(&mut self, app: &AppId) {
         let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
         let stream = self.state.journals().get(app).and_then(|journal| journal.streams().get(&log.stream));
-        let is_unpublished = stream.is_some_and(|stream| log.published < stream.confirmed.submitted);
+        let is_unpublished = stream.is_some_and(|stream| stream.confirmed.exceeds(log.published));
         // The table has the queued operations, so they are written too. It must equal that of the other peers.
         if is_unpublished || log.has_batch() {
             self.write_batch(app);
