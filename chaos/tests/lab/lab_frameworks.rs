@@ -30,9 +30,9 @@ fn assert_reaches(machine: &Machine, task: &str, address: &str) {
     wait_for_output(&format!("{task} to reach {address}"), machine, &arguments, |output| output.code == 0);
 }
 
-/// Waits until no machine has a container.
+/// Waits until no task sleeps. Each machine has one such process of the lab itself.
 fn assert_nothing_runs(lab: &Lab) {
-    let probe = || match lab.machines().iter().find(|machine| !machine.processes_named("sleep").is_empty()) {
+    let probe = || match lab.machines().iter().find(|machine| machine.processes_named("sleep").len() > 1) {
         Some(machine) => Err(format!("{} still runs a task", machine.name())),
         None => Ok(()),
     };
@@ -47,12 +47,13 @@ fn a_framework_runs_tasks_and_a_successor_adopts_them() {
     let script = "echo $RIALTO_FRAMEWORK $RIALTO_TASK_ID $RIALTO_GANG_RANK/$RIALTO_GANG_SIZE $RIALTO_GANG_ADDRESSES
         exec sleep 600";
     let workers = driver.set_group("ring", json!({ "template": template(script), "want": 3, "gang": true }));
+    driver.set_group("plain", json!({ "template": template("exit 1"), "want": 0 }));
     let mut glutton = template("exec tail /dev/zero");
     glutton["limits"] = json!({ "memory_bytes": 16 << 20 });
     driver.submit(json!([
-        { "id": "Seven", "group": "ring", "command": ["sh", "-c", "echo $WORD; exit 7"], "environment": { "WORD": "hi" },
+        { "id": "Seven", "group": "plain", "command": ["sh", "-c", "echo $WORD; exit 7"], "environment": { "WORD": "hi" },
           "labels": { "stage": "1" }, "prefer": { "machines": ["m3"] } },
-        { "id": "absent", "group": "ring", "command": ["/no/such/program"] },
+        { "id": "absent", "group": "plain", "command": ["/no/such/program"] },
         { "id": "glutton", "template": glutton },
         { "id": "victim", "template": template("exec sleep 600") },
     ]));
@@ -147,8 +148,13 @@ fn tasks_share_a_network_with_each_other_and_with_their_driver() {
     listener.kill().unwrap();
     listener.wait().unwrap();
 
+    // A drain is announced before the task ends.
+    machine.done(&["machine", "drain", "m3"]).unwrap();
+    assert!(!driver.event("b", |event| event.cause == Some(Cause::Preempted)).finished);
+    assert_eq!(driver.end("b").state.name(), "preempted");
+
     machine.done(&["framework", "rm", "net"]).unwrap();
-    assert_eq!(driver.end("b").cause, Some(Cause::Killed));
+    assert_eq!(driver.end("a").cause, Some(Cause::Killed));
     assert_nothing_runs(&lab);
 }
 

@@ -281,7 +281,7 @@ async fn tasks_appear_in_the_views_of_tasks_but_a_framework_is_not_an_app() {
     assert!(output.iter().any(|line| line["output"]["data"] == "aGVsbG8="), "{output:?}");
     let explained = api.get("/v1/explain/fw.big").await.1;
     assert_eq!(explained["services"][0]["waiting"], 1, "{explained}");
-    assert!(explained["services"][0]["machines"].to_string().contains("CPU"), "{explained}");
+    assert_eq!(explained["services"][0]["machines"][0]["code"], "too-small", "{explained}");
     assert_eq!(api.get("/v1/usage").await.1["namespaces"][0]["pending_tasks"], 1);
     assert_eq!(api.send("POST", "/v1/tasks/fw.pool-1/restart", String::new()).await.0, 409);
 
