@@ -53,7 +53,7 @@ fn a_framework_runs_tasks_and_a_successor_adopts_them() {
     driver.submit(json!([
         { "id": "Seven", "group": "plain", "command": ["sh", "-c", "echo $WORD; exit 7"], "environment": { "WORD": "hi" },
           "labels": { "stage": "1" }, "prefer": { "machines": ["m3"] } },
-        { "id": "absent", "group": "plain", "command": ["/no/such/program"] },
+        { "id": "absent", "template": { "image": "host", "command": ["true"], "container": { "user": "absent" } } },
         { "id": "glutton", "template": glutton },
         { "id": "victim", "template": template("exec sleep 600") },
     ]));

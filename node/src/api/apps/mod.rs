@@ -41,13 +41,7 @@ pub async fn list(api: Shared) -> Result<Json<Envelope<Apps>>, Problem> {
 }
 
 pub async fn one(api: Shared, Segment(name): Segment) -> Result<Json<Envelope<App>>, Problem> {
-    api.answer(move |view| {
-        view.app(&name).ok_or_else(|| match view.is_open_framework(&name) {
-            true => no_such_app(&name).hint(format!("{name} is a framework; see `rialto framework --help`")),
-            false => no_such_app(&name),
-        })
-    })
-    .await
+    api.answer(move |view| view.app(&name).ok_or_else(|| not_an_app(view, &name))).await
 }
 
 pub async fn deploy(
@@ -92,7 +86,12 @@ pub async fn remove(
             .at("change")
             .hint("add ?change= followed by 32 hexadecimal digits")
     })?;
-    api.change(Request::Remove { change: change_id(&change)?, author: api.user(), app }).await
+    match api.change(Request::Remove { change: change_id(&change)?, author: api.user(), app: app.clone() }).await {
+        Err(problem) if problem.body().code == ErrorCode::NotFound => Err(api
+            .read(move |view| if view.is_open_framework(&app) { not_an_app(view, &app) } else { problem })
+            .await?),
+        result => result,
+    }
 }
 
 pub async fn scale(
@@ -244,6 +243,14 @@ fn is_same_image(one: &str, other: &str) -> bool {
 
 pub fn no_such_app(name: &str) -> Problem {
     Problem::not_found(format!("app {name}")).at("app")
+}
+
+/// Like [`no_such_app`], with a hint if a framework has the name.
+fn not_an_app(view: View<'_>, name: &str) -> Problem {
+    match view.is_open_framework(name) {
+        true => no_such_app(name).hint(format!("{name} is a framework; see `rialto framework --help`")),
+        false => no_such_app(name),
+    }
 }
 
 impl Shared {
