@@ -298,7 +298,7 @@ mod tests {
     #[test]
     fn each_error_names_its_field() {
         type Change = fn(&mut ServiceSpec);
-        let cases: [(Change, &str); 28] = [
+        let cases: [(Change, &str); 29] = [
             (|s| s.image = String::new(), ".image"),
             (|s| s.image = "../../etc".into(), ".image"),
             (|s| s.image = "web\n".into(), ".image"),
