@@ -3,16 +3,20 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use rialto_chaos::netns::{Lab, example};
+use rialto_chaos::netns::{Lab, example, run_within};
+
+/// The largest image has 600 MB.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Imports the images, each at a different machine. Reports a skip and returns false if the packages cannot be
 /// downloaded.
 pub fn import(lab: &Lab, names: &[&str]) -> bool {
     let Some(images) = build(names) else { return false };
     for (at, image) in images.iter().enumerate() {
-        lab.machine(at % 3).done(&["image", "import", &image.to_string_lossy()]).unwrap();
+        let mut import = lab.machine(at % 3).cli_command(&["image", "import", &image.to_string_lossy()]);
+        run_within(&mut import, IMPORT_TIMEOUT).unwrap().ok().unwrap();
     }
     true
 }
