@@ -26,6 +26,7 @@ containerEdits:
   deviceNodes: [{path: /dev/nvidiactl, hostPath: /dev/null}]
   mounts:
     - {hostPath: LIBRARY, containerPath: /opt/driver/libcuda.so.550, options: [ro, nosuid, nodev, bind]}
+    - {hostPath: LIBRARY, containerPath: /etc/stand-in/driver.json, options: [ro, bind]}
   hooks:
     - hookName: createContainer
       path: /usr/bin/python3
@@ -94,6 +95,11 @@ fn tasks_get_the_detected_gpus_with_their_driver() {
     assert_eq!(deployed.code, 0, "{deployed:?}");
     machine.ps_until("the task", TIMEOUT, |rows| exactly(rows, "train", 1)).unwrap();
     assert_eq!(report("train.one.1"), "nvidia0 control library stand-in 0");
+
+    // The image `host` lacks the mount points, and its directories stay read-only.
+    let script = "cat /opt/driver/libcuda.so.550 /etc/stand-in/driver.json; test -f /etc/passwd -a ! -w /etc";
+    let printed = machine.done(&["run", "--gpus", "device=1", "host", "--", "sh", "-c", script]).unwrap().stdout;
+    assert_eq!(printed, "library\nlibrary\n");
 
     // A specification that a driver update has outdated fails the task with the cause.
     fs::remove_file(&library).unwrap();

@@ -98,6 +98,7 @@ fn host(root: &Path, plan: &Plan, users: Option<&Users>) -> io::Result<()> {
         to_root(plan.remap, &path)?;
     }
     to_root(plan.remap, root)?;
+    super::cdi::add_mount_points(&plan.cdi, root, &plan.bench)?;
     for hidden in &plan.hide {
         hide(root, hidden)?;
     }
