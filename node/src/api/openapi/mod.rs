@@ -38,20 +38,24 @@ pub fn openapi() -> Value {
     for route in sections.iter().flat_map(|section| &section.routes) {
         (route.describe_request)(&mut Operation::new(route, "", &mut responses));
     }
-    let mut paths = json!({});
+    let (mut paths, mut in_envelopes) = (json!({}), Vec::new());
     for section in &sections {
         for route in &section.routes {
             let mut operation = Operation::new(route, section.name, &mut requests);
             (route.describe_request)(&mut operation);
             operation.generator = &mut responses;
             (route.describe_response)(&mut operation);
+            in_envelopes.extend(operation.type_in_envelope());
             paths[route.path][route.method.as_str().to_lowercase()] = operation.fields;
         }
     }
     let error = responses.subschema_for::<ErrorBody>();
     let mut definitions: Map<String, Value> = responses.take_definitions(true);
     for (name, mut schema) in requests.take_definitions(true) {
-        schemas::deny_unknown_fields(&mut schema);
+        // An envelope adds its own fields to the object.
+        if !in_envelopes.contains(&name) {
+            schemas::deny_unknown_fields(&mut schema);
+        }
         definitions.insert(name, schema);
     }
     let tags = sections.iter().map(|section| json!({ "name": section.name, "description": section.introduction }));
@@ -141,6 +145,12 @@ impl<'a> Operation<'a> {
     fn body(&mut self, media_type: &str, schema: fn(&mut SchemaGenerator) -> Schema) {
         let schema = schema(self.generator);
         self.fields["requestBody"] = json!({ "required": true, "content": { media_type: { "schema": schema } } });
+    }
+
+    /// The name of the type that the response wraps in an envelope, if any.
+    fn type_in_envelope(&self) -> Option<String> {
+        let schema = &self.fields["responses"]["200"]["content"]["application/json"]["schema"];
+        schema["allOf"][0]["$ref"].as_str()?.rsplit('/').next().map(String::from)
     }
 
     /// Adds a form of the successful response.
