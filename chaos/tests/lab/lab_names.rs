@@ -128,6 +128,7 @@ fn networks_isolate_and_every_name_resolves() {
     let row =
         |rows: &[TaskRow], service: &str| live(rows, "my_shop").into_iter().find(|row| row.service == service).cloned();
     let address = |service| row(&rows, service).unwrap().address.unwrap();
+    assert_eq!((address("side"), row(&rows, "batch").unwrap().address), (address("api-v2"), None));
     let virtual_address = |service: &str| {
         let mut found = machine.dig(&format!("{service}.my_shop.rialto.internal"), "A", &[]).unwrap().1;
         found.pop().unwrap()

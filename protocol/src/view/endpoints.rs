@@ -44,29 +44,35 @@ impl View<'_> {
     }
 
     pub(super) fn service_endpoints(&self, app: &AppId, name: &str, spec: &ServiceSpec) -> Endpoints {
-        let tasks = self.answering(app, name).into_iter().filter_map(|entry| self.endpoint(entry, spec)).collect();
+        let tasks = self.answering(app, name).into_iter().filter_map(|entry| self.endpoint(entry)).collect();
         Endpoints { address: spec.address, ports: spec.ports.clone(), tasks }
     }
 
-    /// The address and ports of a task of `service`. `None` if it has no network.
-    pub(super) fn endpoint(&self, entry: &ClaimEntry, service: &ServiceSpec) -> Option<Endpoint> {
+    /// The address and ports of a task. `None` if it has no network.
+    pub(super) fn endpoint(&self, entry: &ClaimEntry) -> Option<Endpoint> {
+        let (claim, (address, own)) = (&entry.claim, self.task_address(entry)?);
+        let (task, slot) = (claim.task.to_string(), claim.task.slot.clone());
+        let machine = self.brain.state().machine_name(&entry.owner);
+        Some(Endpoint { task, slot, machine, address, own, ports: claim.ports.clone() })
+    }
+
+    /// The address at which a task listens, and whether it is a task's and not a machine's. `None` if the task has no
+    /// network.
+    pub(super) fn task_address(&self, entry: &ClaimEntry) -> Option<(String, bool)> {
         let claim = &entry.claim;
         let own = match claim.network_of {
             Some(owner) => self.brain.index().claims_of(&entry.owner).find(|other| other.id == owner)?.address,
             None => claim.address,
         };
         let is_disconnected = || {
-            let document = self.brain.documents().get(&claim.task.app);
-            document.is_some_and(|document| document.spec.network_owner(service).container.network.disabled)
+            let spec = &self.brain.documents().get(&claim.task.app)?.spec;
+            Some(spec.network_owner(spec.services.get(&claim.task.service)?).container.network.disabled)
         };
-        let address = match own {
-            Some(address) => address.to_string(),
-            None if is_disconnected() => return None,
-            None => self.brain.state().address_of(&entry.owner)?,
-        };
-        let (task, slot) = (claim.task.to_string(), claim.task.slot.clone());
-        let machine = self.brain.state().machine_name(&entry.owner);
-        Some(Endpoint { task, slot, machine, address, own: own.is_some(), ports: claim.ports.clone() })
+        match own {
+            Some(address) => Some((address.to_string(), true)),
+            None if is_disconnected() == Some(true) => None,
+            None => Some((self.brain.state().address_of(&entry.owner)?, false)),
+        }
     }
 
     /// The address of a machine. `None` if it does not exist or is down.

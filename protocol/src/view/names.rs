@@ -195,7 +195,7 @@ impl View<'_> {
         service: &ServiceSpec,
         entries: impl Iterator<Item = &'e ClaimEntry>,
     ) -> Option<Endpoints> {
-        let tasks: Vec<_> = entries.filter_map(|entry| self.endpoint(entry, service)).collect();
+        let tasks: Vec<_> = entries.filter_map(|entry| self.endpoint(entry)).collect();
         (!tasks.is_empty()).then(|| Endpoints { address: None, ports: service.ports.clone(), tasks })
     }
 
@@ -238,7 +238,7 @@ impl View<'_> {
         for (name, service) in services.filter(|(_, service)| !service.container.network.is_unattached()) {
             let slots = self.brain.index().slots(app, name).into_iter().flat_map(|slots| slots.values());
             for entry in slots.flat_map(|entries| self.current(entries)).take(HOSTS_MAX.saturating_sub(hosts.len())) {
-                let Some(task) = self.endpoint(entry, service) else { continue };
+                let Some(task) = self.endpoint(entry) else { continue };
                 let name = self.host_name_of(entry, service);
                 let full = service.container.network.domainname.as_ref().map(|domain| format!("{name}.{domain}"));
                 hosts.extend(full.into_iter().chain([name]).map(|name| (task.address.clone(), name)));

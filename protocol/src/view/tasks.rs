@@ -236,7 +236,7 @@ impl View<'_> {
         TaskRow {
             machine: Some(self.brain.state().machine_name(&entry.owner)),
             state: claim.state.word().into(),
-            address: claim.address.map(|own| own.to_string()).or_else(|| self.brain.state().address_of(&entry.owner)),
+            address: self.task_address(entry).map(|(address, _)| address),
             ports: ports.collect(),
             attempt: claim.attempt,
             started_at: claim.started_at.map(rfc3339),

@@ -48,7 +48,7 @@ fn guests_follow_their_owners_through_a_rollout_and_the_loss_of_a_machine() {
 
 #[test]
 fn guests_and_owners_pair_up_again_after_random_faults() {
-    for seed in 1..=6 {
+    for seed in 1..=4 {
         let (mut cluster, mut rng) = (TestCluster::new(seed, 4), SimRng::new(seed, "shared networks"));
         cluster.deploy("shop", vec![("vpn", service(2, 100)), ("app", guest(2))]);
         cluster.run(2_000);
