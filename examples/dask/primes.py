@@ -12,8 +12,11 @@ BLOCK = 50_000
 
 
 def primes_from(start: int) -> list[int]:
-    numbers = range(max(start, 2), start + BLOCK)
-    return [n for n in numbers if all(n % divisor for divisor in range(2, math.isqrt(n) + 1))]
+    numbers = list(range(max(start, 2), start + BLOCK))
+    for divisor in range(2, math.isqrt(start + BLOCK) + 1):
+        if all(divisor % smaller for smaller in range(2, math.isqrt(divisor) + 1)):
+            numbers = [number for number in numbers if number % divisor or number == divisor]
+    return numbers
 
 
 def primes_below(client: Client, limit: int) -> list[int]:

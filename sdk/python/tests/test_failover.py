@@ -37,7 +37,7 @@ def test_everything_continues_when_the_peers_machine_fails(lab, until):
         cluster.executor(cpus=2.1, min_workers=3, max_workers=3) as pool,
         ThreadPoolExecutor(2) as threads,
     ):
-        doomed = cluster.run("host", ["sleep", "600"], constraints=there)
+        doomed = cluster.run("host", ["sleep", "600"], constraints=there, spec={"lost_after_ms": 1000})
         framework.scale("w", 1, rialto.service("host", ["sleep", "600"], constraints=there))
         events, output = framework.events(timeout=120), counter.follow()
         next(event for event in events if event.state == "running")

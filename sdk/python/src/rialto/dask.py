@@ -7,15 +7,16 @@ import logging
 import math
 import os
 import secrets
+import socket
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
 
 from distributed import Scheduler, SpecCluster
 from distributed.core import Status
 from distributed.deploy.spec import ProcessInterface
-from distributed.utils import get_ip
 
 from . import errors, specs
 from .cluster import Cluster, connect
@@ -177,8 +178,11 @@ def _own_address(cluster: Cluster) -> str:
     """Returns the address at which tasks reach this process."""
     if address := os.environ.get("RIALTO_ADDRESS"):
         return address
-    machine = next((row["address"] for row in cluster.machines() if row["this"]), None)
-    if not machine:
-        raise errors.ConfigError("cannot choose the scheduler's address; set `host` in `scheduler_options`")
-    # This only consults the routing table.
-    return str(get_ip(machine))
+    peer = urlsplit("//" + next((row["address"] or "" for row in cluster.machines() if row["this"]), ""))
+    try:
+        with socket.socket(type=socket.SOCK_DGRAM) as probe:
+            # This sends nothing. It only selects the source address for the route to the peer.
+            probe.connect((peer.hostname, peer.port))
+            return str(probe.getsockname()[0])
+    except (OSError, TypeError):
+        raise errors.ConfigError("cannot choose the scheduler's address; set `host` in `scheduler_options`") from None

@@ -73,7 +73,7 @@ class Event:
         code = None if self.exit_code is None else f"exit code {self.exit_code}"
         cause = self.cause.replace("_", " ") if self.cause and self.cause != self.state else None
         details = ", ".join(filter(None, [cause, code, self.reason]))
-        return f"{self.task} is {self.state}" + (f" ({details})" if details else "")
+        return f"{self.task}: {self.state}" + (f" ({details})" if details else "")
 
 
 @dataclass(frozen=True)

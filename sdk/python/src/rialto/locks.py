@@ -232,4 +232,4 @@ class Election:
 
 def _leader(queue: Json) -> Leader | None:
     holder = queue.get("holder")
-    return Leader(holder["value"], holder["token"]) if holder else None
+    return Leader(holder.get("value", ""), holder["token"]) if holder else None
