@@ -18,8 +18,8 @@ use crate::model::{AppSpec, ServiceSpec};
 use crate::wire::PROTOCOL_SAFETY;
 use crate::wire::framework::Body;
 
-/// Interval at which an unanswered call is repeated, in ms.
-const RESEND_MS: u64 = 500;
+/// The interval at which an unanswered call is repeated grows within this range, in ms. The leader may be overloaded.
+const RESEND_MS: (u64, u64) = (500, 4_000);
 /// How long a call is repeated, in ms. It covers the detection of a dead leader and its succession.
 const CALL_MS: u64 = 20_000;
 /// How long a result waits for this peer's table to include the call, in ms.
@@ -38,8 +38,8 @@ struct Waiting {
     by: Scope,
     call: Arc<Call>,
     bytes: usize,
-    /// The peer that got the call last.
-    leader: Option<PeerId>,
+    /// The head stream when the call was sent last. A new leader gets it at once.
+    stream: Option<u32>,
     again_ms: u64,
     until_ms: u64,
     /// The leader's result, with the stream and the segment that include the call.
@@ -84,7 +84,7 @@ impl Brain {
         self.note_contact(&app);
         let (id, now) = (self.cx.draw(), self.cx.now().ms);
         let (by, call, until_ms) = (by.clone(), Arc::new(call), now + CALL_MS);
-        let waiting = Waiting { request, app, by, call, bytes, leader: None, again_ms: now, until_ms, result: None };
+        let waiting = Waiting { request, app, by, call, bytes, stream: None, again_ms: now, until_ms, result: None };
         self.frameworks.calls.waiting.insert(id, waiting);
         self.forward_call(id);
     }
@@ -161,12 +161,19 @@ impl Brain {
         Ok(())
     }
 
+    fn head_stream(&self, app: &AppId) -> Option<u32> {
+        self.state.table(app).map(|table| table.header().stream)
+    }
+
     fn forward_call(&mut self, id: u64) {
-        let leader = self.frameworks.calls.waiting.get(&id).and_then(|waiting| self.steward_of(&waiting.app));
-        let again_ms = self.cx.now().ms + RESEND_MS;
+        let Some(Waiting { app, .. }) = self.frameworks.calls.waiting.get(&id) else { return };
+        let (leader, stream) = (self.steward_of(app), self.head_stream(app));
+        let now = self.cx.now().ms;
         let Calls { waiting, due_ms } = &mut self.frameworks.calls;
         let Some(waiting) = waiting.get_mut(&id) else { return };
-        (waiting.leader, waiting.again_ms) = (leader, again_ms);
+        let waited_ms = (now + CALL_MS).saturating_sub(waiting.until_ms);
+        let again_ms = now + (waited_ms / 2).clamp(RESEND_MS.0, RESEND_MS.1);
+        (waiting.stream, waiting.again_ms) = (stream, again_ms);
         *due_ms = Some(due_ms.map_or(again_ms, |due_ms| due_ms.min(again_ms)));
         let (app, body) = (waiting.app.clone(), Body::Call { id, by: waiting.by.clone(), call: waiting.call.clone() });
         leader.into_iter().for_each(move |leader| self.send_about(leader, &app, body.clone()));
@@ -215,7 +222,7 @@ impl Brain {
                 }
                 Some(_) => {}
                 None if is_late => finished.push((*id, Outcome::Refused(Refusal::TimedOut))),
-                None if waiting.again_ms <= now || waiting.leader != self.steward_of(&waiting.app) => {
+                None if waiting.again_ms <= now || waiting.stream != self.head_stream(&waiting.app) => {
                     repeated.push(*id)
                 }
                 None => {}

@@ -277,22 +277,24 @@ impl Brain {
                 apps.push(app.clone());
             }
         }
-        apps.iter().for_each(|app| self.request_confirmation(app));
+        apps.iter().for_each(|app| self.request_confirmation(app, false));
     }
 
-    /// Asks two peers to confirm the last durable batch, which confirms all earlier ones too.
-    fn request_confirmation(&mut self, app: &AppId) {
+    /// Asks two peers to confirm the last durable batch, which confirms all earlier ones too. A retry asks for the
+    /// first one instead, because a peer that lags behind a busy leader never has the last.
+    fn request_confirmation(&mut self, app: &AppId, is_retry: bool) {
         let (me, keepers) = (self.cx.me(), self.copy_holders());
         let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
-        log.retry_ms = None;
-        let Some(batch) = log.unconfirmed.iter().rfind(|batch| batch.is_durable) else { return };
+        let earlier_ms = log.retry_ms.take().filter(|_| !is_retry);
+        let mut durable = log.unconfirmed.iter().filter(|batch| batch.is_durable);
+        let Some(batch) = (if is_retry { durable.next() } else { durable.next_back() }) else { return };
         let (number, token) = (batch.number, log.token(batch.number));
         if batch.is_alone {
             return self.confirm_batches(app, number);
         }
         let records: Vec<Arc<_>> =
             batch.keys.iter().filter_map(|key| self.state.ledger().get(&me, key)).cloned().collect();
-        log.retry_ms = Some(self.cx.now().ms + RETRY_MS);
+        log.retry_ms = earlier_ms.or(Some(self.cx.now().ms + RETRY_MS));
         for keeper in keepers.into_iter().filter(|_| !records.is_empty()) {
             self.cx.send(keeper, Message::Keep { token, records: records.clone() });
         }
@@ -303,7 +305,7 @@ impl Brain {
         if !self.frameworks.leaders.get(app).is_some_and(|leader| leader.log.is_due(now)) {
             return;
         }
-        self.request_confirmation(app);
+        self.request_confirmation(app, true);
         if self.is_alone() {
             self.force_batch(app, Urgency::Now);
         }
@@ -341,9 +343,7 @@ impl Brain {
         }
         let (Some(reached), Some(stream)) = (reached, journal.stream_mut(log.stream)) else { return };
         stream.confirmed = reached;
-        if log.unconfirmed.iter().all(|batch| !batch.is_durable) {
-            log.retry_ms = None;
-        }
+        log.retry_ms = log.unconfirmed.iter().any(|batch| batch.is_durable).then_some(now + RETRY_MS);
         let ready = log.deferred.iter().take_while(|(batch, _)| *batch <= number).count();
         let actions: Vec<_> = log.deferred.drain(..ready).collect();
         if reached.exceeds(log.published) {
