@@ -28,4 +28,7 @@ configs:
       spark.dynamicAllocation.enabled              true
       spark.dynamicAllocation.maxExecutors         8
       spark.dynamicAllocation.executorIdleTimeout  10s
+      # These options shorten the start of a JVM, which dominates a small job.
+      spark.driver.extraJavaOptions                -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
+      spark.executor.extraJavaOptions              -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
       spark.ui.enabled                             false

@@ -27,4 +27,7 @@ configs:
       spark.dynamicAllocation.maxExecutors             2
       spark.dynamicAllocation.executorIdleTimeout      10s
       spark.dynamicAllocation.shuffleTracking.timeout  10s
+      # These options shorten the start of a JVM, which dominates a small job.
+      spark.driver.extraJavaOptions                    -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
+      spark.executor.extraJavaOptions                  -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
       spark.ui.enabled                                 false

@@ -77,10 +77,10 @@ fn two_tenants_finish_when_the_machine_of_their_peer_dies() {
     // Spark starts much more slowly.
     spark.start(&lab, &archives[0]);
     let spark_machines = spark.wait_until_full(&lab);
-    dask.start(&lab, &archives[1]);
-    let dask_machines = dask.wait_until_full(&lab);
     let has_worked = || spark.log(&lab).contains("Finished task").then_some(()).ok_or_else(String::new);
     until("Spark to finish a piece", LIMIT, has_worked).unwrap();
+    dask.start(&lab, &archives[1]);
+    let dask_machines = dask.wait_until_full(&lab);
     println!("workers of Spark: {spark_machines:?}; of Dask: {dask_machines:?}");
     for tenant in [&spark, &dask] {
         assert!(!tenant.log(&lab).contains(&tenant.sum.to_string()), "{} finished too early", tenant.name);

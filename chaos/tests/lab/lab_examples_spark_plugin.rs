@@ -14,9 +14,9 @@ const LIMIT: Duration = Duration::from_secs(600);
 const TEXT: &str = "/usr/share/common-licenses/GPL-3";
 
 /// Runs the example to its end. Returns the driver's exit code and log, and the executors that were seen running.
-fn run(lab: &Lab, executor_image: &str) -> (Option<i32>, String, BTreeSet<String>) {
+fn run(lab: &Lab, app: &str, executor_image: &str) -> (Option<i32>, String, BTreeSet<String>) {
     let file = example("spark-plugin/compose.yaml");
-    let mut deploy = lab.machine(0).cli_command(&["deploy", "--detach", "-f", &file.to_string_lossy()]);
+    let mut deploy = lab.machine(0).cli_command(&["deploy", "--app", app, "--detach", "-f", &file.to_string_lossy()]);
     run_within(deploy.env("EXECUTOR_IMAGE", executor_image), TIMEOUT).unwrap().ok().unwrap();
     let mut executors = BTreeSet::new();
     let driver = until("the driver to end", LIMIT, || {
@@ -24,14 +24,13 @@ fn run(lab: &Lab, executor_image: &str) -> (Option<i32>, String, BTreeSet<String
         let rows = lab.machine(0).tasks().map_err(|error| error.to_string())?;
         let running = rows.iter().filter(|row| row.app.starts_with("spark-words-") && row.state == "running");
         executors.extend(running.map(|row| row.slot.clone()));
-        let is_result = |row: &&TaskRow| row.app == "words" && has_ended(row);
+        let is_result = |row: &&TaskRow| row.app == app && has_ended(row);
         rows.iter().find(is_result).cloned().ok_or_else(|| format!("{rows:?}"))
     });
-    let log = lab.machine(0).done(&["logs", "words.driver"]).unwrap();
+    let log = lab.machine(0).done(&["logs", &format!("{app}.driver")]).unwrap();
     let log = log.stdout + &log.stderr;
     let (driver, _) = driver.unwrap_or_else(|error| panic!("{error}\n{log}"));
     assert_eq!(lab.machine(0).api::<Value>("/v1/frameworks").unwrap()["frameworks"], json!([]), "{log}");
-    lab.machine(0).done(&["rm", "words"]).unwrap();
     (driver.exit_code, log, executors)
 }
 
@@ -42,7 +41,7 @@ fn spark_starts_and_ends_its_executors() {
     if !images::import(&lab, &["spark-rialto"]) {
         return;
     }
-    let (code, log, executors) = run(&lab, "spark-rialto");
+    let (code, log, executors) = run(&lab, "words", "spark-rialto");
     assert_eq!(code, Some(0), "{log}");
     let text = lab.machine(0).done(&["run", "spark-rialto", "cat", TEXT]).unwrap().stdout.to_lowercase();
     let words: Vec<&str> =
@@ -56,7 +55,7 @@ fn spark_starts_and_ends_its_executors() {
 
     // This image has no Java, so every executor fails, and the driver must report why instead of waiting.
     lab.import_web(0).unwrap();
-    let (code, log, _) = run(&lab, "web");
+    let (code, log, _) = run(&lab, "broken", "web");
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("too many executors failed before they registered"), "{log}");
 }
