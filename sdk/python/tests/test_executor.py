@@ -118,6 +118,26 @@ def test_the_pool_grows_and_shrinks(cluster, until):
     assert future.result(timeout=0) == 1
 
 
+def test_a_call_that_runs_out_of_memory_says_so(cluster):
+    with cluster.executor(max_workers=1, memory="64m", retries=0) as pool:
+        with pytest.raises(rialto.WorkerLost, match="out of memory"):
+            pool.submit(lambda: len(b"x" * (1 << 30))).result()
+        assert pool.submit(abs, -1).result() == 1
+
+
+def test_a_call_moves_off_a_machine_that_is_drained(lab, cluster, until):
+    with cluster.executor(max_workers=1) as pool:
+        first = pool.submit(os.getenv, "RIALTO_MACHINE").result()
+        call = pool.submit(lambda: time.sleep(600 if os.environ["RIALTO_MACHINE"] == first else 0) or "moved")
+        until(call.running)
+        administrator = rialto.connect(lab.socket(first))
+        administrator.request("POST", f"/v1/machines/{first}/drain")
+        try:
+            assert call.result(timeout=90) == "moved"
+        finally:
+            administrator.request("POST", f"/v1/machines/{first}/undrain")
+
+
 def test_modules_are_sent_to_the_workers(lab, cluster, tmp_path, monkeypatch, until):
     (tmp_path / "library").mkdir()
     (tmp_path / "library/__init__.py").write_text("FACTOR = 2\n")

@@ -96,6 +96,12 @@ def wait_for(sock: socket.socket, timeout: float | None, *, writable: bool = Fal
     return bool(poll.poll(None if timeout is None else timeout * 1000))
 
 
+def allow_stalls(sock: socket.socket) -> None:
+    """Keeps a connection open although the other end reads nothing for a long time."""
+    if sock.family in (socket.AF_INET, socket.AF_INET6) and hasattr(socket, "TCP_USER_TIMEOUT"):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
+
+
 def interrupt(sock: socket.socket) -> None:
     """Ends a connection and wakes the thread that waits on it. Any thread may call it."""
     try:

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from enum import IntEnum
 
 from . import errors
-from ._connection import interrupt, wait_for
+from ._connection import allow_stalls, interrupt, wait_for
 from ._transport import Deadline, Interrupted, Request, Transport, path
 
 _HEADER = struct.Struct("<BI")
@@ -61,6 +61,12 @@ class Session:
         """Queues standard input."""
         for start in range(0, len(data), _PAYLOAD_BYTES_MAX):
             self._queue(Frame.INPUT, data[start : start + _PAYLOAD_BYTES_MAX])
+
+    def write_all(self, data: bytes) -> None:
+        """Queues all standard input of a process that may take any time to read it."""
+        allow_stalls(self._socket)
+        self.write(data)
+        self.end_input()
 
     def end_input(self) -> None:
         self._queue(Frame.END_OF_INPUT, b"")

@@ -165,7 +165,10 @@ class RialtoCluster(SpecCluster):
             return
         # The scheduler would take minutes to notice the loss of a machine.
         for address in addresses:
+            stream = scheduler.stream_comms.get(address)
             await scheduler.remove_worker(address, stimulus_id=f"rialto-{event.id}", close=False)
+            if stream:
+                stream.abort()
         is_failing = name is not None and event.exit_code != 0 and not scheduler.workers
         self._pause = min(2 * self._pause, _PAUSE_SECONDS_MAX) if is_failing else _PAUSE_SECONDS_MIN
         # The pause also lets `adapt` forget a worker that it has retired.

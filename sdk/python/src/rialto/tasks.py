@@ -115,8 +115,7 @@ class Task:
         streams: dict[int, bytearray] = {Frame.OUTPUT: bytearray(), Frame.ERROR_OUTPUT: bytearray()}
         with closing(Session(self._transport, self.name, command, has_input=input is not None, **options)) as session:
             if input is not None:
-                session.write(input)
-                session.end_input()
+                session.write_all(input)
             while deadline.left() and (frame := session.receive(None if timeout is None else deadline.left())):
                 kind, payload = frame
                 if kind == Frame.ENDED:

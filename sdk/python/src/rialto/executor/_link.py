@@ -78,6 +78,11 @@ class Link:
     def is_active(self) -> bool:
         return not self._is_retired
 
+    def expect_end(self, cause: str) -> None:
+        """Stops taking batches, because the task is being stopped. The running batch may still finish."""
+        with self._lock:
+            self._is_retired, self._end_cause = True, cause
+
     def abort(self, cause: str) -> None:
         """Gives up the worker at once. Its calls return to the queue."""
         with self._lock:
@@ -112,7 +117,7 @@ class Link:
             except (errors.Denied, errors.Invalid) as error:
                 raise errors.BrokenPool(f"cannot start a worker in {self._task}: {error}") from None
             except (errors.RialtoError, _Crashed) as error:
-                is_crash = isinstance(error, _Crashed)
+                is_crash = isinstance(error, _Crashed) and not self._end_cause
                 cause = self._end_cause or str(error)
                 _log.info("%s; %d calls are affected", cause, len(self._running))
                 with self._lock:

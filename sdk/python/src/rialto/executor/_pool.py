@@ -214,7 +214,7 @@ class Executor(concurrent.futures.Executor):
             elif event.state == "stopping" or event.finished:
                 self._has_lost_worker |= not is_removed
                 if link:
-                    link.retire()
+                    link.expect_end(event.describe())
             if not event.finished:
                 return
             self._links.pop(event.id, None)
