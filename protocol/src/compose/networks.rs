@@ -19,6 +19,7 @@ pub const NETWORKS_MAX: usize = 32;
 pub struct Network {
     /// The namespace-wide name of a shared network.
     shared: Option<String>,
+    is_external: bool,
     internal: bool,
 }
 
@@ -74,7 +75,7 @@ fn declared(reader: &mut Reader, key: &str, node: Node, path: &str) -> Option<Ne
     let internal = level.remove("internal");
     let internal = internal.and_then(|entry| reader.value(&entry.value, &join(path, "internal"), container::switch));
     let shared = name.filter(|name| !name.is_empty()).or_else(|| is_external.then(|| key.to_string()));
-    Some(Network { shared, internal: internal == Some(true) })
+    Some(Network { shared, is_external, internal: internal == Some(true) })
 }
 
 /// Parses a service's `network_mode` and `networks`. Call it after its ports and dependencies are parsed.
@@ -93,7 +94,7 @@ pub fn read(
     let (place, mut joined) = listed.unwrap_or((at, Vec::new()));
     let is_unattached = service.container.network.is_unattached();
     if is_unattached || service.network_mode == NetworkMode::Host {
-        if joined.iter().any(|joined| is_unattached || joined.network.shared.is_some()) {
+        if joined.iter().any(|joined| is_unattached || joined.network.is_external) {
             reader.error(place, &networks_path, "a service with this network_mode cannot join networks");
         }
     } else {

@@ -8,8 +8,21 @@ use super::container::{OPTIONS_MAX, VALUE_BYTES_MAX, path_fault};
 /// The types of file system that a volume's `driver_opts` may name.
 pub const TYPES: [&str; 7] = ["nfs", "nfs4", "cifs", "smb3", "ext4", "xfs", "btrfs"];
 /// Options that name another server or device. They would bypass the machine's `allow` setting.
-const REDIRECTING_OPTIONS: [&str; 11] =
-    ["addr", "ip", "unc", "source", "path", "target", "device", "journal_path", "journal_dev", "logdev", "rtdev"];
+const REDIRECTING_OPTIONS: [&str; 13] = [
+    "addr",
+    "ip",
+    "unc",
+    "source",
+    "path",
+    "target",
+    "device",
+    "journal_path",
+    "journal_dev",
+    "logdev",
+    "rtdev",
+    "mountaddr",
+    "mounthost",
+];
 
 /// A file system that is mounted when the task starts. It does not tie the task to one machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -75,6 +88,9 @@ impl Filesystem {
         if self.options.len() > OPTIONS_MAX || self.options.iter().any(|one| is_invalid(one) || one.contains(',')) {
             return Some("there are too many mount options, or one is invalid".into());
         }
+        if self.options.iter().any(|option| option.ends_with("errors=panic")) {
+            return Some("a mount option cannot make the machine panic".into());
+        }
         let mut names = self.options.iter().filter_map(|option| option.split('=').next());
         match names.find(|name| REDIRECTING_OPTIONS.contains(name)) {
             Some(name) => Some(format!("the mount option {name} is not supported; name the source in device")),
@@ -128,6 +144,8 @@ mod tests {
             ("nfs", "nas:/films/../homes", "soft"),
             ("nfs", "nas:/films", "addr=192.0.2.1"),
             ("nfs", "nas:/films", "soft,addr=192.0.2.1"),
+            ("nfs", "nas:/films", "mountaddr=192.0.2.1"),
+            ("ext4", "/dev/vdb", "errors=panic"),
             ("nfs", ":/films", "soft"),
             ("cifs", "//nas/films", "unc=//other/share"),
             ("ext4", "/srv/disk", "ro"),

@@ -7,6 +7,7 @@ use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::framework::{Call, Cause, GroupRequest, NamedTask, Outcome, Preference, Refusal, TaskState};
+use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::{Resources, ServiceSpec};
 use rialto_sim::InjectedBug;
 use rialto_sim::frameworks::run;
@@ -161,6 +162,21 @@ fn preemption_and_drains_are_announced_before_the_signal() {
     for id in ["w-1", "w-2"] {
         assert_eq!(events(&cluster, id).pop().map(|end| (end.state, end.finished)), Some((TaskState::Preempted, true)));
     }
+}
+
+#[test]
+fn a_deployer_cannot_run_its_command_with_a_template_of_a_higher_role() {
+    let mut cluster = TestCluster::new(9, 1);
+    let epoch = open(&mut cluster, 600_000);
+    let mut request = GroupRequest::default();
+    (request.epoch, request.template) =
+        (epoch, Some(Arc::new(ServiceSpec { api: Some(Role::Admin), ..service(0, 10) })));
+    accepted(&mut cluster, Call::Group { name: "w".into(), request });
+    let mut task = task("a", "true");
+    (task.template, task.group) = (None, Some("w".into()));
+    let request = Box::new(Request::Framework { name: "jobs".into(), call: Call::Submit { epoch, tasks: vec![task] } });
+    let reply = cluster.world.call(0, Request::Scoped { scope: Scope::new("default", "ada", Role::Deployer), request });
+    assert!(matches!(reply, Some(Ok(Reply::Framework(Outcome::Refused(Refusal::Denied(_)))))), "{reply:?}");
 }
 
 #[test]

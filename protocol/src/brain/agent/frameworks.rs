@@ -26,7 +26,12 @@ pub(super) fn with_launch(mut spec: TaskSpec, launch: &Launch) -> TaskSpec {
     for name in ["RIALTO_TASK_INDEX", "RIALTO_TASK_COUNT", "RIALTO_RUN_ID", "RIALTO_SCHEDULED_AT"] {
         spec.environment.remove(name);
     }
-    spec.environment.extend(launch.environment.clone());
+    // The executor relies on the variables that the machine has set.
+    for (name, value) in &launch.environment {
+        if !name.starts_with("RIALTO_") || !spec.environment.contains_key(name) {
+            spec.environment.insert(name.clone(), value.clone());
+        }
+    }
     spec.environment.insert("RIALTO_FRAMEWORK".into(), spec.task.app.name.clone());
     spec.environment.insert("RIALTO_TASK_ID".into(), spec.task.slot.clone());
     spec

@@ -279,6 +279,15 @@ impl Brain {
         let caller = Caller { call: id, user: &by.user, leader: self.cx.me(), wall, incarnation };
         let Some(table) = self.state.table(app) else { return Err(Refusal::TimedOut) };
         let Admitted { ops, templates, created } = table.admit(&app.name, call, caller)?;
+        // A task can replace its template's command, so the caller needs the role that the template grants.
+        let submitted = ops.iter().filter_map(|op| if let Op::Submit(_, name, ..) = op { Some(name) } else { None });
+        let role = submitted.filter_map(|name| templates.get(name).or(table.template(name))?.api).max();
+        if let Some(role) = role.filter(|role| *role > by.role) {
+            return Err(Refusal::Denied(format!(
+                "the template has the API role {role}, which is above your role {}",
+                by.role
+            )));
+        }
         let given = if let Call::Open { priority, .. } = call { *priority } else { None };
         let priority = given.or(table.session().priority);
         let service = |(name, template): (String, Arc<ServiceSpec>)| {
@@ -290,6 +299,7 @@ impl Brain {
         }
         if !services.is_empty() {
             let spec = AppSpec { services, single_run: false };
+            self.port_clash(app, &spec).map_or(Ok(()), |clash| Err(Refusal::Invalid(clash)))?;
             self.check_policy(by, app, &Edit::Spec(spec)).map_err(refusal_of)?;
         }
         if ops.is_empty() {

@@ -14,6 +14,7 @@ use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::Context;
 use crate::brain::state::State;
+use crate::market::bidder::PORTS;
 use crate::model::app::NAMESPACE;
 use crate::model::ports::{Holders, HostPorts};
 use crate::model::{AppSpec, Executor, NetworkMode, Range, Subnet, TaskNetwork};
@@ -126,6 +127,20 @@ impl Brain {
         if let Some((name, _)) = tunnel.filter(|_| app.namespace != crate::model::app::NAMESPACE) {
             return Some(format!(
                 "port {TUNNEL_PORT}/udp of {name} is reserved for the tunnels between machines; choose another port"
+            ));
+        }
+        // Such a range would take the traffic of other namespaces' tasks.
+        let covers_assigned = |port: &HostPorts| {
+            port.following > 0
+                && port.first <= *PORTS.end()
+                && port.first.saturating_add(port.following) >= *PORTS.start()
+        };
+        let wide = mine.iter().find(|(_, (port, everywhere))| *everywhere && covers_assigned(port));
+        if let Some((name, (port, _))) = wide.filter(|_| app.namespace != crate::model::app::NAMESPACE) {
+            return Some(format!(
+                "the range {port} of {name} overlaps {}-{}, from which machines assign ports; choose another range",
+                PORTS.start(),
+                PORTS.end()
             ));
         }
         for (other, published) in self.publishers().filter(|(other, _)| *other != app) {
