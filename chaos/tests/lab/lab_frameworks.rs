@@ -17,6 +17,13 @@ fn template(script: &str) -> Value {
     json!({ "image": "host", "command": ["sh", "-c", script], "stop_grace_ms": 0 })
 }
 
+/// A template for one machine. `prefer` would not do, because an auction does not wait for a slow machine.
+fn template_on(machine: &str, script: &str) -> Value {
+    let mut template = template(script);
+    template["constraints"] = json!([{ "equal": true, "values": [machine] }]);
+    template
+}
+
 fn inside(machine: &Machine, task: &str, script: &str) -> Output {
     machine.cli(&["exec", task, "--", "sh", "-c", script]).unwrap()
 }
@@ -47,12 +54,12 @@ fn a_framework_runs_tasks_and_a_successor_adopts_them() {
     let script = "echo $RIALTO_FRAMEWORK $RIALTO_TASK_ID $RIALTO_GANG_RANK/$RIALTO_GANG_SIZE $RIALTO_GANG_ADDRESSES
         exec sleep 600";
     let workers = driver.set_group("ring", json!({ "template": template(script), "want": 3, "gang": true }));
-    driver.set_group("plain", json!({ "template": template("exit 1"), "want": 0 }));
+    driver.set_group("plain", json!({ "template": template_on("m3", "exit 1"), "want": 0 }));
     let mut glutton = template("exec tail /dev/zero");
     glutton["limits"] = json!({ "memory_bytes": 16 << 20 });
     driver.submit(json!([
         { "id": "Seven", "group": "plain", "command": ["sh", "-c", "echo $WORD; exit 7"], "environment": { "WORD": "hi" },
-          "labels": { "stage": "1" }, "prefer": { "machines": ["m3"] } },
+          "labels": { "stage": "1" } },
         { "id": "absent", "template": { "image": "host", "command": ["true"], "container": { "user": "absent" } } },
         { "id": "glutton", "template": glutton },
         { "id": "victim", "template": template("exec sleep 600") },
@@ -124,8 +131,8 @@ fn tasks_share_a_network_with_each_other_and_with_their_driver() {
     let opened: Value = inside(machine, "ops.driver.1", open).json().unwrap();
     let mut driver = Driver::with_epoch("net", opened["epoch"].as_u64().unwrap(), &[machine]);
     driver.submit(json!([
-        { "id": "a", "template": template(SERVE), "prefer": { "machines": ["m2"] } },
-        { "id": "b", "template": template("exec sleep 600"), "prefer": { "machines": ["m3"] } },
+        { "id": "a", "template": template_on("m2", SERVE) },
+        { "id": "b", "template": template_on("m3", "exec sleep 600") },
     ]));
     let server = driver.running("a").address.unwrap();
     driver.running("b");
@@ -198,9 +205,9 @@ fn each_task_starts_once_although_peers_are_killed() {
 
     // A task on a lost machine is reported and not replaced. It is stopped when the machine returns.
     driver.talk_to(&[lab.machine(0)]);
-    let mut exposed = template("exec sleep 600");
+    let mut exposed = template_on("m3", "exec sleep 600");
     exposed["lost_after_ms"] = json!(0);
-    driver.submit(json!([{ "id": "exposed", "template": exposed, "prefer": { "machines": ["m3"] } }]));
+    driver.submit(json!([{ "id": "exposed", "template": exposed }]));
     assert_eq!(driver.running("exposed").machine.as_deref(), Some("m3"));
     lab.isolate(2).unwrap();
     assert_eq!(driver.end("exposed").cause, Some(Cause::MachineLost));
