@@ -34,8 +34,8 @@ Examples:
   rialto machine label m2 --rm disk
   rialto machine label m2                    # print the labels
 
-The labels survive restarts and override those in the machine's configuration. They affect the
-placement of new tasks; running tasks stay where they are.")]
+The labels survive restarts and override those in the machine's configuration. Global services
+follow the change at once. Other running tasks stay where they are.")]
     Label {
         /// Name or ID of the machine.
         machine: String,

@@ -13,6 +13,7 @@ use serde_json::json;
 use super::SERVICE;
 use crate::args::{self, Gpus, Run, Variable};
 use crate::exit::{Exit, Failure};
+use crate::output::report;
 
 pub fn spec(run: Run) -> Result<AppSpec, Failure> {
     let options = run.container;
@@ -76,7 +77,10 @@ fn with_mounts(mounts: &[String]) -> Result<Container, Failure> {
     let file = json!({"services": {SERVICE: {"image": "host", "volumes": mounts}}, "volumes": volumes});
     let source = Source { name: "--volume".into(), text: file.to_string().replace('$', "$$") };
     match compose::load_files(vec![source], &Options::default(), &NoInputs) {
-        Ok(mut file) => Ok(file.spec.services.remove(SERVICE).unwrap_or_default().container),
+        Ok(mut file) => {
+            file.warnings.iter().for_each(|warning| report(format!("warning: --volume: {}", warning.message)));
+            Ok(file.spec.services.remove(SERVICE).unwrap_or_default().container)
+        }
         Err(problems) => {
             let first = problems.first().map_or("invalid value", |problem| problem.message.as_str());
             Err(Failure::usage(format!("--volume: {first}")))
