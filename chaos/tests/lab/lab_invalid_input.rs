@@ -11,9 +11,9 @@ fn invalid_input_is_rejected_and_changes_nothing() {
     };
 
     // An unsupported key is reported with its name and line.
-    let output = deploy("services:\n  web:\n    image: host\n    cgroup_parent: x\n");
+    let output = deploy("services:\n  web:\n    image: host\n    device_cgroup_rules: [x]\n");
     assert_eq!(output.code, 4, "{output:?}");
-    assert!(output.stderr.contains("cgroup_parent") && output.stderr.contains('4'), "{output:?}");
+    assert!(output.stderr.contains("device_cgroup_rules") && output.stderr.contains('4'), "{output:?}");
 
     // Invalid YAML, and a value of the wrong type.
     assert_eq!(deploy("services: [unclosed\n").code, 4);

@@ -39,13 +39,10 @@ fn the_guarantees_hold_in_five_hundred_seeds() {
 
 #[test]
 fn injected_bugs_break_the_guarantees() {
-    for (bug, first_seed) in
-        [(BrainBug::ActUnconfirmed, 1u64), (BrainBug::MergeUnconfirmed, 1), (BrainBug::KeepLostTasks, 1)]
-    {
+    for (bug, first_seed) in [(BrainBug::ActUnconfirmed, 13u64), (BrainBug::MergeUnconfirmed, 23)] {
         let is_caught =
             |seed: &u64| run(*seed, Some(InjectedBug::Brain(bug)), false).iter().any(|one| one.promise == FRAMEWORKS);
         let seed = (first_seed..first_seed + 90).filter(|seed| !seed.is_multiple_of(3)).find(is_caught);
-        println!("{bug:?} is caught by seed {seed:?}");
         assert!(seed.is_some(), "{bug:?}");
     }
 }
@@ -102,6 +99,12 @@ fn stay(cluster: &mut TestCluster, seconds: u64) {
 
 #[test]
 fn a_lower_want_cancels_only_pending_workers_and_lost_ones_are_not_replaced() {
+    assert_eq!(workers_after_a_loss(None), [1, 1, 0]);
+    assert_eq!(workers_after_a_loss(Some(BrainBug::KeepLostTasks)), [1, 1, 1]);
+}
+
+/// Resizes a group, loses a machine and brings it back. Returns the number of workers on each machine.
+fn workers_after_a_loss(bug: Option<BrainBug>) -> Vec<usize> {
     let mut cluster = TestCluster::new(1, 3);
     let epoch = open(&mut cluster, 600_000);
     accepted(&mut cluster, group(epoch, 5, 3_000, false, &[]));
@@ -116,9 +119,11 @@ fn a_lower_want_cancels_only_pending_workers_and_lost_ones_are_not_replaced() {
     stay(&mut cluster, 20);
     let end = events(&cluster, &victim).pop().unwrap();
     assert_eq!((end.state, end.cause, end.finished), (TaskState::Lost, Some(Cause::MachineLost), true));
+    let leader = leader(&cluster);
+    bug.into_iter().for_each(|bug| cluster.world.machines[leader].brain.as_mut().unwrap().plant(bug));
     cluster.world.start(2);
     stay(&mut cluster, 15);
-    assert_eq!(cluster.by_machine("jobs"), [1, 1, 0]);
+    cluster.by_machine("jobs")
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod local_paths;
 mod losses;
 mod market;
 mod membership;
+mod mixed_versions;
 mod overload;
 mod quotas;
 mod rebalance;

@@ -15,27 +15,3 @@ pub(super) fn unknown_to_release(service: &ServiceSpec) -> Option<String> {
     let key = service.constraints.iter().find_map(|constraint| constraint.built_in_key());
     mount.or(namespace).or(key.map(|key| format!("the constraint {key}")))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_keys_that_the_release_rejected_need_a_newer_protocol() {
-        let feature = |keys: &str| {
-            let text = format!("services: {{web: {{image: web, {keys}}}}}");
-            unknown_to_release(&crate::compose::parse(&text, "f").unwrap().spec.services["web"])
-        };
-        let released = "platform: linux/amd64, ipc: private, tmpfs: '/t:rw,nosuid,noexec,size=1m', \
-                        deploy: {placement: {constraints: [node.labels.role == db]}}";
-        assert_eq!(feature(released), None);
-        for (keys, expected) in [
-            ("pid: host", "pid: host"),
-            ("tmpfs: /t:exec", "a tmpfs option other than size and mode"),
-            ("volumes: [{type: volume, target: /a, volume: {subpath: b}}]", "mounting a part of a volume"),
-            ("deploy: {placement: {constraints: [node.role == manager]}}", "the constraint node.role"),
-        ] {
-            assert_eq!(feature(keys).as_deref(), Some(expected));
-        }
-    }
-}

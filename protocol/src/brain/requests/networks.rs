@@ -48,37 +48,3 @@ fn rejected_by_release(service: &ServiceSpec) -> Option<&'static str> {
     ];
     settings.into_iter().find(|(is_used, _)| *is_used).map(|(_, feature)| feature)
 }
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::base::ids::PeerId;
-    use crate::brain::test_support::{app, founder, machine};
-    use crate::model::Machine;
-
-    fn spec(service: &str) -> AppSpec {
-        let text = format!("networks: {{back: }}\nservices:\n  {service}\n");
-        crate::compose::parse(&text, "compose.yaml").unwrap().spec
-    }
-
-    #[test]
-    fn a_mixed_cluster_deploys_what_the_release_accepted_and_refuses_the_rest() {
-        let mut brain = founder();
-        let older = Machine { name: "old".into(), protocol: PROTOCOL_SAFETY - 1, ..machine(0) };
-        brain.index_mut().machine(PeerId([2; 32]), Arc::new(older));
-        let accepted = spec("db: {image: a, hostname: h, container_name: c, networks: [back]}");
-        assert_eq!(brain.with_supported_networks(&app("shop"), accepted.clone()), Ok(spec("db: {image: a}")));
-        for service in [
-            "main_db: {image: a}",
-            "db: {image: a, network_mode: none}",
-            "db: {image: a, extra_hosts: ['a=192.0.2.1']}",
-            "db: {image: a, networks: {back: {aliases: [store]}}}",
-        ] {
-            let refusal = brain.with_supported_networks(&app("shop"), spec(service)).unwrap_err();
-            assert!(refusal.to_string().contains("upgrade rialtod on old"), "{refusal}");
-        }
-        assert_eq!(founder().with_supported_networks(&app("shop"), accepted.clone()), Ok(accepted));
-    }
-}
