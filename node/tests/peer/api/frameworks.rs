@@ -282,7 +282,13 @@ async fn tasks_appear_in_the_views_of_tasks_but_a_framework_is_not_an_app() {
     let explained = api.get("/v1/explain/fw.big").await.1;
     assert_eq!(explained["services"][0]["waiting"], 1, "{explained}");
     assert_eq!(explained["services"][0]["machines"][0]["code"], "too-small", "{explained}");
-    assert_eq!(api.get("/v1/usage").await.1["namespaces"][0]["pending_tasks"], 1);
+    // Usage counts a pending task only after its first auction.
+    let counted = async {
+        while api.get("/v1/usage").await.1["namespaces"][0]["pending_tasks"] != 1 {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TIMEOUT, counted).await.unwrap();
     assert_eq!(api.send("POST", "/v1/tasks/fw.pool-1/restart", String::new()).await.0, 409);
 
     assert_eq!(api.get("/v1/apps").await.1["apps"], json!([]));
