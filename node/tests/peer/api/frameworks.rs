@@ -285,7 +285,7 @@ async fn tasks_appear_in_the_views_of_tasks_but_a_framework_is_not_an_app() {
     // Usage counts a pending task only after its first auction.
     let counted = async {
         while api.get("/v1/usage").await.1["namespaces"][0]["pending_tasks"] != 1 {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            sleep(Duration::from_millis(20)).await;
         }
     };
     timeout(TIMEOUT, counted).await.unwrap();
