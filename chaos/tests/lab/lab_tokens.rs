@@ -53,7 +53,11 @@ fn a_token_works_at_every_peer_until_it_is_revoked_or_its_signer_is_removed() {
         wait_for("both sessions are open", first, &["logs", "job"], |text| text.matches("entered").count() == 2);
         wait_for("the lock is held", first, &["locks", "ls"], |text| text.contains("turn"));
         second.done(&["token", "revoke", &deployer]).unwrap();
-        clients.into_iter().for_each(|client| assert_refused(&client.join().unwrap(), "the API token was revoked"));
+        for output in clients.into_iter().map(|client| client.join().unwrap()) {
+            // The task's peer may end a forwarded session before the client's own peer knows the reason.
+            let is_cut = output.code == 125 && output.stderr.contains("the connection closed");
+            assert_refused(&output, if is_cut { "the connection closed" } else { "the API token was revoked" });
+        }
     });
     let listed: Vec<TokenRow> = first.json(&["token", "ls", "--all"]).unwrap();
     assert_eq!(listed.iter().map(|row| row.state.as_str()).collect::<Vec<_>>(), ["revoked", "active"]);
