@@ -49,8 +49,8 @@ fn docker_habits_work() {
     std::fs::create_dir(lab.folder().join("work")).unwrap();
     std::fs::write(lab.folder().join("work/input"), "local\n").unwrap();
     let flags =
-        words("run --name copy --constraint node.hostname==m2 -v ./variables:/in:ro -v ./work:/work host sh -c");
-    let mut copy = machine.cli_command(&[&flags[..], &["tail -1 /in; cat /work/input"]].concat());
+        words("run --name copy --constraint node.hostname==m2 -v ./variables:/in:ro -v ./work:/task host sh -c");
+    let mut copy = machine.cli_command(&[&flags[..], &["tail -1 /in; cat /task/input"]].concat());
     let copied = run_within(copy.current_dir(lab.folder()), 2 * TIMEOUT).unwrap().ok().unwrap();
     assert_eq!(copied.stdout, "B=file\nlocal\n");
     assert!(copied.stderr.contains("rialto volume backup copy/"), "{copied:?}");

@@ -12,7 +12,7 @@ struct Included(&'static str);
 
 impl Inputs for Included {
     fn read(&self, _: &str, path: &str) -> Result<Source, ReadError> {
-        let source = || Source { name: format!("/work/shop/{path}"), text: self.0.into() };
+        let source = || Source { name: format!("/home/shop/{path}"), text: self.0.into() };
         path.starts_with("parts/").then(source).ok_or(ReadError::Missing)
     }
 
@@ -22,14 +22,14 @@ impl Inputs for Included {
 }
 
 fn load(text: &str, included: &'static str) -> AppFile {
-    let source = Source { name: "/work/shop/compose.yaml".into(), text: text.into() };
+    let source = Source { name: "/home/shop/compose.yaml".into(), text: text.into() };
     compose::load_files(vec![source], &Options::default(), &Included(included)).unwrap()
 }
 
 /// Resolves the mounts of the services `a` and `b`, and describes each service's mounts. Paths with a dot are files.
 fn resolved(a: &str, b: &str, volumes: &[&str]) -> ([Vec<String>; 2], Vec<Role>) {
     let mut spec = load(&format!("services: {{a: {{image: a, volumes: [{a}]}}, b: {{image: b, {b}}}}}"), "").spec;
-    let inspect = |source: &str| (source.replacen('.', "/work/shop", 1), source[1..].contains('.'));
+    let inspect = |source: &str| (source.replacen('.', "/home/shop", 1), source[1..].contains('.'));
     let volumes: BTreeSet<String> = volumes.iter().map(ToString::to_string).collect();
     let roles = local_paths::resolve(&mut spec, &inspect, &volumes);
     roles.keys().for_each(|source| local_paths::set_digest(&mut spec, source, &"0".repeat(64)));

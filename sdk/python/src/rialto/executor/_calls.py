@@ -155,7 +155,7 @@ class CallQueue:
     def is_over(self) -> bool:
         """Whether no call will run any more."""
         with self._lock:
-            # Without a worker, nobody else removes the cancelled calls.
+            # Without a worker, no other thread removes the cancelled calls.
             while self._waiting and self._waiting[0].future.cancelled():
                 self._waiting.popleft().future.set_running_or_notify_cancel()
             return self._error is not None or (self._is_closed and len(self) == 0)
