@@ -97,18 +97,18 @@ bench-locks: setup
 	$(call release,rialtod rialto bench-locks)
 	$(TARGET)/bench-locks $(BENCH)
 
-openb: setup-build
+openb: setup
 	$(call release,openb)
 	for list in default multigpu50; do for bids in 8 16; do \
 	  $(TARGET)/openb --nodes $(OPENB)/openb_node_list_gpu_node.csv --tasks $(OPENB)/openb_pod_list_$$list.csv \
 	    --bids $$bids --lag 0,100,1000 --seeds 10 || exit 1; \
 	done; done
 
-yardstick: setup-build
+yardstick: setup
 	$(call release,yardstick)
 	$(TARGET)/yardstick $(YARDSTICK)
 
-size: setup-build
+size: setup
 	$(call release,size)
 	for seed in 1 2 3; do $(TARGET)/size --peers 200 --tasks 1000 --split 600 --seed $$seed || exit 1; done
 	$(TARGET)/size --peers 100 --tasks 1000 --settle 60 --idle 30 --load 10 --kinds

@@ -15,6 +15,7 @@ mod inspect;
 mod locks;
 mod logins;
 mod machines;
+mod man;
 mod namespaces;
 #[cfg(test)]
 mod reference;
@@ -43,6 +44,7 @@ pub use inspect::{App, Inspect, InspectKind};
 pub use locks::{Elect, Lock, Locks};
 pub use logins::{Login, Logout};
 pub use machines::{Invite, InviteAction, Machine};
+pub use man::write_man_pages;
 pub use namespaces::{Namespace, NamespaceSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use run::{Gpus, Run};
@@ -151,6 +153,8 @@ pub enum CliCommand {
     Context(Context),
     Version(Version),
     Completion(Completion),
+    #[command(hide = true)]
+    Man(Man),
 }
 
 /// An environment variable from `--env`. Without a value, it is copied from the caller's environment.
@@ -386,6 +390,14 @@ Examples:
 pub struct Completion {
     /// Shell to generate the script for.
     pub shell: clap_complete::Shell,
+}
+
+/// Write the manual pages.
+#[derive(Debug, Group)]
+#[command(after_help = "Example:\n  rialto man /usr/local/share/man/man1")]
+pub struct Man {
+    /// Directory for the pages.
+    pub dir: PathBuf,
 }
 
 /// Parses `NAME=VALUE` or `NAME`.

@@ -2,9 +2,11 @@
 //! defaults.
 //!
 //! All three sources parse into a [`Layer`], so each setting is declared once. A variable uses the same parser as its
-//! flag. The submodules `values`, `size` and `attributes` parse individual settings.
+//! flag. The submodules `values`, `size` and `attributes` parse individual settings. `generate` writes the manual page
+//! and the completion scripts.
 
 mod attributes;
+mod generate;
 mod gpus;
 mod layer;
 mod size;
@@ -26,6 +28,7 @@ use crate::executor::{CDI_DIRECTORIES, CdiGpus};
 use crate::machine;
 pub use attributes::Gpus;
 pub(crate) use attributes::check_label;
+pub use generate::generate;
 pub use layer::Layer;
 pub use size::Size;
 pub use values::{Address, Advertise, Cpus, ExecutorKind, TaskRange, TimeLimit, UsernsRemap};

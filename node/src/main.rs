@@ -1,5 +1,5 @@
-//! The entry point of `rialtod`. It selects one of four roles: a task's shim, a container session, a stop request to a
-//! running peer, or the peer itself.
+//! The entry point of `rialtod`. It selects a role: a task's shim, a container session, the generator of the manual
+//! page and completions, a stop request to a running peer, or the peer itself.
 
 use std::ffi::{CString, NulError};
 use std::io::{self, IsTerminal};
@@ -38,8 +38,17 @@ fn main() -> ExitCode {
     if role.as_ref().is_some_and(|role| role == "shim") {
         executor::shim_main(args);
     }
-    if role.is_some_and(|role| role == "enter") {
+    if role.as_ref().is_some_and(|role| role == "enter") {
         executor::enter_main(args);
+    }
+    // The package script calls this role.
+    if role.is_some_and(|role| role == "generate") {
+        let kind = args.next().unwrap_or_default();
+        let Err(error) = rialto_node::config::generate(&kind.to_string_lossy(), &mut io::stdout()) else {
+            return DONE.into();
+        };
+        eprintln!("rialtod: generate: {error}");
+        return FAILED.into();
     }
     let args: Vec<String> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
     let hidden = hide_token(&args);

@@ -76,6 +76,10 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
         out.text(&String::from_utf8_lossy(&script))?;
         return Ok(Exit::Done);
     }
+    if let CliCommand::Man(man) = &args.subcommand {
+        let failed = |error| Failure::new(Exit::Failed, format!("cannot write to {}: {error}", man.dir.display()));
+        return crate::args::write_man_pages(&man.dir).map(|()| Exit::Done).map_err(failed);
+    }
     if let CliCommand::Plan(plan) = &args.subcommand
         && plan.offline
     {
@@ -152,7 +156,7 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Events(events) => events::events(&client, out, events).await?,
         CliCommand::Doctor(_) => return doctor::doctor(&client, out).await,
         CliCommand::Version(_) => version::version(&client, out).await?,
-        CliCommand::Completion(_) | CliCommand::Context(_) => {}
+        CliCommand::Completion(_) | CliCommand::Man(_) | CliCommand::Context(_) => {}
     }
     Ok(Exit::Done)
 }
