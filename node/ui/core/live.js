@@ -1,0 +1,81 @@
+// Keeps a part of the page current.
+
+import { ApiError } from "./api.js";
+import { h, update } from "./dom.js";
+import { errorState, loading, notice } from "./states.js";
+
+/** The pause after a failed request. */
+const RETRY_MS = 2000;
+
+/** Makes every live part load its data now. `action` and `formDialog` call it. */
+export function refresh() {
+  dispatchEvent(new Event("rialto:refresh"));
+}
+
+/**
+ * Waits until the next request is due: after `ms` or a {@link refresh}, and only while the tab is visible.
+ * @param {number} ms
+ * @param {AbortSignal} signal
+ * @returns {Promise<void>}
+ */
+export function pause(ms, signal) {
+  return new Promise((resolve) => {
+    const done = new AbortController();
+    const wake = () => {
+      if (document.hidden && !signal.aborted) return;
+      clearTimeout(timer);
+      done.abort();
+      resolve();
+    };
+    const timer = setTimeout(wake, signal.aborted ? 0 : ms);
+    addEventListener("rialto:refresh", wake, done);
+    document.addEventListener("visibilitychange", wake, done);
+    signal.addEventListener("abort", wake, done);
+  });
+}
+
+/**
+ * Fills `root` with `render(await load())`, again and again until `signal` is aborted. It shows the loading and error
+ * states. While the peer does not respond, the last data stays on the page under a notice.
+ * @template T
+ * @param {Element} root
+ * @param {AbortSignal} signal
+ * @param {() => Promise<T>} load
+ * @param {(data: T) => import("./dom.js").Child} render
+ * @param {{everyMs?: number}} [options]
+ * @returns {{redraw: () => void}} `redraw` renders the last data again, after a change of local state.
+ */
+export function live(root, signal, load, render, { everyMs = 1000 } = {}) {
+  /** @type {{data: T} | null} */
+  let last = null;
+  /** @type {unknown} */
+  let failure = null;
+  const redraw = () => {
+    const stale = failure instanceof Error && notice("warn", `${failure.message}.`, "This data may be out of date. Retrying…");
+    if (last) update(root, stale && h("div", { key: "stale" }, stale), render(last.data));
+    else update(root, failure ? errorState(failure) : loading());
+  };
+  const run = async () => {
+    while (!signal.aborted) {
+      const began = performance.now();
+      try {
+        last = { data: await load() };
+        failure = null;
+      } catch (error) {
+        failure = error;
+        const isTemporary = error instanceof ApiError && (error.status === 0 || error.status >= 429);
+        if (!isTemporary) last = null;
+      }
+      if (signal.aborted) return;
+      redraw();
+      // A slow peer gets as much rest as it worked.
+      await pause(Math.max(failure ? RETRY_MS : everyMs, performance.now() - began), signal);
+    }
+  };
+  redraw();
+  run().catch((error) => {
+    update(root, errorState(error));
+    reportError(error);
+  });
+  return { redraw };
+}
