@@ -9,7 +9,6 @@ mod amounts;
 mod args;
 mod commands;
 mod contexts;
-mod credentials;
 mod exit;
 mod human;
 mod live_view;

@@ -1,10 +1,10 @@
 //! `rialto history`: lists the revisions of an app.
 
 use rialto_client::Client;
+use rialto_protocol::api::credentials::masked_conflict;
 use rialto_protocol::api::{self, RevisionRow};
 
 use crate::args::History;
-use crate::credentials::masked_conflict;
 use crate::exit::Failure;
 use crate::output::{Output, one_line, report};
 use crate::table;

@@ -2,13 +2,13 @@
 
 use clap::ValueEnum;
 use rialto_client::{Client, Error};
+use rialto_protocol::api::credentials;
 use rialto_protocol::api::{Envelope, ErrorCode, present};
 use rialto_protocol::model::ServiceSpec;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::args::{Format, Inspect, InspectKind};
-use crate::credentials;
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
 use crate::output::Output;

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use rialto_client::Client;
 use rialto_protocol::api::plan::{Change, FieldChange, Plan, ServicePlan, TaskAction};
-use rialto_protocol::api::{ErrorCode, Resolved, conflict_remark, plan};
+use rialto_protocol::api::{ErrorCode, Resolved, conflict_remark, credentials, plan};
 use rialto_protocol::model::AppSpec;
 use serde_json::json;
 
@@ -14,8 +14,8 @@ use super::deploy::secrets::{self, Secrets};
 use super::deploy::{build, deployed_spec};
 use crate::args;
 use crate::exit::Failure;
+use crate::human;
 use crate::output::{Output, one_line};
-use crate::{credentials, human};
 
 /// Compares the Compose files with the deployed app.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {

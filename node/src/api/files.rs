@@ -49,7 +49,7 @@ pub async fn missing(
 }
 
 /// The query of `POST /v1/files/{name}/copies`.
-#[derive(Deserialize, JsonSchema)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CopyOptions {
     /// For peers: stores a copy on this machine only, and fetches it from the peer with this ID.

@@ -20,6 +20,7 @@
 //! | `tokens` | Users' tokens |
 //! | `shared` | The handlers' access to the brain, confined to the caller's namespace |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
+//! | `compose` | Plans and deploys of uploaded Compose files |
 //! | `frameworks` | Frameworks, their groups, named tasks and events |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
 //! | `images` | Image import, pull and transfer; registry credentials |
@@ -33,6 +34,7 @@
 
 mod apps;
 mod cluster;
+mod compose;
 mod dependents;
 mod docker;
 mod files;
@@ -144,6 +146,7 @@ struct Api {
     meter: usage::Meter,
     validity: Arc<Validity>,
     followers: Followers,
+    uploads: compose::Slots,
     docker: docker::Cache,
     resolved_images: frameworks::ResolvedImages,
     /// Held from reading a namespace until writing it, so that concurrent changes at this peer lose nothing.
@@ -223,6 +226,7 @@ pub fn router(state: State) -> Router {
         meter: usage::Meter::default(),
         validity: validity.clone(),
         followers: Followers::default(),
+        uploads: compose::Slots::default(),
         docker: docker::Cache::default(),
         resolved_images: Default::default(),
         namespace_edits: Default::default(),

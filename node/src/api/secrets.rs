@@ -85,7 +85,7 @@ fn value_of(body: &SecretBody) -> Result<Vec<u8>, Problem> {
 }
 
 /// Validates the name of a secret in the caller's namespace, and returns the name under which it is stored.
-fn stored_name(api: &Shared, name: &str) -> Result<String, Problem> {
+pub(super) fn stored_name(api: &Shared, name: &str) -> Result<String, Problem> {
     match whole_name_fault(name) {
         Some(fault) => Err(Problem::invalid(fault).at("name")),
         None => Ok(qualify(api.namespace(), name)),

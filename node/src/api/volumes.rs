@@ -210,6 +210,12 @@ pub async fn copy(
     Ok(bridge(&api, identity, permit, request, remote))
 }
 
+/// Opens a copy session on a volume of any machine.
+pub(super) async fn open_copy(api: &Shared, name: &str) -> Result<Box<dyn Duplex>, Problem> {
+    let at = find(api, name, None).await?;
+    if at.owner == api.me { here(api, &at).await } else { open_remote(api, &at).await }
+}
+
 /// Opens a copy session on a local volume. The serving process decides whether writing is allowed.
 async fn here(api: &Shared, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
     let volume = at.volume.clone();

@@ -1,9 +1,11 @@
 //! The request and response types of the HTTP API under `/v1/`. Field names are a stable contract.
 //!
-//! [`plan`] compares two app specs, and [`session`] defines the frames of `exec`, `attach` and `cp`.
+//! [`plan`] compares two app specs, and [`credentials`] masks passwords in the result. [`session`] defines the frames of
+//! `exec`, `attach` and `cp`.
 
 mod apps;
 mod backup;
+pub mod credentials;
 mod dependents;
 mod files;
 mod frameworks;

@@ -7,6 +7,7 @@ mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -19,7 +20,7 @@ const VALUE_CHARS_MAX: usize = 120;
 const SUMMARY_CHARS_MAX: usize = 72;
 
 /// The changes that a deploy would make.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Plan {
     pub app: String,
     /// Whether the app does not exist yet.
@@ -30,7 +31,7 @@ pub struct Plan {
 }
 
 /// The changes to one service.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServicePlan {
     pub service: String,
     pub change: Change,
@@ -50,7 +51,7 @@ pub struct ServicePlan {
 }
 
 /// The action that a deploy takes on a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskAction {
     Starts,
@@ -58,8 +59,9 @@ pub enum TaskAction {
     Ends,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "ServiceChange")]
 pub enum Change {
     Created,
     Changed,
@@ -68,7 +70,7 @@ pub enum Change {
 }
 
 /// A changed field of a service. Values are JSON, and `None` means unset.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FieldChange {
     /// The field's path, such as `container.health.retries` or `environment.LEVEL`.
     pub field: String,

@@ -40,6 +40,7 @@ mod numbers;
 mod parse;
 mod placement;
 mod ports;
+mod positions;
 mod problems;
 mod quantity;
 mod rollout;
@@ -61,9 +62,15 @@ pub use inputs::{Inputs, NoInputs, Options, ReadError, Source};
 pub use networks::mode as network_mode;
 pub use parse::{label_like, load_files, named_files, parse};
 pub use ports::port;
+pub use positions::Positions;
 pub use quantity::{cpus, cpus_limit, memory, memory_limit};
 pub use secrets::ToSet;
 
+/// The default file names, in the order in which Compose tries them.
+pub const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/// The names of override files. The first one that exists applies to any default file.
+pub const OVERRIDE_NAMES: [&str; 4] =
+    ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 /// The maximum size of a file, in bytes.
 pub const FILE_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of entries in `devices` and in `generic_resources`.

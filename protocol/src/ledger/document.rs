@@ -335,6 +335,14 @@ impl Document {
         spec_of(&then?)
     }
 
+    /// The specifications before and after a change, as its author saw them. The first change has none before it.
+    pub(crate) fn specs_around(&self, change: &[u8]) -> Option<(Option<AppSpec>, AppSpec)> {
+        let change = Change::from_bytes(change.to_vec()).ok()?;
+        let (doc, _) = self.opened(self.changes.iter().filter_map(|bytes| Change::from_bytes(bytes.to_vec()).ok()));
+        let at = |heads: &[ChangeHash]| spec_of(&doc.fork_at(heads).ok()?);
+        Some((at(change.deps()).filter(|spec| !spec.services.is_empty()), at(&[change.hash()])?))
+    }
+
     /// The position of a change in the history, which is greater than that of its dependencies. `None` if the bytes
     /// cannot be parsed.
     pub fn place(change: &[u8]) -> Option<u64> {

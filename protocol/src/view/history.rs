@@ -1,17 +1,45 @@
 //! The change history of an app. Its change records are kept until the app has been removed for 30 days.
 
+use std::sync::Arc;
+
 use crate::api::{History, RevisionRow, TypedHistory, TypedRevision};
 use crate::base::ids::AppId;
 use crate::base::time::rfc3339;
 use crate::ledger::Document;
 use crate::ledger::change::{ClassifiedChange, change_id, origin};
+use crate::model::AppSpec;
 use crate::model::change::{ChangeClass, ChangeKind};
 use crate::view::View;
 
 /// The number of recent autoscaling steps in a history without `all`.
 const AUTOSCALE_STEPS_MAX: usize = 20;
 
+/// One change to an app, with the document that it belongs to. Another thread can read it.
+pub struct StoredRevision {
+    document: Arc<Document>,
+    change: Vec<u8>,
+}
+
+impl StoredRevision {
+    /// The specifications before and after the change. It replays the whole document, which is slow for a long history.
+    pub fn specs(&self) -> Option<(Option<AppSpec>, AppSpec)> {
+        self.document.specs_around(&self.change)
+    }
+}
+
 impl View<'_> {
+    /// The change with this full ID, in any generation of an app.
+    pub fn stored_revision(&self, name: &str, revision: &str) -> Option<StoredRevision> {
+        let id = |generation| AppId { namespace: self.namespace.into(), name: name.into(), generation };
+        let generations = self.brain.documents().range(id(0)..=id(u32::MAX));
+        let mut generations = generations.filter(|(app, _)| !app.is_framework() && !self.brain.is_inherited(app));
+        generations.find_map(|(app, document)| {
+            let (owner, key) = self.brain.index().changes_of(app).find(|(_, key)| change_id(key) == revision)?;
+            let stored = ClassifiedChange::decode(self.brain.ledger().get(owner, key)?.record.value.as_deref()?)?;
+            Some(StoredRevision { document: Arc::clone(document), change: stored.value.bytes.to_vec() })
+        })
+    }
+
     /// The changes to an app, oldest first. `all` adds the steward's bookkeeping and earlier generations. `None` if the
     /// app never existed.
     pub fn history(&self, name: &str, all: bool) -> Option<History> {

@@ -7,7 +7,9 @@ use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 
 use rialto_protocol::compose::build::Build;
-use rialto_protocol::compose::{self, AppFile, FILE_BYTES_MAX, Inputs, Options, Problem, ReadError, Source, ToSet};
+use rialto_protocol::compose::{
+    self, AppFile, FILE_BYTES_MAX, FILE_NAMES, Inputs, OVERRIDE_NAMES, Options, Problem, ReadError, Source, ToSet,
+};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::container::{SECCOMP_BYTES_MAX, Seccomp};
 use serde_json::json;
@@ -18,11 +20,6 @@ use crate::exit::{Exit, Failure};
 use crate::human;
 use crate::output::report;
 
-/// The default file names, in the order in which Compose tries them.
-const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-/// The names of override files. The first one that exists applies to any default file.
-const OVERRIDE_NAMES: [&str; 4] =
-    ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 /// The name of stdin in messages.
 const STDIN: &str = "stdin";
 
@@ -192,9 +189,9 @@ fn unnamed(options: &mut Options) -> Result<Vec<PathBuf>, Failure> {
 /// Returns the directory's default file and its override file, if any.
 fn found(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let first = |names: [&str; 4]| names.into_iter().map(|name| dir.join(name)).find(|path| path.is_file());
-    let Some(file) = first(NAMES) else {
+    let Some(file) = first(FILE_NAMES) else {
         let failure = Failure::new(Exit::NotFound, "no Compose file in the current directory");
-        return Err(failure.hint(format!("specify one with -f FILE; looked for {}", NAMES.join(", "))));
+        return Err(failure.hint(format!("specify one with -f FILE; looked for {}", FILE_NAMES.join(", "))));
     };
     Ok([file].into_iter().chain(first(OVERRIDE_NAMES)).collect())
 }

@@ -3,6 +3,7 @@
 //! - `validate` checks app specs and names.
 //! - `resolve` pins image names to digests before a deploy, and `missing_images` rejects names that do not exist.
 //! - `rollouts` controls rolling updates, and `runs` starts one-off runs.
+//! - `revisions` compares the revisions of an app, and `schedules` lists its next runs.
 //! - `events` streams an app's events, and `explain` reports why its tasks are pending.
 
 mod architectures;
@@ -10,11 +11,14 @@ pub mod events;
 pub mod explain;
 mod missing_images;
 pub mod resolve;
+pub mod revisions;
 pub mod rollouts;
 pub mod runs;
+pub mod schedules;
 pub mod validate;
 
 use axum::Json;
+use rialto_protocol::api::credentials::masked_conflict;
 use rialto_protocol::api::{
     App, Apps, CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, Tasks, TypedHistory,
 };
@@ -140,14 +144,21 @@ pub struct HistoryOptions {
     /// Adds earlier generations and the steward's bookkeeping.
     #[serde(default, deserialize_with = "switch")]
     all: bool,
+    /// Masks the values in `conflicts` that look like credentials.
+    #[serde(default, deserialize_with = "switch")]
+    masked: bool,
 }
 
 pub async fn history(
     api: Shared,
     Segment(app): Segment,
-    Options(HistoryOptions { all }): Options<HistoryOptions>,
+    Options(HistoryOptions { all, masked }): Options<HistoryOptions>,
 ) -> Result<Json<Envelope<TypedHistory>>, Problem> {
-    api.answer(move |view| view.typed_history(&app, all).ok_or_else(|| no_such_app(&app))).await
+    let mut history = api.answer(move |view| view.typed_history(&app, all).ok_or_else(|| no_such_app(&app))).await?;
+    if masked {
+        history.0.data.conflicts.iter_mut().for_each(|conflict| *conflict = masked_conflict(conflict));
+    }
+    Ok(history)
 }
 
 pub async fn rollback(

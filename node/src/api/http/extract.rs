@@ -27,13 +27,13 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
-        let bytes = read_body(request.into_body()).await?;
+        let bytes = read_body(request.into_body(), BODY_BYTES_MAX).await?;
         read_json(&bytes).map(Json)
     }
 }
 
 /// Parses JSON. An unknown field at any depth is an error that names the field.
-fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+pub fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     let mut unknown = Vec::new();
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let value = serde_ignored::deserialize(&mut json, |path| unknown.push(path.to_string()));
@@ -47,12 +47,13 @@ fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     }
 }
 
-async fn read_body(body: Body) -> Result<Bytes, Problem> {
-    let collected = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;
+/// Reads a whole body of at most `bytes_max` bytes.
+pub async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Problem> {
+    let collected = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, bytes_max).collect()).await;
     match collected {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => {
-            let message = format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes");
+            let message = format!("the request body exceeds the limit of {bytes_max} bytes");
             Err(Problem::invalid(message).at("body").with_status(StatusCode::PAYLOAD_TOO_LARGE))
         }
         Ok(Err(error)) => Err(Problem::invalid(format!("cannot read the request body: {error}")).at("body")),

@@ -168,9 +168,9 @@ pub async fn list(api: Shared) -> Result<Json<Envelope<ImageRows>>, Problem> {
 #[serde(deny_unknown_fields)]
 pub struct ImportOptions {
     /// Overrides the name in the archive.
-    name: Option<String>,
+    pub name: Option<String>,
     /// The name to use if the archive does not name its image.
-    fallback: Option<String>,
+    pub fallback: Option<String>,
 }
 
 pub async fn import(

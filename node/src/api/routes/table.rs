@@ -8,6 +8,7 @@ use rialto_protocol::api::{
 use rialto_protocol::model::access::Role;
 
 use super::route::{Section, delete, get, patch, post, put};
+use crate::api::compose;
 use crate::api::http::authorize::Access;
 use crate::api::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, ServerSentEvents, Session};
 use crate::api::{
@@ -39,6 +40,7 @@ pub fn sections() -> Vec<Section> {
         token_routes(),
         namespace_routes(),
         app_routes(),
+        compose_routes(),
         task_routes(),
         framework_routes(),
         image_routes(),
@@ -196,6 +198,9 @@ fn app_routes() -> Section {
              never be met.",
         ),
         get("/v1/apps/{app}/history", VIEWER, apps::history).about("List an app's revisions."),
+        get("/v1/apps/{app}/history/{revision}", VIEWER, apps::revisions::one)
+            .about("Compare a revision with the one before it and with the current one. `{revision}` is a full ID."),
+        get("/v1/apps/{app}/schedules", VIEWER, apps::schedules::list).about("List the next scheduled runs."),
         get("/v1/apps/{app}/secrets", VIEWER, secrets::outdated)
             .about("List the secrets that changed after each service was rolled out."),
         post("/v1/apps/{app}/rollback", DEPLOYER, apps::rollback).about(
@@ -221,6 +226,18 @@ fn app_routes() -> Section {
     Section { name: "Apps", introduction, routes }
 }
 
+fn compose_routes() -> Section {
+    let introduction = "The peer parses Compose files for clients that cannot. Files and variables resolve only within \
+        the upload. See [Deploying from the browser](dashboard.md#deploying-from-the-browser).";
+    let routes = vec![
+        post("/v1/compose/plan", DEPLOYER, compose::plan)
+            .about("Plan the deploy of uploaded files. Errors in the files are listed in a response with status 200."),
+        post("/v1/compose/deploy", DEPLOYER, compose::deploy)
+            .about("Deploy uploaded files. It also sets their secrets and ships the paths that they mount."),
+    ];
+    Section { name: "Compose files", introduction, routes }
+}
+
 fn task_routes() -> Section {
     let introduction = "`{task}` is `APP.SERVICE.SLOT`.";
     let routes = vec![
@@ -235,6 +252,9 @@ fn task_routes() -> Section {
             .for_peers()
             .returns::<Session>()
             .about("Run a command in a task."),
+        post("/v1/tasks/{task}/command", DEPLOYER, tasks::command::run)
+            .returns::<Ndjson<tasks::command::CommandLine>>()
+            .about("Run a command in a task and stream its output. It has no input, and a disconnect ends it."),
         get("/v1/tasks/{task}/copy", DEPLOYER, tasks::sessions::copy)
             .for_peers()
             .returns::<Session>()

@@ -1,12 +1,15 @@
 //! Task endpoints: list tasks and wait for a task's state.
 //!
 //! - `logs` reads and follows output, `sessions` serves exec, copy and attach, and `stats` reports resource usage.
+//! - `command` runs a command without an upgraded connection, through `session_client`.
 //! - `restart` restarts one task.
 //! - `watch` shares app snapshots among waiting requests, and `progress` evaluates their conditions.
 
+pub mod command;
 pub mod logs;
 pub mod progress;
 pub mod restart;
+pub mod session_client;
 pub mod sessions;
 pub mod stats;
 pub mod watch;

@@ -90,11 +90,17 @@ async fn open(
         // A peer may only access local tasks. Its request is never forwarded again.
         return Err(Problem::not_found(format!("task {name}")).at(&api.machine));
     }
-    let remote = match claim.owner == api.me {
-        true => here(api, &claim, kind).await?,
-        false => open_remote(api, &claim, kind).await?,
-    };
+    let remote = connect(api, &claim, kind).await?;
     Ok(bridge(api, identity, permit, request, remote))
+}
+
+/// Opens an exec session with a task on any machine.
+pub async fn open_exec(api: &Shared, name: &str) -> Result<Box<dyn Duplex>, Problem> {
+    connect(api, &running(api, name).await?, Kind::Exec).await
+}
+
+async fn connect(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
+    if claim.owner == api.me { here(api, claim, kind).await } else { open_remote(api, claim, kind).await }
 }
 
 /// Rejects a request that lacks the session upgrade header.

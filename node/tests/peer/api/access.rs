@@ -27,6 +27,7 @@ const EXPECTED: &str = "
     DELETE /v1/apps/{app}                     deployer
     GET    /v1/apps/{app}/events              viewer
     GET    /v1/apps/{app}/history             viewer
+    GET    /v1/apps/{app}/history/{revision}  viewer
     POST   /v1/apps/{app}/images              deployer
     POST   /v1/apps/{app}/restart             deployer
     POST   /v1/apps/{app}/rollback            deployer
@@ -34,6 +35,7 @@ const EXPECTED: &str = "
     POST   /v1/apps/{app}/rollout             deployer
     POST   /v1/apps/{app}/run                 deployer
     POST   /v1/apps/{app}/scale               deployer
+    GET    /v1/apps/{app}/schedules           viewer
     GET    /v1/apps/{app}/secrets             viewer
     POST   /v1/apps/{app}/volumes             deployer
     GET    /v1/apps/{app}/wait                viewer
@@ -43,6 +45,8 @@ const EXPECTED: &str = "
     POST   /v1/blobs/gc                       cluster  peer
     GET    /v1/blobs/{digest}                 cluster  peer
     POST   /v1/blobs/{digest}/turn            cluster  peer
+    POST   /v1/compose/deploy                 deployer
+    POST   /v1/compose/plan                   deployer
     GET    /v1/dependents                     viewer
     GET    /v1/doctor                         cluster
     GET    /v1/events                         viewer
@@ -111,6 +115,7 @@ const EXPECTED: &str = "
     GET    /v1/tasks                          viewer
     GET    /v1/tasks/{task}                   viewer
     GET    /v1/tasks/{task}/attach            deployer peer
+    POST   /v1/tasks/{task}/command           deployer
     GET    /v1/tasks/{task}/copy              deployer peer
     GET    /v1/tasks/{task}/exec              deployer peer
     POST   /v1/tasks/{task}/restart           deployer peer

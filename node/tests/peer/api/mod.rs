@@ -2,6 +2,7 @@
 
 mod access;
 mod calls;
+mod compose;
 mod explain;
 mod fixture;
 mod follow;

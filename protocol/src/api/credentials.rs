@@ -4,8 +4,9 @@
 //! scanned rather than parsed. Everything from the first credential to the end of the value is hidden, because the end
 //! of a password cannot be recognised.
 
-use rialto_protocol::api::plan::Plan;
 use serde_json::Value;
+
+use super::plan::Plan;
 
 const MASK: &str = "********";
 /// A name that contains one of these names a credential.
@@ -50,15 +51,20 @@ const IDENTIFIER_FIELDS: [&str; 2] = ["image", "image_digest"];
 /// Returns the plan with its credentials masked, and a note if there were any.
 pub fn masked(plan: &Plan) -> Plan {
     let mut shown = plan.clone();
-    for field in shown.services.iter_mut().flat_map(|service| &mut service.fields) {
-        for value in [&mut field.before, &mut field.after].into_iter().flatten() {
-            *value = mask(&field.field, value);
-        }
-    }
+    mask_plan(&mut shown);
     if shown != *plan {
         shown.notes.push("values that look like credentials are masked; --show-secrets shows them".into());
     }
     shown
+}
+
+/// Masks the credentials in a plan.
+pub fn mask_plan(plan: &mut Plan) {
+    for field in plan.services.iter_mut().flat_map(|service| &mut service.fields) {
+        for value in [&mut field.before, &mut field.after].into_iter().flatten() {
+            *value = mask(&field.field, value);
+        }
+    }
 }
 
 /// Masks the credentials in a service's spec. `field` is the path of `value` within the spec.

@@ -1,0 +1,220 @@
+//! Plans and deploys uploaded Compose files, for clients that have no parser, such as the dashboard.
+//!
+//! - `upload` holds the files in memory. It is the parser's only source of files and variables.
+//! - `load` parses them on a thread of its own, and `paths` packs the local paths that they mount.
+//! - `transfer` ships those paths and fills new volumes.
+//!
+//! The peer keeps nothing between a plan and its deploy, so a client sends the files with each request.
+
+mod load;
+mod paths;
+mod transfer;
+mod upload;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{FromRequest, Request};
+use rialto_protocol::api::plan::{self, Plan};
+use rialto_protocol::api::{CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, conflict_remark, credentials};
+use rialto_protocol::compose;
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use super::apps::resolve::Lookups;
+use super::http::error::Problem;
+use super::http::extract::{self, NoOptions, Options, Segment, change_id, switch};
+use super::http::principal::Identity;
+use super::openapi::Operation;
+use super::openapi::signature::Input;
+use super::{Shared, apps, secrets};
+use load::{LoadedApp, Report};
+use upload::ComposeUpload;
+
+/// The maximum size of a request. It leaves room for the encoding of the files.
+const BODY_BYTES_MAX: usize = 12 << 20;
+/// The maximum number of uploads that a peer holds in memory.
+const UPLOADS_MAX: usize = 4;
+/// How long a request waits for another upload to finish.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of errors, and of warnings, in a response.
+const PROBLEMS_MAX: usize = 200;
+
+/// Limits the number of concurrent uploads.
+pub struct Slots(Arc<Semaphore>);
+
+impl Default for Slots {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(UPLOADS_MAX)))
+    }
+}
+
+/// A large JSON body, and the slot that was reserved before it was read.
+pub struct Received<T>(T, Arc<OwnedSemaphorePermit>);
+
+impl<T: DeserializeOwned + Send + 'static> FromRequest<Shared> for Received<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, api: &Shared) -> Result<Self, Problem> {
+        let Ok(Ok(slot)) = timeout(QUEUE_TIMEOUT, api.uploads.0.clone().acquire_owned()).await else {
+            let problem = Problem::new(ErrorCode::Busy, "this peer is busy with other uploads");
+            return Err(problem.hint("try again, or use another peer"));
+        };
+        let bytes = extract::read_body(request.into_body(), BODY_BYTES_MAX).await?;
+        let parsed = tokio::task::spawn_blocking(move || extract::read_json(&bytes)).await;
+        Ok(Self(parsed.map_err(|_| Problem::going_down())??, Arc::new(slot)))
+    }
+}
+
+impl<T: JsonSchema> Input for Received<T> {
+    fn describe(operation: &mut Operation<'_>) {
+        <extract::Json<T> as Input>::describe(operation);
+    }
+}
+
+/// The query of `POST /v1/compose/plan`.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PlanOptions {
+    /// Only checks the files. The peer contacts no registry and returns no plan.
+    #[serde(default, deserialize_with = "switch")]
+    check: bool,
+}
+
+/// The response of `POST /v1/compose/plan`.
+#[derive(Serialize, JsonSchema)]
+pub struct ComposePlan {
+    /// The app's name, if the files have no errors.
+    app: Option<String>,
+    /// The changes that a deploy would make, if there are no errors. Values that look like credentials are masked.
+    plan: Option<Plan>,
+    /// The first 200 errors.
+    errors: Vec<ComposeProblem>,
+    /// The first 200 warnings.
+    warnings: Vec<ComposeProblem>,
+}
+
+/// An error or a warning in an uploaded file.
+#[derive(Serialize, JsonSchema)]
+struct ComposeProblem {
+    /// The file's path in the upload.
+    file: String,
+    /// The line, starting at 1.
+    line: u32,
+    /// The column in characters, starting at 1.
+    column: u32,
+    /// The key path, such as `services.web.ports`. It is empty for the file as a whole.
+    key: String,
+    message: String,
+    /// A suggested fix.
+    hint: Option<String>,
+}
+
+/// The body of `POST /v1/compose/deploy`.
+#[derive(Deserialize, JsonSchema)]
+pub struct ComposeDeploy {
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(regex(pattern = CHANGE_PATTERN))]
+    change: String,
+    upload: ComposeUpload,
+}
+
+/// `POST /v1/compose/plan`.
+pub async fn plan(
+    api: Shared,
+    Options(PlanOptions { check }): Options<PlanOptions>,
+    Received(upload, slot): Received<ComposeUpload>,
+) -> Result<Json<Envelope<ComposePlan>>, Problem> {
+    let (mut loaded, mut report) = load::load(&api, upload, slot.clone()).await?;
+    let mut plan = None;
+    if let Some(loaded) = loaded.as_mut().filter(|_| !check) {
+        match admit(&api, loaded).await {
+            Ok(()) => plan = Some(compare(&api, loaded, &mut report).await?),
+            Err(problem) if problem.status().is_client_error() => report.errors.push(report.locate(problem)),
+            Err(problem) => return Err(problem),
+        }
+    }
+    let listed = |problems: Vec<compose::Problem>| -> Vec<ComposeProblem> {
+        let row = |compose::Problem { file, line, column, key, message, hint }: compose::Problem| ComposeProblem {
+            file,
+            line,
+            column,
+            key,
+            message,
+            hint,
+        };
+        problems.into_iter().take(PROBLEMS_MAX).map(row).collect()
+    };
+    let (app, errors, warnings) = (loaded.map(|loaded| loaded.app), listed(report.errors), listed(report.warnings));
+    api.answer_with(ComposePlan { app, plan, errors, warnings }).await
+}
+
+/// `POST /v1/compose/deploy`.
+pub async fn deploy(
+    api: Shared,
+    identity: Identity,
+    _: Options<NoOptions>,
+    Received(ComposeDeploy { change, upload }, slot): Received<ComposeDeploy>,
+) -> Result<Json<Envelope<Changed>>, Problem> {
+    change_id(&change)?;
+    let (loaded, report) = load::load(&api, upload, slot.clone()).await?;
+    let Some(mut loaded) = loaded else { return Err(report.into_problem()) };
+    admit(&api, &mut loaded).await?;
+    let LoadedApp { app, spec, secrets: values, paths, .. } = loaded;
+    let remarks = transfer::transfer(&api, identity, &app, &spec, paths).await?;
+    for (name, value) in values {
+        api.secrets.put_as(api.caller.scope.clone(), secrets::stored_name(&api, &name)?, Some(value)).await?;
+    }
+    let body = DeployBody { change, spec, resolve: false, asked: true };
+    let mut changed = apps::deploy(api, Segment(app), Options(NoOptions {}), extract::Json(body)).await?;
+    changed.0.data.remarks.extend(remarks);
+    Ok(changed)
+}
+
+/// Pins the images, and makes the checks of a deploy before anything is changed.
+async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> {
+    let mut lookups = Lookups::new();
+    let (spec, remarks) = api.resolved(&loaded.app, loaded.spec.clone(), loaded.resolve, &mut lookups).await?;
+    api.check_images(&loaded.app, &spec, lookups).await?;
+    api.check_bind_mounts(&spec).await?;
+    loaded.spec = spec;
+    loaded.notes.extend(remarks);
+    Ok(())
+}
+
+/// Compares the upload with the deployed app.
+async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> Result<Plan, Problem> {
+    let (name, mut started) = (loaded.app.clone(), loaded.spec.clone());
+    started.services.retain(|_, service| service.replicas > 0);
+    let found = api.read(move |view| {
+        (view.app(&name), view.outdated_secrets(&name), view.volumes(), apps::placement_error(view, &started))
+    });
+    let (deployed, outdated, volumes, unplaceable) = found.await?;
+    if let Some(problem) = unplaceable {
+        report.warnings.push(report.locate(problem));
+    }
+    let (app, mut spec) = (&loaded.app, loaded.spec.clone());
+    spec.keep_sizes(deployed.as_ref().map(|deployed| &deployed.spec));
+    let mut found = plan::plan(app, deployed.as_ref().map(|deployed| &deployed.spec), &spec);
+    if let Some(deployed) = &deployed {
+        let mut updated = Vec::new();
+        for (name, value) in &loaded.secrets {
+            if api.secrets.read(secrets::stored_name(api, name)?).await.ok().flatten().as_ref() != Some(value) {
+                updated.push(name.clone());
+            }
+        }
+        found.add_changed_secrets(&deployed.spec, &spec, &outdated.unwrap_or_default().outdated, &updated);
+        found.notes.extend(conflict_remark(app, deployed.conflicts.len()));
+    }
+    found.notes.splice(0..0, loaded.notes.iter().cloned());
+    for (name, service) in &spec.services {
+        found.notes.extend(service.container.mounts.docker_notice().map(|notice| format!("{name}: {notice}")));
+    }
+    found.notes.extend(plan::volume_notes(app, &spec, Some(&volumes)));
+    credentials::mask_plan(&mut found);
+    Ok(found)
+}
