@@ -1,5 +1,6 @@
 # make build        rialtod and rialto in target/release, with the shipping profile
 # make install      copy them and the systemd unit into /usr/local: make build && sudo make install
+# make deb          a Debian package of them in target/deb (ARCH=arm64 cross-builds)
 # make demo         three machines in network namespaces, an app, a machine failure and the replacement (KEEP=1 keeps them)
 #
 # make check        the inner loop: format, lint, unit tests and 50 simulator seeds
@@ -7,10 +8,11 @@
 # make lab          only the lab tests
 # make examples     the examples on real peers
 # make upgrade      upgrade a cluster from release 0.1.0 under load, one peer at a time
+# make package-test the package and `cargo install` on a clean Debian root, and the arm64 package under emulation
 # make guest        resource limits under cgroup v2, in a virtual machine (GUEST_ACCEL=kvm if available)
 # make fuzz         coverage-guided fuzzing of the parsers, a minute each (FUZZ_SECONDS, FUZZ="TARGET...")
 # make faults       30 minutes of random faults on five real peers (RIALTO_SOAK_MINUTES, RIALTO_SOAK_SEED)
-# make soak         the long runs: upgrade, guest, faults, ten minutes per fuzz target, 10,000 seeds (SEEDS, PEERS) and more
+# make soak         the long runs: upgrade, package-test, guest, faults, fuzzing, 10,000 seeds (SEEDS, PEERS) and more
 #
 # make bench        latency, throughput and idle cost of real peers (BENCH=--quick for a short run)
 # make bench-locks  the lock group compared with etcd (BENCH=--quick for a short run)
@@ -25,12 +27,18 @@ OPENB ?= ../shared/traces/openb
 YARDSTICK ?=
 SEEDS ?= 1..10000
 PEERS ?= 20
+NATIVE_ARCH = $(shell dpkg --print-architecture)
+ARCH = $(NATIVE_ARCH)
+DEB_DIR = $(TARGET_DIR)/deb
 
 # Builds the named programs with the shipping profile.
 release = cargo build --release --workspace $(addprefix --bin ,$(1))
+# The Rust target of ARCH, and the directory of its programs.
+triple = $(shell scripts/cross $(ARCH) target)
+programs = $(if $(filter $(NATIVE_ARCH),$(ARCH)),$(TARGET),$(TARGET_DIR)/$(triple)/release)
 
 .PHONY: build install demo check test lab examples upgrade guest fuzz faults soak bench bench-locks openb yardstick size
-.PHONY: setup setup-build setup-demo clean
+.PHONY: deb package-test setup setup-build setup-demo clean
 
 build: setup-build
 	cargo build --release -p rialto-node -p rialto-cli
@@ -43,6 +51,16 @@ install:
 	install -D -m 755 $(TARGET)/rialto $(DESTDIR)/usr/local/bin/rialto
 	install -D -m 644 packaging/rialtod.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod.service
 	install -D -m 644 packaging/rialtod-tasks.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod-tasks.service
+
+deb: setup-build
+ifeq ($(ARCH),$(NATIVE_ARCH))
+	cargo build --locked --release -p rialto-node -p rialto-cli
+else
+	@scripts/setup cross $(ARCH)
+	scripts/cross $(ARCH) cargo build --locked --release -p rialto-node -p rialto-cli
+endif
+	scripts/third-party-licenses $(triple) >$(programs)/third-party-licenses
+	scripts/build-deb --arch $(ARCH) --licenses $(programs)/third-party-licenses $(programs) $(DEB_DIR)
 
 demo: setup-demo
 	cargo build --profile demo --no-default-features -p rialto-node -p rialto-cli -p rialto-chaos \
@@ -65,6 +83,13 @@ examples:
 upgrade: setup
 	RIALTO_RELEASE_BIN=$$(scripts/build-release) cargo test --workspace --test upgrade -- --ignored --nocapture
 
+package-test: setup build
+	chaos/package/lifecycle $(TARGET)
+	chaos/package/cargo-install
+	rm -rf $(TARGET_DIR)/package/foreign
+	$(MAKE) deb ARCH=$(filter-out $(NATIVE_ARCH),amd64 arm64) DEB_DIR=$(TARGET_DIR)/package/foreign
+	chaos/package/emulated $(TARGET_DIR)/package/foreign/*.deb $(TARGET)
+
 guest: setup build
 	chaos/guest/run
 
@@ -75,7 +100,7 @@ fuzz:
 faults: setup
 	cargo test --workspace --test lab -- --ignored --nocapture lab_soak::
 
-soak: upgrade guest faults
+soak: upgrade package-test guest faults
 	$(MAKE) fuzz FUZZ_SECONDS=600
 	$(call release,yardstick sim locks-sim)
 	RIALTO_MUTATIONS=1000000 cargo test --workspace --test compose -- mutations --nocapture
