@@ -3,12 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
+use rialto_protocol::model::Range;
+
 /// The active faults, by machine index. Each applies in one direction: (from, to).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     cuts: BTreeSet<(usize, usize)>,
     loss: BTreeMap<(usize, usize), u8>,
     whole: bool,
+    /// The pairs between which only packets with a machine's own source address pass.
+    filtered: BTreeSet<(usize, usize)>,
 }
 
 impl Faults {
@@ -36,6 +40,11 @@ impl Faults {
         self.whole = true;
     }
 
+    /// Drops the packets between two machines that have a source address in the task range, as most clouds do.
+    pub fn filter_sources(&mut self, a: usize, b: usize) {
+        self.filtered.extend([(a, b), (b, a)]);
+    }
+
     /// Removes the cuts and the loss between two machines.
     pub fn heal(&mut self, a: usize, b: usize) {
         for pair in [(a, b), (b, a)] {
@@ -54,6 +63,10 @@ impl Faults {
         }
         for (from, to) in &self.cuts {
             writeln!(rules, "    iifname \"{}\" oifname \"{}\" drop", port(*from), port(*to)).ok();
+        }
+        for (from, to) in &self.filtered {
+            let ends = format!("iifname \"{}\" oifname \"{}\"", port(*from), port(*to));
+            writeln!(rules, "    {ends} ether type ip ip saddr {} drop", Range::DEFAULT).ok();
         }
         for ((from, to), percent) in &self.loss {
             let ends = format!("iifname \"{}\" oifname \"{}\"", port(*from), port(*to));

@@ -253,6 +253,12 @@ impl Lab {
         self.enforce()
     }
 
+    /// Drops the directly routed packets of tasks between two machines.
+    pub fn filter_sources(&mut self, a: usize, b: usize) -> Result<()> {
+        self.faults.filter_sources(a, b);
+        self.enforce()
+    }
+
     /// Removes all network faults.
     pub fn heal(&mut self) -> Result<()> {
         self.faults = Faults::default();

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use axum::Json;
-use rialto_protocol::api::{Check, Doctor, Envelope};
+use rialto_protocol::api::{Check, Doctor, Envelope, listed};
 
 use crate::api::http::error::Problem;
 use crate::api::{Api, Shared};
 use crate::dns;
+use crate::executor::network::{Network, RoutingFaults};
 use crate::executor::process::mask;
 
 /// The paths and addresses of this peer that the doctor endpoint checks.
@@ -56,6 +57,7 @@ pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
         [] => check("peers", Finding::Ok, format!("listening on {listen}; no machine is down")),
         names => check("peers", Finding::Warning, format!("listening on {listen}; down: {}", names.join(", "))),
     });
+    checks.extend(api.network.as_ref().map(routing));
     checks.push(check_dns(&api).await);
     for warning in api.warnings.lock().expect("the lock is not poisoned").iter() {
         checks.push(check("warning", Finding::Warning, warning));
@@ -157,6 +159,25 @@ fn clock(wall: u64) -> Check {
         }
         _ => check("clock", Finding::Ok, "the clock is synchronized"),
     }
+}
+
+/// Describes the paths to the tasks of other machines.
+fn routing(network: &Network) -> Check {
+    let (links, RoutingFaults { tunnelled, silent }) = (network.links(), network.routing_faults());
+    let direct = links.iter().filter(|link| link.path == "direct").count();
+    let mut text = format!("other machines: {direct} by direct routes, {} through VXLAN", links.len() - direct);
+    if !tunnelled.is_empty() {
+        text += &format!("; fell back to VXLAN because direct routing fails to {}", listed(tunnelled));
+    }
+    if silent.is_empty() {
+        return check("routing", Finding::Ok, text);
+    }
+    text += &format!(
+        "; neither path answers probes to {}: upgrade rialtod there, or allow ICMP echo requests from the task range \
+         and UDP 4789, or start both peers with --overlay always",
+        listed(silent)
+    );
+    check("routing", Finding::Warning, text)
 }
 
 async fn check_dns(api: &Api) -> Check {

@@ -89,6 +89,13 @@ impl ClientAddresses {
         }
     }
 
+    /// Returns the machines that have not answered for `time`.
+    pub fn silent_for(&self, time: Duration) -> BTreeSet<Subnet> {
+        let answering = self.answering.borrow();
+        let silent = self.silent.iter().filter(|(subnet, since)| since.elapsed() >= time && !answering.contains(*subnet));
+        silent.map(|(subnet, _)| *subnet).collect()
+    }
+
     /// Probes the machines to which routes lead. Call it after the rules are loaded.
     pub fn probe(&self) {
         let subnets: BTreeSet<Subnet> = self.routes.keys().copied().collect();
@@ -174,7 +181,7 @@ impl ClientAddresses {
         (!names.is_empty()).then(|| {
             format!(
                 "tasks on {} see this machine's address instead of the clients of its published ports; upgrade rialtod \
-                 there, allow ICMP echo requests from the task range, or use --overlay always",
+                 there, or allow ICMP echo requests from the task range",
                 names.join(", ")
             )
         })

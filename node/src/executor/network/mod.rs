@@ -15,6 +15,7 @@
 //! |---|---|
 //! | [`namespace`] | The network namespace of a task |
 //! | [`path`](mod@path) | Chooses between a direct route and VXLAN |
+//! | `fallback`, `ping` | Detects a direct route that the network blocks, and replaces it with VXLAN |
 //! | `reconciler` | Applies the desired state |
 //! | `rules`, `ruleset`, `nft` | Generates, diffs and loads nftables rules |
 //! | `confinement`, `ports` | Generates the rules that separate namespaces: routes to machines, and source addresses |
@@ -34,6 +35,7 @@ mod client_address;
 mod confinement;
 mod conntrack;
 mod departures;
+mod fallback;
 mod firewall;
 mod ingress;
 mod internal;
@@ -45,6 +47,7 @@ mod nft;
 mod owners;
 mod packets;
 pub mod path;
+mod ping;
 mod ports;
 mod published_ports;
 mod reconciler;
@@ -116,7 +119,17 @@ struct Inner {
 #[derive(Clone, Debug, Default)]
 struct Status {
     links: Vec<LinkRow>,
+    faults: RoutingFaults,
     troubles: Vec<String>,
+}
+
+/// The names of the machines on this machine's segments whose direct route does not answer probes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RoutingFaults {
+    /// Those that the tunnel reaches instead.
+    pub tunnelled: Vec<String>,
+    /// Those that do not answer through the tunnel either.
+    pub silent: Vec<String>,
 }
 
 /// The names of this peer's kernel objects.
@@ -198,6 +211,10 @@ impl Network {
     /// Returns the routes to the tasks of other machines.
     pub fn links(&self) -> Vec<LinkRow> {
         self.0.seen.lock().unwrap_or_else(PoisonError::into_inner).links.clone()
+    }
+
+    pub(crate) fn routing_faults(&self) -> RoutingFaults {
+        self.0.seen.lock().unwrap_or_else(PoisonError::into_inner).faults.clone()
     }
 
     /// Returns the current warnings, one sentence each.
@@ -285,7 +302,7 @@ impl Network {
     /// Removes a tunnel and its guard table, which would otherwise drop the traffic of another peer's tunnel.
     async fn remove_tunnel(&self, name: &str) -> io::Result<()> {
         self.0.netlink.delete(name).await?;
-        nft::run(&format!("table inet {name}\ndelete table inet {name}\n")).await
+        nft::run(&rules::no_tunnel(name)).await
     }
 
     /// Returns the routes to other machines that any run of this peer created. Returns none if another peer shares the

@@ -15,10 +15,10 @@ pub const VXLAN_NUMBER: u32 = 0x5249;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Overlay {
-    /// Route directly between machines on the same network segment, and use VXLAN otherwise.
+    /// Route directly between machines on the same network segment if that works, and use VXLAN otherwise.
     #[default]
     Auto,
-    /// Use VXLAN to every machine, for networks that drop packets with foreign addresses.
+    /// Use VXLAN to every machine.
     Always,
 }
 

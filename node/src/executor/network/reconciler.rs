@@ -18,13 +18,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::client_address::ClientAddresses;
 use super::departures::Departures;
+use super::fallback::{Fallback, PROBE_PREFIX, SUSPECT_AFTER};
 use super::netlink::{Address, Route};
 use super::owners::Owners;
 use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
 use super::published_ports::PublishedPorts;
 use super::rules::{self, Desired};
 use super::tables::Tables;
-use super::{LocalNetwork, Network, Separation, bridge_is_filtered, conntrack, firewall, ingress, link_of};
+use super::{LocalNetwork, Network, Overlay, RoutingFaults, Separation, bridge_is_filtered, conntrack, firewall, ingress, link_of};
 
 /// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
 const PACKET_MIN: u32 = 576;
@@ -46,6 +47,7 @@ pub struct Reconciler {
     tables: Tables,
     published_ports: PublishedPorts,
     client_addresses: ClientAddresses,
+    fallback: Fallback,
     departures: Departures,
     _resetting: AbortOnDropHandle<()>,
     /// The tasks that the rules forward to, or `None` if the rules of an earlier run may have had others.
@@ -71,6 +73,7 @@ impl Reconciler {
             own: Vec::new(),
             published_ports: PublishedPorts::new(departures.clone()),
             client_addresses: ClientAddresses::new(),
+            fallback: Fallback::new(),
             departures,
             behind: None,
             machines: None,
@@ -95,7 +98,8 @@ impl Reconciler {
             self.set_up_bridge(range, subnet).await?;
         }
         let mut reached = Ok(());
-        if self.machines.as_ref() != Some(machines) {
+        let needs_other_paths = self.fallback.update(&self.client_addresses.silent_for(SUSPECT_AFTER));
+        if needs_other_paths || self.machines.as_ref() != Some(machines) {
             // An unreachable machine must not block the remaining steps.
             reached = self.reach(range, subnet, &machines.others).await;
             reached = reached.and(self.guard_tunnel(&machines.others).await);
@@ -113,6 +117,7 @@ impl Reconciler {
         self.client_addresses.add_rules(&desired, machines, &mut content);
         self.tables.load(&desired, content).await?;
         self.client_addresses.probe();
+        self.fallback.probe();
         let mut troubles = unknown_addresses(desired_ports.keys(), &held, machines);
         troubles.extend(self.client_addresses.trouble(&desired));
         match separation {
@@ -156,6 +161,11 @@ impl Reconciler {
         self.client_addresses.changes()
     }
 
+    /// Returns a channel that changes when a machine needs another path.
+    pub(crate) fn path_changes(&self) -> watch::Receiver<BTreeSet<Subnet>> {
+        self.fallback.changes()
+    }
+
     /// Creates the bridge and gives it the gateway address.
     async fn set_up_bridge(&mut self, range: Range, subnet: Subnet) -> io::Result<()> {
         let inner = &self.network.0;
@@ -168,8 +178,7 @@ impl Reconciler {
             // Another machine has taken the old subnet, or the range has changed. The tasks in that subnet are about to
             // stop.
             inner.netlink.delete(&names.bridge).await?;
-            self.tables.release_tunnel().await;
-            self.network.remove_tunnel(&names.tunnel).await?;
+            self.tables.remove_tunnel(&self.network).await?;
         }
         let bridge = inner.netlink.bridge(&names.bridge, mac(&inner.settings.me)).await?;
         for (setting, value) in [("ipv4/conf/{}/send_redirects", "0"), ("ipv6/conf/{}/disable_ipv6", "1")] {
@@ -194,12 +203,32 @@ impl Reconciler {
         self.own = addresses.iter().map(|own| own.ip).collect();
         // The kernel cannot send from an address that the machine no longer has.
         self.tunnel = self.tunnel.filter(|(_, local)| self.own.contains(local));
-        let mut routes = BTreeSet::new();
-        let mut rows = Vec::new();
+        if self.routes.is_none() {
+            let left = self.network.left_routes().await.unwrap_or_else(|error| {
+                tracing::debug!(%error, "cannot list the routes of the previous run; leaving them in place");
+                BTreeSet::new()
+            });
+            self.fallback.adopt(&left);
+            self.routes = Some(left);
+        }
+        let (mut routes, mut near) = (BTreeSet::new(), BTreeSet::new());
+        let (mut rows, mut faults) = (Vec::new(), RoutingFaults::default());
         let mut reached = Ok(());
         for machine in others {
             let theirs: Vec<IpAddr> = machine.addresses.iter().filter_map(|address| rules::ip_of(address)).collect();
-            let Some(path) = Path::choose(&addresses, &theirs, inner.settings.overlay) else { continue };
+            let Some(mut path) = Path::choose(&addresses, &theirs, inner.settings.overlay) else { continue };
+            if let Path::Direct(at) = path {
+                near.insert(machine.subnet);
+                let is_tunnelled = self.fallback.is_tunnelled(machine.subnet);
+                if is_tunnelled || self.fallback.is_suspect(machine.subnet) {
+                    routes.extend(self.probe_route(subnet, machine, at, &addresses).await);
+                    let listed = if is_tunnelled { &mut faults.tunnelled } else { &mut faults.silent };
+                    listed.push(machine.name.clone());
+                }
+                if is_tunnelled {
+                    path = Path::Tunnel(at);
+                }
+            }
             match self.route_to(subnet, machine, path, &addresses).await {
                 Ok(route) => routes.extend(route),
                 // Continue with the other machines.
@@ -218,28 +247,45 @@ impl Reconciler {
                 encrypted: false,
             });
         }
-        let before = match self.routes.take() {
-            Some(before) => before,
-            None => self.network.left_routes().await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "cannot list the routes of the previous run; leaving them in place");
-                BTreeSet::new()
-            }),
-        };
-        for gone in before.iter().filter(|gone| !routes.iter().any(|route| route.to == gone.to)) {
-            if let Err(error) = inner.netlink.no_route(*gone).await {
+        self.fallback.set_near(near);
+        reached = reached.and(self.replace_routes(routes).await);
+        let mut seen = inner.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        (seen.links, seen.faults) = (rows, faults);
+        reached
+    }
+
+    /// Installs these routes and removes all others, and also a tunnel that none of them uses.
+    async fn replace_routes(&mut self, routes: BTreeSet<Route>) -> io::Result<()> {
+        let inner = self.network.0.clone();
+        let wanted: BTreeSet<(Ipv4Addr, u8)> = routes.iter().map(|route| (route.to, route.prefix)).collect();
+        for gone in self.routes.take().unwrap_or_default() {
+            if !wanted.contains(&(gone.to, gone.prefix))
+                && let Err(error) = inner.netlink.no_route(gone).await
+            {
                 tracing::debug!(%error, to = %gone.to, "cannot remove an unused route");
             }
         }
+        let needs_tunnel = inner.settings.overlay == Overlay::Always || routes.iter().any(|route| route.link.is_some());
+        let mut replaced = Ok(());
         let made = self.routes.insert(BTreeSet::new());
         for route in routes {
             match inner.netlink.route(route).await {
                 Ok(()) => drop(made.insert(route)),
-                Err(error) => reached = Err(route_error(&route.to.to_string(), &error)),
+                Err(error) => replaced = Err(route_error(&route.to.to_string(), &error)),
             }
         }
-        self.client_addresses.set_routes(made.iter());
-        inner.seen.lock().unwrap_or_else(PoisonError::into_inner).links = rows;
-        reached
+        self.client_addresses.set_routes(made.iter().filter(|route| route.prefix != PROBE_PREFIX));
+        if !needs_tunnel && self.tunnel.take().is_some() {
+            replaced = replaced.and(self.tables.remove_tunnel(&self.network).await);
+        }
+        replaced
+    }
+
+    /// Returns the route for probes through the tunnel. A machine without VXLAN keeps its direct routes.
+    async fn probe_route(&mut self, subnet: Subnet, machine: &MachineNet, at: IpAddr, own: &[Address]) -> Option<Route> {
+        let route = self.route_to(subnet, machine, Path::Tunnel(at), own).await;
+        let route = route.inspect_err(|error| tracing::debug!(%error, "cannot create a tunnel for probes")).ok()??;
+        Some(Route { prefix: PROBE_PREFIX, ..route })
     }
 
     /// Returns the route to one machine's tasks, and sets up the tunnel if it needs one.
@@ -374,7 +420,7 @@ fn route_error(whose: &str, error: &io::Error) -> io::Error {
 
 /// Returns the source address for reaching `at`: one on the same segment, or else the kernel's choice.
 fn local_for(at: IpAddr, own: &[Address]) -> io::Result<IpAddr> {
-    let near = own.iter().find(|one| Path::choose(&[**one], &[at], super::Overlay::Auto) == Some(Path::Direct(at)));
+    let near = own.iter().find(|one| Path::choose(&[**one], &[at], Overlay::Auto) == Some(Path::Direct(at)));
     match near {
         Some(own) => Ok(own.ip),
         None => Ok(towards(at)?.local_addr()?.ip()),

@@ -6,16 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
 use rialto_protocol::model::Subnet;
-use tokio::net::UdpSocket;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
-use super::packets;
+use super::ping::Ping;
 
 /// The packet mark by which the rules recognise a probe.
 pub const PROBE_MARK: u32 = 0x5400_0000;
@@ -27,7 +25,7 @@ const EXPIRY: Duration = Duration::from_secs(20);
 
 /// Probes the subnets in `targets` until that channel closes, and publishes those that answer.
 pub async fn probe(mut targets: watch::Receiver<BTreeSet<Subnet>>, answering: watch::Sender<BTreeSet<Subnet>>) {
-    let mut prober = Prober { answered: BTreeMap::new(), answering, id: 0 };
+    let mut prober = Prober { answered: BTreeMap::new(), answering };
     let mut interval = INTERVAL_MIN;
     loop {
         let subnets = targets.borrow_and_update().clone();
@@ -53,35 +51,25 @@ struct Prober {
     /// When each machine last answered.
     answered: BTreeMap<Subnet, Instant>,
     answering: watch::Sender<BTreeSet<Subnet>>,
-    /// The ID of the current round. A new ID gets a new conntrack entry, to which the current rules apply.
-    id: u16,
 }
 
 impl Prober {
     /// Sends the probes that are due, and receives the replies until `end`.
     async fn round(&mut self, subnets: &BTreeSet<Subnet>, end: Instant) -> io::Result<()> {
-        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        let raw = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
-        setsockopt(&raw, sockopt::Mark, &PROBE_MARK)?;
-        // A raw socket sends and receives with the same calls as a UDP socket.
-        let raw = UdpSocket::from_std(raw.into())?;
-        self.id = self.id.wrapping_add(1);
-        for subnet in subnets {
-            if self.answered.get(subnet).is_none_or(|at| at.elapsed() >= INTERVAL_MAX / 2) {
-                // A missing route counts as a missing reply.
-                let _ = raw.send_to(&packets::echo_request(self.id), (subnet.gateway(), 0)).await;
-            }
-        }
-        let mut packet = [0; 128];
-        while let Ok(received) = timeout_at(end, raw.recv_from(&mut packet)).await {
-            let (length, from) = received?;
-            let from = if let IpAddr::V4(from) = from.ip() { from } else { Ipv4Addr::UNSPECIFIED };
+        let is_due = |subnet: &&Subnet| self.answered.get(*subnet).is_none_or(|at| at.elapsed() >= INTERVAL_MAX / 2);
+        let due: Vec<Ipv4Addr> = subnets.iter().filter(is_due).map(|subnet| subnet.gateway()).collect();
+        let mut replied = |from: Ipv4Addr| {
             let subnet = Subnet::of(from);
-            let is_reply = from == subnet.gateway() && packets::echo_reply_id(&packet[..length]) == Some(self.id);
-            if is_reply && subnets.contains(&subnet) && self.answered.insert(subnet, Instant::now()).is_none() {
-                self.publish();
+            let is_target = from == subnet.gateway() && subnets.contains(&subnet);
+            if is_target && self.answered.insert(subnet, Instant::now()).is_none() {
+                self.answering.send_modify(|answering| {
+                    answering.insert(subnet);
+                });
             }
-        }
+        };
+        let ping = Ping::open()?;
+        ping.send(&due, PROBE_MARK, &mut replied).await?;
+        ping.receive(end, &mut replied).await?;
         if self.answered.len() < subnets.len() {
             // The probes have made the kernel resolve these machines. The reconciler may be waiting for the result.
             self.answering.send_modify(|_| {});

@@ -158,6 +158,11 @@ table inet {name} {{
     )
 }
 
+/// Returns the script that removes the tunnel's guard table, if it exists.
+pub fn no_tunnel(name: &str) -> String {
+    format!("table inet {name}\ndelete table inet {name}\n")
+}
+
 /// Returns the content of the table.
 pub fn rules(wanted: &Desired<'_>) -> Ruleset {
     let mut rules = Ruleset::default();

@@ -15,7 +15,7 @@ use super::access::Access;
 use super::monitor::Monitor;
 use super::rules::{self, Desired};
 use super::ruleset::Ruleset;
-use super::{Names, client_address, confinement, conntrack, internal, nft, ports};
+use super::{Names, Network, client_address, confinement, conntrack, fallback, internal, nft, ports};
 
 /// The pause after each round of notifications. It bounds the work that another program can cause.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -91,6 +91,7 @@ impl Tables {
         let names = &shared.names;
         let mut frame = rules::table(&names.table, &names.bridge, desired.range, desired.subnet);
         frame += &client_address::table(names, desired.range, desired.subnet);
+        frame += &fallback::table(names, desired.subnet);
         frame += &internal::table(&names.table, desired.range);
         if let Some(separation) = desired.separation {
             frame += &confinement::table(names, desired, separation);
@@ -138,9 +139,13 @@ impl Tables {
         Ok(())
     }
 
-    /// Stops restoring the tunnel's table. Call it before removing the tunnel.
-    pub async fn release_tunnel(&self) {
-        self.shared.state.lock().await.guard = None;
+    /// Removes the tunnel and the table that guards it.
+    pub async fn remove_tunnel(&self, network: &Network) -> io::Result<()> {
+        let name = &self.shared.names.tunnel;
+        network.0.netlink.delete(name).await?;
+        let mut state = self.shared.state.lock().await;
+        state.guard = None;
+        self.shared.run(&mut state, &rules::no_tunnel(name)).await
     }
 
     /// Checks that the main table exists, if the kernel sends no notifications.

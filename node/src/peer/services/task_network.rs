@@ -43,6 +43,7 @@ pub fn keep(
 async fn follow(network: Network, handle: Handle, listeners: Listeners, etcd: Option<u16>) {
     let mut reconciler = Reconciler::new(network);
     let mut probe_results = reconciler.probe_results();
+    let mut path_changes = reconciler.path_changes();
     let mut changes = handle.changes();
     let mut last_count = changes.borrow_and_update().count();
     let mut scope = Scope::Everything;
@@ -92,6 +93,7 @@ async fn follow(network: Network, handle: Handle, listeners: Listeners, etcd: Op
                 ticks.reset_after(FIREWALL_DELAY);
             }
             Ok(()) = probe_results.changed() => {}
+            Ok(()) = path_changes.changed() => {}
             () = sleep(RETRY_INTERVAL), if failed.is_some() => {}
         }
         let updates = changes.borrow_and_update();

@@ -1,0 +1,62 @@
+//! Sends ICMP echo requests to other machines and receives the replies.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::Duration;
+
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, timeout_at};
+
+use super::packets;
+
+/// The number of requests that are sent at once, and the pause after them. The replies of a larger burst would
+/// overflow the socket's buffer.
+const BURST: usize = 64;
+const BURST_PAUSE: Duration = Duration::from_millis(5);
+
+/// One round of requests. Its ID is new, so it gets new conntrack entries, to which the current rules apply.
+pub struct Ping {
+    socket: UdpSocket,
+    id: u16,
+}
+
+impl Ping {
+    pub fn open() -> io::Result<Self> {
+        static NEXT_ID: AtomicU16 = AtomicU16::new(1);
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let raw = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
+        // A raw socket sends and receives with the same calls as a UDP socket.
+        Ok(Self { socket: UdpSocket::from_std(raw.into())?, id: NEXT_ID.fetch_add(1, Ordering::Relaxed) })
+    }
+
+    /// Sends a request with this packet mark to each target, and reports the replies that arrive meanwhile.
+    pub async fn send(&self, targets: &[Ipv4Addr], mark: u32, replied: &mut impl FnMut(Ipv4Addr)) -> io::Result<()> {
+        setsockopt(&self.socket, sockopt::Mark, &mark)?;
+        for burst in targets.chunks(BURST) {
+            for target in burst {
+                // A missing route counts as a missing reply.
+                let _ = self.socket.send_to(&packets::echo_request(self.id), (*target, 0)).await;
+            }
+            if targets.len() > BURST {
+                self.receive(Instant::now() + BURST_PAUSE, replied).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports the source of each reply until `end`.
+    pub async fn receive(&self, end: Instant, replied: &mut impl FnMut(Ipv4Addr)) -> io::Result<()> {
+        let mut packet = [0; 128];
+        while let Ok(received) = timeout_at(end, self.socket.recv_from(&mut packet)).await {
+            let (length, from) = received?;
+            if let IpAddr::V4(from) = from.ip()
+                && packets::echo_reply_id(&packet[..length]) == Some(self.id)
+            {
+                replied(from);
+            }
+        }
+        Ok(())
+    }
+}
