@@ -2,10 +2,11 @@
 //! defaults.
 //!
 //! All three sources parse into a [`Layer`], so each setting is declared once. A variable uses the same parser as its
-//! flag. The submodules `values`, `size` and `attributes` parse individual settings. `generate` writes the manual page
-//! and the completion scripts.
+//! flag. The submodules `values`, `size`, `bootstrap` and `attributes` parse individual settings. `generate` writes the
+//! manual page and the completion scripts.
 
 mod attributes;
+mod bootstrap;
 mod generate;
 mod gpus;
 mod layer;
@@ -28,6 +29,7 @@ use crate::executor::{CDI_DIRECTORIES, CdiGpus};
 use crate::machine;
 pub use attributes::Gpus;
 pub(crate) use attributes::check_label;
+pub use bootstrap::Bootstrap;
 pub use generate::generate;
 pub use layer::Layer;
 pub use size::Size;
@@ -64,6 +66,8 @@ pub struct Config {
     pub advertise: Vec<Advertise>,
     /// The join token. It is validated where it is used.
     pub join: Option<String>,
+    /// Where to look for members, in addition to the addresses in the token and in the ledger.
+    pub bootstrap: Vec<Bootstrap>,
     /// The backup from which to create a cluster.
     pub restore: Option<PathBuf>,
     pub api: Option<SocketAddr>,
@@ -166,6 +170,9 @@ which overrides the configuration file, which overrides the default.
 Examples:
   rialtod                                    Create a cluster, or resume the one in the data directory
   rialtod --join rialto1.…                   Join a cluster with a token from `rialto invite`
+  rialtod --join rialto1.… --bootstrap rialto.example.com
+                                             Join through any member that has an address of this name
+  rialtod join <token-file                   Join, print the machine's ID and exit without running a peer
   rialtod --restore cluster.backup           Create a cluster from a file that `rialto backup` wrote
   rialtod --data /srv/a --name a --listen 10.0.0.1:7400 --advertise 192.0.2.1
                                              Advertise a different address to other peers
@@ -236,6 +243,7 @@ impl Layer {
             listen: self.listen.unwrap_or_else(|| SocketAddr::new(machine::everywhere(), LISTEN_PORT)),
             advertise: self.advertise,
             join: self.join,
+            bootstrap: self.bootstrap,
             restore: self.restore.map(absolute),
             api: self.api.and_then(|api| api.0),
             api_tls: self.api_tls.and_then(|api| api.0),

@@ -1,15 +1,15 @@
 //! The entry point of `rialtod`. It selects a role: a task's shim, a container session, the generator of the manual
-//! page and completions, a stop request to a running peer, or the peer itself.
+//! page and completions, a stop request to a running peer, a request to join a cluster, or the peer itself.
 
 use std::ffi::{CString, NulError};
-use std::io::{self, IsTerminal};
+use std::io::{self, BufRead, IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
 use rialto_node::config::{Config, ConfigError, Environment, without_token};
-use rialto_node::invitation::Invitation;
+use rialto_node::invitation::{Invitation, TOKEN_CHARS_MAX};
 use rialto_node::peer::data_dir::{self, DataDir, DataDirError};
 use rialto_node::peer::{PeerError, RestoreError, end_orphans, orphans};
 use rialto_node::{executor, machine, peer, signals};
@@ -50,8 +50,12 @@ fn main() -> ExitCode {
         eprintln!("rialtod: generate: {error}");
         return FAILED.into();
     }
-    let args: Vec<String> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
+    let mut args: Vec<String> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
     let hidden = hide_token(&args);
+    let only_joins = args.get(1).is_some_and(|role| role == "join");
+    if only_joins {
+        args.remove(1);
+    }
     let variable = |name: &str| std::env::var(name).ok();
     let environment = Environment { variable: &variable, is_root: machine::is_root(), host_name: machine::host_name() };
     let config = match Config::read(&args, &environment) {
@@ -76,7 +80,8 @@ fn main() -> ExitCode {
     if let Err(error) = hidden {
         tracing::warn!(%error, "the --join token is visible to every user of this machine; pass it in RIALTO_JOIN instead");
     }
-    match run(config) {
+    let outcome = if only_joins { join(config) } else { run(config) };
+    match outcome {
         Ok(()) => DONE.into(),
         Err(error) => {
             eprintln!("rialtod: {}", format_error(&error));
@@ -127,7 +132,7 @@ fn needs_operator(error: &anyhow::Error) -> bool {
         || matches!(error.downcast_ref(), Some(PeerError::Integrity(error)) if error.needs_operator())
         || matches!(
             error.downcast_ref(),
-            Some(PeerError::Retired(_) | PeerError::Removed(..) | PeerError::OtherCluster(_))
+            Some(PeerError::Retired(_) | PeerError::Removed(..) | PeerError::OtherCluster(_) | PeerError::NoToken)
         )
 }
 
@@ -142,6 +147,20 @@ fn run(config: Config) -> anyhow::Result<()> {
     unsafe { std::env::remove_var(BACKUP_PASSPHRASE_VARIABLE) };
     peer::restore(config.restore.as_deref(), &dir, passphrase)?;
     Ok(wait_for(peer::run(config, dir))??)
+}
+
+/// Joins the cluster of the token on standard input, and prints the machine's id.
+fn join(config: Config) -> anyhow::Result<()> {
+    if io::stdin().is_terminal() {
+        eprint!("Token from `rialto invite`: ");
+    }
+    let mut token = String::new();
+    let mut input = io::stdin().lock().take(2 * TOKEN_CHARS_MAX as u64);
+    input.read_line(&mut token).context("cannot read the token from standard input")?;
+    Invitation::parse(&token).context("standard input")?;
+    let dir = DataDir::take(&config.data)?;
+    println!("{}", wait_for(peer::join_only(config, dir, token))??.hex());
+    Ok(())
 }
 
 fn wait_for<T>(future: impl Future<Output = T>) -> anyhow::Result<T> {

@@ -32,7 +32,7 @@ use rialto_locks::{Input, KeySpace, Replica};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use driver::start;
-pub use log::{FILE, LogError, bootstrap, bootstrap_with, set_aside, verify};
+pub use log::{FILE, LogError, bootstrap, bootstrap_with, has_keys, set_aside, verify};
 use slots::Slots;
 pub use slots::{Permit, Slot};
 

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use redb::{Builder, Durability, ReadableDatabase, ReadableTable, TableDefinition};
-use rialto_locks::consensus::{Saved, Writes};
-use rialto_locks::{Config, Replica, Store};
+use rialto_locks::consensus::{Saved, TICK_MS, Writes};
+use rialto_locks::{Config, Input, Output, Replica, Store};
 use rialto_storage::database::{Database, OpenError, keep_damaged};
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -72,6 +72,30 @@ pub fn verify(dir: &Path, node: u64) -> Result<(), LogError> {
     let (_, epoch, saved) = Log::open(dir)?;
     let restored = Replica::restore(Config { node, epoch, seed: 0 }, &saved);
     restored.map(drop).map_err(|error| LogError::Damaged(error.to_string()))
+}
+
+/// Whether the log in `dir` of a group's only voter holds keys that clients have stored without a lease.
+pub fn has_keys(dir: &Path, node: u64) -> Result<bool, LogError> {
+    /// More than the longest election timeout.
+    const TICKS: u64 = 50;
+    if !dir.join(FILE).exists() {
+        return Ok(false);
+    }
+    let (_, epoch, saved) = Log::open(dir)?;
+    let restored = Replica::restore(Config { node, epoch, seed: 0 }, &saved);
+    let mut replica = restored.map_err(|error| LogError::Damaged(error.to_string()))?;
+    // The stored commit index may lag, so let the replica elect itself and apply its whole log.
+    for now_ms in (0..TICKS).map(|tick| tick * TICK_MS) {
+        replica.handle(now_ms, Input::Tick);
+        for output in replica.flush(now_ms) {
+            if let Output::Write(writes) = output {
+                replica.handle(now_ms, Input::Persisted { epoch, number: writes.number });
+            }
+        }
+    }
+    let stored = replica.store().backup();
+    let reserved = stored.keys().iter().filter(|one| one.key.starts_with(crate::reserved::PREFIX.as_bytes()));
+    Ok(stored.key_count() > reserved.count())
 }
 
 /// Replaces the damaged log in `dir` with an empty one, and returns the new path of the damaged file. A replica with an

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::attributes::{self, Gpus};
 use super::values::{Address, Advertise, Cpus, ExecutorKind, TaskRange, TimeLimit, UsernsRemap};
-use super::{ConfigError, Flags, Registries, Size};
+use super::{Bootstrap, ConfigError, Flags, Registries, Size};
 use crate::executor::devices::DeviceClass;
 use crate::executor::network::Overlay;
 
@@ -32,6 +32,9 @@ pub struct Layer {
     /// Join the cluster that issued this token instead of creating a new one
     #[arg(long, value_name = "TOKEN")]
     pub join: Option<String>,
+    /// Address or DNS name of members through which to join, tried before the addresses in the token; may be repeated
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub bootstrap: Vec<Bootstrap>,
     /// Create a cluster from this backup; needs an empty data directory, and the passphrase from a prompt or
     /// RIALTO_BACKUP_PASSPHRASE
     #[arg(long, value_name = "FILE")]
@@ -62,7 +65,7 @@ pub struct Layer {
     /// 10.208.0.0/12]
     #[arg(long, value_name = "RANGE|none")]
     pub task_range: Option<TaskRange>,
-    /// When to use VXLAN between machines: `auto` (only if they share no network segment) or `always` [default: auto]
+    /// When to use VXLAN between machines: `auto` (if direct routing is impossible or fails) or `always` [default: auto]
     #[arg(long, value_name = "auto|always", hide_possible_values = true)]
     pub overlay: Option<Overlay>,
     /// Machine label; may be repeated
@@ -133,6 +136,7 @@ const VARIABLES: &[(&str, &str, bool)] = &[
     ("LISTEN", "listen", false),
     ("ADVERTISE", "advertise", true),
     ("JOIN", "join", false),
+    ("BOOTSTRAP", "bootstrap", true),
     ("RESTORE", "restore", false),
     ("API", "api", false),
     ("API_TLS", "api-tls", false),
@@ -196,6 +200,7 @@ impl Layer {
             listen: self.listen.or(lower.listen),
             advertise: if self.advertise.is_empty() { lower.advertise } else { self.advertise },
             join: self.join.or(lower.join),
+            bootstrap: if self.bootstrap.is_empty() { lower.bootstrap } else { self.bootstrap },
             restore: self.restore.or(lower.restore),
             api: self.api.or(lower.api),
             api_tls: self.api_tls.or(lower.api_tls),

@@ -117,6 +117,11 @@ impl AccessControl {
         peer_states.get(peer).is_some_and(|peer_access| peer_access.connections.load(Relaxed) > 0)
     }
 
+    pub(super) fn reaches_member(&self) -> bool {
+        let members: Vec<PeerId> = self.members.read().expect("the lock is not poisoned").iter().copied().collect();
+        members.iter().any(|member| self.is_connected(member))
+    }
+
     /// Returns the number of connections and of connected peers.
     pub(super) fn connections(&self) -> (usize, usize) {
         let peer_states = self.peer_states.lock().expect("the lock is not poisoned");

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
 use libp2p::Stream;
@@ -17,6 +17,7 @@ use super::access::{AccessControl, StreamKind};
 use super::address_cache::AddressCache;
 use super::behaviour::OpenRequest;
 use super::counters::{Counters, LogLimits, Traffic};
+use super::inquiry::InvitationLookup;
 use super::outbox::Outbox;
 use super::{MeshEvent, OpenError};
 
@@ -30,6 +31,12 @@ pub(super) struct Open {
     pub peer: PeerId,
     pub addresses: Vec<SocketAddr>,
     pub request: OpenRequest,
+}
+
+/// A command to connect to whichever peer listens at an address.
+pub(super) struct Identify {
+    pub address: SocketAddr,
+    pub reply: oneshot::Sender<Result<PeerId, OpenError>>,
 }
 
 pub(super) struct Shared {
@@ -48,6 +55,8 @@ pub(super) struct Shared {
     pub outboxes: Mutex<HashMap<PeerId, Arc<Outbox>>>,
     /// The highest protocol version of each machine whose join request is being decided.
     pub joining: Mutex<HashMap<PeerId, u32>>,
+    /// Set once the brain runs.
+    pub invitations: OnceLock<InvitationLookup>,
     pub counters: Counters,
     /// Traffic written to and read from link streams.
     pub outgoing: Traffic,
@@ -55,6 +64,7 @@ pub(super) struct Shared {
     pub log_limits: LogLimits,
     pub events: mpsc::Sender<MeshEvent>,
     pub opens: mpsc::Sender<Open>,
+    pub identifies: mpsc::Sender<Identify>,
     pub runtime: Handle,
     /// Tracks every task except the swarm's.
     pub tasks: TaskTracker,
@@ -97,6 +107,13 @@ impl Shared {
         self.opens.send(open).await.map_err(|_| OpenError::Stopped)?;
         // Dialling and negotiation have their own timeouts. The reply is dropped if the connection closes meanwhile.
         answer.await.unwrap_or_else(|_| Err(OpenError::Unreachable("the connection was lost".into())))
+    }
+
+    /// Connects to an address, and returns the authenticated key of the peer there.
+    pub(super) async fn identify(&self, address: SocketAddr) -> Result<PeerId, OpenError> {
+        let (reply, answer) = oneshot::channel();
+        self.identifies.send(Identify { address, reply }).await.map_err(|_| OpenError::Stopped)?;
+        answer.await.unwrap_or(Err(OpenError::Stopped))
     }
 
     /// Whether lock group streams are allowed now or shortly.

@@ -17,7 +17,7 @@
 //!
 //! - `swarm` is the task that owns the libp2p swarm, and `behaviour` opens and accepts its streams.
 //! - `outbox` has one sending task per peer, and `inbox` has one reading task per inbound stream.
-//! - `access` holds the allow list and stream limits, and `hello` implements joining.
+//! - `access` holds the allow list and stream limits, and `hello` and `inquiry` implement joining.
 //! - `address_cache` persists working addresses, and `context` holds the shared state.
 //! - `address`, `backoff`, `counters`, `frames` and `stream` are small helpers.
 
@@ -31,6 +31,7 @@ mod counters;
 mod frames;
 mod hello;
 mod inbox;
+mod inquiry;
 mod outbox;
 mod stream;
 mod swarm;
@@ -38,7 +39,7 @@ mod swarm;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
 use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
@@ -59,6 +60,7 @@ use crate::identity::Identity;
 use crate::invitation::Invitation;
 use access::{AccessControl, StreamKind};
 use context::{Directory, Shared};
+use inquiry::InvitationLookup;
 use outbox::Outbox;
 
 /// Maximum number of events queued for the driver. Reading pauses while the queue is full.
@@ -144,6 +146,7 @@ impl Mesh {
     pub async fn start(config: Config) -> Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError> {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let (opens, to_open) = mpsc::channel(OPENS_MAX);
+        let (identifies, to_identify) = mpsc::channel(OPENS_MAX);
         let shared = Arc::new(Shared {
             me: config.identity.peer(),
             cluster: RwLock::new(config.cluster),
@@ -156,18 +159,20 @@ impl Mesh {
             locks_allowed: watch::Sender::new(true),
             outboxes: Mutex::default(),
             joining: Mutex::default(),
+            invitations: OnceLock::new(),
             counters: counters::Counters::default(),
             outgoing: counters::Traffic::default(),
             incoming: counters::Traffic::default(),
             log_limits: counters::LogLimits::default(),
             events,
             opens,
+            identifies,
             runtime: tokio::runtime::Handle::current(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
             halt: CancellationToken::new(),
         });
-        let (task, listening) = swarm::Task::new(shared.clone(), &config.identity, config.listen, to_open).await?;
+        let (task, listening) = swarm::Task::new(shared.clone(), &config.identity, config.listen, to_open, to_identify).await?;
         shared.spawn(persist_address_cache(shared.clone()));
         let swarm = TaskTracker::new();
         swarm.spawn(task.run());
@@ -285,6 +290,26 @@ impl Mesh {
     /// Presents an invitation to its inviter.
     pub async fn hello(&self, invitation: &Invitation) -> Result<HelloResponse, HelloError> {
         hello::greet(&self.shared, invitation).await
+    }
+
+    /// Asks the unknown peer at `address` where to present an invitation. The result names an authenticated member.
+    pub(crate) async fn locate(&self, invitation: &Invitation, address: SocketAddr) -> Result<Invitation, HelloError> {
+        inquiry::locate(&self.shared, invitation, address).await
+    }
+
+    /// Lets this peer respond to [`Mesh::locate`]. Only the first call has an effect.
+    pub(crate) fn serve_inquiries(&self, lookup: InvitationLookup) {
+        let _ = self.shared.invitations.set(lookup);
+    }
+
+    /// Connects to the peer at `address`. If it is a member, the mesh caches the address and uses the connection.
+    pub(crate) async fn identify(&self, address: SocketAddr) -> Result<PeerId, OpenError> {
+        self.shared.identify(address).await
+    }
+
+    /// Whether a connection to any member is open.
+    pub(crate) fn reaches_member(&self) -> bool {
+        self.shared.access.reaches_member()
     }
 
     /// Returns the counters since the start.

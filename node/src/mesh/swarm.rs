@@ -19,13 +19,13 @@ use libp2p::{Swarm, SwarmBuilder, Transport, TransportError, identity, noise, tc
 use nix::sys::socket::{setsockopt, sockopt};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::wire::CONNECTION_IDLE_MS;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::access::{PeerAccess, STREAMS_MAX, StreamKind};
 use super::address::{libp2p_peer, multiaddr, peer_of, socket_addr};
 use super::behaviour::{Arrival, OpenRequest, Streams};
-use super::context::{Open, Shared};
+use super::context::{Identify, Open, Shared};
 use super::stream::PeerStream;
 use super::{MeshError, MeshEvent, OpenError, hello, inbox};
 use crate::identity::Identity;
@@ -63,7 +63,10 @@ pub(super) struct Task {
     swarm: Swarm<Behaviour>,
     shared: Arc<Shared>,
     opens: mpsc::Receiver<Open>,
+    identifies: mpsc::Receiver<Identify>,
     arrivals: mpsc::Receiver<Arrival>,
+    /// The dials to addresses whose peer is unknown.
+    identifying: HashMap<ConnectionId, oneshot::Sender<Result<PeerId, OpenError>>>,
     /// Stream requests that are waiting for a dial to succeed.
     waiting: HashMap<libp2p::PeerId, Vec<OpenRequest>>,
     /// Connections of non-members, oldest first.
@@ -89,6 +92,7 @@ impl Task {
         identity: &Identity,
         listen: SocketAddr,
         opens: mpsc::Receiver<Open>,
+        identifies: mpsc::Receiver<Identify>,
     ) -> Result<(Self, Vec<SocketAddr>), MeshError> {
         let failed = |error| MeshError::Listen(listen, error);
         claim(listen).map_err(failed)?;
@@ -101,7 +105,7 @@ impl Task {
         let mut swarm = swarm(identity, behaviour)?;
         swarm.listen_on(multiaddr(listen)).map_err(|error| failed(io::Error::other(error)))?;
         let (waiting, strangers, logged) = (HashMap::new(), VecDeque::new(), HashMap::new());
-        let mut task = Self { swarm, shared, opens, arrivals, waiting, strangers, logged };
+        let mut task = Self { swarm, shared, opens, identifies, arrivals, identifying: HashMap::new(), waiting, strangers, logged };
         let listening = task.listening(listen).await.map_err(failed)?;
         if listen.ip() == Ipv6Addr::UNSPECIFIED
             && let Some(first) = listening.first()
@@ -149,6 +153,7 @@ impl Task {
             tokio::select! {
                 event = self.swarm.select_next_some() => self.on_swarm(event),
                 Some(open) = self.opens.recv() => self.open(open),
+                Some(identify) = self.identifies.recv() => self.identify(identify),
                 Some(arrival) = self.arrivals.recv() => self.arrive(arrival),
                 () = shared.expulsion.notified() => self.expel(),
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.check_stranger(),
@@ -173,7 +178,13 @@ impl Task {
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
                 self.established(peer_id, connection_id, &endpoint);
             }
-            SwarmEvent::OutgoingConnectionError { peer_id: Some(peer), error, .. } => self.dial_failed(peer, &error),
+            SwarmEvent::OutgoingConnectionError { connection_id, peer_id, error } => {
+                match (self.identifying.remove(&connection_id), peer_id) {
+                    (Some(reply), _) => drop(reply.send(Err(OpenError::Unreachable(reason(&error))))),
+                    (None, Some(peer)) => self.dial_failed(peer, &error),
+                    (None, None) => {}
+                }
+            }
             SwarmEvent::IncomingConnectionError { send_back_addr, error, .. } => {
                 self.shared.counters.handshakes_failed.add(1);
                 if self.shared.log_limits.handshake.allows() {
@@ -202,6 +213,9 @@ impl Task {
                 self.strangers.push_back(Stranger { due, extensions: 0, id, peer, peer_access, address });
             }
             _ => {}
+        }
+        if let Some(reply) = self.identifying.remove(&id) {
+            let _ = reply.send(Ok(peer));
         }
         for request in self.waiting.remove(&theirs).unwrap_or_default() {
             let _ = self.swarm.behaviour_mut().streams.open(&theirs, request);
@@ -253,6 +267,15 @@ impl Task {
             // A dial in progress serves this request too.
             Ok(()) | Err(DialError::DialPeerConditionFalse(_)) => {}
             Err(error) => self.dial_failed(theirs, &error),
+        }
+    }
+
+    fn identify(&mut self, Identify { address, reply }: Identify) {
+        let opts = DialOpts::unknown_peer_id().address(multiaddr(address)).allocate_new_port().build();
+        let id = opts.connection_id();
+        match self.swarm.dial(opts) {
+            Ok(()) => drop(self.identifying.insert(id, reply)),
+            Err(error) => drop(reply.send(Err(OpenError::Unreachable(reason(&error))))),
         }
     }
 
@@ -391,6 +414,7 @@ fn claim(listen: SocketAddr) -> io::Result<()> {
 fn reason(error: &DialError) -> String {
     match error {
         DialError::NoAddresses => "no address is known for it".into(),
+        DialError::LocalPeerId { .. } => "the address is that of this peer".into(),
         DialError::Transport(attempts) => {
             let lines = attempts.iter().map(|(address, error)| {
                 let address = socket_addr(address).map_or_else(|| address.to_string(), |a| a.to_string());

@@ -50,10 +50,12 @@ pub use lifecycle::data_dir;
 use lifecycle::data_dir::{DataDir, DataDirError};
 use lifecycle::executor::{ExecutorDeps, ExecutorSetup};
 pub use lifecycle::integrity::IntegrityError;
+use lifecycle::join::Joining;
+pub use lifecycle::join_only::join_only;
 use lifecycle::listeners::Listeners;
 pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
-use lifecycle::{bootstrap, executor, integrity, join, shutdown};
+use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown};
 use services::host_monitor::Describe;
 use services::image_stores::ImageStores;
 pub(crate) use services::key_spaces::key_space_of;
@@ -86,14 +88,18 @@ pub enum PeerError {
     )]
     NoBelonging(PathBuf),
     #[error(
-        "--join: this peer already belongs to cluster {0}, which has other members or apps; omit --join to stay \
-             in it, or use another data directory"
+        "--join: this peer already belongs to cluster {0}, which has other members or data (apps, volumes, \
+         secrets, namespaces or etcd keys); omit --join to stay in it, or remove the data, or use another data directory"
     )]
     OtherCluster(ClusterId),
     #[error(
         "--join: this machine was removed from cluster {0}; move the data directory {1} away to join another cluster"
     )]
     Removed(ClusterId, PathBuf),
+    #[error("--bootstrap needs a token, because this machine belongs to no cluster yet; add --join TOKEN")]
+    NoToken,
+    #[error("this machine was not admitted: {0}")]
+    NotAdmitted(String),
     #[error("cannot get random bytes from the kernel: {0}")]
     Random(std::io::Error),
     #[error("cannot install signal handlers: {0}")]
@@ -142,16 +148,20 @@ pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
     let (membership, is_new) = match mode {
         StartMode::Member { membership, invitation, .. } => {
             invitation.into_iter().for_each(|invitation| join::find_inviter(&mesh, invitation));
+            tokio::spawn(discovery::find_members(mesh.clone(), config.bootstrap.clone()));
             (membership, false)
         }
         StartMode::Founder { membership, .. } => (membership, true),
-        StartMode::Joiner { invitation, .. } => tokio::select! {
-            joined = join::join(&mesh, &invitation, config.join.as_deref(), &data_dir) => (joined?, false),
-            _ = signals.next() => {
-                mesh.shutdown().await;
-                return Ok(());
+        StartMode::Joiner { invitation, .. } => {
+            let joining = Joining::new(&mesh, &invitation, config.join.as_deref(), &config.bootstrap);
+            tokio::select! {
+                joined = joining.run(&data_dir, None) => (joined?, false),
+                _ = signals.next() => {
+                    mesh.shutdown().await;
+                    return Ok(());
+                }
             }
-        },
+        }
     };
     let listeners = match Listeners::take(&config, &data_dir, &warnings).await {
         Ok(listeners) => listeners,

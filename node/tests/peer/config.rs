@@ -193,3 +193,19 @@ fn registries_are_set_by_the_file() {
     assert_eq!(of(&[], "[registries]\ncredentials = \"/c\"").credentials, Some("/c".into()));
     assert!(read("--config {file}", &[], "[registries]\nmirrors = []", true).is_err());
 }
+
+#[test]
+fn bootstrap_hosts_are_addresses_or_names_from_any_source() {
+    let hosts = |flags: &str, variable: &str, toml: &str| {
+        let config = read(&format!("--config {{file}} {flags}"), &[("RIALTO_BOOTSTRAP", variable)], toml, true);
+        config.map(|config| config.bootstrap.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
+    };
+    let toml = "bootstrap = [\"file.example.:1\"]";
+    assert_eq!(hosts("", "", toml).unwrap(), "file.example.:1");
+    assert_eq!(hosts("", "a, fd00::1,[fd00::2]", toml).unwrap(), "a:7400 [fd00::1]:7400 [fd00::2]:7400");
+    assert_eq!(hosts("--bootstrap 10.0.0.1 --bootstrap [::1]:9", "a", toml).unwrap(), "10.0.0.1:7400 [::1]:9");
+    for wrong in ["http://a", "a:", "a:0", "a:70000", ":7400", "a..b", "0.0.0.0", "10.0.1", "a/b"] {
+        let error = hosts("", wrong, "").unwrap_err().to_string();
+        assert!(error.contains("RIALTO_BOOTSTRAP") && error.contains("HOST:PORT"), "{wrong}: {error}");
+    }
+}

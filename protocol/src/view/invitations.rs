@@ -11,7 +11,28 @@ use crate::ledger::index::invitations::{InvitationRecord, Terms};
 use crate::membership::State;
 use crate::wire::PROTOCOL_SAFETY;
 
+/// What a member can do for a machine that holds an invitation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum InvitationRoute {
+    /// Every member honours the invitation.
+    Here { secret_hash: [u8; 32] },
+    /// Only the inviter does. These are its current addresses.
+    Inviter { addresses: Vec<String> },
+}
+
 impl View<'_> {
+    /// Where an open invitation can be presented. Returns `None` for any other invitation, and on a removed machine.
+    pub fn invitation_route(&self, id: &InvitationId) -> Option<InvitationRoute> {
+        let (inviter, record) = self.open_invitations().remove(id).filter(|_| !self.has_departed(&self.brain.me()))?;
+        Some(match record.terms {
+            Terms::Reusable { secret_hash } => InvitationRoute::Here { secret_hash },
+            Terms::Counted { .. } => {
+                InvitationRoute::Inviter { addresses: self.brain.index().machines.get(&inviter)?.addresses.clone() }
+            }
+        })
+    }
+
     fn open_invitations(&self) -> BTreeMap<InvitationId, (PeerId, &InvitationRecord)> {
         let majority = self.now.wall.saturating_add_signed(self.brain.majority_offset_ms(self.now));
         self.brain.state().open_invitations(majority)

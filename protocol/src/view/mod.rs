@@ -52,6 +52,7 @@ use crate::model::app::NAMESPACE;
 
 pub use app_claims::AppClaims;
 pub use endpoints::{Endpoint, Endpoints};
+pub use invitations::InvitationRoute;
 pub use lookup::{Eligible, LookupError};
 pub use names::{AppHosts, NameClient};
 use reach::Reach;

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::Router;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::PeerId;
@@ -91,6 +92,11 @@ pub async fn carry(
     locks: Option<Locks>,
     closing: CancellationToken,
 ) {
+    let reader = handle.clone();
+    mesh.serve_inquiries(Arc::new(move |id| {
+        let handle = reader.clone();
+        async move { handle.read(move |brain, now| brain.view(now).invitation_route(&id)).await.flatten() }.boxed()
+    }));
     while let Some(event) = mesh_events.recv().await {
         let event = match event {
             MeshEvent::Link { peer, up } => Event::Link { peer, up },

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use rialto_locks::node_id;
 use rialto_protocol::api::{App, has_ended};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::{TaskFilter, View};
@@ -46,6 +47,7 @@ pub fn start_mode(config: &Config, data_dir: &DataDir) -> Result<StartMode, Peer
             data_dir.forget_locks()?;
             Ok(StartMode::Joiner { identity: Identity::load_or_create(data_dir.path())?, invitation })
         }
+        (None, None) if !config.bootstrap.is_empty() => Err(PeerError::NoToken),
         (None, None) => {
             let identity = Identity::load_or_create(data_dir.path())?;
             let membership = ClusterMembership::found(&identity.peer()).map_err(PeerError::Random)?;
@@ -71,7 +73,8 @@ pub fn brain_config(
     })
 }
 
-/// Archives the current cluster's files. Fails unless this peer is the only machine and has no active apps.
+/// Archives the current cluster's files. Fails unless this peer is the only machine and the cluster holds no
+/// data. The peer would later delete the volumes, which the new ledger does not list.
 fn abandon_cluster(config: &Config, data_dir: &DataDir, membership: &ClusterMembership) -> Result<(), PeerError> {
     let identity = Identity::load_or_create(data_dir.path())?;
     let (store, restored) = Store::open(&data_dir.file(LEDGER_FILE))?;
@@ -79,7 +82,8 @@ fn abandon_cluster(config: &Config, data_dir: &DataDir, membership: &ClusterMemb
     let (brain, now) = (brain_config(config, &identity, membership)?, clock::now());
     let (brain, _) = Brain::new(brain, restored, now);
     let view = brain.view(now);
-    if !is_alone(&view) {
+    let has_keys = || rialto_locks_service::has_keys(data_dir.path(), node_id(&identity.peer().0));
+    if !is_alone(&view) || has_data(&view) || has_keys()? {
         return Err(match view.has_departed(&identity.peer()) {
             true => PeerError::Removed(membership.cluster, data_dir.path().into()),
             false => PeerError::OtherCluster(membership.cluster),
@@ -89,7 +93,7 @@ fn abandon_cluster(config: &Config, data_dir: &DataDir, membership: &ClusterMemb
     tracing::warn!(
         cluster = %membership.cluster,
         archive = %aside.display(),
-        "abandoning the current cluster to join another; this peer was its only machine and had no apps"
+        "abandoning the current cluster to join another; this peer was its only machine and it had no data"
     );
     Ok(())
 }
@@ -98,6 +102,12 @@ fn is_alone(view: &View<'_>) -> bool {
     let others = view.machines().into_iter().filter(|machine| machine.state != "left").count();
     let is_idle = |view: View<'_>| view.frameworks().is_empty() && view.apps().iter().all(|app| is_over(&view, app));
     others <= 1 && view.everywhere().all(is_idle)
+}
+
+/// Whether users have stored volumes, secrets, registry logins or namespaces.
+fn has_data(view: &View<'_>) -> bool {
+    let has_secrets = !view.secrets().is_empty() || !view.logins().is_empty();
+    has_secrets || !view.own_volumes().is_empty() || view.namespaces().count() > 1
 }
 
 /// Whether the app is a finished one-off run. Such a run stays listed for a while but is not active.

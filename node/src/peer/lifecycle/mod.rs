@@ -3,15 +3,18 @@
 //! 1. `data_dir` locks the data directory. `restore` fills it from a backup if that is requested.
 //!    `integrity` verifies and repairs its files.
 //! 2. `bootstrap` decides whether to resume, create or join a cluster, and `join` requests admission.
+//!    `discovery` finds members at the bootstrap addresses. `join_only` ends after this step.
 //! 3. `listeners` binds the API, DNS and etcd sockets.
 //! 4. `executor` starts the executor.
 //! 5. `shutdown` announces a restart or stops the tasks. `service_manager` gets the time for that from systemd.
 
 pub mod bootstrap;
 pub mod data_dir;
+pub mod discovery;
 pub mod executor;
 pub mod integrity;
 pub mod join;
+pub mod join_only;
 pub mod listeners;
 pub mod restore;
 mod service_manager;
