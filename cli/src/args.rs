@@ -43,7 +43,7 @@ pub use images::Image;
 pub use inspect::{App, Inspect, InspectKind};
 pub use locks::{Elect, Lock, Locks};
 pub use logins::{Login, Logout};
-pub use machines::{Invite, InviteAction, Machine};
+pub use machines::{AddMachine, Invite, InviteAction, Machine};
 pub use man::write_man_pages;
 pub use namespaces::{Namespace, NamespaceSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};

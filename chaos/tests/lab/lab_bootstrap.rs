@@ -37,7 +37,10 @@ fn a_token_joins_through_any_member_within_its_limits() {
     lab.machine_mut(2).start(&[]).unwrap();
     let hosts = lab.folder().join("hosts");
     std::fs::write(&hosts, [first, stranger, second].map(|ip| format!("{ip} members.test\n")).concat()).unwrap();
-    run_within(lab.machine(3).inside("mount").arg("--bind").arg(&hosts).arg("/etc/hosts"), TIMEOUT).unwrap().ok().unwrap();
+    run_within(lab.machine(3).inside("mount").arg("--bind").arg(&hosts).arg("/etc/hosts"), TIMEOUT)
+        .unwrap()
+        .ok()
+        .unwrap();
     let variables = [("RIALTO_BOOTSTRAP", "members.test"), ("RIALTO_JOIN", reusable.as_str())];
     lab.machine_mut(3).spawn_with_variables(&[], &variables).unwrap();
     lab.machine_mut(3).ready().unwrap();
@@ -71,7 +74,11 @@ fn a_token_joins_through_any_member_within_its_limits() {
         wait_for_output("no invitation", machine, &["invite", "ls"], |output| output.stdout.is_empty());
     }
     for token in [&reusable, &expired] {
-        is_rejected(lab.machine_mut(2), &["--join", token, "--bootstrap", &inviter, "--bootstrap", &through], "expired");
+        is_rejected(
+            lab.machine_mut(2),
+            &["--join", token, "--bootstrap", &inviter, "--bootstrap", &through],
+            "expired",
+        );
     }
     assert_eq!(lab.machine(3).status().unwrap().machines_alive, 3);
 }

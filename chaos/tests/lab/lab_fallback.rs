@@ -41,7 +41,10 @@ fn wait_for_doctor(machine: &Machine, result: &str, text: &str) {
 fn wait_for_traffic(lab: &Lab, from: &str, to: &str) {
     let rows = lab.machine(1).ps().unwrap();
     let on = |name: &str| live(&rows, "shop").into_iter().find(|row| row.machine.as_deref() == Some(name)).unwrap();
-    let request = format!("busybox printf 'GET / HTTP/1.0\\r\\n\\r\\n' | busybox nc -w 2 {} 8080", on(to).address.as_ref().unwrap());
+    let request = format!(
+        "busybox printf 'GET / HTTP/1.0\\r\\n\\r\\n' | busybox nc -w 2 {} 8080",
+        on(to).address.as_ref().unwrap()
+    );
     let fetch = ["exec", on(from).task.as_str(), "--", "sh", "-c", request.as_str()];
     wait_for_output("a response", lab.machine(1), &fetch, |output| output.stdout.contains(&on(to).task));
 }
@@ -110,7 +113,8 @@ fn lab_examples_a_pair_follows_changes_of_the_network() {
     wait_for_both(&lab, "direct");
     for machine in lab.machines() {
         until("the removal of the tunnel", TIMEOUT, || {
-            let links = run_within(machine.inside("ip").args(["link", "show", "type", "vxlan"]), TIMEOUT).unwrap().stdout;
+            let links =
+                run_within(machine.inside("ip").args(["link", "show", "type", "vxlan"]), TIMEOUT).unwrap().stdout;
             if links.is_empty() { Ok(()) } else { Err(links) }
         })
         .unwrap();

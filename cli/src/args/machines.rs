@@ -1,21 +1,34 @@
 //! Arguments of `rialto machine` and `rialto invite`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args as Group, Subcommand};
 
 use crate::human;
 
-/// List, label, drain and remove machines.
+/// Add, list, label, drain and remove machines.
 #[derive(Debug, Subcommand)]
 #[command(
     visible_alias = "machines",
     after_help = "\
 Examples:
+  rialto machine add admin@192.0.2.7
   rialto machine ls
   rialto machine drain m2"
 )]
 pub enum Machine {
+    /// Install Rialto on a machine over SSH, and join it to the cluster.
+    #[command(after_help = "\
+Examples:
+  rialto machine add root@192.0.2.7
+  rialto machine add --package target/deb admin@m2.example.com
+  rialto machine add -i ~/.ssh/cloud -p 2222 admin@192.0.2.7
+
+The machine needs Debian or Ubuntu with systemd, and the user must be root or have sudo. The command
+uses your `ssh` and its configuration, and is safe to repeat. It refuses a machine whose own cluster
+has other members or data.")]
+    Add(AddMachine),
     /// List machines with their state and free resources.
     #[command(
         visible_alias = "list",
@@ -114,6 +127,42 @@ one is down, that one is removed. With --force, a shared name is rejected.")]
     /// Start the replacements that are held back after a mass failure.
     #[command(after_help = "Example:\n  rialto machine unfreeze")]
     Unfreeze,
+}
+
+/// The arguments of `rialto machine add`.
+#[derive(Debug, Group)]
+pub struct AddMachine {
+    /// The machine, as `ssh` accepts it.
+    #[arg(value_name = "[USER@]HOST", value_parser = destination)]
+    pub destination: String,
+    /// Debian package to install, or a directory with one for each architecture.
+    ///
+    /// By default, a machine that has Rialto keeps its version. For any other, the command looks in the current
+    /// directory, target/deb and /var/cache/apt/archives.
+    #[arg(long, value_name = "FILE|DIR", env = "RIALTO_PACKAGE")]
+    pub package: Option<PathBuf>,
+    /// SSH port.
+    #[arg(short, long)]
+    pub port: Option<u16>,
+    /// Private key for SSH.
+    #[arg(short, long, value_name = "FILE")]
+    pub identity: Option<PathBuf>,
+    /// Option for `ssh -o`, such as ProxyJump=bastion.
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub ssh_option: Vec<String>,
+    /// Time to wait for the admitted machine to come up.
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = human::duration)]
+    pub timeout: Duration,
+}
+
+fn destination(text: &str) -> Result<String, String> {
+    let is_valid = text.split('@').all(|part| !part.is_empty() && !part.starts_with('-'))
+        && !text.chars().any(|c| c.is_whitespace() || c.is_control());
+    match (is_valid, text.matches(':').count()) {
+        (false, _) => Err("expected HOST or USER@HOST".into()),
+        (true, 1) if !text.starts_with("ssh://") => Err("give the SSH port with --port".into()),
+        (true, _) => Ok(text.into()),
+    }
 }
 
 fn label(text: &str) -> Result<(String, String), String> {

@@ -1,4 +1,8 @@
-//! `rialto machine`: lists, labels, drains and removes machines.
+//! `rialto machine`: adds, lists, labels, drains and removes machines.
+
+mod add;
+mod package;
+mod remote;
 
 use std::collections::BTreeMap;
 
@@ -35,6 +39,7 @@ const HEADER: [&str; 13] = [
 
 pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(), Failure> {
     match machine {
+        Machine::Add(add) => add::add(client, out, &add).await,
         Machine::Ls => {
             let machines = client.machines().await?.data.machines;
             out.data(&machines, || rows(&machines))

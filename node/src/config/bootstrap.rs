@@ -32,7 +32,9 @@ impl FromStr for Bootstrap {
             None => named(text),
         };
         found.filter(|found| found.port != 0).ok_or_else(|| {
-            format!("{text:?} is not a valid bootstrap address; use HOST or HOST:PORT, with an IP address or a DNS name")
+            format!(
+                "{text:?} is not a valid bootstrap address; use HOST or HOST:PORT, with an IP address or a DNS name"
+            )
         })
     }
 }
@@ -42,8 +44,9 @@ fn named(text: &str) -> Option<Bootstrap> {
         Some((host, port)) => (host, port.parse().ok()?),
         None => (text, LISTEN_PORT),
     };
-    let is_label =
-        |label: &str| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
     let is_name = host.len() <= NAME_CHARS_MAX && host.strip_suffix('.').unwrap_or(host).split('.').all(is_label);
     // The resolver would read digits alone as an abbreviated address.
     let is_numeric = host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');

@@ -65,12 +65,21 @@ struct Hello {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Answer {
-    Admitted { chain: Vec<Arc<Stored>> },
-    Refused { reason: String },
+    Admitted {
+        chain: Vec<Arc<Stored>>,
+    },
+    Refused {
+        reason: String,
+    },
     /// The response to an [`Inquiry`] about a reusable invitation.
-    Member { #[serde(with = "serde_bytes")] proof: [u8; 32] },
+    Member {
+        #[serde(with = "serde_bytes")]
+        proof: [u8; 32],
+    },
     /// The response to an [`Inquiry`] about a counted invitation: the inviter's addresses.
-    Referred { addresses: Vec<String> },
+    Referred {
+        addresses: Vec<String>,
+    },
 }
 
 /// Runs the joining machine's side of the exchange.
@@ -154,7 +163,9 @@ pub(super) fn check_cluster(shared: &Shared, theirs: ClusterId) -> Result<(), St
     let cluster = *shared.cluster.read().expect("the lock is not poisoned");
     match cluster {
         None => Err("this peer is still joining and belongs to no cluster yet".into()),
-        Some(ours) if ours != theirs => Err(format!("the invitation is for cluster {theirs}, but this is cluster {ours}")),
+        Some(ours) if ours != theirs => {
+            Err(format!("the invitation is for cluster {theirs}, but this is cluster {ours}"))
+        }
         Some(_) => Ok(()),
     }
 }

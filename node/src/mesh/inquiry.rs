@@ -19,7 +19,8 @@ use super::hello::{self, Answer, HelloError};
 use crate::invitation::{ADDRESSES_MAX, Invitation};
 
 /// Looks up an invitation in the ledger.
-pub(crate) type InvitationLookup = Arc<dyn Fn(InvitationId) -> BoxFuture<'static, Option<InvitationRoute>> + Send + Sync>;
+pub(crate) type InvitationLookup =
+    Arc<dyn Fn(InvitationId) -> BoxFuture<'static, Option<InvitationRoute>> + Send + Sync>;
 
 const NOT_OPEN: &str = "this peer knows no such open invitation: it has expired, was revoked or used up, or the peer \
                         was removed; create a new one with `rialto invite`";

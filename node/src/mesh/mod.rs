@@ -172,7 +172,8 @@ impl Mesh {
             stop: CancellationToken::new(),
             halt: CancellationToken::new(),
         });
-        let (task, listening) = swarm::Task::new(shared.clone(), &config.identity, config.listen, to_open, to_identify).await?;
+        let (task, listening) =
+            swarm::Task::new(shared.clone(), &config.identity, config.listen, to_open, to_identify).await?;
         shared.spawn(persist_address_cache(shared.clone()));
         let swarm = TaskTracker::new();
         swarm.spawn(task.run());

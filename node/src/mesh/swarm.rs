@@ -105,7 +105,17 @@ impl Task {
         let mut swarm = swarm(identity, behaviour)?;
         swarm.listen_on(multiaddr(listen)).map_err(|error| failed(io::Error::other(error)))?;
         let (waiting, strangers, logged) = (HashMap::new(), VecDeque::new(), HashMap::new());
-        let mut task = Self { swarm, shared, opens, identifies, arrivals, identifying: HashMap::new(), waiting, strangers, logged };
+        let mut task = Self {
+            swarm,
+            shared,
+            opens,
+            identifies,
+            arrivals,
+            identifying: HashMap::new(),
+            waiting,
+            strangers,
+            logged,
+        };
         let listening = task.listening(listen).await.map_err(failed)?;
         if listen.ip() == Ipv6Addr::UNSPECIFIED
             && let Some(first) = listening.first()

@@ -92,7 +92,8 @@ impl ClientAddresses {
     /// Returns the machines that have not answered for `time`.
     pub fn silent_for(&self, time: Duration) -> BTreeSet<Subnet> {
         let answering = self.answering.borrow();
-        let silent = self.silent.iter().filter(|(subnet, since)| since.elapsed() >= time && !answering.contains(*subnet));
+        let silent =
+            self.silent.iter().filter(|(subnet, since)| since.elapsed() >= time && !answering.contains(*subnet));
         silent.map(|(subnet, _)| *subnet).collect()
     }
 

@@ -76,7 +76,8 @@ impl Fallback {
     pub fn adopt(&mut self, left: &BTreeSet<Route>) {
         // Such a machine has two routes through its tunnel address: one for probes and one for its tasks.
         let through_tunnel = left.iter().filter(|route| route.via == Some(route.to));
-        let (probes, tasks): (Vec<&Route>, Vec<&Route>) = through_tunnel.partition(|route| route.prefix == PROBE_PREFIX);
+        let (probes, tasks): (Vec<&Route>, Vec<&Route>) =
+            through_tunnel.partition(|route| route.prefix == PROBE_PREFIX);
         let probed: BTreeSet<Ipv4Addr> = probes.iter().map(|route| route.to).collect();
         let adopted = tasks.iter().filter(|route| probed.contains(&route.to));
         self.tunnelled = adopted.map(|route| Subnet::of(route.to)).collect();

@@ -25,7 +25,10 @@ use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
 use super::published_ports::PublishedPorts;
 use super::rules::{self, Desired};
 use super::tables::Tables;
-use super::{LocalNetwork, Network, Overlay, RoutingFaults, Separation, bridge_is_filtered, conntrack, firewall, ingress, link_of};
+use super::{
+    LocalNetwork, Network, Overlay, RoutingFaults, Separation, bridge_is_filtered, conntrack, firewall, ingress,
+    link_of,
+};
 
 /// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
 const PACKET_MIN: u32 = 576;
@@ -282,7 +285,13 @@ impl Reconciler {
     }
 
     /// Returns the route for probes through the tunnel. A machine without VXLAN keeps its direct routes.
-    async fn probe_route(&mut self, subnet: Subnet, machine: &MachineNet, at: IpAddr, own: &[Address]) -> Option<Route> {
+    async fn probe_route(
+        &mut self,
+        subnet: Subnet,
+        machine: &MachineNet,
+        at: IpAddr,
+        own: &[Address],
+    ) -> Option<Route> {
         let route = self.route_to(subnet, machine, Path::Tunnel(at), own).await;
         let route = route.inspect_err(|error| tracing::debug!(%error, "cannot create a tunnel for probes")).ok()??;
         Some(Route { prefix: PROBE_PREFIX, ..route })

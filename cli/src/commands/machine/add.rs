@@ -1,0 +1,103 @@
+//! `rialto machine add`: installs Rialto on a machine over SSH, and joins it to the cluster.
+
+use std::time::Duration;
+
+use rialto_client::Client;
+use rialto_protocol::api::MachineRow;
+use tokio::time::{sleep, timeout};
+
+use super::package;
+use super::remote::Remote;
+use crate::args::AddMachine;
+use crate::exit::{Exit, Failure};
+use crate::output::{Output, report};
+
+/// The lifetime of the invitation. It covers the stop of the machine's own peer.
+const INVITATION_TTL: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub async fn add(client: &Client, out: Output, add: &AddMachine) -> Result<(), Failure> {
+    let destination = add.destination.as_str();
+    if let Some(path) = add.package.as_ref().filter(|path| !path.exists()) {
+        return Err(Failure::new(Exit::NotFound, format!("--package: {} does not exist", path.display())));
+    }
+    // This needs the same role as an invitation, so a caller without it fails before the machine is changed.
+    client.doctor().await?;
+    let mut remote = Remote::connect(add).await?;
+    let architecture = remote.expect("architecture").await?;
+    let (state, listing) = remote.response().await?;
+    // A peer that is not running lists nothing. `rialtod join` then decides from its data directory.
+    let theirs: Vec<MachineRow> = serde_json::from_str(&listing).unwrap_or_default();
+    let member = membership(destination, &theirs, &client.machines().await?.data.machines)?;
+    let id = match member {
+        Some(id) => id,
+        None => {
+            if state == "absent" || add.package.is_some() {
+                let file = package::find(add.package.as_deref(), &architecture)?;
+                report(format!("installing {} on {destination}", file.display()));
+                remote.install(&file).await?;
+            }
+            report(format!("joining {destination} to the cluster"));
+            join(client, &mut remote).await?
+        }
+    };
+    let machine = timeout(add.timeout, wait_until_up(client, destination, &id)).await.map_err(|_| {
+        Failure::new(Exit::TimedOut, format!("{destination} is admitted, but is not up after {:?}", add.timeout))
+            .hint("see `journalctl -u rialtod` there, and check that the machines reach each other on TCP 7400")
+    })??;
+    report(format!("{destination} is a member of the cluster, with the name {}", machine.name));
+    if let Some(reason) = machine.reason.as_ref().filter(|_| machine.state == "no-executor") {
+        report(format!("warning: {} cannot run tasks: {reason}", machine.name));
+    }
+    out.data(&machine, String::new)
+}
+
+/// Returns the machine's ID if it is a member already. Fails if it shares another cluster with other machines.
+fn membership(destination: &str, theirs: &[MachineRow], ours: &[MachineRow]) -> Result<Option<String>, Failure> {
+    let Some(machine) = theirs.iter().find(|row| row.this) else { return Ok(None) };
+    if ours.iter().any(|row| row.id == machine.id) {
+        return Ok(Some(machine.id.clone()));
+    }
+    if theirs.iter().any(|row| !row.this && row.state != "left") {
+        let message = format!("{destination} belongs to another cluster that has other machines; nothing was changed");
+        return Err(Failure::new(Exit::Refused, message)
+            .hint("remove it from that cluster with `rialto machine rm`, and move its data directory away"));
+    }
+    Ok(None)
+}
+
+/// Joins the machine with an invitation of its own, and leaves none open.
+async fn join(client: &Client, remote: &mut Remote) -> Result<String, Failure> {
+    let issued = client.create_invitation(INVITATION_TTL, Some(1)).await?.data;
+    let joined = remote.join(&issued.token).await;
+    // If these calls fail, the invitation expires.
+    if let (Some(id), Ok(open)) = (&issued.id, client.invitations().await)
+        && open.data.invitations.iter().any(|row| row.id == *id)
+    {
+        let _ = client.revoke_invitation(id).await;
+    }
+    joined
+}
+
+async fn wait_until_up(client: &Client, destination: &str, id: &str) -> Result<MachineRow, Failure> {
+    loop {
+        let machines = client.machines().await?.data.machines;
+        if let Some(machine) = machines.iter().find(|row| row.id == id) {
+            match machine.state.as_str() {
+                "left" => {
+                    return Err(Failure::new(Exit::Refused, format!("{destination} was removed from this cluster"))
+                        .hint("stop rialtod there, move its data directory away, and run this command again"));
+                }
+                "down" | "suspect" => {}
+                _ => {
+                    if machines.iter().any(|row| row.name == machine.name && row.id != id && row.state != "left") {
+                        let remedy = "set `name` in /etc/rialto/rialtod.toml there and restart rialtod";
+                        report(format!("warning: another machine is also named {}; {remedy}", machine.name));
+                    }
+                    return Ok(machine.clone());
+                }
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,83 @@
+#!/bin/sh
+# Runs as root on a new machine, for `rialto machine add`.
+#
+# It reads one request per line from standard input: `install BYTES`, followed by the package, or `join TOKEN`.
+# Each response is a line that starts with @rialto. All other output explains a failure.
+# Only built-in commands handle the token, so it never appears in a command line.
+set -u
+umask 022
+PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+export PATH DEBIAN_FRONTEND=noninteractive
+work='' stopped=''
+
+respond() { printf '@rialto %s\n' "$*"; }
+
+finish() {
+  trap '' HUP PIPE TERM
+  [ -z "$work" ] || rm -rf "$work"
+  [ -z "$stopped" ] || systemctl start rialtod </dev/null >/dev/null 2>&1
+  work='' stopped=''
+}
+
+fail() {
+  finish
+  respond failed "$*"
+  exit 1
+}
+
+trap finish EXIT
+trap 'exit 1' HUP PIPE TERM
+
+# Exports the variables that the service gets. The file has the syntax of systemd, so the shell must not run it.
+read_settings() {
+  [ -r /etc/default/rialtod ] || return 0
+  while IFS='= ' read -r name value || [ -n "$name" ]; do
+    case $value in \"*\" | \'*\') value=${value#?} value=${value%?} ;; esac
+    case $name in *[!A-Z_]*) ;; RIALTO_*) export "$name=$value" ;; esac
+  done </etc/default/rialtod
+}
+
+apt_get() { apt-get -q -y -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold "$@" </dev/null; }
+
+install_package() {
+  work=$(mktemp -d) || fail "cannot create a temporary directory"
+  chmod 755 "$work"
+  file=$work/rialto.deb
+  head -c "$1" >"$file" || fail "cannot store the package"
+  found=$(dpkg-deb --show --showformat "\${Package} for \${Architecture}" "$file") ||
+    fail "the file is not a Debian package"
+  [ "$found" = "rialto for $architecture" ] || fail "the package is $found, but the machine needs rialto for $architecture"
+  # A new machine may have no package lists yet.
+  apt_get --no-remove install "$file" || { apt_get update && apt_get --no-remove install "$file"; } ||
+    fail "cannot install the package"
+  finish
+  respond installed
+}
+
+join_cluster() {
+  rialtod --help | grep -q 'rialtod join' || fail "the installed rialtod is too old; replace it with --package"
+  if systemctl is-active --quiet rialtod </dev/null; then stopped=yes; fi
+  systemctl stop rialtod </dev/null || fail "cannot stop the service rialtod"
+  id=$(printf '%s\n' "$1" | (read_settings && RIALTO_LOG=error exec rialtod join)) || fail "cannot join the cluster"
+  stopped=''
+  systemctl enable --now rialtod </dev/null || fail "cannot start the service; see journalctl -u rialtod there"
+  respond joined "$id"
+}
+
+architecture=$(dpkg --print-architecture 2>/dev/null) ||
+  fail "dpkg is missing, so the package cannot be installed; install rialtod there and run rialtod --join TOKEN"
+[ -d /run/systemd/system ] || fail "systemd is not running; install rialtod there and run rialtod --join TOKEN"
+respond architecture "$architecture"
+if command -v rialtod >/dev/null; then
+  respond machines "$(read_settings && timeout 20 rialto -o json machine ls 2>/dev/null </dev/null)"
+else
+  respond absent
+fi
+
+while read -r request argument; do
+  case $request in
+    install) install_package "$argument" ;;
+    join) join_cluster "$argument" ;;
+    *) fail "unknown request" ;;
+  esac
+done
