@@ -19,9 +19,10 @@ use crate::handle::Handle;
 const TTL: u32 = 1;
 /// Maximum number of records per response. More would not fit in 64 KiB.
 const RECORDS_MAX: usize = 500;
-/// The reserved labels for machines and for the individual tasks of a service.
+/// The reserved labels for machines, for the healthy tasks of a service, and for all its placed tasks.
 const MACHINE: &str = "machine";
 const TASKS: &str = "tasks";
+const MEMBERS: &str = "members";
 
 /// A parsed name in the zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +51,7 @@ pub enum ZoneName {
     },
     /// The reverse-lookup name of an address (RFC 1035, 3.5).
     Reverse(IpAddr),
-    /// `SLOT.SERVICE.APP`.
+    /// `SLOT.SERVICE.APP`, or `members.SERVICE.APP` for all slots.
     Task {
         app: String,
         service: String,
@@ -146,7 +147,8 @@ pub fn find(view: View<'_>, place: &ZoneName) -> Lookup {
                 all.tasks.retain(|task| task.slot == *slot);
                 // A task keeps its own name while it does not serve.
                 let found = if all.tasks.is_empty() { view.slot_endpoints(app, service, slot) } else { Some(all) };
-                found.map_or(Lookup::Nothing, Lookup::Endpoints)
+                let members = || if slot == MEMBERS { view.member_endpoints(app, service) } else { None };
+                found.or_else(members).map_or(Lookup::Nothing, Lookup::Endpoints)
             }
             None => Lookup::Nothing,
         },
@@ -219,8 +221,9 @@ impl Zone {
             Lookup::Empty => {}
             Lookup::Address(address) => answer.answers.extend(records_of(&question.name, [address], asks)),
             Lookup::Name(name) => {
+                // Raw labels, because a host name may have underscores.
                 if asks(RecordType::PTR)
-                    && let Some(name) = child(&name.split('.').collect::<Vec<_>>())
+                    && let Ok(name) = Name::from_labels(name.split('.').chain(["rialto", "internal"]).map(str::as_bytes))
                 {
                     answer.answers.push(own(RData::PTR(PTR(name))));
                 }

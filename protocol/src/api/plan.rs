@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::api::VolumeRow;
-use crate::model::{AppSpec, Mode, Sequence, ServiceSpec};
+use crate::model::{AppSpec, Mode, Sequence, ServiceSpec, template};
 
 /// Field values are truncated to this many characters.
 const VALUE_CHARS_MAX: usize = 120;
@@ -276,6 +276,9 @@ fn start_first_notes(app: &str, spec: &AppSpec) -> Vec<String> {
         let paces = [&service.rollout.update, &service.rollout.rollback];
         paces.into_iter().flatten().find(|pace| pace.order == Sequence::StartFirst)?;
         let mounts = &service.container.mounts;
+        if mounts.has_per_replica() {
+            return Some(format!("{name} is updated stop-first, because the volume of a replica has only one writer"));
+        }
         let volumes = mounts.volumes.iter().filter(|volume| !volume.read_only);
         let volumes = volumes.filter_map(|volume| Some(format!("volume {}", volume.name.as_ref()?.of(app))));
         let binds = mounts
@@ -300,6 +303,9 @@ pub fn volume_notes(app: &str, spec: &AppSpec, volumes: Option<&[VolumeRow]>) ->
         let text = names.collect::<BTreeSet<_>>().into_iter().map(|name| {
             let counts = |row: &&VolumeRow| row.name == name && matches!(row.state.as_str(), "here" | "down");
             match volumes.map(|rows| rows.iter().find(counts)) {
+                _ if template::is_template(&name) => {
+                    format!("each task of {service} has its own volume {name}, and stays on that volume's machine")
+                }
                 None => format!("{service} runs on the machine that has volume {name}"),
                 Some(None) => {
                     format!(

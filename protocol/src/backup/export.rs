@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{AppBackup, ChangeBackup, LedgerBackup};
-use crate::base::ids::{AppId, PeerId};
+use crate::base::ids::{AppId, PeerId, TaskId};
 use crate::base::injected_bug::InjectedBug;
 use crate::base::time::Now;
 use crate::ledger::Document;
@@ -111,7 +111,14 @@ impl View<'_> {
         let mut volumes: BTreeMap<String, AwaitedVolume> = BTreeMap::new();
         for (app, document) in self.living() {
             let names = document.spec.services.values().flat_map(|service| service.container.mounts.names(app));
-            for (name, _) in names.filter(|(_, is_external)| !is_external) {
+            let with_own = document.spec.services.iter().filter(|(_, spec)| spec.container.mounts.has_per_replica());
+            let own = with_own.flat_map(|(service, spec)| {
+                self.brain.shown_slots(app, document, service, spec).into_iter().flat_map(move |slot| {
+                    let task = TaskId { app: app.clone(), service: service.clone(), slot };
+                    spec.container.mounts.replica_names(&task, None)
+                })
+            });
+            for (name, _) in names.chain(own).filter(|(_, is_external)| !is_external) {
                 volumes.insert(name.clone(), AwaitedVolume { name, ..AwaitedVolume::default() });
             }
         }

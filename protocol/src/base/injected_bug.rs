@@ -98,6 +98,8 @@ pub enum InjectedBug {
     ExpireWhenCutOff,
     /// A framework's task keeps running when it returns after it was reported lost.
     KeepLostTasks,
+    /// A task starts while another task of its slot still writes to their volume.
+    OverlapWriters,
 }
 
 // Names of release 0.1.0.

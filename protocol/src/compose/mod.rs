@@ -43,6 +43,7 @@ mod ports;
 mod positions;
 mod problems;
 mod quantity;
+mod replicas;
 mod rollout;
 mod schedule;
 mod secrets;

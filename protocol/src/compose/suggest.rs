@@ -1,13 +1,13 @@
 //! Error messages and spelling suggestions for unknown keys and values.
 
-use super::keys::{Level, SERVICE};
+use super::keys::Level;
 use super::quantity::shown;
 
 /// The message and hint for a key that the specification does not allow in this mapping.
 pub fn unknown(level: &Level, key: &str) -> (String, Option<String>) {
-    if key.starts_with("x-rialto") && level.path != SERVICE.path {
+    if key.starts_with("x-rialto") && level.key("x-rialto").is_none() {
         return (
-            "x-rialto is allowed only in a service".into(),
+            "x-rialto is allowed only in a service or a volume".into(),
             Some("move it next to the service's image key".into()),
         );
     }

@@ -8,10 +8,12 @@ use super::local_paths::Origin;
 use super::mount_options;
 use super::parse::{Reader, join};
 use super::quantity::{memory, shown};
+use super::replicas;
 use super::secrets::mode;
 use super::tree::{Entry, Node, Value};
 use crate::model::Container;
 use crate::model::container::{OPTIONS_MAX, Tmpfs, path_fault};
+use crate::model::replica::volume_name_fault;
 use crate::model::volume::{Bind, Named, VolumeMount, name_fault};
 
 /// Parses the top-level `volumes`, and maps each name in the file to its namespace-wide name.
@@ -26,13 +28,17 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
                 None => continue,
             },
         };
-        let named = named(reader, &key, &path, &mut level);
+        let mut named = checked_name(reader, &key, &path, &mut level, volume_name_fault);
         if let Some(entry) = level.remove("driver_opts")
             && let Some(backing) = mount_options::backing(reader, entry.value, &join(&path, "driver_opts"))
         {
             reader.backings.insert(key.clone(), backing);
         }
-        if let Some(fault) = name_fault(&key) {
+        if let Some(entry) = level.remove("x-rialto") {
+            named = named.map(|named| replicas::of_volume(reader, entry.value, &key, &join(&path, "x-rialto"), named));
+        }
+        let too_long = || named.as_ref().and_then(|named| volume_name_fault(named.name()));
+        if let Some(fault) = name_fault(&key).or_else(too_long) {
             reader.error(at, &path, fault);
         } else if let Some(named) = named {
             volumes.insert(key, named);
@@ -41,8 +47,19 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
     volumes
 }
 
-/// Parses `external` and `name` of a volume, config or secret.
+/// Parses `external` and `name` of a config or secret.
 pub fn named(reader: &mut Reader, key: &str, path: &str, level: &mut BTreeMap<&'static str, Entry>) -> Option<Named> {
+    checked_name(reader, key, path, level, name_fault)
+}
+
+/// Parses `external` and `name`. `fault` validates the name.
+fn checked_name(
+    reader: &mut Reader,
+    key: &str,
+    path: &str,
+    level: &mut BTreeMap<&'static str, Entry>,
+    fault: fn(&str) -> Option<String>,
+) -> Option<Named> {
     // The legacy syntax is `external: {name: films}`.
     let (external, inner) = match level.remove("external") {
         Some(Entry { value, .. }) if matches!(value.value, Value::Map(_)) => {
@@ -54,7 +71,7 @@ pub fn named(reader: &mut Reader, key: &str, path: &str, level: &mut BTreeMap<&'
     };
     let own = match level.remove("name").or(inner) {
         Some(entry) => {
-            let read = |text: &str| name_fault(text).map_or_else(|| Ok(text.to_string()), Err);
+            let read = |text: &str| fault(text).map_or_else(|| Ok(text.to_string()), Err);
             Some(reader.value(&entry.value, &join(path, "name"), read)?)
         }
         None => None,

@@ -116,6 +116,8 @@ fn normalize(template: &ServiceSpec, gang: bool) -> Result<Arc<ServiceSpec>, Ref
         ("global mode", template.mode == Mode::Global),
         ("a strict singleton", template.guard().is_some()),
         ("retries", template.batch.retries.is_some()),
+        ("a volume per replica", template.container.mounts.has_per_replica()),
+        ("stable addresses", template.container.network.stable_address),
         ("an ingress port", template.ingress().next().is_some()),
     ];
     if let Some((feature, _)) = unsupported.into_iter().find(|(_, is_used)| *is_used) {

@@ -120,6 +120,9 @@ pub struct ServiceSpec {
     /// Gang scheduling: either all tasks start together or none starts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub gang: bool,
+    /// Whether a new replica starts only when the one before it is healthy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ordered: bool,
     /// Container options.
     #[serde(default, skip_serializing_if = "Container::is_usual")]
     pub container: Container,
@@ -269,6 +272,7 @@ impl ServiceSpec {
             placement: Placement::default(),
             priority: 0,
             gang: false,
+            ordered: false,
             address: None,
             membership: Membership { private: self.membership.private.clone(), ..Membership::default() },
             drain_ms: None,
@@ -357,7 +361,7 @@ impl ServiceSpec {
                 return Some((field, "the duration cannot exceed 30 days".into()));
             }
         }
-        self.kind_fault().or_else(|| self.placement.fault())
+        self.kind_fault().or_else(|| self.replica_fault()).or_else(|| self.placement.fault())
     }
 
     /// Validates the batch, schedule and rollout options. Returns the invalid field and an error message.

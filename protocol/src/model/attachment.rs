@@ -71,6 +71,9 @@ pub struct NetworkOptions {
     /// Whether all networks of the service are internal, so that its tasks cannot connect to the outside.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub internal: bool,
+    /// Whether each replica has a virtual address that stays the same when its task is replaced.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stable_address: bool,
     /// The host name. It may contain `{{.Service.Name}}`, `{{.Task.Slot}}` and `{{.Node.Hostname}}`. Default:
     /// `SERVICE-SLOT`.
     #[serde(skip_serializing_if = "Option::is_none")]

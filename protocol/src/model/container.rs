@@ -178,6 +178,10 @@ pub struct Container {
     /// Volumes, bind mounts, configs and secrets.
     #[serde(skip_serializing_if = "Mounts::is_none")]
     pub mounts: Mounts,
+    /// Whether `{{.Service.Name}}`, `{{.Task.Slot}}` and `{{.Node.Hostname}}` are filled in for each task, in the
+    /// service's variables and in the host paths, devices and subpaths of its mounts.
+    #[serde(skip_serializing_if = "is_default")]
+    pub templates: bool,
     /// Overrides for the image's health check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthCheck>,

@@ -8,6 +8,7 @@
 //! - Tenancy: [`namespace`], [`policy`], [`access`] and [`pool`].
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
 //! - Networks of a service: [`attachment`]. The rules for names: [`names`].
+//! - The volumes, names and addresses of single replicas: `replica` and `template`.
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -39,6 +40,7 @@ pub mod policy;
 pub mod pool;
 pub mod ports;
 pub mod rank;
+pub(crate) mod replica;
 pub mod resources;
 pub mod rollout;
 pub mod schedule;
@@ -46,6 +48,7 @@ pub mod secret;
 pub mod shipped;
 pub mod singleton;
 pub mod task;
+pub(crate) mod template;
 pub mod tls;
 pub mod token;
 pub mod volume;

@@ -1,5 +1,6 @@
 //! The rules for the names of apps, services, networks and hosts.
 
+use super::template::{fill, sample};
 use crate::base::ids::TaskId;
 
 /// The maximum length of one label of a DNS name, in bytes.
@@ -34,14 +35,13 @@ pub fn is_host_name(name: &str) -> bool {
 
 /// Whether `template` is a valid `hostname`, once its placeholders are filled in.
 pub fn is_host_name_template(template: &str) -> bool {
-    let task = TaskId { service: "a".into(), slot: "1".into(), ..TaskId::default() };
-    template.len() <= NAME_BYTES_MAX
-        && fill(template, &task, "m").is_some_and(|name| name.len() <= HOST_NAME_BYTES_MAX && is_host_name(&name))
+    let name = sample(template);
+    template.len() <= NAME_BYTES_MAX && name.len() <= HOST_NAME_BYTES_MAX && is_host_name(&name)
 }
 
 /// The host name of a task on `machine`: the service's `hostname`, or else `SERVICE-SLOT`.
 pub fn host_name(template: Option<&str>, task: &TaskId, machine: &str) -> String {
-    match template.and_then(|template| fill(template, task, machine)) {
+    match template.map(|template| fill(template, task, machine)) {
         Some(name) => name.chars().take(HOST_NAME_BYTES_MAX).collect(),
         None => {
             // A long service name is shortened first, so that the tasks' names stay distinct.
@@ -50,23 +50,6 @@ pub fn host_name(template: Option<&str>, task: &TaskId, machine: &str) -> String
             whole.map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).take(LABEL_BYTES_MAX).collect()
         }
     }
-}
-
-/// Fills in Swarm's placeholders. Returns `None` for an unknown one.
-fn fill(template: &str, task: &TaskId, machine: &str) -> Option<String> {
-    let mut parts = template.split("{{");
-    let mut name = parts.next()?.to_string();
-    for part in parts {
-        let (placeholder, rest) = part.split_once("}}")?;
-        match placeholder.trim() {
-            ".Service.Name" => name.extend([task.app.name.as_str(), "_", task.service.as_str()]),
-            ".Task.Slot" => name.push_str(&task.slot),
-            ".Node.Hostname" => name.push_str(machine),
-            _ => return None,
-        }
-        name.push_str(rest);
-    }
-    Some(name)
 }
 
 fn is_label(label: &str) -> bool {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::container::{OPTIONS_MAX, VALUE_BYTES_MAX, path_fault};
 use super::filesystem::{Filesystem, is_tmpfs_option, subpath_fault};
 use super::namespace::{qualify, stored_fault};
+use super::replica::volume_name_fault;
 use super::shipped::ShippedMount;
 use crate::base::ids::{AppId, PeerId, VolumeId};
 
@@ -83,7 +84,8 @@ impl Named {
         matches!(self, Named::Shared { external: true, .. })
     }
 
-    fn name(&self) -> &str {
+    /// The name without its app.
+    pub(crate) fn name(&self) -> &str {
         match self {
             Named::Own(name) | Named::Shared { name, .. } => name,
         }
@@ -95,7 +97,8 @@ impl Named {
 pub struct VolumeMount {
     /// The absolute path in the container.
     pub path: String,
-    /// `None` for an anonymous volume, which is removed with the task.
+    /// `None` for an anonymous volume, which is removed with the task. With `{{.Task.Slot}}` in the name, each replica
+    /// has its own volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<Named>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -157,10 +160,10 @@ impl Mounts {
         *self == Mounts::default()
     }
 
-    /// The stored names of the named volumes, each with whether it must already exist.
+    /// The stored names of the volumes that all tasks of the service share, each with whether it must already exist.
     pub fn names<'a>(&'a self, app: &'a AppId) -> impl Iterator<Item = (String, bool)> + 'a {
         let named = self.volumes.iter().filter_map(|volume| volume.name.as_ref());
-        named.map(|name| (name.stored(app), name.is_external()))
+        named.filter(|name| !name.is_template()).map(|name| (name.stored(app), name.is_external()))
     }
 
     /// Whether any volume is named.
@@ -212,7 +215,7 @@ impl Mounts {
             return fault("volumes", "cannot mount over the container's root directory".into());
         }
         for name in self.volumes.iter().filter_map(|volume| volume.name.as_ref()) {
-            if let Some(message) = name_fault(name.name()) {
+            if let Some(message) = volume_name_fault(name.name()) {
                 return fault("volumes", message);
             }
         }

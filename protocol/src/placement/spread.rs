@@ -14,6 +14,8 @@ pub struct SpreadCounts {
     machines: BTreeMap<PeerId, u32>,
     /// Disables spreading.
     packs: bool,
+    /// Whether the count of the machine takes precedence over those of its failure domains.
+    machines_first: bool,
 }
 
 impl SpreadCounts {
@@ -31,6 +33,20 @@ impl SpreadCounts {
             }
         }
         counts
+    }
+
+    /// Like [`SpreadCounts::of`], for replicas with their own volumes. Unless the service has preferences, they spread
+    /// over machines, and then over racks.
+    pub(crate) fn of_replicas<'a>(
+        placement: &Placement,
+        has: &BTreeMap<PeerId, u32>,
+        labels: impl Fn(&PeerId) -> Option<&'a BTreeMap<String, String>>,
+    ) -> Self {
+        if !placement.spread.is_empty() {
+            return Self::of(placement, has, labels);
+        }
+        let by_rack = Placement { spread: vec!["rack".into()], ..Placement::default() };
+        Self { machines_first: true, ..Self::of(&by_rack, has, labels) }
     }
 
     /// Counts for tasks that are not spread. Adding a task has no effect.
@@ -58,6 +74,7 @@ impl SpreadCounts {
         let mut counts: Vec<u32> =
             self.keys(labels).map(|place| self.places.get(&place).copied().unwrap_or(0)).collect();
         counts.push(self.machines.get(peer).copied().unwrap_or(0));
+        counts.rotate_right(usize::from(self.machines_first));
         counts
     }
 

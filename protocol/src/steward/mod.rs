@@ -8,7 +8,7 @@
 //! - `autoscale`: the size of a service, from its CPU use.
 //! - [`cron`] and [`mod@array`]: schedules and job arrays.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement.
-//! - [`graph`]: dependencies between services.
+//! - [`graph`]: dependencies between services. `ordered`: the order in which replicas start.
 
 pub mod array;
 pub(crate) mod autoscale;
@@ -17,6 +17,7 @@ pub(crate) mod failures;
 mod gang;
 pub mod global;
 pub mod graph;
+pub(crate) mod ordered;
 pub(crate) mod readiness;
 pub mod reconcile;
 pub mod rollout;

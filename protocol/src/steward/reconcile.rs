@@ -8,7 +8,7 @@ use super::readiness::Readiness;
 use super::rollout::{self, RolloutInput, RolloutTimers};
 use super::slot::{Outdated, SlotContext, SlotStatus, did_well, end, has_worked, restore, serves, unwanted, was_up_as};
 use super::surplus::stop_surplus;
-use super::{array, gang};
+use super::{array, gang, ordered};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
@@ -163,7 +163,8 @@ pub(crate) fn reconcile_with(
         outdated.retain(|one| leaving.iter().any(|(_, claim, _)| *claim == one.claim));
     }
     let mut of_own = count;
-    of_own.turns = plan.missing.len().saturating_sub(room(spec, count.live)) as u32;
+    of_own.turns = ordered::withhold(spec, claims, cluster, &mut plan);
+    of_own.turns += plan.missing.len().saturating_sub(room(spec, count.live)) as u32;
     of_own.moving -= of_own.turns;
     let mut others = requested_slots(&work);
     if let Some(schedule) = &spec.schedule {
@@ -208,7 +209,8 @@ struct Count {
     /// Tasks that have a claim.
     live: u32,
     finished: u32,
-    /// Tasks that wait for the parallelism limit. They count as neither desired nor in transition.
+    /// Tasks that wait for the parallelism limit or for an earlier replica. They count as neither desired nor in
+    /// transition.
     turns: u32,
 }
 

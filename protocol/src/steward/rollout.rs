@@ -295,7 +295,9 @@ pub(super) fn step_with(input: RolloutInput<'_>, readiness: &Readiness, prepare:
             let left = canaries.saturating_sub(changed);
             // An array at its parallelism limit cannot start a replacement first.
             let is_full = spec.is_batch() && spec.batch.parallelism > 0;
-            let order = if is_full { Sequence::StopFirst } else { pace.order };
+            // Neither can a replica, whose volume has one writer.
+            let is_exclusive = spec.container.mounts.has_per_replica();
+            let order = if is_full || is_exclusive { Sequence::StopFirst } else { pace.order };
             let is_global = spec.mode == Mode::Global;
             let batch = Batch { parallelism: pace.parallelism, delay_ms, order, left, is_global, readiness };
             if spec.gang {

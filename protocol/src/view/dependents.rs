@@ -95,8 +95,10 @@ impl View<'_> {
     pub fn volume_dependents(&self, id: &VolumeId) -> Dependents {
         let mut volumes = self.brain.index().volumes.iter();
         let found = volumes.find(|(owner, volume)| volume.id == *id && self.brain.volume_counts(owner, volume));
-        match found.and_then(|(_, volume)| self.local_name(&volume.name)) {
-            Some(volume) => self.services_that(|service| service.volumes().any(|name| name == volume)),
+        match found.filter(|(_, volume)| self.local_name(&volume.name).is_some()) {
+            Some((_, volume)) => self.services_that(|one| {
+                self.brain.state().mounts_volume((one.app, one.name, one.spec), one.spec.replicas, &volume.name)
+            }),
             None => Dependents::default(),
         }
     }

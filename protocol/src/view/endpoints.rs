@@ -6,7 +6,7 @@ use super::View;
 use crate::base::ids::{AppId, PeerId};
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
-use crate::model::{ClaimState, PortBinding, PortSpec, ServiceSpec};
+use crate::model::{PortBinding, PortSpec, ServiceSpec};
 
 /// The address and ports of a task that serves requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl View<'_> {
     }
 
     pub(super) fn service_endpoints(&self, app: &AppId, name: &str, spec: &ServiceSpec) -> Endpoints {
-        let tasks = self.answering(app, name).into_iter().filter_map(|entry| self.endpoint(entry)).collect();
+        let tasks = self.answering(app, name).into_iter().filter_map(|entry| self.replica_endpoint(entry, spec)).collect();
         Endpoints { address: spec.address, ports: spec.ports.clone(), tasks }
     }
 
@@ -83,8 +83,8 @@ impl View<'_> {
             .flatten()
     }
 
-    /// The DNS name of an address, without the zone: `1.web.shop` for a running task, `web.shop` for a service, or
-    /// `m1.machine` for a machine. Tasks and services of other namespaces have no name.
+    /// The DNS name of an address, without the zone: `1.web.shop` or `web-1.shop` for a task, `web.shop` for a service,
+    /// or `m1.machine` for a machine. Tasks and services of other namespaces have no name.
     pub fn whose(&self, address: IpAddr) -> Option<String> {
         self.whose_among(address, |app| app.namespace == self.namespace).map(|(name, _)| name)
     }
@@ -100,17 +100,20 @@ impl View<'_> {
                 if let Some((name, _)) = document.spec.services.iter().find(|(_, spec)| spec.address == Some(own)) {
                     return Some((format!("{name}.{}", app.name), Some(app.namespace.as_str())));
                 }
+                let services = document.spec.services.iter();
+                let mut stable = services.flat_map(|(name, spec)| self.stable_addresses(app, name, spec));
+                if let Some((_, entry)) = stable.find(|(address, _)| *address == own) {
+                    return Some((self.reverse_name(entry), Some(app.namespace.as_str())));
+                }
             }
-            let runs = |entry: &&ClaimEntry| {
+            let is_placed = |entry: &&ClaimEntry| {
                 entry.claim.address == Some(own)
                     && is_visible(&entry.claim.task.app)
-                    && entry.claim.state == ClaimState::Running
+                    && !entry.claim.state.has_ended()
                     && self.absence(entry).is_none()
             };
-            if let Some(entry) = self.brain.index().all_claims().find(runs) {
-                let task = entry.claim.task.to_string();
-                let labels: Vec<&str> = task.split('.').rev().collect();
-                return Some((labels.join("."), Some(entry.claim.task.app.namespace.as_str())));
+            if let Some(entry) = self.brain.index().all_claims().find(is_placed) {
+                return Some((self.reverse_name(entry), Some(entry.claim.task.app.namespace.as_str())));
             }
         }
         let at = |peer: &&PeerId| {

@@ -29,6 +29,7 @@ pub mod network_members;
 pub mod network_tenancy;
 mod reach;
 mod rebalance;
+mod replicas;
 mod rights;
 mod roles;
 mod shares;

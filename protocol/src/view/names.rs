@@ -195,12 +195,12 @@ impl View<'_> {
         service: &ServiceSpec,
         entries: impl Iterator<Item = &'e ClaimEntry>,
     ) -> Option<Endpoints> {
-        let tasks: Vec<_> = entries.filter_map(|entry| self.endpoint(entry)).collect();
+        let tasks: Vec<_> = entries.filter_map(|entry| self.replica_endpoint(entry, service)).collect();
         (!tasks.is_empty()).then(|| Endpoints { address: None, ports: service.ports.clone(), tasks })
     }
 
     /// The claims of a slot that hold its names: the live ones, without those that stop while another is starting.
-    fn current<'e>(&self, entries: &'e [ClaimEntry]) -> impl Iterator<Item = &'e ClaimEntry> + use<'e> {
+    pub(super) fn current<'e>(&self, entries: &'e [ClaimEntry]) -> impl Iterator<Item = &'e ClaimEntry> + use<'e> {
         let is_live = |entry: &&ClaimEntry| {
             !entry.claim.state.has_ended() && self.brain.members().state(&entry.owner) <= State::Suspect
         };
@@ -210,7 +210,7 @@ impl View<'_> {
         holders.into_iter()
     }
 
-    fn host_name_of(&self, entry: &ClaimEntry, service: &ServiceSpec) -> String {
+    pub(super) fn host_name_of(&self, entry: &ClaimEntry, service: &ServiceSpec) -> String {
         let template = service.container.host_name_template();
         host_name(template, &entry.claim.task, &self.brain.state().machine_name(&entry.owner))
     }
@@ -238,9 +238,12 @@ impl View<'_> {
         for (name, service) in services.filter(|(_, service)| !service.container.network.is_unattached()) {
             let slots = self.brain.index().slots(app, name).into_iter().flat_map(|slots| slots.values());
             for entry in slots.flat_map(|entries| self.current(entries)).take(HOSTS_MAX.saturating_sub(hosts.len())) {
-                let Some(task) = self.endpoint(entry) else { continue };
+                let Some(task) = self.replica_endpoint(entry, service) else { continue };
                 let name = self.host_name_of(entry, service);
-                let full = service.container.network.domainname.as_ref().map(|domain| format!("{name}.{domain}"));
+                let is_in_zone = service.container.has_replica_name() && entry.claim.address.is_some();
+                let zone = is_in_zone.then(|| format!("{}.rialto.internal", app.name));
+                let domain = service.container.network.domainname.as_ref().or(zone.as_ref());
+                let full = domain.map(|domain| format!("{name}.{domain}"));
                 hosts.extend(full.into_iter().chain([name]).map(|name| (task.address.clone(), name)));
             }
         }

@@ -129,6 +129,7 @@ impl View<'_> {
                     ingress,
                     other_ingress,
                 });
+                net.services.extend(self.replica_nets(app, name, service));
             }
         }
         apps

@@ -19,7 +19,8 @@ impl View<'_> {
         let tasks = tasks.filter(|spec| spec.volumes.values().any(|id| *id == volume.id)).map(|spec| spec.api);
         let services = self.services_within(Reach::Namespace).map(|(document, name)| {
             let service = &document.spec.services[name];
-            service.api.filter(|_| service.container.mounts.names(&document.app).any(|(name, _)| name == volume.name))
+            // Scaling up would give any replica's volume to a task.
+            service.api.filter(|_| self.brain.state().mounts_volume((&document.app, name, service), u32::MAX, &volume.name))
         });
         tasks.chain(services).max().flatten()
     }

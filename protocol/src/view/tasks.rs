@@ -124,7 +124,9 @@ impl View<'_> {
                             None => finished.push(Finished::Outcome(app, name, outcome)),
                         },
                         None if !self.is_finished(document, name, revision, &key.2) => {
-                            live.push(self.pending_row(app, name, &key.2, &reasons));
+                            let own = self.replica_wait(app, name, service, &key.2);
+                            let reasons = if own.is_some() { own.as_slice() } else { reasons.as_slice() };
+                            live.push(self.pending_row(app, name, &key.2, reasons));
                         }
                         None => {}
                     }

@@ -234,6 +234,9 @@ pub struct Award {
     pub stop_when_isolated_ms: Option<u64>,
     #[serde(default)]
     pub network_mode: NetworkMode,
+    /// The service's virtual address, if the stable addresses of its replicas follow it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_address: Option<std::net::Ipv4Addr>,
     #[serde(default)]
     pub drain_ms: u64,
     /// The role of the task's workload identity, if it has one.
@@ -294,6 +297,8 @@ pub enum NackReason {
     Elsewhere,
     /// The tasks to be preempted have changed, and the capacity is no longer available.
     NoRoom,
+    /// Another task of the slot still has its volumes.
+    VolumeInUse,
 }
 
 impl std::fmt::Display for NackReason {
@@ -305,6 +310,7 @@ impl std::fmt::Display for NackReason {
             NackReason::NoAddress => "full: addresses",
             NackReason::Draining => "draining",
             NackReason::Elsewhere => "a volume is on another machine",
+            NackReason::VolumeInUse => "the previous task still uses its volume",
             NackReason::NoRoom => "the capacity is no longer available",
         })
     }

@@ -173,11 +173,7 @@ impl Brain {
             // change is in transit, and the steward will resend the award.
             return self.gossip.request_sync(from);
         }
-        let Some(volumes) = self.own_volumes(&award.app, &award.container) else {
-            self.released(&Release { auction, bid });
-            return self.cx.send(from, nack(NackReason::Elsewhere));
-        };
-        let claims = match self.claims_for(award, &reservation, &volumes) {
+        let claims = match self.volumes_for(from, award).and_then(|all| self.claims_for(award, &reservation, all)) {
             Ok(claims) => claims,
             Err(reason) => {
                 self.released(&Release { auction, bid });
@@ -244,8 +240,9 @@ impl Brain {
         &mut self,
         award: &Award,
         reservation: &Reservation,
-        volumes: &BTreeMap<String, VolumeId>,
+        volumes_by_slot: Vec<BTreeMap<String, VolumeId>>,
     ) -> Result<Vec<(Claim, TaskSpec)>, NackReason> {
+        let mut volumes_by_slot = volumes_by_slot.into_iter();
         let mut claims = Vec::with_capacity(award.slots.len());
         let mut taken = BTreeSet::new();
         if award.slots.len() > self.agent.bidder.addresses_free() as usize {
@@ -263,8 +260,9 @@ impl Brain {
             let live =
                 |id: &&ClaimId| self.agent.bidder.claims.get(id).is_some_and(|mine| !mine.claim.state.has_ended());
             claim.takes_over = reservation.victims.get(copy).into_iter().flatten().filter(live).copied().collect();
-            claim.takes_over.extend(self.obsolete_volume_users(volumes, &award.app));
-            let mut spec = TaskSpec { volumes: volumes.clone(), ..self.spec_for(award, &claim) };
+            let volumes = volumes_by_slot.next().unwrap_or_default();
+            claim.takes_over.extend(self.obsolete_volume_users(&volumes, &award.app));
+            let mut spec = TaskSpec { volumes, ..self.spec_for(award, &claim) };
             if let Some(launch) = award.launches.get(copy) {
                 claim.submission = launch.submission;
                 spec = super::frameworks::with_launch(spec, launch);
@@ -419,7 +417,7 @@ impl Brain {
         }
         // A program opens the ports of a large range on demand, so readiness does not wait for them.
         let tcp = claim.ports.iter().filter(|port| port.protocol == "tcp" && port.following == 0);
-        TaskSpec {
+        let spec = TaskSpec {
             task: claim.task.clone(),
             attempt: claim.attempt,
             image: award.image.clone(),
@@ -442,7 +440,8 @@ impl Brain {
             listens: tcp.map(listens).filter(|port| *port > 0).collect(),
             deadline_ms: award.deadline_ms,
             guard: award.guard,
-        }
+        };
+        self.for_replica(award, spec)
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! - `claims`: bids, and turns awards into durable claims.
 //! - `policy`: applies the policies of namespaces to placement.
+//! - `replicas`: gives each task its own volumes, variables and names, and each volume one writer per slot.
 //! - `start_rate`: limits the rate at which tasks are accepted.
 //! - `offers`: offers freed capacity to pending services in priority order.
 //! - `turns`: divides free capacity among namespaces.
@@ -31,6 +32,7 @@ mod policy;
 mod prepare;
 mod quota;
 mod repair;
+mod replicas;
 mod rights;
 mod shared_network;
 mod start_rate;

@@ -110,6 +110,9 @@ impl Brain {
         if spec.mode == Mode::Global && !self.lacks_own(app, service, spec) {
             return None;
         }
+        if spec.container.mounts.has_per_replica() && !self.may_host_replica(app, service, spec) {
+            return None;
+        }
         if !self.agent.bidder.has_room(&spec.need()) || self.cluster.members().state(&steward) != State::Alive {
             return None;
         }

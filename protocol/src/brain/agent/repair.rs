@@ -21,8 +21,9 @@ impl Brain {
             let id = self.state.index().volumes.holder(&name, |peer| *peer != me)?.1.id;
             Some((name, id))
         };
+        let names = service.container.mounts.task_names(&claim.task, &self.state.machine_name(&me));
         let spec = TaskSpec {
-            volumes: service.container.mounts.names(&claim.task.app).filter_map(volume).collect(),
+            volumes: names.into_iter().filter_map(volume).collect(),
             task: claim.task,
             attempt: claim.attempt,
             address: claim.address,

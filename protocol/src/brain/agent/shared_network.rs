@@ -31,7 +31,8 @@ impl Brain {
             other.container.network.shared_with.is_some() && other.replicas > 0 && spec.network_owner(other) == service
         };
         // The owner's own volumes take precedence. Otherwise a conflict would leave it without any machine.
-        let is_free = || service.container.mounts.names(app).all(|(name, _)| self.holder(&name).is_none());
+        let mounts = &service.container.mounts;
+        let is_free = || !mounts.has_per_replica() && mounts.names(app).all(|(name, _)| self.holder(&name).is_none());
         spec.services.values().filter(is_guest).filter(|_| is_free()).find_map(|guest| {
             let unmet = constraint::unmet(&guest.constraints, &machine.name, &machine.labels);
             let volumes = guest.container.mounts.names(app).filter(|(name, _)| self.holder(name).is_some());

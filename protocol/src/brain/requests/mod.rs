@@ -8,6 +8,7 @@
 //! - `images`: resolves image names to digests.
 //! - `isolation`: keeps the change records of namespaces apart.
 //! - `networks`: keeps newer network settings out of a cluster with older peers.
+//! - `replicas`: checks per-replica volumes, stable addresses, ordered starts and placeholders.
 //! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
 
@@ -16,6 +17,7 @@ mod docker;
 mod images;
 mod isolation;
 mod networks;
+mod replicas;
 mod rollout;
 mod secret_versions;
 mod shipped;
@@ -260,10 +262,12 @@ impl Brain {
             self.require_protocol(PROTOCOL_SAFETY, "selecting GPUs with 'all' or by ID")?;
         }
         self.check_shipped(&app, &spec)?;
+        let spec = self.with_supported_replicas(&app, spec)?;
         let spec = self.with_supported_networks(&app, spec)?;
         let spec = self.with_sizes(&app, spec);
         let spec = self.with_digests(&app, self.with_changed_secrets(&app, self.with_restarts(&app, spec)));
         let spec = self.with_addresses(&app, self.with_times(&app, spec));
+        replicas::check_addresses(&spec)?;
         let (edit, word) = if is_back { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
         self.change(request, change, by, app, &edit, word)
     }
@@ -339,7 +343,7 @@ impl Brain {
                 )));
             }
             let scaled = ServiceSpec { replicas, ..spec.clone() };
-            if let Some((_, fault)) = scaled.guard_fault() {
+            if let Some((_, fault)) = scaled.guard_fault().or_else(|| scaled.replica_fault()) {
                 return Err(RequestError::Invalid(format!("{name}: {fault}")));
             }
         }

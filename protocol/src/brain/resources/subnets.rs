@@ -7,6 +7,7 @@
 //! and restarts any tasks that it has started.
 
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
 use super::ResourceState;
 use crate::base::ids::{AppId, ClaimId};
@@ -78,13 +79,14 @@ impl Brain {
         lost.into_iter().for_each(|claim| self.stop_claim(claim, StopReason::Readdressed));
     }
 
-    /// Assigns a virtual address to each service. A service keeps the address that it already has.
+    /// Assigns a virtual address to each service. A service keeps the address that it already has, unless the stable
+    /// addresses of its replicas do not fit after it.
     pub(in crate::brain) fn with_addresses(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
         let own = self.state.index().machines.get(&self.cx.me());
         let range = own.filter(|own| own.executor == Executor::Container).and_then(|own| own.network);
         let before = self.state.documents().get(app).map(|document| document.spec.clone());
         let single_run = spec.single_run;
-        let mut given: Vec<Ipv4Addr> = Vec::new();
+        let mut given: Vec<RangeInclusive<u32>> = Vec::new();
         for (name, service) in &mut spec.services {
             service.address = None;
             let Some(TaskNetwork { range, .. }) = range else { continue };
@@ -94,18 +96,29 @@ impl Brain {
             let held = before.as_ref().and_then(|before| before.services.get(name)?.address);
             let key = format!("{}/{}/{name}", app.namespace, app.name);
             let begin = number("rialto service 1", key.as_bytes());
-            let probes = (0..PROBES_MAX).map(|n| range.service(begin.wrapping_add(n)));
+            let step = service.addresses_from(Ipv4Addr::UNSPECIFIED).count() as u64;
+            let probes = (0..PROBES_MAX).map(|n| range.service(begin.wrapping_add(n * step)));
             let mut wanted = held.filter(|held| range.is_service(*held)).into_iter().chain(probes);
-            service.address = wanted.find(|address| !given.contains(address) && !self.is_given(app, *address));
-            given.extend(service.address);
+            let address = wanted.find(|address| {
+                let block = service.addresses_from(*address);
+                range.is_service(Ipv4Addr::from_bits(*block.end()))
+                    && !given.iter().any(|other| overlap(other, &block))
+                    && !self.is_given(app, name, &block)
+            });
+            service.address = address;
+            given.extend(address.map(|address| service.addresses_from(address)));
         }
         spec
     }
 
-    /// Whether a service of another app has this virtual address.
-    fn is_given(&self, app: &AppId, address: Ipv4Addr) -> bool {
-        let others = self.state.documents().iter().filter(|(other, document)| *other != app && !document.deleted);
-        others.flat_map(|(_, document)| document.spec.services.values()).any(|one| one.address == Some(address))
+    /// Whether any other service, or one of its replicas, has one of these virtual addresses.
+    fn is_given(&self, app: &AppId, service: &str, block: &RangeInclusive<u32>) -> bool {
+        self.state.documents().iter().filter(|(_, document)| !document.deleted).any(|(other, document)| {
+            document.spec.services.iter().any(|(name, one)| {
+                one.address.is_some_and(|address| overlap(&one.addresses_from(address), block))
+                    && (other != app || name != service)
+            })
+        })
     }
 
     /// Describes a conflict over a published port, either within the app or with another app.
@@ -222,6 +235,10 @@ const PROBES_MAX: u64 = 4_096;
 /// A service's fixed host ports, each with whether it is published on every machine.
 fn ports(service: &crate::model::ServiceSpec) -> impl Iterator<Item = (HostPorts, bool)> {
     service.ports.iter().filter_map(move |port| Some((port.host_ports()?, !service.takes(port))))
+}
+
+fn overlap(one: &RangeInclusive<u32>, other: &RangeInclusive<u32>) -> bool {
+    one.start() <= other.end() && other.start() <= one.end()
 }
 
 /// A stable hash of `bytes` under a context string.

@@ -18,7 +18,7 @@ use crate::membership::State;
 use crate::model::app::NAMESPACE;
 use crate::model::namespace::{cli_for, qualify, unqualify};
 use crate::model::volume::{Released, whole_name_fault};
-use crate::model::{AppSpec, Claim, Container, ServiceSpec, Volume, pool};
+use crate::model::{AppSpec, Claim, ServiceSpec, Volume, pool};
 use crate::wire::StopReason;
 use crate::wire::market::{DeclineReason, Slot};
 
@@ -92,7 +92,8 @@ impl Brain {
         let current = |service: &&ServiceSpec| service.revision() == claim.revision;
         let service = service.filter(|service| service.container.mounts.has_named()).filter(current);
         service.is_some_and(|service| {
-            let mut names = service.container.mounts.names(&claim.task.app);
+            let mounts = &service.container.mounts;
+            let mut names = mounts.names(&claim.task.app).chain(mounts.replica_names(&claim.task, None));
             names.any(|(name, _)| self.holder(&name).is_some_and(|(holder, _)| holder != *owner))
         })
     }
@@ -157,20 +158,11 @@ impl Brain {
         since.saturating_add(all_ms).saturating_sub(now)
     }
 
-    /// The volumes for a container on this machine, created if necessary. `None` if they are on another machine or
-    /// cannot be created.
-    pub(in crate::brain) fn own_volumes(
-        &mut self,
-        app: &AppId,
-        container: &Container,
-    ) -> Option<BTreeMap<String, VolumeId>> {
+    /// This machine's volumes with these stored names, created if necessary. `None` if one cannot be created.
+    pub(in crate::brain) fn own_volumes(&mut self, names: Vec<(String, bool)>) -> Option<BTreeMap<String, VolumeId>> {
         let me = self.cx.me();
-        if self.astray(&me, container.mounts.names(app)).is_some() {
-            return None;
-        }
-        let names: Vec<String> = container.mounts.names(app).map(|(name, _)| name).collect();
         let mut volumes = BTreeMap::new();
-        for name in names {
+        for (name, _) in names {
             let id = match self.state.index().volumes.holder(&name, |peer| *peer != me) {
                 Some((_, held)) => held.id,
                 None => self.make_volume(&name)?.id,

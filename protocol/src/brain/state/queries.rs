@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::State;
-use crate::base::ids::{AppId, ChangeId, KeyId, PeerId};
+use crate::base::ids::{AppId, ChangeId, KeyId, PeerId, TaskId};
 use crate::ledger::floor::ProtocolFloor;
 use crate::ledger::index::Slots;
 use crate::ledger::record::{Kind, RecordKey, Stored};
 use crate::model::rollout::Progress;
+use crate::model::{Mode, ServiceSpec};
+use crate::steward::array;
 
 /// The maximum number of machines that one message names.
 const NAMES_MAX: usize = 10;
@@ -129,12 +131,41 @@ impl State {
         let mut found = Vec::new();
         for (app, document) in self.documents.iter().filter(|(_, document)| !document.deleted) {
             for (service, spec) in document.spec.services.iter().filter(|(_, spec)| spec.replicas > 0) {
-                if spec.container.mounts.names(app).any(|(used, _)| used == name) {
+                if self.mounts_volume((app, service, spec), spec.replicas, name) {
                     found.push(format!("{}/{service}", app.name));
                 }
             }
         }
         found
+    }
+
+    /// Whether a service mounts the volume with this stored name when it has `replicas` replicas.
+    pub(crate) fn mounts_volume(
+        &self,
+        (app, service, spec): (&AppId, &str, &ServiceSpec),
+        replicas: u32,
+        volume: &str,
+    ) -> bool {
+        let mounts = &spec.container.mounts;
+        if !mounts.has_per_replica() {
+            return mounts.names(app).any(|(name, _)| name == volume);
+        }
+        let holder = self.index.volumes.holder(volume, |peer| self.index.departed.contains_key(peer));
+        let machine = holder.map(|(peer, _)| self.machine_name(&peer)).unwrap_or_default();
+        // A slot is a part of its volume's name, so the numbers in that name are the only ones to try.
+        let slots: BTreeSet<String> = match spec.mode {
+            Mode::Global => [machine.clone()].into(),
+            Mode::Replicated => {
+                let runs = volume.split(|c: char| !c.is_ascii_digit());
+                let tails = runs.flat_map(|run| (0..run.len()).map(move |start| &run[start..]));
+                let parts = tails.flat_map(|tail| (1..=tail.len()).map(move |end| &tail[..end]));
+                parts.chain(["1"]).filter(|slot| array::is_own(slot, replicas)).map(Into::into).collect()
+            }
+        };
+        slots.into_iter().any(|slot| {
+            let task = TaskId { app: app.clone(), service: service.into(), slot };
+            mounts.task_names(&task, &machine).iter().any(|(name, _)| name == volume)
+        })
     }
 
     pub(in crate::brain) fn is_switched_off(&self, peer: &PeerId) -> bool {

@@ -121,12 +121,18 @@ impl Brain {
         app: &AppId,
         name: &str,
         service: &ServiceSpec,
-        slots: Vec<Slot>,
+        mut slots: Vec<Slot>,
         together: bool,
         alone: bool,
     ) {
         if service.mode == Mode::Global {
             return self.ask_each(app, name, service, slots);
+        }
+        if service.container.mounts.has_per_replica() {
+            slots = self.ask_homes(app, name, service, slots);
+            if slots.is_empty() {
+                return;
+            }
         }
         let need = service.need();
         let mix = self.state.refresh_mix();
@@ -270,7 +276,9 @@ impl Brain {
         spec: &ServiceSpec,
         count: u32,
     ) -> Solicit {
-        let wall = self.majority_now().wall;
+        let (wall, mounts) = (self.majority_now().wall, &spec.container.mounts);
+        // A template stands for a volume that the winner creates.
+        let new_volumes = mounts.templates().map(|template| (template.stored(app), false));
         Solicit {
             auction,
             app: app.clone(),
@@ -284,7 +292,7 @@ impl Brain {
             constraints: spec.constraints.clone(),
             max_per_machine: spec.placement.max_per_machine,
             apart_from: self.apart_from(app, name, spec),
-            volumes: spec.container.mounts.names(app).collect(),
+            volumes: mounts.names(app).chain(new_volumes).collect(),
             ports: spec.ingress().map(|(port, ..)| port).collect(),
             gpus: spec.container.gpus.clone(),
             gang: false,
@@ -355,6 +363,10 @@ impl Brain {
         let packs = spec.is_batch() && spec.placement.spread.is_empty() && Demand::of(&spec.need()).wants_gpus();
         let mut crowd = match packs {
             true => SpreadCounts::packed(),
+            false if spec.container.mounts.has_per_replica() => {
+                let has = self.with_homes((app, name, spec), has);
+                SpreadCounts::of_replicas(&spec.placement, &has, |peer| self.labels(peer))
+            }
             false => SpreadCounts::of(&spec.placement, has, |peer| self.labels(peer)),
         };
         for entry in self.state.index().slots(app, name).into_iter().flat_map(|slots| slots.values()).flatten() {
@@ -393,7 +405,7 @@ impl Brain {
             self.steward.auctions.iter().filter(|(_, auction)| auction.deadline_ms <= now).map(|(id, _)| *id).collect();
         for id in due {
             let Some(mut auction) = self.steward.auctions.remove(&id) else { continue };
-            if self.awaits_preferred(&auction) {
+            if self.awaits_preferred(&auction) || self.awaits_every_bid(&auction) {
                 auction.deadline_ms = auction.round_ms + BIDS_MS;
                 self.steward.auctions.insert(id, auction);
                 continue;
@@ -419,7 +431,7 @@ impl Brain {
         }
         self.note_refusals(&auction);
         let allowed = self.awardable(&auction);
-        let Auction { app, service, revision, former, slots, bids, declines, solicit, moves, .. } = auction;
+        let Auction { app, service, revision, former, slots, asked, bids, declines, solicit, moves, .. } = auction;
         let wanted = self.state.documents().get(&app).filter(|doc| !doc.deleted).map(|doc| doc.spec.clone());
         let now = wanted.as_ref().and_then(|spec| spec.services.get(&service));
         let spec = now.and_then(|now| former.as_deref().or(Some(now).filter(|now| now.revision() == revision)));
@@ -433,6 +445,9 @@ impl Brain {
             None => BTreeMap::new(),
         };
         awards.retain(|peer, _| counts(&bids[peer]));
+        if let Some(spec) = spec {
+            self.defer_shared_homes((&app, &service, spec), (&asked, &bids), &mut awards);
+        }
         // A gang gets all its slots or none. A partial placement would hold capacity that another gang may need.
         if solicit.gang && awards.values().map(|(_, slots)| slots.len()).sum::<usize>() < slots.len() {
             awards.clear();
@@ -515,8 +530,9 @@ impl Brain {
         // Whatever happens to this offer, capacity is free again. A gang backs off, because the capacity may be too
         // little and a retry solicits every machine.
         waiting.again_ms = if service_spec.gang { waiting.soon(now) } else { now };
-        // A global service also solicits each machine separately.
-        if service_spec.gang || service_spec.mode == Mode::Global || service_spec.revision() != revision {
+        // A global service also solicits each machine separately, and so do replicas with their own volumes.
+        let is_pinned = service_spec.mode == Mode::Global || service_spec.container.mounts.has_per_replica();
+        if service_spec.gang || is_pinned || service_spec.revision() != revision {
             self.cx.send(from, release);
         } else if let Some(id) = self.steward.auction_of(&app, &service, revision) {
             // An auction is open, so count the offer as a bid. Releasing it would give the capacity to lower-ranked

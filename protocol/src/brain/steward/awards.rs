@@ -85,6 +85,7 @@ impl Brain {
             gang: false,
             stop_when_isolated_ms: spec.stop_when_isolated_ms,
             network_mode: spec.network_mode,
+            service_address: spec.address.filter(|_| spec.container.network.stable_address),
             drain_ms: spec.drain_ms(),
             count: spec.run_size(),
             api: spec.api,

@@ -5,6 +5,7 @@
 //! A migration exists only in the steward's memory. While it does, two claims for the task are expected, and the older
 //! one gives way. If the steward dies or abandons the migration, the older claim stays, as with any duplicate.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Steward;
@@ -132,6 +133,18 @@ impl Brain {
     /// Solicits each machine for its own slot of a global service.
     pub(super) fn ask_each(&mut self, app: &AppId, name: &str, service: &ServiceSpec, slots: Vec<Slot>) {
         let machines = self.machine_slots(app, name, service);
+        self.ask_machines(app, name, service, slots, &machines);
+    }
+
+    /// Solicits one machine for each slot.
+    pub(super) fn ask_machines(
+        &mut self,
+        app: &AppId,
+        name: &str,
+        service: &ServiceSpec,
+        slots: Vec<Slot>,
+        machines: &BTreeMap<String, PeerId>,
+    ) {
         let targets = slots.iter().filter_map(|slot| machines.get(&slot.slot)).copied();
         let mut preemptions = self.preemptions_on((app, name, service), targets, None);
         if let Some(hold) = self.quota_hold((app, name, service), None, 1).filter(|_| preemptions.is_empty()) {
@@ -156,7 +169,7 @@ impl Brain {
         purpose: Purpose,
     ) {
         let id = self.steward.next_auction(&mut self.cx);
-        let asked = self.solicit_for(id, app, name, service, 1);
+        let asked = self.solicit_for_slot(id, (app, name, service), &slot.slot, &to);
         let (solicit, moves) = match purpose {
             Purpose::Place(victims) => (Arc::new(Solicit { victims, ..asked }), false),
             Purpose::Move => (Arc::new(Solicit { priority: i32::MIN, ..asked }), true),

@@ -7,6 +7,7 @@
 //! - `awards`: sends awards and tracks them until their claims arrive.
 //! - `quota`: keeps a namespace within its limit, and plans preemptions for its guarantee and fair share.
 //! - `prepare`: has a machine prepare a replacement before the old task is stopped.
+//! - `replicas`: places the replicas that have their own volumes.
 //! - `penalties`: the machines that a slot prefers or avoids.
 //! - `unhealthy`: replaces unhealthy tasks.
 //! - `autoscale`: resizes services by their CPU use.
@@ -29,6 +30,7 @@ mod penalties;
 mod plan;
 mod prepare;
 mod quota;
+mod replicas;
 mod status;
 mod timers;
 mod unhealthy;

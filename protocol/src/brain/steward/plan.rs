@@ -80,9 +80,8 @@ impl Brain {
         let service_state = self.steward.stewarded.get(app).and_then(|stewarded| stewarded.service_states.get(name));
         let cursor = document.cursors.get(name).copied().unwrap_or(0);
         let planted = self.inject_rollout_bug(service);
-        let service = planted.as_ref().unwrap_or(service);
         let work = Work {
-            spec: service,
+            spec: planted.as_ref().unwrap_or(service),
             revision,
             outcomes,
             runs: document.runs.get(name),
@@ -99,13 +98,19 @@ impl Brain {
             watch: service_state.map(|service_state| service_state.watch).unwrap_or_default(),
         };
         let now = if service.schedule.is_some() { self.majority_now() } else { self.cx.now() };
-        reconcile_with(now, Some(work), claims, self, &self.readiness(app, name, revision))
+        let mut plan = reconcile_with(now, Some(work), claims, self, &self.readiness(app, name, revision));
+        self.withhold_for_volumes((app, name, service), &mut plan);
+        plan
     }
 
     /// Injected bugs: overrides a service's rollout settings.
     fn inject_rollout_bug(&self, service: &ServiceSpec) -> Option<ServiceSpec> {
         let (at_once, holds) = (self.cx.has(InjectedBug::RollAllAtOnce), self.cx.has(InjectedBug::HoldChanges));
-        let mut planted = (at_once || holds).then(|| service.clone())?;
+        let overlaps = self.cx.has(InjectedBug::OverlapWriters);
+        let mut planted = (at_once || holds || overlaps).then(|| service.clone())?;
+        if overlaps {
+            planted.container.mounts.volumes.clear();
+        }
         if at_once {
             planted.rollout.update = Some(Pace { parallelism: 0, ..Pace::unsaid() });
         }

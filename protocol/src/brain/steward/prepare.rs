@@ -321,7 +321,7 @@ impl Brain {
             },
         };
         one.target = Some(Target { unanswered_ms: target.unanswered_ms.or(Some(now)), ..target });
-        let solicit = self.solicit_for(target.request, app, name, service, 1);
+        let solicit = self.solicit_for_slot(target.request, (app, name, service), &one.slot.slot, &target.machine);
         let award = self.award(target.request, Default::default(), app, name, service, vec![one.slot.clone()]);
         let outgoing = outgoing.remove(&target.machine).unwrap_or_default();
         let prepare = Prepare { replaces: one.replaces, solicit, award, outgoing };

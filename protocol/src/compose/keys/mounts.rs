@@ -8,11 +8,22 @@ pub const VOLUME: Level = Level {
     path: "volumes.NAME",
     keys: &[
         supported("external", Either(&[Switch, Map(&VOLUME_EXTERNAL)]), "`true`: the volume must exist already"),
-        supported("name", Text, "a namespace-wide name; apps that use the same name share it"),
+        supported(
+            "name",
+            Text,
+            "a namespace-wide name; apps that use the same name share it; `{{.Task.Slot}}` gives each replica its own",
+        ),
+        supported("x-rialto", Map(&VOLUME_EXTENSION), "see [Stateful systems](stateful.md)"),
         only("driver", &["local"], "volumes are local to a machine"),
         supported("driver_opts", Map(&DRIVER_OPTIONS), "a host path or a file system instead of a managed volume"),
         ignored("labels", Dict, "labels are not used"),
     ],
+};
+
+pub const VOLUME_EXTENSION: Level = Level {
+    name: "x-rialto of a volume",
+    path: "volumes.NAME.x-rialto",
+    keys: &[supported("per_replica", Switch, "each replica has its own volume, named `NAME-SLOT`")],
 };
 
 pub const DRIVER_OPTIONS: Level = Level {

@@ -59,8 +59,9 @@ impl View<'_> {
             told.waiting += 1;
             placeless += u32::from(live.is_none() && !attempts.plan.waits.contains_key(&slot));
             if told.tasks.len() < TASKS_MAX {
-                let why = match (&volume, live) {
-                    (Some(volume), None) => volume.clone(),
+                let volume = volume.clone().or_else(|| self.waits_for_own_volume(app, service, spec, &slot));
+                let why = match (volume, live) {
+                    (Some(volume), None) => volume,
                     _ => self.why(&slot, spec.gang, live, entries, attempts),
                 };
                 told.tasks.push(WaitingTask { task: format!("{}.{service}.{slot}", app.name), why });

@@ -64,7 +64,12 @@ fn listed(all: &[VolumeAt]) -> String {
 impl View<'_> {
     /// The reason why a service's tasks wait for a volume, if they do.
     pub(crate) fn waits_for_volume(&self, app: &AppId, spec: &ServiceSpec) -> Option<String> {
-        for (stored, is_external) in spec.container.mounts.names(app) {
+        self.waits_for_any(app, spec.container.mounts.names(app))
+    }
+
+    /// The reason why a task waits for one of these volumes. Each is a stored name and whether it must already exist.
+    pub(crate) fn waits_for_any(&self, app: &AppId, volumes: impl Iterator<Item = (String, bool)>) -> Option<String> {
+        for (stored, is_external) in volumes {
             let (name, cli) = (unqualify(&stored).1, cli_for(&app.namespace));
             if let Some(reason) = self.in_namespace(&app.namespace).awaited_reason(name) {
                 return Some(reason);
@@ -142,14 +147,23 @@ impl View<'_> {
                 }
             }
         });
-        said.collect()
+        let own = spec.container.mounts.templates().map(|template| {
+            format!("each task has its own volume {}, and runs on that volume's machine", template.of(&app.name))
+        });
+        said.chain(own).collect()
     }
 
     /// Messages about services that wait for volumes.
     pub(crate) fn volume_remarks(&self, reach: Reach) -> Vec<String> {
         const SENTENCES_MAX: usize = 20;
         let said = self.services_within(reach).filter_map(|(document, name)| {
-            let volume = self.waits_for_volume(&document.app, &document.spec.services[name])?;
+            let (app, spec) = (&document.app, &document.spec.services[name]);
+            let of_replica = || {
+                let has_own = spec.container.mounts.has_per_replica();
+                let slots = has_own.then(|| self.brain.shown_slots(app, document, name, spec))?;
+                slots.iter().find_map(|slot| self.waits_for_own_volume(app, name, spec, slot))
+            };
+            let volume = self.waits_for_volume(app, spec).or_else(of_replica)?;
             let waits = self.waiting(document, name).next().is_some();
             let service = || self.titled(&document.app.namespace, format!("{}.{name}", document.app.name));
             waits.then(|| format!("{} is pending: {volume}", service()))

@@ -61,8 +61,10 @@ impl Brain {
         let crowd = self.spread_counts(app, name, service, &has);
 
         let creates_volume = service.container.mounts.names(app).any(|(volume, _)| self.holder(&volume).is_none());
+        let home = self.replica_home((app, name, service), &one.slot.slot);
         let only = match service.mode {
             Mode::Global => self.machine_slots(app, name, service).get(&one.slot.slot).copied(),
+            Mode::Replicated if home.is_some() => home,
             // All tasks follow the first one to its new volume.
             Mode::Replicated if creates_volume => others().find_map(|other| other.target).map(|target| target.machine),
             Mode::Replicated => None,

@@ -1,0 +1,115 @@
+//! Gives each task its own volumes, variables and names, and keeps two tasks of one slot from writing to a volume.
+//!
+//! A volume is on one machine, so that machine alone can enforce the rule, whatever its stewards believe.
+
+use std::collections::BTreeMap;
+
+use crate::base::ids::{PeerId, TaskId, VolumeId};
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::Brain;
+use crate::model::replica::stable_address;
+use crate::model::{Claim, ServiceSpec, TaskSpec, template};
+use crate::wire::PROTOCOL_SAFETY;
+use crate::wire::market::{Award, NackReason};
+
+impl Brain {
+    /// The volumes of each slot of an award, created if necessary. The list is empty if the service has none.
+    pub(super) fn volumes_for(
+        &mut self,
+        steward: PeerId,
+        award: &Award,
+    ) -> Result<Vec<BTreeMap<String, VolumeId>>, NackReason> {
+        let mounts = &award.container.mounts;
+        if !mounts.has_named() {
+            return Ok(Vec::new());
+        }
+        if self.has_other_writer(award) {
+            // An older steward cannot decode the newer reason.
+            let is_known = self.state.supports(&steward, PROTOCOL_SAFETY);
+            return Err(if is_known { NackReason::VolumeInUse } else { NackReason::Elsewhere });
+        }
+        let (me, machine) = (self.cx.me(), self.state.machine_name(&self.cx.me()));
+        let task = |slot: &str| TaskId { app: award.app.clone(), service: award.service.clone(), slot: slot.into() };
+        let names: Vec<_> = award.slots.iter().map(|slot| mounts.task_names(&task(&slot.slot), &machine)).collect();
+        if self.astray(&me, names.iter().flatten().cloned()).is_some() {
+            return Err(NackReason::Elsewhere);
+        }
+        names.into_iter().map(|names| self.own_volumes(names).ok_or(NackReason::Elsewhere)).collect()
+    }
+
+    /// Whether an award writes to a volume while one of its slots still has a task here. Its steward is then behind.
+    /// A task of an earlier generation does not count, because the new claim stops it and waits for its end.
+    fn has_other_writer(&self, award: &Award) -> bool {
+        let writes = award.container.mounts.volumes.iter().any(|volume| volume.name.is_some() && !volume.read_only);
+        if !writes || award.app.is_framework() || self.cx.has(InjectedBug::OverlapWriters) {
+            return false;
+        }
+        let service = self.state.documents().get(&award.app).and_then(|one| one.spec.services.get(&award.service));
+        let starts_first =
+            !award.container.mounts.has_per_replica() && service.is_some_and(ServiceSpec::shares_volumes_in_rollouts);
+        let is_rival = |claim: &Claim| {
+            let TaskId { app, service, slot } = &claim.task;
+            !claim.state.has_ended()
+                && (&app.namespace, &app.name, service) == (&award.app.namespace, &award.app.name, &award.service)
+                && app.generation >= award.app.generation
+                && (!starts_first || claim.revision == award.revision)
+                && award.slots.iter().any(|awarded| awarded.slot == *slot)
+        };
+        self.agent.bidder.claims.values().any(|mine| is_rival(&mine.claim))
+    }
+
+    /// Fills a task's placeholders, and adds its domain and its stable address.
+    pub(super) fn for_replica(&self, award: &Award, mut spec: TaskSpec) -> TaskSpec {
+        let (container, task) = (&award.container, &spec.task);
+        if container.templates || container.mounts.has_per_replica() {
+            let machine = self.state.machine_name(&self.cx.me());
+            spec.container.mounts.fill_volumes(task, &machine);
+            if container.templates {
+                for text in spec.environment.values_mut().chain(spec.container.mounts.sources_mut()) {
+                    *text = template::fill(text, task, &machine);
+                }
+            }
+        }
+        if spec.address.is_none() || spec.network_of.is_some() {
+            return spec;
+        }
+        if container.has_replica_name() {
+            spec.container.network.domainname = Some(format!("{}.rialto.internal", task.app.name));
+        }
+        if let Some(address) = award.service_address.and_then(|service| stable_address(service, &task.slot)) {
+            spec.environment.insert("RIALTO_STABLE_ADDRESS".into(), address.to_string());
+        }
+        spec
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::ClaimId;
+    use crate::brain::test_support::{app, founder};
+    use crate::model::ClaimState;
+    use crate::model::volume::{Named, VolumeMount};
+    use crate::wire::market::Slot;
+
+    #[test]
+    fn a_slot_gets_its_volume_only_after_its_previous_task_has_ended() {
+        for (slot, state, is_accepted) in [
+            ("1", ClaimState::Running, false),
+            ("1", ClaimState::Stopping, false),
+            ("1", ClaimState::Stopped, true),
+            ("2", ClaimState::Running, true),
+        ] {
+            let mut brain = founder();
+            let task = TaskId { app: app("shop"), service: "db".into(), slot: slot.into() };
+            brain.agent.bidder.restore(Claim { id: ClaimId([1; 16]), task, state, ..Claim::default() }, None);
+            let slots = vec![Slot { slot: "1".into(), ..Slot::default() }];
+            let mut award = Award { app: app("shop"), service: "db".into(), slots, ..Award::default() };
+            let name = Some(Named::Own("data-{{.Task.Slot}}".into()));
+            award.container.mounts.volumes =
+                vec![VolumeMount { path: "/data".into(), name, read_only: false, no_copy: false }];
+            let volumes = brain.volumes_for(brain.cx.me(), &award);
+            assert_eq!(volumes.is_ok_and(|all| all[0].contains_key("shop/data-1")), is_accepted, "{slot} {state:?}");
+        }
+    }
+}
