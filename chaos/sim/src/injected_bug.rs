@@ -271,6 +271,12 @@ pub const INJECTED_BUGS: &[(&str, InjectedBug, &str, &str)] = &[
         "guarantees",
         "a new guarantee has no effect",
     ),
+    (
+        "overlap-writers",
+        InjectedBug::Brain(BrainBug::OverlapWriters),
+        "one-writer",
+        "a replica's new task starts while the old one has its volume",
+    ),
 ];
 
 impl InjectedBug {

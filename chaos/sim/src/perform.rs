@@ -285,6 +285,8 @@ impl World {
             let (me, disk) = (self.machines[machine].id, &self.machines[machine].disk);
             let result = self.promises.volumes.made(now_ms, machine, me, disk, &spec);
             self.promises.judge(VOLUMES, now_ms, result);
+            let result = crate::invariants::writers::made(self, machine, claim, &spec);
+            self.promises.judge(crate::invariants::ONE_WRITER, now_ms, result);
             let result = self.promises.strict.made(machine, claim, &spec);
             self.promises.judge(STRICT, now_ms, result);
             let result = self.promises.hard_limits.check(&spec.task.app.namespace, &self.machines);

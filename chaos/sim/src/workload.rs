@@ -2,11 +2,13 @@
 //!
 //! - `app_kinds`: scheduled jobs, rollouts and global services.
 //! - `placement`: priorities, gangs and placement constraints.
+//! - `replicas`: volumes per replica and ordered starts.
 //! - `hardware`: GPUs and other special resources.
 
 mod app_kinds;
 mod hardware;
 mod placement;
+mod replicas;
 
 use std::collections::BTreeMap;
 
@@ -71,6 +73,8 @@ pub struct Workload {
     released_ms: u64,
     /// A separate stream for volumes, or `None` in runs without them.
     volumes: Option<SimRng>,
+    /// A separate stream for the options of replicas, or `None` in runs without volumes.
+    replicas: Option<SimRng>,
     /// A separate stream for strict singletons.
     strict: SimRng,
     /// A separate stream for health checks, or `None` in runs without them.
@@ -110,6 +114,7 @@ impl Workload {
             next_port: 8_000,
             released_ms: 0,
             volumes: Some(volumes).filter(|_| keeps),
+            replicas: keeps.then(|| SimRng::new(seed, "replicas")),
             strict: SimRng::new(seed, "strict"),
             checks: Some(checks).filter(|_| checked),
         }
@@ -257,6 +262,9 @@ impl Workload {
         }
         self.app_kinds.of_services(&mut services);
         self.check(&mut services);
+        if let Some(rng) = &mut self.replicas {
+            scales &= replicas::draw(rng, &mut services[0].1);
+        }
         let cost = services.iter().map(|(_, service)| cost(service)).sum();
         if self.spent() + cost > self.budget {
             return;

@@ -10,7 +10,7 @@
 //! | Singletons (P5) | [`strict`] |
 //! | Hard limits | `hard_limits` |
 //! | Availability (P7) | [`survivors`] |
-//! | Scheduling | [`priority`], [`gangs`], [`graph`], [`cron`], [`volumes`], [`addresses`] |
+//! | Scheduling | [`priority`], [`gangs`], [`graph`], [`cron`], [`volumes`], `writers`, [`addresses`] |
 //! | Rollouts | [`rollout`], [`rollout_ends`] |
 //!
 //! The module `clones` checks [`ONE_IDENTITY`], and `frameworks` checks [`FRAMEWORKS`]. [`history`] records the
@@ -41,6 +41,7 @@ pub mod strict;
 pub mod survivors;
 pub(crate) mod tokens;
 pub mod volumes;
+pub(crate) mod writers;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -100,6 +101,8 @@ pub const TOKENS: &str = "tokens-valid";
 pub const GANGS: &str = "gang-atomic";
 /// A task with a volume runs on the machine that has the volume.
 pub const VOLUMES: &str = "volumes-pinned";
+/// No volume is written by two tasks of its slot.
+pub const ONE_WRITER: &str = "one-writer";
 /// No task starts before its dependencies are met.
 pub const GRAPH: &str = "graph-order";
 /// Every scheduled time runs, and runs only once if there is no fault.

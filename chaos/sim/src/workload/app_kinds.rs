@@ -19,7 +19,7 @@ const APPS_MAX: usize = 3;
 /// The probability that a client action concerns one of these apps.
 const SHARE: f64 = 0.3;
 /// The priority of a global service. It can preempt any other task, so it fits on every machine.
-const EVERYWHERE_PRIORITY: i32 = 60;
+pub(super) const EVERYWHERE_PRIORITY: i32 = 60;
 /// The maximum duration of a batch without faults, in ms.
 const ARRAY_MS_MAX: u64 = 40_000;
 /// The millicores of scheduled and global tasks. They fit wherever one other task is removed.

@@ -25,6 +25,7 @@ mod overload;
 mod quotas;
 mod rebalance;
 mod replacements;
+mod replicas;
 mod rollouts;
 mod schedules;
 mod secrets;
