@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Packs programs from Debian's own packages into OCI archives: real images for whoever has no registry at hand.
 #
-#   examples/images/build.sh DIR [nginx] [redis] [postgres] [debian-python] [spark] [spark-rialto] [dask]
+#   examples/images/build.sh DIR [nginx] [redis] [postgres] [zookeeper] [debian-python] [spark] [spark-rialto] [dask]
 #
 # writes DIR/NAME.tar for each, to be brought in by `rialto image import DIR/NAME.tar`. All stand on one layer, a minimal Debian, which
 # is kept in DIR/layout: another run with more names adds to it. Without names it makes the first three. spark, of 600 MB, is PyPI's
@@ -18,7 +18,7 @@ shift
 names=("$@")
 (($#)) || names=(nginx redis postgres)
 for name in "${names[@]}"; do
-  [[ $name =~ ^(nginx|redis|postgres|debian-python|spark|spark-rialto|dask)$ ]] || { echo "build: no such image: $name" >&2; usage; }
+  [[ $name =~ ^(nginx|redis|postgres|zookeeper|debian-python|spark|spark-rialto|dask)$ ]] || { echo "build: no such image: $name" >&2; usage; }
 done
 ((EUID == 0)) || { echo "build: only root can make a root" >&2; exit 1; }
 for tool in debootstrap umoci skopeo; do
@@ -107,6 +107,17 @@ image() {
       cp "$here/postgres-start" "$root/usr/local/bin/"
       config=(--config.cmd postgres-start --config.user postgres --config.exposedports 5432/tcp --config.stopsignal SIGINT
         --config.volume /var/lib/postgresql/data --config.env PGDATA=/var/lib/postgresql/data)
+      ;;
+    zookeeper)
+      install "$root" openjdk-17-jre-headless libzookeeper-java
+      chroot "$root" useradd zookeeper
+      chroot "$root" install -d -o zookeeper -g zookeeper /data /datalog
+      cp "$here/zookeeper-start" "$root/usr/local/bin/"
+      printf '#!/bin/sh\nexec java org.apache.zookeeper.ZooKeeperMain "$@"\n' >"$root/usr/local/bin/zkCli.sh"
+      chmod 755 "$root/usr/local/bin/zkCli.sh"
+      config=(--config.cmd zookeeper-start --config.user zookeeper --config.exposedports 2181/tcp
+        --config.volume /data --config.volume /datalog --config.env PATH=/usr/local/bin:/usr/bin:/bin
+        --config.env CLASSPATH=/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar)
       ;;
     debian-python)
       install "$root" python3-flask python3-psycopg2 python3-redis gunicorn

@@ -27,6 +27,7 @@ pub fn build(names: &[&str]) -> Option<Vec<PathBuf>> {
     let script = example("images/build.sh");
     let since = |name: &str| match name {
         "postgres" => changed(&example("images/postgres-start")),
+        "zookeeper" => changed(&example("images/zookeeper-start")),
         "spark-rialto" => changed(&example("../sdk/spark")),
         "dask" => changed(&example("../sdk/python")),
         _ => None,

@@ -223,7 +223,8 @@ impl Zone {
             Lookup::Name(name) => {
                 // Raw labels, because a host name may have underscores.
                 if asks(RecordType::PTR)
-                    && let Ok(name) = Name::from_labels(name.split('.').chain(["rialto", "internal"]).map(str::as_bytes))
+                    && let Ok(name) =
+                        Name::from_labels(name.split('.').chain(["rialto", "internal"]).map(str::as_bytes))
                 {
                     answer.answers.push(own(RData::PTR(PTR(name))));
                 }

@@ -22,7 +22,9 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     if let Some(entry) = level.remove("gang") {
         service.gang = reader.value(&entry.value, &join(path, "gang"), container::switch).unwrap_or(false);
     }
-    for (key, flag) in [("ordered", &mut service.ordered), ("stable_address", &mut service.container.network.stable_address)] {
+    for (key, flag) in
+        [("ordered", &mut service.ordered), ("stable_address", &mut service.container.network.stable_address)]
+    {
         if let Some(entry) = level.remove(key) {
             *flag = reader.value(&entry.value, &join(path, key), container::switch).unwrap_or(false);
         }

@@ -79,8 +79,11 @@ impl Mounts {
     /// The stored names of a task's own volumes, each with whether it must already exist. Without `machine`, it omits
     /// the volumes that are named after their machine, and so returns those that tie the task to one.
     pub(crate) fn replica_names(&self, task: &TaskId, machine: Option<&str>) -> Vec<(String, bool)> {
-        let known = self.templates().filter(|name| machine.is_some() || !template::has(name.name(), Placeholder::Machine));
-        known.map(|name| (name.filled(task, machine.unwrap_or_default()).stored(&task.app), name.is_external())).collect()
+        let known =
+            self.templates().filter(|name| machine.is_some() || !template::has(name.name(), Placeholder::Machine));
+        known
+            .map(|name| (name.filled(task, machine.unwrap_or_default()).stored(&task.app), name.is_external()))
+            .collect()
     }
 
     /// The stored names of all named volumes of a task on `machine`, each with whether it must already exist.
@@ -148,7 +151,10 @@ impl ServiceSpec {
             return None;
         }
         if !is_numbered || self.network_mode == NetworkMode::Host || network.is_unattached() {
-            return fault("stable_address", "stable addresses need a replicated service without a schedule or network_mode");
+            return fault(
+                "stable_address",
+                "stable addresses need a replicated service without a schedule or network_mode",
+            );
         }
         let most = self.autoscale.map_or(self.replicas, |policy| policy.max.max(self.replicas));
         let message = format!("a service with stable addresses can have at most {STABLE_REPLICAS_MAX} replicas");

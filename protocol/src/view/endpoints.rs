@@ -44,7 +44,8 @@ impl View<'_> {
     }
 
     pub(super) fn service_endpoints(&self, app: &AppId, name: &str, spec: &ServiceSpec) -> Endpoints {
-        let tasks = self.answering(app, name).into_iter().filter_map(|entry| self.replica_endpoint(entry, spec)).collect();
+        let tasks =
+            self.answering(app, name).into_iter().filter_map(|entry| self.replica_endpoint(entry, spec)).collect();
         Endpoints { address: spec.address, ports: spec.ports.clone(), tasks }
     }
 

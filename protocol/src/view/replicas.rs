@@ -69,7 +69,13 @@ impl View<'_> {
     }
 
     /// The reason why a slot waits for one of its own volumes, if it does.
-    pub(super) fn waits_for_own_volume(&self, app: &AppId, name: &str, spec: &ServiceSpec, slot: &str) -> Option<String> {
+    pub(super) fn waits_for_own_volume(
+        &self,
+        app: &AppId,
+        name: &str,
+        spec: &ServiceSpec,
+        slot: &str,
+    ) -> Option<String> {
         if !spec.container.mounts.has_per_replica() {
             return None;
         }

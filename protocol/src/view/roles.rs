@@ -20,7 +20,9 @@ impl View<'_> {
         let services = self.services_within(Reach::Namespace).map(|(document, name)| {
             let service = &document.spec.services[name];
             // Scaling up would give any replica's volume to a task.
-            service.api.filter(|_| self.brain.state().mounts_volume((&document.app, name, service), u32::MAX, &volume.name))
+            service
+                .api
+                .filter(|_| self.brain.state().mounts_volume((&document.app, name, service), u32::MAX, &volume.name))
         });
         tasks.chain(services).max().flatten()
     }

@@ -31,7 +31,11 @@ fn only_a_service_with_placeholders_is_marked() {
         ("environment: {ID: '{{.Task.ID}}'}", false, 1),
     ] {
         let app = parse(service, "").unwrap();
-        assert_eq!((app.spec.services["db"].container.templates, app.warnings.len()), (is_marked, warnings), "{service}");
+        assert_eq!(
+            (app.spec.services["db"].container.templates, app.warnings.len()),
+            (is_marked, warnings),
+            "{service}"
+        );
     }
 }
 

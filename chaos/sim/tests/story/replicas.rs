@@ -60,7 +60,8 @@ fn replicas_spread_and_find_their_volumes_again() {
         cluster.deploy("shop", vec![("db", version(1))]);
         runs(&mut cluster, 3);
         let first = homes(&cluster);
-        let racks: BTreeSet<&String> = first.values().map(|(at, _)| &cluster.world.machines[*at].labels["rack"]).collect();
+        let racks: BTreeSet<&String> =
+            first.values().map(|(at, _)| &cluster.world.machines[*at].labels["rack"]).collect();
         assert_eq!(racks.len(), 3, "{first:?}");
 
         cluster.deploy("shop", vec![("db", version(2))]);
