@@ -23,7 +23,10 @@ function leave() {
 /** Loads the user of the stored token. */
 async function identify() {
   const query = { namespace: null };
-  const [user, { namespaces }] = await Promise.all([api.get("/v1/whoami", { query }), api.get("/v1/namespaces", { query })]);
+  const [user, { namespaces }] = await Promise.all([
+    api.get("/v1/whoami", { query }),
+    api.get("/v1/namespaces", { query }),
+  ]);
   session.user = user;
   session.namespaces = namespaces.map((/** @type {Api.Namespace} */ namespace) => namespace.name);
 }
@@ -61,7 +64,10 @@ async function render() {
   app.replaceChildren(...shell(root, signal, () => signOut()));
   root.focus();
   scrollTo(0, 0);
-  if (!found) return root.append(empty("This page does not exist", "Check the address.", h("a", { href: href("/") }, "Go to the cluster")));
+  if (!found)
+    return root.append(
+      empty("This page does not exist", "Check the address.", h("a", { href: href("/") }, "Go to the cluster")),
+    );
   try {
     const view = await found.route.load();
     if (!signal.aborted) await view({ root, params: found.params, query, signal });

@@ -20,7 +20,8 @@ export function applyTheme() {
 }
 
 function toggleTheme() {
-  const current = localStorage.getItem(THEME) ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
+  const current =
+    localStorage.getItem(THEME) ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
   localStorage.setItem(THEME, current === "dark" ? "light" : "dark");
   applyTheme();
   dispatchEvent(new Event("rialto:theme"));
@@ -36,7 +37,10 @@ function namespacePicker(signal) {
   const select = h("select", { onchange: () => navigate(href(section?.path ?? "/", { namespace: select.value })) });
   const draw = () => {
     const names = [...new Set([...session.namespaces, session.namespace])];
-    update(select, names.map((name) => h("option", { key: name, selected: name === session.namespace }, name)));
+    update(
+      select,
+      names.map((name) => h("option", { key: name, selected: name === session.namespace }, name)),
+    );
   };
   const follow = async () => {
     await pause(NAMESPACES_EVERY_MS, signal);
@@ -57,10 +61,19 @@ export function shell(main, signal, signOut) {
   const section = `/${currentPath().split("/")[1]}`;
   const links = destinations().map((route, index, all) => [
     route.group && route.group !== all[index - 1]?.group && h("h2", null, route.group),
-    h("a", { href: href(route.path), "aria-current": route.path === section && "page" }, icon(route.icon ?? ""), route.title),
+    h(
+      "a",
+      { href: href(route.path), "aria-current": route.path === section && "page" },
+      icon(route.icon ?? ""),
+      route.title,
+    ),
   ]);
   const toggle = () => menu.setAttribute("aria-expanded", String(sidebar.classList.toggle("open")));
-  const menu = h("button", { class: "button quiet menu", "aria-label": "Menu", "aria-expanded": "false", onclick: toggle }, icon("menu"));
+  const menu = h(
+    "button",
+    { class: "button quiet menu", "aria-label": "Menu", "aria-expanded": "false", onclick: toggle },
+    icon("menu"),
+  );
   const role = can("cluster") ? "cluster administrator" : session.user?.role;
   const sidebar = h(
     "aside",
@@ -82,7 +95,15 @@ export function shell(main, signal, signOut) {
 function showShortcuts() {
   /** @type {Array<[string, string]>} */
   const views = destinations().flatMap((route) => (route.key ? [[`g then ${route.key}`, route.title]] : []));
-  dialog("Keyboard shortcuts", facts([...views, ["/", "Filter or search"], ["Arrow keys", "Move between machines in the picture"], ["?", "This list"]]));
+  dialog(
+    "Keyboard shortcuts",
+    facts([
+      ...views,
+      ["/", "Filter or search"],
+      ["Arrow keys", "Move between machines in the picture"],
+      ["?", "This list"],
+    ]),
+  );
 }
 
 export function startShortcuts() {
@@ -94,7 +115,8 @@ export function startShortcuts() {
     previous = event.key;
     if (route) navigate(href(route.path));
     else if (event.key === "?") showShortcuts();
-    else if (event.key === "/") /** @type {HTMLElement | null} */ (document.querySelector("input[type=search]"))?.focus();
+    else if (event.key === "/")
+      /** @type {HTMLElement | null} */ (document.querySelector("input[type=search]"))?.focus();
     else return;
     event.preventDefault();
   });

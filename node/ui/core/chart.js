@@ -40,7 +40,8 @@ export function chart({ label, series, format, from, to, max = 0 }) {
 
   const shapes = series.map((one) => {
     const runs = unbroken(one.points.filter(([at]) => at >= start));
-    const line = (/** @type {[number, number][]} */ run) => `M${run.map(([at, value]) => `${x(at)} ${y(value)}`).join("L")}h0`;
+    const line = (/** @type {[number, number][]} */ run) =>
+      `M${run.map(([at, value]) => `${x(at)} ${y(value)}`).join("L")}h0`;
     const area = (/** @type {[number, number][]} */ run) => `${line(run)}V100H${x(run[0]?.[0] ?? start)}z`;
     return svg(
       "g",
@@ -57,19 +58,42 @@ export function chart({ label, series, format, from, to, max = 0 }) {
     const plot = /** @type {HTMLElement} */ (event.currentTarget);
     const box = plot.getBoundingClientRect();
     const share = event.type === "pointerleave" ? Infinity : (event.clientX - box.left) / box.width;
-    plot.closest("figure")?.querySelectorAll("figcaption b").forEach((node, index) => {
-      const one = series[index];
-      if (one) node.textContent = valueAt(one, start + share * (end - start));
-    });
+    plot
+      .closest("figure")
+      ?.querySelectorAll("figcaption b")
+      .forEach((node, index) => {
+        const one = series[index];
+        if (one) node.textContent = valueAt(one, start + share * (end - start));
+      });
     plot.closest("figure")?.style.setProperty("--pointer", `${Math.min(share, 1) * 100}%`);
   };
-  const entry = (/** @type {Series} */ one) => h("span", null, h("i", { class: `swatch ${one.style ?? ""}`, style: { color: color(one) } }), one.name, h("b", null, valueAt(one, Infinity)));
+  const entry = (/** @type {Series} */ one) =>
+    h(
+      "span",
+      null,
+      h("i", { class: `swatch ${one.style ?? ""}`, style: { color: color(one) } }),
+      one.name,
+      h("b", null, valueAt(one, Infinity)),
+    );
   return h(
     "figure",
     { class: "chart", "aria-label": label },
-    h("div", { class: "y-axis" }, [top, top / 2].map((value) => h("span", null, format(value))), h("span", null, "0")),
-    h("div", { class: "plot", onpointermove: inspect, onpointerleave: inspect }, svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" }, shapes)),
-    h("div", { class: "x-axis" }, [start, (start + end) / 2, end].map((at) => h("span", null, clock(at, end - start < 600_000)))),
+    h(
+      "div",
+      { class: "y-axis" },
+      [top, top / 2].map((value) => h("span", null, format(value))),
+      h("span", null, "0"),
+    ),
+    h(
+      "div",
+      { class: "plot", onpointermove: inspect, onpointerleave: inspect },
+      svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" }, shapes),
+    ),
+    h(
+      "div",
+      { class: "x-axis" },
+      [start, (start + end) / 2, end].map((at) => h("span", null, clock(at, end - start < 600_000))),
+    ),
     h("figcaption", { class: "legend" }, series.map(entry)),
   );
 }

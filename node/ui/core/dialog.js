@@ -11,7 +11,12 @@ import { button } from "./widgets.js";
 export function field(label, control, help) {
   const isCheck = control instanceof HTMLInputElement && control.type === "checkbox";
   const text = h("span", null, label);
-  return h("div", { class: isCheck ? "field check" : "field" }, h("label", null, isCheck ? [control, text] : [text, control]), help && h("small", null, prose(help)));
+  return h(
+    "div",
+    { class: isCheck ? "field check" : "field" },
+    h("label", null, isCheck ? [control, text] : [text, control]),
+    help && h("small", null, prose(help)),
+  );
 }
 
 /**
@@ -23,7 +28,12 @@ export function field(label, control, help) {
 export function dialog(title, content, { wide } = {}) {
   const close = button("", () => node.close(), { kind: "quiet", small: true, icon: "close", title: "Close" });
   const attributes = { class: wide && "wide", "aria-label": title, onclose: () => node.remove() };
-  const node = h("dialog", attributes, h("header", null, h("h2", null, title), close), h("div", { class: "stack" }, content));
+  const node = h(
+    "dialog",
+    attributes,
+    h("header", null, h("h2", null, title), close),
+    h("div", { class: "stack" }, content),
+  );
   document.body.append(node);
   node.showModal();
   /** @type {HTMLElement | null} */ (node.querySelector("input, select, textarea, footer button"))?.focus();
@@ -59,7 +69,18 @@ export function formDialog({ title, body, confirm, submit, danger, wide }) {
       ok.removeAttribute("aria-busy");
       refresh();
     };
-    const form = h("form", { class: "stack", onsubmit }, body, problem, h("footer", null, button("Cancel", () => node.close()), ok));
+    const form = h(
+      "form",
+      { class: "stack", onsubmit },
+      body,
+      problem,
+      h(
+        "footer",
+        null,
+        button("Cancel", () => node.close()),
+        ok,
+      ),
+    );
     const node = dialog(title, form, { wide });
     node.addEventListener("close", () => resolve(undefined));
   });

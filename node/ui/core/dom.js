@@ -1,7 +1,6 @@
 // Builds and updates DOM nodes. Strings always become text nodes, so no data is ever parsed as markup.
 
-/** @typedef {Node | string | number | false | null | undefined} Leaf */
-/** @typedef {Leaf | ReadonlyArray<Leaf | ReadonlyArray<Leaf | ReadonlyArray<Leaf>>>} Child */
+/** @typedef {Node | string | number | false | null | undefined | Child[]} Child */
 /**
  * Attributes by name. `onclick` and the like take a function, and `style` takes an object of CSS properties.
  * `false`, `null` and `undefined` omit an attribute. `key` identifies an element among its siblings for {@link update}.

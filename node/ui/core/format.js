@@ -57,12 +57,17 @@ export function clock(at, withSeconds = true) {
 
 /** Starts a message of the peer with a capital, unless it may start with a name. @param {string} text */
 export function sentence(text) {
-  return text.replace(/^(the|this|that|an?|no|there|use|ask|cannot|only|run|check|select|send)\b(?= )/, (word) => word.charAt(0).toUpperCase() + word.slice(1));
+  return text.replace(
+    /^(the|this|that|an?|no|there|use|ask|cannot|only|run|check|select|send)\b(?= )/,
+    (word) => word.charAt(0).toUpperCase() + word.slice(1),
+  );
 }
 
 /** "a, b and 3 more". @param {string[]} names */
 export function listed(names, max = 8) {
-  return names.length > max ? `${names.slice(0, max).join(", ")} and ${number(names.length - max)} more` : names.join(", ");
+  return names.length > max
+    ? `${names.slice(0, max).join(", ")} and ${number(names.length - max)} more`
+    : names.join(", ");
 }
 
 /** Orders names so that `m2` precedes `m10`. */

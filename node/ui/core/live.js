@@ -51,7 +51,8 @@ export function live(root, signal, load, render, { everyMs = 1000 } = {}) {
   /** @type {unknown} */
   let failure = null;
   const redraw = () => {
-    const stale = failure instanceof Error && notice("warn", `${failure.message}.`, "This data may be out of date. Retrying…");
+    const stale =
+      failure instanceof Error && notice("warn", `${failure.message}.`, "This data may be out of date. Retrying…");
     if (last) update(root, stale && h("div", { key: "stale" }, stale), render(last.data));
     else update(root, failure ? errorState(failure) : loading());
   };

@@ -29,7 +29,13 @@ export function empty(title, next, ...actions) {
 export function errorState(error) {
   const { message, hint } = describe(error);
   const next = hint ?? "Check the address and the selected namespace. This page retries by itself.";
-  return h("div", { class: "state failed", role: "alert" }, icon("alert"), h("strong", null, prose(message)), h("p", null, prose(next)));
+  return h(
+    "div",
+    { class: "state failed", role: "alert" },
+    icon("alert"),
+    h("strong", null, prose(message)),
+    h("p", null, prose(next)),
+  );
 }
 
 /** An error as a notice, for forms. @param {unknown} error */
@@ -58,7 +64,9 @@ export function notice(tone, title, ...details) {
 export function toast(result) {
   const failed = result instanceof Error;
   const node = failed ? errorNotice(result) : notice("ok", result);
-  node.append(h("button", { class: "button quiet small", "aria-label": "Dismiss", onclick: () => node.remove() }, icon("close")));
+  node.append(
+    h("button", { class: "button quiet small", "aria-label": "Dismiss", onclick: () => node.remove() }, icon("close")),
+  );
   const list = document.getElementById("toasts");
   list?.append(node);
   if (list && list.childElementCount > TOASTS_MAX) list.firstElementChild?.remove();

@@ -71,15 +71,35 @@ export function table({ columns: all, key, empty: whenEmpty, search }) {
   function draw() {
     if (!rows.length) return update(root, placeholder);
     const found = selected();
-    const line = (/** @type {Row} */ row) => h("tr", { key: key(row) }, columns.map((column) => h("td", { class: column.class }, column.cell(row))));
+    const line = (/** @type {Row} */ row) =>
+      h(
+        "tr",
+        { key: key(row) },
+        columns.map((column) => h("td", { class: column.class }, column.cell(row))),
+      );
     const more = () => {
       limit += PAGE_ROWS;
       draw();
     };
     update(
       root,
-      search && h("div", { class: "table-tools" }, filter, h("small", null, `${number(found.length)} of ${number(rows.length)}`)),
-      h("div", { class: "scroll" }, h("table", null, h("thead", null, h("tr", null, columns.map(heading))), h("tbody", null, found.slice(0, limit).map(line)))),
+      search &&
+        h(
+          "div",
+          { class: "table-tools" },
+          filter,
+          h("small", null, `${number(found.length)} of ${number(rows.length)}`),
+        ),
+      h(
+        "div",
+        { class: "scroll" },
+        h(
+          "table",
+          null,
+          h("thead", null, h("tr", null, columns.map(heading))),
+          h("tbody", null, found.slice(0, limit).map(line)),
+        ),
+      ),
       !found.length && empty("Nothing matches", "Change or clear the filter."),
       found.length > limit && h("div", { class: "table-more" }, button("Show more", more, { small: true })),
     );

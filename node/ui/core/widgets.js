@@ -62,7 +62,8 @@ export function link(to, label, query) {
 
 /** Links to the parts of a page. @param {Array<[label: string, url: string, isCurrent: boolean]>} items */
 export function tabs(items) {
-  const tab = (/** @type {(typeof items)[0]} */ [label, url, isCurrent]) => h("a", { href: url, "aria-current": isCurrent && "page" }, label);
+  const tab = (/** @type {(typeof items)[0]} */ [label, url, isCurrent]) =>
+    h("a", { href: url, "aria-current": isCurrent && "page" }, label);
   return h("nav", { class: "tabs", "aria-label": "Sections" }, items.map(tab));
 }
 
@@ -72,7 +73,9 @@ export function tabs(items) {
  * @param {string} label @param {Array<[value: V, label: string]>} options @param {string} current @param {(value: V) => void} choose
  */
 export function segmented(label, options, current, choose) {
-  const buttons = options.map(([value, text]) => h("button", { type: "button", "aria-pressed": String(value === current), onclick: () => choose(value) }, text));
+  const buttons = options.map(([value, text]) =>
+    h("button", { type: "button", "aria-pressed": String(value === current), onclick: () => choose(value) }, text),
+  );
   return h("div", { class: "segmented", role: "group", "aria-label": label }, buttons);
 }
 
@@ -83,7 +86,11 @@ export function badge(state, tone = Object.hasOwn(TONES, state) ? TONES[state] :
 
 /** Short values, such as labels. @param {string[]} values */
 export function chips(values) {
-  return h("span", { class: "chips" }, values.map((value) => h("span", { class: "chip" }, value)));
+  return h(
+    "span",
+    { class: "chips" },
+    values.map((value) => h("span", { class: "chip" }, value)),
+  );
 }
 
 /** A headline figure. Put several in an element of the class `stats`. @param {string} label @param {Child} value @param {Child} [detail] */
@@ -94,13 +101,21 @@ export function stat(label, value, detail) {
 /** Names and values. Rows without a value are omitted. @param {Array<[string, Child]>} rows */
 export function facts(rows) {
   const shown = rows.filter(([, value]) => value || value === 0);
-  return h("dl", { class: "facts" }, shown.map(([name, value]) => [h("dt", null, name), h("dd", null, value)]));
+  return h(
+    "dl",
+    { class: "facts" },
+    shown.map(([name, value]) => [h("dt", null, name), h("dd", null, value)]),
+  );
 }
 
 /** A bar that shows `value` of `total`. @param {number} value @param {number} total @param {Child} [label] @param {Tone} [tone] */
 export function meter(value, total, label, tone = "info") {
   const share = percent(Math.max(0, Math.min(1, value / total)));
-  const bar = h("span", { class: `bar ${tone}`, role: "img", "aria-label": share }, h("span", { style: { width: share } }));
+  const bar = h(
+    "span",
+    { class: `bar ${tone}`, role: "img", "aria-label": share },
+    h("span", { style: { width: share } }),
+  );
   return h("span", { class: "meter" }, bar, label && h("small", null, label));
 }
 
@@ -114,7 +129,15 @@ export function time(at) {
 /** @param {string} label @param {(event: MouseEvent) => unknown} onclick @param {ButtonOptions} [options] */
 export function button(label, onclick, { kind, small, icon: name, disabled, title } = {}) {
   const classes = ["button", kind, small && "small"].filter(Boolean).join(" ");
-  const attributes = { class: classes, key: label || title, type: "button", onclick, disabled, title, "aria-label": !label && title };
+  const attributes = {
+    class: classes,
+    key: label || title,
+    type: "button",
+    onclick,
+    disabled,
+    title,
+    "aria-label": !label && title,
+  };
   return h("button", attributes, name && icon(name), label);
 }
 
