@@ -23,6 +23,7 @@ mod rollouts;
 mod run;
 mod scheduling;
 mod tokens;
+mod ui;
 mod volumes;
 
 use std::ffi::OsString;
@@ -50,6 +51,7 @@ pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use run::{Gpus, Run};
 pub use scheduling::{Explain, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};
+pub use ui::Ui;
 pub use volumes::{OneVolume, Secret, Volume};
 
 /// Run containers on a masterless cluster. Every command works through any peer.
@@ -149,6 +151,7 @@ pub enum CliCommand {
     Secret(Secret),
     Events(Events),
     Doctor(Doctor),
+    Ui(Ui),
     #[command(subcommand)]
     Context(Context),
     Version(Version),

@@ -18,6 +18,7 @@
 mod backup;
 mod calls;
 mod context;
+mod dashboard;
 mod endpoint;
 mod error;
 mod idle;
@@ -36,6 +37,7 @@ use rialto_protocol::base::ids::ChangeId;
 pub use backup::BackupDownload;
 pub use calls::{EventRange, Naming, Part, Wait};
 pub use context::{BadContext, Context};
+pub use dashboard::Dashboard;
 pub use endpoint::{BadEndpoint, Endpoint};
 pub use error::{Error, Tried};
 pub use lines::Lines;

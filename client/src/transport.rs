@@ -163,21 +163,31 @@ impl Client {
 
     /// Sends a body that can be read only once, so there is no retry after connecting.
     pub(crate) async fn send<T: DeserializeOwned>(&self, path: &str, body: Body) -> Result<T, Error> {
+        let (endpoint, mut connection) = self.connect_any().await?;
+        let peer = self.name_of(endpoint);
+        let path = self.path_in_namespace(endpoint, path).await?;
+        let request = self.request(endpoint, &Method::POST, &path, body);
+        let response = connection.send_request(request?).await.map_err(|error| broke_off(&peer, &error))?;
+        let response = refused_or(&peer, response).await?;
+        read(&peer, response).await
+    }
+
+    /// Sends another program's request with this client's credentials. It returns the response whatever its status.
+    pub(crate) async fn relay(&self, method: &Method, path: &str, headers: hyper::HeaderMap, body: Body) -> Result<Response<Incoming>, Error> {
+        let (endpoint, mut connection) = self.connect_any().await?;
+        let mut request = self.request(endpoint, method, path, body)?;
+        request.headers_mut().extend(headers);
+        connection.send_request(request).await.map_err(|error| broke_off(&self.name_of(endpoint), &error))
+    }
+
+    /// Connects to the first reachable peer.
+    async fn connect_any(&self) -> Result<(&Endpoint, SendRequest<Body>), Error> {
         let mut tried = Vec::new();
         for (index, endpoint) in self.candidates() {
-            let mut connection = match self.connect(index, endpoint).await {
-                Ok(connection) => connection,
-                Err(why) => {
-                    tried.push(why);
-                    continue;
-                }
-            };
-            let peer = self.name_of(endpoint);
-            let path = self.path_in_namespace(endpoint, path).await?;
-            let request = self.request(endpoint, &Method::POST, &path, body);
-            let response = connection.send_request(request?).await.map_err(|error| broke_off(&peer, &error))?;
-            let response = refused_or(&peer, response).await?;
-            return read(&peer, response).await;
+            match self.connect(index, endpoint).await {
+                Ok(connection) => return Ok((endpoint, connection)),
+                Err(why) => tried.push(why),
+            }
         }
         Err(Error::NoPeer(tried))
     }

@@ -12,6 +12,7 @@
 //! | [`executor`] | Containers, images and the task network |
 //! | [`api`], [`dns`] | The HTTP API and the DNS server |
 //! | [`identity`], [`invitation`], [`verify`], `sealing` | Keys, join tokens, signatures and secret encryption |
+//! | `foresee` | Forecasts for the dashboard, in a child process |
 //! | `certificates` | The certificates of the API's TLS listener |
 //! | [`machine`] | The host's capacity, addresses and load |
 
@@ -23,6 +24,8 @@ pub mod dns;
 pub mod driver;
 pub mod events;
 pub mod executor;
+#[doc(hidden)]
+pub mod foresee;
 pub mod handle;
 pub mod identity;
 pub mod invitation;

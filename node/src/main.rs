@@ -1,5 +1,5 @@
-//! The entry point of `rialtod`. It selects a role: a task's shim, a container session, the generator of the manual
-//! page and completions, a stop request to a running peer, a request to join a cluster, or the peer itself.
+//! The entry point of `rialtod`. It selects a role: a task's shim, a container session, a forecast, the generator of
+//! the manual page and completions, a stop request to a running peer, a request to join a cluster, or the peer itself.
 
 use std::ffi::{CString, NulError};
 use std::io::{self, BufRead, IsTerminal, Read};
@@ -40,6 +40,9 @@ fn main() -> ExitCode {
     }
     if role.as_ref().is_some_and(|role| role == "enter") {
         executor::enter_main(args);
+    }
+    if role.as_ref().is_some_and(|role| role == "foresee") {
+        return rialto_node::foresee::main();
     }
     // The package script calls this role.
     if role.is_some_and(|role| role == "generate") {

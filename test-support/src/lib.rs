@@ -54,6 +54,24 @@ pub fn require_program(program: &str) -> bool {
     found
 }
 
+/// Builds the command that runs a script of `node/ui-tests`. Reports a [`skip`] if its tools are not installed.
+#[track_caller]
+pub fn browser_script(name: &str) -> Option<std::process::Command> {
+    let me = std::env::current_exe().ok()?;
+    let Some(target) = me.ancestors().find(|directory| directory.join("ui/ready").exists()) else {
+        skip("the tools of the dashboard are not installed; run scripts/setup");
+        return None;
+    };
+    if !require_program("chromium") {
+        return None;
+    }
+    let node = Some(target.join("tools/bin/node")).filter(|node| node.exists());
+    let mut command = std::process::Command::new(node.unwrap_or_else(|| "node".into()));
+    command.arg(format!("{}/../node/ui-tests/{name}", env!("CARGO_MANIFEST_DIR")));
+    command.env("RIALTO_UI_TOOLS", target.join("ui"));
+    Some(command)
+}
+
 fn is_ci() -> bool {
     std::env::var("CI").is_ok_and(|value| !matches!(value.as_str(), "" | "0" | "false"))
 }

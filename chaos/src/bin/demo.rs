@@ -2,7 +2,9 @@
 //!
 //! The demo prints the programs' real output and measures every time that it shows.
 
-use std::io::IsTerminal;
+use std::io::{BufRead, BufReader, IsTerminal};
+use std::os::unix::process::CommandExt;
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -67,9 +69,23 @@ fn stand(lab: &Lab) -> ! {
     for machine in lab.machines() {
         println!("    rialto --socket {} ps", machine.socket().display());
     }
+    match dashboard(lab.machine(0)) {
+        Ok(link) => println!("\nThe dashboard, signed in:\n\n    {link}\n\nThe link works once. `rialto --socket … ui` prints another."),
+        Err(error) => println!("\nThe dashboard is not available: {error:#}"),
+    }
     loop {
         std::thread::park();
     }
+}
+
+/// Starts `rialto ui`, which ends with this process, and returns its link.
+fn dashboard(machine: &Machine) -> Result<String> {
+    let mut command = machine.cli_command(&["ui", "--no-open"]);
+    // SAFETY: the closure makes one system call and allocates nothing.
+    unsafe { command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)?)) };
+    let stdout = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?.stdout;
+    let link = stdout.and_then(|stdout| BufReader::new(stdout).lines().next());
+    Ok(link.context("`rialto ui` printed no link")??)
 }
 
 /// The full demo: containers on machines with their own network namespaces.

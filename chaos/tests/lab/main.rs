@@ -16,6 +16,7 @@ mod lab_commands;
 mod lab_compose_options;
 mod lab_container_access;
 mod lab_corruption;
+mod lab_dashboard;
 mod lab_dns;
 mod lab_docker_api;
 mod lab_docker_habits;
@@ -76,6 +77,7 @@ mod lab_volumes;
 mod lab_workload_identity;
 mod permit;
 mod registry;
+mod scripted_faults;
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -52,6 +52,7 @@ mod stats;
 mod status;
 mod stop;
 mod token;
+mod ui;
 mod usage;
 mod version;
 mod volume;
@@ -155,6 +156,7 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Secret(secret) => secret::secret(&client, out, secret).await?,
         CliCommand::Events(events) => events::events(&client, out, events).await?,
         CliCommand::Doctor(_) => return doctor::doctor(&client, out).await,
+        CliCommand::Ui(ui) => ui::ui(&client, out, ui).await?,
         CliCommand::Version(_) => version::version(&client, out).await?,
         CliCommand::Completion(_) | CliCommand::Man(_) | CliCommand::Context(_) => {}
     }

@@ -28,6 +28,7 @@
 //! | `locks` | The lock group, its sessions and its queues |
 //! | `cluster` | Machines, invitations, status, backups, rebalancing, local events, doctor and metrics |
 //! | `usage` | Each namespace's allocation and measured use |
+//! | `dashboard` | The dashboard's files, its overview and its forecasts |
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `docker` | The read-only part of the Docker Engine API |
 //! | `volumes`, `secrets` | Volumes and secrets |
@@ -35,6 +36,7 @@
 mod apps;
 mod cluster;
 mod compose;
+mod dashboard;
 mod dependents;
 mod docker;
 mod files;
@@ -144,6 +146,10 @@ struct Api {
     state: State,
     watches: Watches,
     meter: usage::Meter,
+    history: usage::history::History,
+    overview_pace: dashboard::overview::Pace,
+    /// Held while a forecast runs.
+    forecasting: tokio::sync::Mutex<()>,
     validity: Arc<Validity>,
     followers: Followers,
     uploads: compose::Slots,
@@ -224,6 +230,9 @@ pub fn router(state: State) -> Router {
         state,
         watches,
         meter: usage::Meter::default(),
+        history: Default::default(),
+        overview_pace: Default::default(),
+        forecasting: Default::default(),
         validity: validity.clone(),
         followers: Followers::default(),
         uploads: compose::Slots::default(),
@@ -231,9 +240,10 @@ pub fn router(state: State) -> Router {
         resolved_images: Default::default(),
         namespace_edits: Default::default(),
     });
+    tokio::spawn(usage::history::sample_every_minute(Arc::downgrade(&api)));
     let api = Shared::new(api, Arc::new(Caller::anonymous()));
     let (routes, mut rules) = routes::build(&api);
-    let routes = docker::add_routes(routes, &mut rules);
+    let routes = docker::add_routes(dashboard::assets::add_routes(routes), &mut rules);
     let authorizer = Arc::new(Authorizer { rules, validity: validity.clone() });
     routes
         .method_not_allowed_fallback(wrong_method)

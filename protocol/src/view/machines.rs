@@ -9,7 +9,7 @@ use crate::ledger::index::ClaimEntry;
 use crate::membership::{Held, Loss, Pace, State};
 use crate::model::constraint::ARCHITECTURE;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, GPUS, MEMORY_BYTES};
-use crate::model::{ClaimState, Executor, Resources};
+use crate::model::{ClaimState, Executor, Machine, Resources};
 use crate::steward::slot::last_machine;
 
 fn hold_warning(detail: &str) -> String {
@@ -110,6 +110,18 @@ impl View<'_> {
         rows
     }
 
+    /// The state that the API shows for a machine.
+    pub(super) fn machine_state(&self, peer: &PeerId, machine: &Machine) -> &'static str {
+        match self.brain.members().state(peer) {
+            State::Left => "left",
+            State::Down => "down",
+            State::Suspect => "suspect",
+            State::Alive if matches!(machine.executor, Executor::None(_)) => "no-executor",
+            State::Alive if machine.draining => "draining",
+            State::Alive => "alive",
+        }
+    }
+
     /// `right_ms` is the offset of the majority's time from this peer's clock.
     fn machine_row(&self, peer: &PeerId, right_ms: i64) -> Option<MachineRow> {
         let machine = self.brain.index().machines.get(peer)?;
@@ -118,18 +130,10 @@ impl View<'_> {
             Executor::None(reason) => Some(reason.clone()),
             _ => None,
         };
-        let state = match self.brain.members().state(peer) {
-            State::Left => "left",
-            State::Down => "down",
-            State::Suspect => "suspect",
-            State::Alive if reason.is_some() => "no-executor",
-            State::Alive if machine.draining => "draining",
-            State::Alive => "alive",
-        };
         Some(MachineRow {
             name: machine.name.clone(),
             id: peer.hex(),
-            state: state.into(),
+            state: self.machine_state(peer, machine).into(),
             address: machine.addresses.first().cloned(),
             cpu_millis: machine.capacity.get(CPU_MILLIS),
             memory_bytes: machine.capacity.get(MEMORY_BYTES),

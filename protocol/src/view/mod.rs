@@ -27,6 +27,7 @@ mod namespaces;
 pub mod network;
 pub mod network_members;
 pub mod network_tenancy;
+mod overview;
 mod reach;
 mod rebalance;
 mod replicas;

@@ -60,12 +60,16 @@ async fn explain_locally(
     .await
 }
 
-pub async fn ledger(api: Shared) -> Result<Response, Problem> {
+/// Takes a snapshot of the ledger, as CBOR.
+pub async fn encoded_ledger(api: &Shared) -> Result<Vec<u8>, Problem> {
     let snapshot = api.read(|view| view.snapshot()).await?;
     // The snapshot shares its records with the brain. Encode it here, off the brain's thread.
     let bytes = tokio::task::spawn_blocking(move || snapshot.to_bytes()).await;
-    let bytes = bytes.map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
-    let mut response = Response::new(Body::from(bytes));
+    bytes.map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))
+}
+
+pub async fn ledger(api: Shared) -> Result<Response, Problem> {
+    let mut response = Response::new(Body::from(encoded_ledger(&api).await?));
     response.headers_mut().insert(header::CONTENT_TYPE, CBOR);
     Ok(response)
 }

@@ -79,7 +79,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
 }
 
 impl Authenticator {
-    /// Returns `None` for the health check and the TLS root over TCP, which need no credentials.
+    /// Returns `None` for the health check, the TLS root and the dashboard's files over TCP, which need no credentials.
     fn identify(
         &self,
         extensions: &Extensions,
@@ -108,6 +108,7 @@ impl Authenticator {
                 match signed {
                     _ if uri.path() == "/v1/healthz" => return Ok(None),
                     _ if uri.path() == "/v1/tls" => return Ok(None),
+                    _ if crate::api::dashboard::assets::serves(uri.path()) => return Ok(None),
                     Some(token) => token_holder(token)?,
                     None => self.check_token(headers).map(|()| operator(Identity::Token))?,
                 }

@@ -3,7 +3,7 @@
 use axum::Json;
 use rialto_protocol::api::{
     AppEvent, AppEvents, Changed, Envelope, EventRow, Events, Explanation, FrameworkEvent, ImageDetail, LockLine,
-    LockQueue, LogLine, PullLine, TaskRow, VolumeRow,
+    LockQueue, LogLine, Overview, PullLine, TaskRow, VolumeRow,
 };
 use rialto_protocol::model::access::Role;
 
@@ -12,7 +12,7 @@ use crate::api::compose;
 use crate::api::http::authorize::Access;
 use crate::api::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, ServerSentEvents, Session};
 use crate::api::{
-    apps, cluster, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi, secrets, tasks,
+    apps, cluster, dashboard, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi, secrets, tasks,
     tokens, usage, volumes,
 };
 
@@ -88,6 +88,16 @@ fn cluster_routes() -> Section {
             "Get each namespace's allocation and measured use. Without `namespace`, it lists all of the \
              caller's.",
         ),
+        get("/v1/usage/history", ANY_USER, usage::history::read).about(
+            "Get the capacity, allocation and use of the last hour. Without `namespace`, it sums all of the caller's. \
+             See [The last hour](dashboard.md#the-last-hour).",
+        ),
+        get("/v1/overview", ANY_USER, dashboard::overview::read).returns::<(Reply<Overview>, Ndjson<Overview>)>().about(
+            "Get or follow all machines with their tasks. Without `namespace`, it covers all of the caller's. A \
+             stream sends a line at least every few seconds.",
+        ),
+        post("/v1/foresee", CLUSTER, dashboard::foresee::run)
+            .about("Predict the effect of losing or adding machines. See [What if](dashboard.md#what-if)."),
         get("/v1/dependents", VIEWER, dependents::list).about(
             "List the users of an object. See [Removing objects that are in \
              use](cli.md#removing-objects-that-are-in-use). Only a cluster administrator may ask about a \

@@ -43,9 +43,14 @@ async fn measure(api: &Api) -> Result<Used, Problem> {
     let first = UsageSample::new(first);
     sleep(WINDOW).await;
     let second = UsageSample::new(api.containers.usage().await);
-    let tasks = second.since(&first).map(|(task, millis)| {
+    by_namespace(api, &first, &second, WINDOW_MS).await
+}
+
+/// Sums the use between two samples that are `window_ms` apart.
+pub(super) async fn by_namespace(api: &Api, first: &UsageSample, second: &UsageSample, window_ms: u64) -> Result<Used, Problem> {
+    let tasks = second.since(first).map(|(task, millis)| {
         // A task without a first sample started within the window.
-        let millis = millis.unwrap_or(task.cpu_us / task.ran_ms.max(WINDOW_MS));
+        let millis = millis.unwrap_or(task.cpu_us / task.ran_ms.max(window_ms));
         (task.claim, Resources::of(millis, task.memory_bytes))
     });
     let tasks: Vec<_> = tasks.collect();

@@ -53,6 +53,7 @@ const EXPECTED: &str = "
     GET    /v1/explain/{name}                 viewer   peer
     POST   /v1/files/missing                  deployer
     POST   /v1/files/{name}/copies            deployer peer
+    POST   /v1/foresee                        cluster
     GET    /v1/frameworks                     viewer
     GET    /v1/frameworks/{framework}         viewer
     PUT    /v1/frameworks/{framework}         deployer
@@ -101,6 +102,7 @@ const EXPECTED: &str = "
     DELETE /v1/namespaces/{name}              cluster
     GET    /v1/namespaces/{name}/rights       cluster
     GET    /v1/openapi.json                   user
+    GET    /v1/overview                       user
     GET    /v1/pulls                          viewer   peer
     GET    /v1/rebalance                      cluster
     POST   /v1/rebalance                      cluster
@@ -124,6 +126,7 @@ const EXPECTED: &str = "
     POST   /v1/tokens                         admin
     DELETE /v1/tokens/{token}                 admin
     GET    /v1/usage                          user
+    GET    /v1/usage/history                  user
     POST   /v1/usage/measure                  cluster  peer
     GET    /v1/version                        user
     GET    /v1/volumes                        viewer

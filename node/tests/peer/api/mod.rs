@@ -3,6 +3,7 @@
 mod access;
 mod calls;
 mod compose;
+mod dashboard;
 mod explain;
 mod fixture;
 mod follow;

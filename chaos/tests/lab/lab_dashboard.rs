@@ -1,0 +1,39 @@
+//! Runs the browser tests of `node/ui-tests` on a machine outside a cluster of three. `RIALTO_UI_TESTS` selects among
+//! their files.
+
+use std::time::Duration;
+
+use rialto_chaos::netns::Lab;
+use serde_json::json;
+
+use crate::permit::permit;
+use crate::scripted_faults::run_with_faults;
+
+/// The machine that acts as the user's computer.
+const LAPTOP: usize = 3;
+const LIMIT: Duration = Duration::from_secs(540);
+
+#[test]
+fn the_dashboard_passes_its_browser_tests() {
+    let Some(node) = rialto_test_support::browser_script("run.js") else { return };
+    let Some(_permit) = permit() else { return };
+    let mut lab = Lab::new(4).unwrap();
+    lab.set_flags(&["--api", "0.0.0.0:7401", "--cpus", "4"]);
+    lab.found_with(LAPTOP).unwrap();
+
+    let faults = lab.folder().join("faults.sock");
+    let machines = lab.machines()[..LAPTOP].iter().map(|machine| {
+        let url = format!("http://{}:7401", machine.address());
+        (machine.name().to_owned(), json!({"socket": machine.socket(), "url": url}))
+    });
+    let description = json!({
+        "machines": machines.collect::<serde_json::Map<_, _>>(),
+        "faults": faults,
+        "cli": lab.machine(0).cli_command(&[]).get_program().to_string_lossy(),
+        "directory": lab.folder(),
+    });
+    let mut tests = lab.machine(LAPTOP).inside(node.get_program());
+    tests.args(node.get_args()).envs(node.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    tests.env("RIALTO_TEST_LAB", description.to_string()).env("HOME", lab.folder()).env("TMPDIR", lab.folder());
+    assert!(run_with_faults(&mut lab, &mut tests, &faults, LIMIT), "the browser tests failed; their report is above");
+}
