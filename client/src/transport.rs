@@ -173,7 +173,13 @@ impl Client {
     }
 
     /// Sends another program's request with this client's credentials. It returns the response whatever its status.
-    pub(crate) async fn relay(&self, method: &Method, path: &str, headers: hyper::HeaderMap, body: Body) -> Result<Response<Incoming>, Error> {
+    pub(crate) async fn relay(
+        &self,
+        method: &Method,
+        path: &str,
+        headers: hyper::HeaderMap,
+        body: Body,
+    ) -> Result<Response<Incoming>, Error> {
         let (endpoint, mut connection) = self.connect_any().await?;
         let mut request = self.request(endpoint, method, path, body)?;
         request.headers_mut().extend(headers);

@@ -132,8 +132,11 @@ pub fn main() -> ExitCode {
 
 /// Bounds this process, and makes it give way to the peer and to the tasks.
 fn limit_resources() -> io::Result<()> {
-    let limits =
-        [(Resource::RLIMIT_DATA, MEMORY_BYTES_MAX), (Resource::RLIMIT_CPU, TIME_MAX.as_secs()), (Resource::RLIMIT_CORE, 0)];
+    let limits = [
+        (Resource::RLIMIT_DATA, MEMORY_BYTES_MAX),
+        (Resource::RLIMIT_CPU, TIME_MAX.as_secs()),
+        (Resource::RLIMIT_CORE, 0),
+    ];
     for (resource, limit) in limits {
         let limit = limit.min(getrlimit(resource)?.0);
         setrlimit(resource, limit, limit)?;
@@ -158,12 +161,15 @@ fn serve() -> io::Result<()> {
 fn forecast(Changes { lose, add }: Changes, snapshot: &[u8]) -> Result<Forecast, ErrorBody> {
     let snapshot = Snapshot::from_bytes(snapshot).map_err(|cause| error(ErrorCode::Conflict, cause))?;
     let add = add.into_iter().map(|some| NewMachines { count: some.count.into(), like: some.like }).collect();
-    let found = foresee(&snapshot, &WhatIf { add, lose, seed: 1, ..WhatIf::default() }).map_err(|cause| match cause {
-        ForeseeError::NoMachine(..) => error(ErrorCode::NotFound, cause),
-        ForeseeError::NobodyLeft(_) => error(ErrorCode::Conflict, "no machine would remain; lose fewer, or add some"),
-        ForeseeError::Broken(_) => error(ErrorCode::Internal, cause),
-        _ => error(ErrorCode::Conflict, cause),
-    })?;
+    let found =
+        foresee(&snapshot, &WhatIf { add, lose, seed: 1, ..WhatIf::default() }).map_err(|cause| match cause {
+            ForeseeError::NoMachine(..) => error(ErrorCode::NotFound, cause),
+            ForeseeError::NobodyLeft(_) => {
+                error(ErrorCode::Conflict, "no machine would remain; lose fewer, or add some")
+            }
+            ForeseeError::Broken(_) => error(ErrorCode::Internal, cause),
+            _ => error(ErrorCode::Conflict, cause),
+        })?;
     let moves =
         |moves: Vec<Move>| moves.into_iter().map(|Move { task, from, to }| ForecastMove { task, from, to }).collect();
     Ok(Forecast {

@@ -101,6 +101,10 @@ async function start() {
   }
 }
 
+// The view's code loads while the user is identified. `render` reports a failure.
+match(routes)
+  ?.route.load()
+  .catch(() => {});
 applyTheme();
 startRouter(render);
 startShortcuts();

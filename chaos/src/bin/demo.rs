@@ -70,7 +70,9 @@ fn stand(lab: &Lab) -> ! {
         println!("    rialto --socket {} ps", machine.socket().display());
     }
     match dashboard(lab.machine(0)) {
-        Ok(link) => println!("\nThe dashboard, signed in:\n\n    {link}\n\nThe link works once. `rialto --socket … ui` prints another."),
+        Ok(link) => println!(
+            "\nThe dashboard, signed in:\n\n    {link}\n\nThe link works once. `rialto --socket … ui` prints another."
+        ),
         Err(error) => println!("\nThe dashboard is not available: {error:#}"),
     }
     loop {

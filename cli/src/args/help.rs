@@ -14,7 +14,10 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
     ("Revisions", &["history", "rollback", "rollout"]),
     ("Tasks", &["run", "job", "framework", "ps", "logs", "exec", "attach", "cp", "port", "stats", "usage"]),
     ("Images and data", &["image", "login", "logout", "volume", "secret"]),
-    ("Cluster", &["status", "machine", "invite", "events", "explain", "foresee", "rebalance", "backup", "doctor", "ui"]),
+    (
+        "Cluster",
+        &["status", "machine", "invite", "events", "explain", "foresee", "rebalance", "backup", "doctor", "ui"],
+    ),
     ("Users and quotas", &["namespace", "token", "whoami"]),
     ("Locks and elections", &["lock", "elect", "locks"]),
     ("Other", &["context", "version", "completion"]),

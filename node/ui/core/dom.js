@@ -1,6 +1,6 @@
 // Builds and updates DOM nodes. Strings always become text nodes, so no data is ever parsed as markup.
 
-/** @typedef {Node | string | number | false | null | undefined | Child[]} Child */
+/** @typedef {Node | string | number | false | null | undefined | ReadonlyArray<unknown>} Child */
 /**
  * Attributes by name. `onclick` and the like take a function, and `style` takes an object of CSS properties.
  * `false`, `null` and `undefined` omit an attribute. `key` identifies an element among its siblings for {@link update}.
@@ -11,6 +11,8 @@
 const handlers = new WeakMap();
 /** @type {WeakSet<Node>} */
 const kept = new WeakSet();
+/** @type {WeakMap<Node, Node>} The kept element that each placeholder stands for. */
+const placeholders = new WeakMap();
 
 /**
  * Creates an HTML element.
@@ -53,8 +55,26 @@ function fill(element, attributes, children) {
       element.setAttribute(name, value === true ? "" : String(value));
     }
   }
-  for (const node of nodes(children)) element.append(node);
+  for (const node of nodes(children)) element.append(kept.has(node) && node.isConnected ? placeholder(node) : node);
   return element;
+}
+
+/** Moving an element into a new tree would take its focus, so it stays where it is until {@link update}. @param {Node} node */
+function placeholder(node) {
+  const comment = document.createComment("");
+  placeholders.set(comment, node);
+  return comment;
+}
+
+/** Replaces the placeholders in a new tree with their elements. @param {Node} tree */
+function resolve(tree) {
+  if (kept.has(tree)) return tree;
+  const comments = document.createNodeIterator(tree, NodeFilter.SHOW_COMMENT);
+  for (let comment = comments.nextNode(); comment; comment = comments.nextNode()) {
+    const node = placeholders.get(comment);
+    if (node) comment.parentNode?.replaceChild(node, comment);
+  }
+  return tree;
 }
 
 /** @param {unknown[]} children @returns {Node[]} */
@@ -83,7 +103,7 @@ export function keep(node) {
  * @param {...Child} children
  */
 export function update(parent, ...children) {
-  const wanted = nodes(children);
+  const wanted = nodes(children).map((node) => placeholders.get(node) ?? node);
   const same = new Set(wanted);
   /** @type {Map<string, Node[]>} */
   const reusable = new Map();
@@ -95,7 +115,7 @@ export function update(parent, ...children) {
   }
   const result = wanted.map((node) => {
     const old = kept.has(node) || node.parentNode === parent ? undefined : reusable.get(identity(node))?.pop();
-    return old ? patch(old, node) : node;
+    return old ? patch(old, node) : resolve(node);
   });
   const staying = new Set(result);
   for (const old of [...parent.childNodes]) if (!staying.has(old)) old.remove();

@@ -5,7 +5,7 @@ import { h, update } from "./dom.js";
 import { errorState, loading, notice } from "./states.js";
 
 /** The pause after a failed request. */
-const RETRY_MS = 2000;
+export const RETRY_MS = 2000;
 
 /** Makes every live part load its data now. `action` and `formDialog` call it. */
 export function refresh() {
@@ -35,17 +35,13 @@ export function pause(ms, signal) {
 }
 
 /**
- * Fills `root` with `render(await load())`, again and again until `signal` is aborted. It shows the loading and error
- * states. While the peer does not respond, the last data stays on the page under a notice.
+ * Shows the loading state in `root`, and then data or errors. While the peer does not respond, the last data stays on
+ * the page under a notice.
  * @template T
  * @param {Element} root
- * @param {AbortSignal} signal
- * @param {() => Promise<T>} load
  * @param {(data: T) => import("./dom.js").Child} render
- * @param {{everyMs?: number}} [options]
- * @returns {{redraw: () => void}} `redraw` renders the last data again, after a change of local state.
  */
-export function live(root, signal, load, render, { everyMs = 1000 } = {}) {
+export function presenter(root, render) {
   /** @type {{data: T} | null} */
   let last = null;
   /** @type {unknown} */
@@ -56,27 +52,52 @@ export function live(root, signal, load, render, { everyMs = 1000 } = {}) {
     if (last) update(root, stale && h("div", { key: "stale" }, stale), render(last.data));
     else update(root, failure ? errorState(failure) : loading());
   };
+  redraw();
+  return {
+    redraw,
+    /** @param {T} data */
+    show(data) {
+      [last, failure] = [{ data }, null];
+      redraw();
+    },
+    /** @param {unknown} error */
+    fail(error) {
+      const isTemporary = error instanceof ApiError && (error.status === 0 || error.status >= 429);
+      if (!isTemporary) last = null;
+      if (error instanceof TypeError) reportError(error);
+      failure = error;
+      redraw();
+    },
+  };
+}
+
+/**
+ * Fills `root` with `render(await load())`, again and again until `signal` is aborted.
+ * @template T
+ * @param {Element} root
+ * @param {AbortSignal} signal
+ * @param {() => Promise<T>} load
+ * @param {(data: T) => import("./dom.js").Child} render
+ * @param {{everyMs?: number}} [options]
+ * @returns {{redraw: () => void}} `redraw` renders the last data again, after a change of local state.
+ */
+export function live(root, signal, load, render, { everyMs = 1000 } = {}) {
+  const { show, fail, redraw } = presenter(root, render);
   const run = async () => {
     while (!signal.aborted) {
       const began = performance.now();
+      let restMs = everyMs;
       try {
-        last = { data: await load() };
-        failure = null;
+        const data = await load();
+        if (!signal.aborted) show(data);
       } catch (error) {
-        failure = error;
-        const isTemporary = error instanceof ApiError && (error.status === 0 || error.status >= 429);
-        if (!isTemporary) last = null;
+        if (!signal.aborted) fail(error);
+        restMs = RETRY_MS;
       }
-      if (signal.aborted) return;
-      redraw();
       // A slow peer gets as much rest as it worked.
-      await pause(Math.max(failure ? RETRY_MS : everyMs, performance.now() - began), signal);
+      await pause(Math.max(restMs, performance.now() - began), signal);
     }
   };
-  redraw();
-  run().catch((error) => {
-    update(root, errorState(error));
-    reportError(error);
-  });
+  void run();
   return { redraw };
 }

@@ -12,8 +12,8 @@ use crate::api::compose;
 use crate::api::http::authorize::Access;
 use crate::api::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, ServerSentEvents, Session};
 use crate::api::{
-    apps, cluster, dashboard, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi, secrets, tasks,
-    tokens, usage, volumes,
+    apps, cluster, dashboard, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi, secrets,
+    tasks, tokens, usage, volumes,
 };
 
 /// Needs no credentials.
@@ -54,7 +54,8 @@ pub fn sections() -> Vec<Section> {
 
 fn cluster_routes() -> Section {
     let introduction = "The state of the responding peer and of the cluster.";
-    let routes = vec![
+    let routes =
+        vec![
         get("/v1/healthz", PUBLIC, cluster::machines::healthz).for_peers().about(
             "Check the peer's health. The status is 200 while the peer is responsive. It is 503 with the code \
              `internal` and `where: disk` while its [disk is full](operations.md#full-disk).",

@@ -47,7 +47,8 @@ impl Series {
             samples.retain(|sample| sample.minute < minute && minute - sample.minute < MINUTES_MAX);
         }
         for (name, amounts) in amounts {
-            let sample = Sample { minute, cpu_millis: amounts.get(CPU_MILLIS), memory_bytes: amounts.get(MEMORY_BYTES) };
+            let sample =
+                Sample { minute, cpu_millis: amounts.get(CPU_MILLIS), memory_bytes: amounts.get(MEMORY_BYTES) };
             self.0.entry(name).or_default().push_back(sample);
         }
         self.0.retain(|_, samples| !samples.is_empty());

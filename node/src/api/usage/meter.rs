@@ -47,7 +47,12 @@ async fn measure(api: &Api) -> Result<Used, Problem> {
 }
 
 /// Sums the use between two samples that are `window_ms` apart.
-pub(super) async fn by_namespace(api: &Api, first: &UsageSample, second: &UsageSample, window_ms: u64) -> Result<Used, Problem> {
+pub(super) async fn by_namespace(
+    api: &Api,
+    first: &UsageSample,
+    second: &UsageSample,
+    window_ms: u64,
+) -> Result<Used, Problem> {
     let tasks = second.since(first).map(|(task, millis)| {
         // A task without a first sample started within the window.
         let millis = millis.unwrap_or(task.cpu_us / task.ran_ms.max(window_ms));

@@ -94,7 +94,12 @@ pub async fn measure(api: Shared, extract::Json(body): extract::Json<MeasureBody
 }
 
 /// Sums the use of this machine and of `others`: now by namespace, or for a `history` by minute.
-async fn measure_with(api: &Api, others: &[PeerId], within: Duration, history: Option<&Selection>) -> Result<Totals, Problem> {
+async fn measure_with(
+    api: &Api,
+    others: &[PeerId],
+    within: Duration,
+    history: Option<&Selection>,
+) -> Result<Totals, Problem> {
     let theirs = tree::collect(others, within, |peer, rest, within| ask(api, peer, rest, within, history));
     let own = async {
         match history {
@@ -108,7 +113,13 @@ async fn measure_with(api: &Api, others: &[PeerId], within: Duration, history: O
 }
 
 /// Asks a peer for the sum over itself and `rest`. This peer asks in its own name, and filters the result for the user.
-async fn ask(api: &Api, peer: PeerId, rest: &[PeerId], within: Duration, history: Option<&Selection>) -> Result<Totals, CallError> {
+async fn ask(
+    api: &Api,
+    peer: PeerId,
+    rest: &[PeerId],
+    within: Duration,
+    history: Option<&Selection>,
+) -> Result<Totals, CallError> {
     let machines = rest.iter().map(PeerId::hex).collect();
     let within_ms = within.saturating_sub(RETURN_TIME).as_millis() as u64;
     let body = MeasureBody { machines, within_ms, history: history.cloned() };

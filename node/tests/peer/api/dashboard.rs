@@ -48,7 +48,8 @@ async fn the_files_need_no_token_and_carry_a_strict_policy() {
         let request = HttpRequest::get(path).header("host", "localhost").header("if-none-match", tag);
         api.router.clone().oneshot(request.extension(Transport::Tcp).body(Body::empty()).unwrap()).await.unwrap()
     };
-    for (path, kind) in [("/ui/", "text/html"), ("/ui/tasks/a.b.js", "text/html"), ("/ui/assets/main.js", "text/java")] {
+    for (path, kind) in [("/ui/", "text/html"), ("/ui/tasks/a.b.js", "text/html"), ("/ui/assets/main.js", "text/java")]
+    {
         let response = get(path, "").await;
         let header = |name: &str| response.headers()[name].to_str().unwrap().to_owned();
         assert_eq!(response.status(), 200, "{path}");
@@ -81,7 +82,9 @@ async fn an_overview_is_followed_by_only_the_machines_that_change() {
 #[tokio::test]
 async fn a_forecast_needs_a_bounded_change() {
     let api = TestApi::new(|_| Ok(Reply::Done));
-    for body in [json!({}), json!({"add": [{"count": 1001, "like": "m1"}]}), json!({"add": [{"count": 0, "like": "m1"}]})] {
+    for body in
+        [json!({}), json!({"add": [{"count": 1001, "like": "m1"}]}), json!({"add": [{"count": 0, "like": "m1"}]})]
+    {
         assert_eq!(api.send("POST", "/v1/foresee", body.to_string()).await.0, 400, "{body}");
     }
 }

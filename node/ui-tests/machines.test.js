@@ -1,0 +1,47 @@
+// The machine pages, the keyboard and the phone layout.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { HOSTILE, open, rialto, until } from "./harness.js";
+
+test("an administrator labels and drains a machine, and invites another", async (t) => {
+  const { page } = await open(t);
+  const dialog = page.getByRole("dialog");
+  await page.locator("[data-machine=m1] .pick").focus();
+  await page.keyboard.press("ArrowRight");
+  await page.keyboard.press("Enter");
+  await page.getByRole("heading", { name: "m2" }).waitFor();
+
+  await page.getByRole("button", { name: "Labels" }).click();
+  await dialog.getByRole("textbox").fill(HOSTILE.replaceAll("=", ""));
+  await dialog.getByRole("button", { name: "Save" }).click();
+  await dialog.getByRole("alert").getByText('<b id"hostile">').waitFor();
+  await dialog.getByRole("textbox").fill(`note=${HOSTILE}`);
+  await dialog.getByRole("button", { name: "Save" }).click();
+  await page.locator(".chip", { hasText: `note=${HOSTILE}` }).waitFor();
+
+  await page.getByRole("button", { name: "Drain" }).click();
+  await dialog.getByRole("button", { name: "Drain" }).click();
+  await page.getByRole("button", { name: "End drain" }).click();
+  await page.getByRole("button", { name: "Drain", exact: true }).waitFor();
+
+  await page.keyboard.type("gm");
+  await page.getByRole("button", { name: "Invite a machine" }).click();
+  await dialog.getByLabel("Number of machines").fill("77");
+  await page.keyboard.press("Enter");
+  await dialog.getByText("RIALTO_JOIN=").waitFor();
+  await page.keyboard.press("Escape");
+  const invitation = page.getByRole("row").filter({ has: page.getByRole("cell", { name: "77", exact: true }) });
+  const id = await invitation.locator("code").innerText();
+  await invitation.getByRole("button", { name: "Revoke" }).click();
+  await dialog.getByRole("button", { name: "Revoke" }).click();
+  await until(async () => !(await rialto(["-o", "json", "invite", "ls"])).includes(id));
+
+  await page.setViewportSize({ width: 375, height: 700 });
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 375);
+  await page.getByRole("button", { name: "Menu" }).click();
+  await page.getByRole("link", { name: "Cluster" }).click();
+  await page.locator("[data-machine=m3]").waitFor();
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 375);
+});

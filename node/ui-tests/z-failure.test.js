@@ -1,0 +1,60 @@
+// The forecast of a machine's failure, and the failure itself. This file runs last, because m3 stays off.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { deploy, fault, lab, open, until } from "./harness.js";
+
+const APP = `
+name: moving
+services:
+  web:
+    image: host
+    command: [sleep, "600"]
+    deploy:
+      replicas: 3
+  pinned:
+    image: host
+    command: [sleep, "600"]
+    deploy:
+      placement:
+        constraints: [node.hostname == m3]
+`;
+
+test("what if moves the tasks in the picture and changes nothing", async (t) => {
+  await deploy(APP);
+  const { page } = await open(t, { path: "/what-if" });
+  const onM3 = page.locator("[data-machine=m3] [data-task^='moving.web']").first();
+  const task = await onM3.getAttribute("data-task");
+  await page.getByRole("button", { name: /^m3:/ }).click();
+  await page.getByText(/If m3 fails: .*no machine/).waitFor();
+  await page.locator(`[data-machine=m3] [data-task='${task}'][data-state=gone]`).waitFor();
+  await page.locator(`.machine:not([data-machine=m3]) [data-task='${task}'][data-state=moved]`).waitFor();
+  await page.getByRole("region", { name: "Why tasks stay pending" }).getByText("moving.pinned").first().waitFor();
+
+  await page.getByLabel("Machines to add").fill("1");
+  await page.locator("[data-machine=m1-like-1]").waitFor();
+  assert.equal(new URL(page.url()).search, "?lose=m3&add=1&like=m1");
+  await page.getByRole("button", { name: "Reset" }).click();
+  await page.locator(`[data-machine=m3][data-state=alive] [data-task='${task}'][data-state=running]`).waitFor();
+});
+
+test("the cluster page shows a machine die and its tasks move", async (t) => {
+  const { page, token } = await open(t);
+  const task = await page.locator("[data-machine=m3] [data-task^='moving.web']").first().getAttribute("data-task");
+  await fault("power-off", "m3");
+  await page.getByText("m1 cannot see m3.").waitFor();
+  await page.locator("[data-machine=m3][data-state=down]").waitFor();
+  await page.locator(`.machine:not([data-machine=m3]) [data-task='${task}'][data-state=running]`).waitFor();
+  await page.getByText("See why in").waitFor();
+
+  const history = await until(async () => {
+    const response = await fetch(`${lab.machines.m1.url}/v1/usage/history`, {
+      headers: { authorization: `Bearer ${token}` },
+    });
+    return response.ok && response.json();
+  });
+  assert.deepEqual(history.unanswered, ["m3"]);
+  for (const point of history.points) assert.ok(point.capacity.cpu_millis >= 4000, JSON.stringify(point));
+  t.diagnostic(`the history has these points: ${JSON.stringify(history.points)}`);
+});

@@ -1,0 +1,63 @@
+// The controls that change a machine.
+
+import { api, path } from "../core/api.js";
+import { field, formDialog } from "../core/dialog.js";
+import { h } from "../core/dom.js";
+import { can } from "../core/session.js";
+import { action, button } from "../core/widgets.js";
+
+/** A machine's labels as `NAME=VALUE`. @param {Api.MachineRow} machine */
+export function labelsOf(machine) {
+  return Object.entries(machine.labels).map(([name, value]) => `${name}=${value}`);
+}
+
+/** @param {Api.MachineRow} machine @param {{small?: boolean}} [options] */
+export function machineActions(machine, options) {
+  // Only the machine itself can write its record.
+  if (!can("cluster") || machine.state === "down" || machine.state === "left") return null;
+  const undrain = async () => {
+    await api.post(path`/v1/machines/${machine.id}/undrain`);
+    return `${machine.name} accepts tasks again`;
+  };
+  return [
+    button("Labels", () => editLabels(machine), options),
+    machine.state === "draining"
+      ? action("End drain", undrain, options)
+      : button("Drain", () => drain(machine), options),
+  ];
+}
+
+/** @param {Api.MachineRow} machine */
+function drain({ id, name }) {
+  return formDialog({
+    title: `Drain ${name}`,
+    body: h(
+      "p",
+      null,
+      "The machine stops accepting tasks, and its tasks move to other machines. You can end the drain at any time.",
+    ),
+    confirm: "Drain",
+    submit: () => api.post(path`/v1/machines/${id}/drain`),
+  });
+}
+
+/** @param {Api.MachineRow} machine */
+function editLabels(machine) {
+  const text = h("textarea", { name: "labels", rows: 6, spellcheck: "false" }, labelsOf(machine).join("\n"));
+  const submit = async () => {
+    const lines = text.value
+      .split("\n")
+      .map((line) => line.trim())
+      .filter(Boolean);
+    const invalid = lines.find((line) => line.indexOf("=") < 1);
+    if (invalid) throw new Error(`The line "${invalid}" is not of the form NAME=VALUE`);
+    const wanted = new Map(lines.map((line) => [line.slice(0, line.indexOf("=")), line.slice(line.indexOf("=") + 1)]));
+    // Send only the differences, so that another user's change to another label survives.
+    const names = [...new Set([...Object.keys(machine.labels), ...wanted.keys()])];
+    const changed = names.filter((name) => wanted.get(name) !== machine.labels[name]);
+    const labels = Object.fromEntries(changed.map((name) => [name, wanted.get(name) ?? null]));
+    if (changed.length) await api.patch(path`/v1/machines/${machine.id}/labels`, { labels });
+  };
+  const body = field("Labels", text, "One `NAME=VALUE` per line. Placement constraints select machines by them.");
+  return formDialog({ title: `Labels of ${machine.name}`, body, confirm: "Save", submit });
+}
