@@ -19,6 +19,7 @@ const PATHS = {
   image: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3",
   secret: "M5 8a3 3 0 1 0 0 6 3 3 0 0 0 0-6M7.2 8.8L13.5 2.5M11 5l2 2",
   lock: "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2",
+  token: "M1.5 3.5h13v9h-13zM4 6.5h2.5v3H4zM9 6.75h3M9 9.25h2",
   upload: "M8 10.5V2M4.5 5.5L8 2l3.5 3.5M2.5 10.5v3h11v-3",
   terminal: "M3 4l4 4-4 4M8.5 12.5H13",
   restart: "M13.5 8a5.5 5.5 0 1 1-1.8-4.1L13.5 5.5M13.5 2v3.5H10",

@@ -1,0 +1,122 @@
+// One app: its heading, its rollouts and the selected tab.
+
+import { api, path } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { count } from "../core/format.js";
+import { live } from "../core/live.js";
+import { href, navigate } from "../core/router.js";
+import { empty, notice } from "../core/states.js";
+import { badge, card, link, pageHeader, tabs } from "../core/widgets.js";
+import { appActions } from "../app/actions.js";
+import { eventsTab } from "../app/events.js";
+import { historyTab } from "../app/history.js";
+import { overview } from "../app/overview.js";
+import { rolloutCards } from "../app/rollouts.js";
+import { explain } from "../workloads/explain.js";
+import { logCard } from "../workloads/logs.js";
+import { current, missing, summarizeApp, taskTable } from "../workloads/tasks.js";
+import { usageCharts } from "../workloads/usage.js";
+
+/**
+ * @typedef {object} AppData
+ * @property {Api.App} app
+ * @property {Api.TaskRow[]} tasks
+ * @property {Api.RolloutRow[]} rollouts
+ * @property {ReturnType<typeof summarizeApp>} summary
+ * @property {Api.Explanation | Error | null} explanation
+ * @property {Record<string, number[]>} nextRuns
+ */
+
+const TABS = ["Overview", "Tasks", "Logs", "Resources", "Events", "History"];
+
+/** @param {string} name @param {boolean} isOverview @param {AbortSignal} signal @returns {Promise<AppData | null>} */
+async function load(name, isOverview, signal) {
+  const get = (/** @type {string} */ part) => api.get(path`/v1/apps/${name}` + part, { signal }).catch(missing);
+  /** @type {[Api.App | null, Api.Rollouts | null, Api.Tasks]} */
+  const [app, rollouts, { tasks }] = await Promise.all([
+    get(""),
+    get("/rollout"),
+    api.get("/v1/tasks", { query: { app: name }, signal }),
+  ]);
+  if (!app) return null;
+  const hasSchedules = Object.values(app.spec.services ?? {}).some((service) => service.schedule);
+  const [explanation, schedules] = await Promise.all([
+    isOverview ? explain(name, tasks, signal) : null,
+    isOverview && hasSchedules ? get("/schedules") : null,
+  ]);
+  const summary = summarizeApp(app, tasks);
+  return { app, tasks, rollouts: rollouts?.rollouts ?? [], summary, explanation, nextRuns: schedules?.next ?? {} };
+}
+
+/** @type {import("../core/router.js").View} */
+export function app({ root, params, query, signal }) {
+  const name = params["app"] ?? "";
+  const tab = TABS.find((title) => title.toLowerCase() === params["tab"]) ?? "Overview";
+  const url = (/** @type {string} */ title) => path`/apps/${name}/${title.toLowerCase()}`.replace(/\/overview$/, "");
+  const [top, bottom] = [h("div", { class: "stack" }), h("div", { class: "stack" })];
+  root.append(top, bottom);
+  const showOverview = overview(name);
+  const tasks = taskTable(empty("This app has no tasks", "Scale a service up, or wait for its next scheduled run."));
+  const parent = /** @type {[string, string]} */ (["Apps", "/apps"]);
+
+  /** @param {AppData | null} data */
+  const render = (data) => {
+    bottom.hidden = !data && tab !== "History";
+    if (!data) {
+      const next = "It was removed, or it is in another namespace. A removed app can be restored from its history.";
+      const absent = empty(`There is no app ${name}`, next, link(url("History"), "Open the history"));
+      return [pageHeader(name, { parent, status: badge("absent") }), bottom.hidden && card(null, absent)];
+    }
+    const { app, summary } = data;
+    if (tab === "Logs" && !bottom.firstChild) bottom.append(logs(app, query, signal));
+    const subtitle = [
+      count(summary.services.length, "service"),
+      `${summary.ready} of ${count(summary.wanted, "task")} ready`,
+      app.steward && `steward ${app.steward}`,
+    ];
+    return [
+      pageHeader(name, {
+        parent,
+        status: badge(summary.state, summary.tone),
+        subtitle: subtitle.filter(Boolean).join(" · "),
+        actions: appActions(name),
+      }),
+      !!app.conflicts?.length &&
+        tab !== "History" &&
+        notice("warn", "Concurrent changes conflict.", link(url("History"), "See the discarded values")),
+      tabs(TABS.map((title) => [title, href(url(title)), title === tab])),
+      rolloutCards(data),
+      tab === "Overview" && showOverview(data),
+      tab === "Tasks" && card(null, tasks(current(data.tasks))),
+    ];
+  };
+
+  const loadOrRedirect = async () => {
+    const data = await load(name, tab === "Overview", signal);
+    // Tasks name their framework as they name their app.
+    /** @type {Api.Frameworks | null} */
+    const open = data ? null : await api.get("/v1/frameworks", { signal });
+    if (open?.frameworks.some((framework) => framework.name === name)) {
+      history.replaceState(null, "", href(path`/frameworks/${name}`));
+      navigate(location.pathname + location.search);
+    }
+    return data;
+  };
+  live(top, signal, loadOrRedirect, render);
+  if (tab === "Resources") bottom.append(usageCharts({ app: name }, signal));
+  if (tab === "Events") eventsTab(bottom, name, signal);
+  if (tab === "History") historyTab(bottom, name, query, signal);
+}
+
+/** @param {Api.App} app @param {URLSearchParams} query @param {AbortSignal} signal */
+function logs({ app, spec }, query, signal) {
+  const service = query.get("service");
+  const onchange = () => navigate(href(path`/apps/${app}/logs`, { service: picker.value }));
+  const picker = h(
+    "select",
+    { "aria-label": "Service", onchange },
+    h("option", { value: "" }, "All services"),
+    Object.keys(spec.services ?? {}).map((name) => h("option", { selected: name === service }, name)),
+  );
+  return logCard(service ? `${app}.${service}` : app, query, signal, picker);
+}

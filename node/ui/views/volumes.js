@@ -1,0 +1,100 @@
+// The volumes of a namespace.
+
+import { api, path } from "../core/api.js";
+import { dialog, formDialog } from "../core/dialog.js";
+import { h } from "../core/dom.js";
+import { bytes, count } from "../core/format.js";
+import { live } from "../core/live.js";
+import { can, session } from "../core/session.js";
+import { empty } from "../core/states.js";
+import { table } from "../core/table.js";
+import { action, badge, card, facts, pageHeader, time } from "../core/widgets.js";
+import { confirmRemoval } from "../workloads/remove.js";
+import { machineLink } from "../workloads/tasks.js";
+import { serviceLinks } from "../workloads/users.js";
+
+/** @type {Record<string, [string, import("../core/states.js").Tone]>} */
+const STATES = {
+  here: ["available", "ok"],
+  down: ["machine down", "bad"],
+  awaited: ["awaiting its data", "warn"],
+  "given up": ["released", "muted"],
+  gone: ["machine removed", "muted"],
+};
+
+/** Measuring reads the whole volume, so it happens only on request. @param {Api.VolumeRow} volume */
+async function inspect({ id }) {
+  /** @type {Api.VolumeRow} */
+  const row = await api.get(path`/v1/volumes/${id}`);
+  const size = typeof row.bytes === "number" && `${bytes(row.bytes)} in ${count(row.files ?? 0, "file")}`;
+  dialog(
+    row.name,
+    facts([
+      ["Size", size || "unknown; its machine did not measure it in time"],
+      ["Machine", row.machine],
+      ["Directory", row.path && h("code", null, row.path)],
+      ["ID", h("code", null, row.id)],
+    ]),
+  );
+}
+
+/** @param {Api.VolumeRow} volume */
+function release({ name }) {
+  return formDialog({
+    title: `Release the volume ${name}?`,
+    body: h("p", null, "Its tasks stop waiting for its data, and start with an empty volume on another machine."),
+    confirm: "Release",
+    danger: true,
+    submit: async () => {
+      await api.post(path`/v1/volumes/${name}/release`);
+      return `Released the volume ${name}`;
+    },
+  });
+}
+
+/** @param {Api.VolumeRow} volume */
+function remove({ name, id, machine }) {
+  return confirmRemoval({
+    kind: "volume",
+    name,
+    id,
+    effect: `This deletes its data from ${machine}. It cannot be undone.`,
+    remove: (force) => api.delete(path`/v1/volumes/${id}`, { query: { force } }),
+  });
+}
+
+/** @type {import("../core/router.js").View} */
+export function volumes({ root, signal }) {
+  const actions = (/** @type {Api.VolumeRow} */ row) =>
+    ["down", "awaited"].includes(row.state)
+      ? can("deployer") && action("Release", () => release(row), { small: true })
+      : row.state !== "gone" && [
+          action("Measure", () => inspect(row), { small: true }),
+          can("deployer") && action("", () => remove(row), { small: true, icon: "trash", title: `Remove ${row.name}` }),
+        ];
+  const list = table({
+    key: (/** @type {Api.VolumeRow} */ row) => `${row.name} ${row.id}`,
+    search: (row) => [row.name, row.machine, ...row.services].join(" "),
+    empty: empty("No volumes", "A volume is created when a service that names it under `volumes` first starts."),
+    columns: [
+      { title: "Volume", sort: (row) => row.name, cell: (row) => h("b", null, row.name) },
+      {
+        title: "State",
+        sort: (row) => row.state,
+        cell: (row) => badge(...(STATES[row.state] ?? [row.state, "muted"])),
+      },
+      { title: "Machine", class: "wide", sort: (row) => row.machine, cell: (row) => machineLink(row.machine) },
+      { title: "Used by", class: "wide", cell: (row) => serviceLinks(row.services) },
+      { title: "Created", class: "wide", sort: (row) => row.made_at, cell: (row) => time(row.made_at) },
+      { title: "", class: "actions", cell: actions },
+    ],
+  });
+  /** @type {() => Promise<Api.Volumes>} */
+  const load = () => api.get("/v1/volumes", { signal });
+  live(root, signal, load, ({ volumes: rows }) => [
+    pageHeader("Volumes", {
+      subtitle: `${count(rows.length, "volume")} in ${session.namespace}. Each is on one machine.`,
+    }),
+    card(null, list(rows)),
+  ]);
+}
