@@ -4,10 +4,12 @@
 //! - [`time`]: the current time as an input value, and RFC 3339 formatting.
 //! - [`codec`]: CBOR encoding.
 //! - [`table`] and `chunks`: copy-on-write collections that simulated peers share.
+//! - [`histogram`]: histograms of durations.
 //! - [`injected_bug`]: switches that test the simulator's invariants.
 
 pub(crate) mod chunks;
 pub mod codec;
+pub mod histogram;
 pub mod ids;
 pub mod injected_bug;
 pub mod table;

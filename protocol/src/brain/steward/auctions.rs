@@ -430,6 +430,7 @@ impl Brain {
             self.steward.keep_answers(&auction);
         }
         self.note_refusals(&auction);
+        self.time_auction(&auction);
         let allowed = self.awardable(&auction);
         let Auction { app, service, revision, former, slots, asked, bids, declines, solicit, moves, .. } = auction;
         let wanted = self.state.documents().get(&app).filter(|doc| !doc.deleted).map(|doc| doc.spec.clone());
@@ -456,6 +457,7 @@ impl Brain {
             self.cx.send(*peer, Message::Release(Release { auction: id, bid: bid.bid }));
         }
         let given: usize = awards.values().map(|(_, slots)| slots.len()).sum();
+        self.time_scheduling(solicit.rank, given);
         if let Some(spec) = spec {
             for (machine, (bid, slots)) in awards {
                 self.give(machine, id, bid, &app, &service, spec, solicit.gang, slots);
@@ -552,6 +554,7 @@ impl Brain {
             let most = allowance.map_or(u32::MAX, |one| if slots.iter().any(is_replacing) { 0 } else { one.copies });
             slots.truncate(bid.count.min(most) as usize);
             self.with_volumes(&app, spec, &service, &mut slots);
+            self.time_scheduling(rank, slots.len());
             match slots.is_empty() {
                 true => self.cx.send(from, release),
                 false => self.give(from, bid.auction, bid.bid, &app, &service, service_spec, false, slots),

@@ -16,6 +16,7 @@
 //! - `status`: records outcomes and pending services in the ledger.
 //! - `explain`: reports the reasons for placement decisions.
 //! - `timers`: the time at which each app is reconciled next.
+//! - `timings`: the durations of auctions and of waits for placement.
 
 mod architecture;
 mod assignment;
@@ -33,6 +34,7 @@ mod quota;
 mod replicas;
 mod status;
 mod timers;
+mod timings;
 mod unhealthy;
 
 use std::cmp::Reverse;
@@ -91,6 +93,7 @@ const RECONCILE_MS: u64 = 25;
 pub(super) struct Steward {
     stewarded: BTreeMap<AppId, StewardedApp>,
     timers: Timers,
+    timings: timings::Timings,
     lanes: Lanes,
     auctions: BTreeMap<u64, Auction>,
     next_auction: u64,
@@ -172,6 +175,7 @@ impl Steward {
         Self {
             stewarded: BTreeMap::new(),
             timers: Timers::default(),
+            timings: timings::Timings::default(),
             lanes: Lanes::default(),
             auctions: BTreeMap::new(),
             next_auction: 0,
