@@ -33,7 +33,7 @@ pub use bootstrap::Bootstrap;
 pub use generate::generate;
 pub use layer::Layer;
 pub use size::Size;
-pub use values::{Address, Advertise, Cpus, ExecutorKind, TaskRange, TimeLimit, UsernsRemap};
+pub use values::{Address, Advertise, Cpus, ExecutorKind, LogFormat, TaskRange, TimeLimit, UsernsRemap};
 
 /// The default port of the mesh.
 pub const LISTEN_PORT: u16 = 7400;
@@ -112,6 +112,7 @@ pub struct Config {
     pub image_bytes_max: Option<u64>,
     /// How long a minority partition delays replacing tasks. `None` delays forever.
     pub minority_hold_ms: Option<u64>,
+    pub log_format: LogFormat,
     /// Whether to stop the tasks when the peer stops.
     pub stop_tasks: bool,
     /// Whether `--stop-tasks` was on the command line. The process then stops the peer that uses the data directory,
@@ -274,6 +275,7 @@ impl Layer {
             keep_images_ms: self.keep_images.map_or(Some(KEEP_IMAGES_MS), |keep| keep.0),
             image_bytes_max: self.max_image_size.map(|size| size.0),
             minority_hold_ms: self.minority_hold.map_or(Some(60_000), |hold| hold.0),
+            log_format: self.log_format.unwrap_or_default(),
             stop_tasks: self.stop_tasks.unwrap_or(false),
             stop_other: false,
             data,

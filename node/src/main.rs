@@ -12,11 +12,8 @@ use rialto_node::config::{Config, ConfigError, Environment, without_token};
 use rialto_node::invitation::{Invitation, TOKEN_CHARS_MAX};
 use rialto_node::peer::data_dir::{self, DataDir, DataDirError};
 use rialto_node::peer::{PeerError, RestoreError, end_orphans, orphans};
-use rialto_node::{executor, machine, peer, signals};
+use rialto_node::{executor, logging, machine, peer, signals};
 use rialto_protocol::api::BACKUP_PASSPHRASE_VARIABLE;
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::field::MakeExt;
-use tracing_subscriber::fmt::format::{Writer, debug_fn};
 
 /// Exit code for success.
 const DONE: u8 = 0;
@@ -26,9 +23,6 @@ const FAILED: u8 = 1;
 const USAGE: u8 = 2;
 /// Exit code for a data directory that needs an operator's attention. The systemd unit does not restart after it.
 const NEEDS_OPERATOR: u8 = 3;
-
-/// The log filter unless `RIALTO_LOG` is set. It quiets libraries that are verbose at the info level.
-const LOG: &str = "info,hickory_proto=warn,libp2p_swarm=warn,netlink_packet_route=error";
 
 fn main() -> ExitCode {
     look_for_system_programs();
@@ -73,13 +67,12 @@ fn main() -> ExitCode {
             return USAGE.into();
         }
     };
+    let log_format = config.log_format;
     if let Some(Err(error)) = config.join.as_deref().map(Invitation::parse) {
-        eprintln!("rialtod: --join: {error}");
+        logging::report_fatal(log_format, &format!("--join: {error}"));
         return USAGE.into();
     }
-    let filter = EnvFilter::try_from_env("RIALTO_LOG").unwrap_or_else(|_| EnvFilter::new(LOG));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(false);
-    log.fmt_fields(debug_fn(log_field).delimited(" ")).with_ansi(std::io::stderr().is_terminal()).init();
+    logging::start(log_format);
     if let Err(error) = hidden {
         tracing::warn!(%error, "the --join token is visible to every user of this machine; pass it in RIALTO_JOIN instead");
     }
@@ -87,19 +80,10 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => DONE.into(),
         Err(error) => {
-            eprintln!("rialtod: {}", format_error(&error));
+            logging::report_fatal(log_format, &format_error(&error));
             if needs_operator(&error) { NEEDS_OPERATOR } else { FAILED }.into()
         }
     }
-}
-
-/// Writes one field of a log line. Control characters are escaped, so that a user's text cannot forge a line.
-fn log_field(out: &mut Writer<'_>, field: &tracing::field::Field, value: &dyn std::fmt::Debug) -> std::fmt::Result {
-    if field.name() != "message" {
-        write!(out, "{field}=")?;
-    }
-    let text = format!("{value:?}");
-    text.chars().try_for_each(|c| if c.is_control() { write!(out, "{}", c.escape_debug()) } else { out.write_char(c) })
 }
 
 /// Adds the directories of `nft` and `iptables` to `PATH`, which lacks them after a plain `su`.

@@ -8,7 +8,7 @@ use clap::Parser;
 use serde::Deserialize;
 
 use super::attributes::{self, Gpus};
-use super::values::{Address, Advertise, Cpus, ExecutorKind, TaskRange, TimeLimit, UsernsRemap};
+use super::values::{Address, Advertise, Cpus, ExecutorKind, LogFormat, TaskRange, TimeLimit, UsernsRemap};
 use super::{Bootstrap, ConfigError, Flags, Registries, Size};
 use crate::executor::devices::DeviceClass;
 use crate::executor::network::Overlay;
@@ -120,6 +120,9 @@ pub struct Layer {
     /// [default: 60s]
     #[arg(long, value_name = "TIME")]
     pub minority_hold: Option<TimeLimit>,
+    /// Format of the log on standard error; `json` writes one object per line [default: text]
+    #[arg(long, value_name = "text|json", hide_possible_values = true)]
+    pub log_format: Option<LogFormat>,
     /// Stop the peer that uses the data directory, and its tasks, instead of starting a peer
     #[arg(long, num_args = 0, default_missing_value = "true")]
     pub stop_tasks: Option<bool>,
@@ -160,6 +163,7 @@ const VARIABLES: &[(&str, &str, bool)] = &[
     ("KEEP_IMAGES", "keep-images", false),
     ("MAX_IMAGE_SIZE", "max-image-size", false),
     ("MINORITY_HOLD", "minority-hold", false),
+    ("LOG_FORMAT", "log-format", false),
     ("CONFIG", "config", false),
 ];
 
@@ -226,6 +230,7 @@ impl Layer {
             keep_images: self.keep_images.or(lower.keep_images),
             max_image_size: self.max_image_size.or(lower.max_image_size),
             minority_hold: self.minority_hold.or(lower.minority_hold),
+            log_format: self.log_format.or(lower.log_format),
             stop_tasks: self.stop_tasks.or(lower.stop_tasks),
             config: self.config.or(lower.config),
         }

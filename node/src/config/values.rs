@@ -16,6 +16,16 @@ pub enum ExecutorKind {
     Null,
 }
 
+/// The format of the daemon's log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum LogFormat {
+    #[default]
+    Text,
+    Json,
+}
+
 /// A listen address, or `none`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Address(pub Option<SocketAddr>);

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::api::{self, Forward, LocalInfo};
-use crate::config::Config;
+use crate::config::{Config, LogFormat};
 use crate::driver::counters::Counters;
 use crate::driver::ports::Ports;
 use crate::driver::{self, Ended};
@@ -372,7 +372,12 @@ impl Peer {
         tracing::info!(%cluster, peer = %self.me, name, listening = ?self.mesh.listening(), "ready");
         let alone = self.handle.read(|brain, now| brain.view(now).machines().len() <= 1).await;
         if membership.founding.is_some() && alone == Some(true) {
-            println!("{}", join::greeting(&self.config, cluster));
+            let greeting = join::greeting(&self.config, cluster);
+            match self.config.log_format {
+                LogFormat::Text => println!("{greeting}"),
+                // Service managers merge both output streams into one log.
+                LogFormat::Json => tracing::info!("{greeting}"),
+            }
         }
     }
 

@@ -147,6 +147,7 @@ fn every_invalid_setting_is_named() {
         ("--userns-remap 100000:65536 --allow privileged", &[], "", &["privileged", "userns-remap"]),
         ("--config {file}", &[], "userns-remap = \"100000\"", &["userns-remap", "FIRST:COUNT"]),
         ("--minority-hold soon", &[], "", &["--minority-hold", "forever"]),
+        ("", &[("RIALTO_LOG_FORMAT", "xml")], "", &["RIALTO_LOG_FORMAT", "xml"]),
         ("--frobnicate", &[], "", &["--frobnicate"]),
         ("", &[("RIALTO_MEMORY", "x")], "", &["RIALTO_MEMORY", "not a valid size"]),
         ("", &[("RIALTO_API", "http://10.0.0.1:7401")], "", &["RIALTO_API", "URL"]),

@@ -1,0 +1,126 @@
+//! Writes the daemon's log to standard error, as text or as one JSON object per line.
+
+use std::fmt;
+use std::io::{IsTerminal, stderr};
+
+use rialto_protocol::base::time::rfc3339;
+use serde_json::Value;
+use tracing::field::{Field, Visit};
+use tracing::{Event, Subscriber};
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::MakeExt;
+use tracing_subscriber::fmt::format::{Writer, debug_fn};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::registry::LookupSpan;
+
+use crate::config::LogFormat;
+use crate::executor::process::wall_ms;
+
+/// The log filter unless `RIALTO_LOG` is set. It quiets libraries that are verbose at the info level.
+const FILTER: &str = "info,hickory_proto=warn,libp2p_swarm=warn,netlink_packet_route=error";
+
+/// Installs the process's logger. It must be called only once.
+pub fn start(format: LogFormat) {
+    let filter = EnvFilter::try_from_env("RIALTO_LOG").unwrap_or_else(|_| EnvFilter::new(FILTER));
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).with_target(false);
+    match format {
+        LogFormat::Text => log.fmt_fields(debug_fn(text_field).delimited(" ")).with_ansi(stderr().is_terminal()).init(),
+        LogFormat::Json => {
+            log.event_format(Json).init();
+            std::panic::set_hook(Box::new(|panic| report_fatal(LogFormat::Json, &panic.to_string())));
+        }
+    }
+}
+
+/// Writes an error that ends the process or a thread. No filter suppresses it.
+pub fn report_fatal(format: LogFormat, message: &str) {
+    match format {
+        LogFormat::Text => eprintln!("rialtod: {message}"),
+        LogFormat::Json => {
+            let mut line = JsonLine::new("error", "rialtod");
+            line.push("message", message);
+            eprintln!("{line}");
+        }
+    }
+}
+
+/// Writes one field of a text line. Control characters are escaped, so that a user's text cannot forge a line.
+fn text_field(out: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+    if field.name() != "message" {
+        write!(out, "{field}=")?;
+    }
+    let text = format!("{value:?}");
+    text.chars().try_for_each(|c| if c.is_control() { write!(out, "{}", c.escape_debug()) } else { out.write_char(c) })
+}
+
+struct Json;
+
+impl<S, N> FormatEvent<S, N> for Json
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let metadata = event.metadata();
+        let mut line = JsonLine::new(&metadata.level().as_str().to_ascii_lowercase(), metadata.target());
+        event.record(&mut line);
+        writeln!(out, "{line}")
+    }
+}
+
+/// The fields of one line, in order.
+struct JsonLine(Vec<(String, Value)>);
+
+impl JsonLine {
+    fn new(level: &str, target: &str) -> Self {
+        let mut line = Self(Vec::new());
+        line.push("time", rfc3339(wall_ms()));
+        line.push("level", level);
+        line.push("target", target);
+        line
+    }
+
+    /// Adds a field. A name that is already taken gets a trailing underscore.
+    fn push(&mut self, name: &str, value: impl Into<Value>) {
+        let mut name = name.to_owned();
+        while self.0.iter().any(|(taken, _)| *taken == name) {
+            name.push('_');
+        }
+        self.0.push((name, value.into()));
+    }
+}
+
+impl Visit for JsonLine {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.push(field.name(), format!("{value:?}"));
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.push(field.name(), value);
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.push(field.name(), value);
+    }
+
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.push(field.name(), value);
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.push(field.name(), value);
+    }
+
+    fn record_f64(&mut self, field: &Field, value: f64) {
+        self.push(field.name(), value);
+    }
+}
+
+impl fmt::Display for JsonLine {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fields: Vec<String> = self.0.iter().map(|(name, value)| format!("{}:{value}", Value::from(&**name))).collect();
+        // JSON allows the control characters from U+007F up unescaped, but terminals act on them.
+        let mut write = |c: char| if c.is_control() { write!(out, "\\u{:04x}", u32::from(c)) } else { write!(out, "{c}") };
+        format!("{{{}}}", fields.join(",")).chars().try_for_each(&mut write)
+    }
+}
