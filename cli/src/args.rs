@@ -24,6 +24,7 @@ mod run;
 mod scheduling;
 mod tokens;
 mod ui;
+mod top;
 mod volumes;
 
 use std::ffi::OsString;
@@ -52,6 +53,7 @@ pub use run::{Gpus, Run};
 pub use scheduling::{Explain, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use ui::Ui;
+pub use top::{Top, TopOrder};
 pub use volumes::{OneVolume, Secret, Volume};
 
 /// Run containers on a masterless cluster. Every command works through any peer.
@@ -109,6 +111,7 @@ pub enum CliCommand {
     Cp(Cp),
     Port(Port),
     Stats(Stats),
+    Top(Top),
     Wait(Wait),
     Restart(Restart),
     Stop(Stop),

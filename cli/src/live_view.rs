@@ -34,7 +34,7 @@ impl LiveView {
 }
 
 /// Truncates a line to the terminal's width. A wrapped line would offset every later redraw.
-fn cut(line: &str, columns: usize) -> String {
+pub fn cut(line: &str, columns: usize) -> String {
     // Some characters are two columns wide, and none is wider.
     let places = |c: char| if c < '\u{1100}' || ('\u{2500}'..'\u{2580}').contains(&c) { 1 } else { 2 };
     if line.chars().map(places).sum::<usize>() <= columns {

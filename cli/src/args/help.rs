@@ -12,7 +12,7 @@ use super::Args;
 pub(super) const HEADINGS: &[(&str, &[&str])] = &[
     ("Apps", &["deploy", "plan", "app", "inspect", "scale", "restart", "stop", "rm", "down", "wait"]),
     ("Revisions", &["history", "rollback", "rollout"]),
-    ("Tasks", &["run", "job", "framework", "ps", "logs", "exec", "attach", "cp", "port", "stats", "usage"]),
+    ("Tasks", &["run", "job", "framework", "ps", "logs", "exec", "attach", "cp", "port", "stats", "top", "usage"]),
     ("Images and data", &["image", "login", "logout", "volume", "secret"]),
     (
         "Cluster",

@@ -53,6 +53,7 @@ mod status;
 mod stop;
 mod token;
 mod ui;
+mod top;
 mod usage;
 mod version;
 mod volume;
@@ -128,6 +129,7 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Cp(cp) => token::explain_closed(&client, cp::cp(&client, cp).await).await?,
         CliCommand::Port(port) => port::port(&client, out, port).await?,
         CliCommand::Stats(stats) => stats::stats(&client, out, stats).await?,
+        CliCommand::Top(top) => top::top(&client, out, top).await?,
         CliCommand::Stop(stop) => {
             Deadline::enforce(stop.timeout, async |deadline| stop::stop(&client, out, stop, deadline).await).await?
         }

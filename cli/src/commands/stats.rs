@@ -64,7 +64,7 @@ pub async fn stats(client: &Client, out: Output, stats: args::Stats) -> Result<(
 }
 
 /// Computes the CPU usage between two samples. A new task keeps its lifetime average.
-fn rate(row: &mut StatsRow, earlier: Option<&StatsRow>) {
+pub fn rate(row: &mut StatsRow, earlier: Option<&StatsRow>) {
     if let Some(earlier) = earlier.filter(|earlier| earlier.at < row.at) {
         row.cpu_millis = row.cpu_us.saturating_sub(earlier.cpu_us) / (row.at - earlier.at);
     }
