@@ -14,6 +14,7 @@
 //! | [`identity`], [`invitation`], [`verify`], `sealing` | Keys, join tokens, signatures and secret encryption |
 //! | `foresee` | Forecasts for the dashboard, in a child process |
 //! | `certificates` | The certificates of the API's TLS listener |
+//! | [`logging`], `instruments` | The log, and the counters and histograms behind the metrics |
 //! | [`machine`] | The host's capacity, addresses and load |
 
 pub mod api;
@@ -28,7 +29,9 @@ pub mod executor;
 pub mod foresee;
 pub mod handle;
 pub mod identity;
+mod instruments;
 pub mod invitation;
+pub mod logging;
 pub mod machine;
 pub mod mesh;
 pub mod peer;

@@ -118,9 +118,11 @@ impl Visit for JsonLine {
 
 impl fmt::Display for JsonLine {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let fields: Vec<String> = self.0.iter().map(|(name, value)| format!("{}:{value}", Value::from(&**name))).collect();
+        let fields: Vec<String> =
+            self.0.iter().map(|(name, value)| format!("{}:{value}", Value::from(&**name))).collect();
         // JSON allows the control characters from U+007F up unescaped, but terminals act on them.
-        let mut write = |c: char| if c.is_control() { write!(out, "\\u{:04x}", u32::from(c)) } else { write!(out, "{c}") };
+        let mut write =
+            |c: char| if c.is_control() { write!(out, "\\u{:04x}", u32::from(c)) } else { write!(out, "{c}") };
         format!("{{{}}}", fields.join(",")).chars().try_for_each(&mut write)
     }
 }

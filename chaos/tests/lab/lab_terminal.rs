@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use nix::pty::openpty;
+use nix::sys::termios::{LocalFlags, tcgetattr};
 use nix::unistd::ttyname;
 use rialto_chaos::netns::{Machine, run, until};
 
@@ -43,7 +44,7 @@ impl Terminal {
         Self { keys: master.into(), end, shown, program }
     }
 
-    fn resize(&self, columns: u16, rows: u16) {
+    pub fn resize(&self, columns: u16, rows: u16) {
         resize(&self.end, columns, rows);
     }
 
@@ -57,6 +58,16 @@ impl Terminal {
             shown => Err(format!("{shown:?}")),
         };
         until(text, TIMEOUT, probe).unwrap();
+    }
+
+    /// Everything that `rialto` has written so far.
+    pub fn output(&self) -> String {
+        self.shown.lock().unwrap().clone()
+    }
+
+    /// Whether the terminal echoes keys, which it does not in raw mode.
+    pub fn echoes(&self) -> bool {
+        tcgetattr(&self.end).unwrap().local_flags.contains(LocalFlags::ECHO)
     }
 
     /// Waits for `rialto` to exit and returns its exit code.

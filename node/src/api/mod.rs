@@ -26,7 +26,8 @@
 //! | `images` | Image import, pull and transfer; registry credentials |
 //! | `files` | Copies of shipped content, and the placement of volumes before a deploy |
 //! | `locks` | The lock group, its sessions and its queues |
-//! | `cluster` | Machines, invitations, status, backups, rebalancing, local events, doctor and metrics |
+//! | `cluster` | Machines, invitations, status, backups, rebalancing, local events and doctor |
+//! | `metrics` | Metrics and service discovery for Prometheus |
 //! | `usage` | Each namespace's allocation and measured use |
 //! | `dashboard` | The dashboard's files, its overview and its forecasts |
 //! | `dependents` | The users of an object that is about to be removed |
@@ -45,6 +46,7 @@ mod hard_limits;
 mod http;
 mod images;
 mod locks;
+mod metrics;
 mod namespaces;
 mod openapi;
 mod routes;
@@ -76,7 +78,6 @@ pub use apps::validate::check_spec;
 pub use cluster::doctor::LocalInfo;
 pub use cluster::events::Events;
 pub use cluster::invitations::{Invitation, Inviter};
-pub use cluster::metrics::{Metric, MetricKind, MetricSource};
 pub use http::auth::Transport;
 pub use http::caller::Credential;
 pub use http::error::Problem;
@@ -91,6 +92,8 @@ pub(crate) use images::peer_fetch::InNamespace;
 pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
 pub use images::{Blob, ByteStream, ImageError, Images, Imported, Manifest, Reclaimed};
 pub use locks::proxy::Voters;
+pub(crate) use metrics::catalog as metric_catalog;
+pub use metrics::{Metric, MetricKind, MetricSource, metrics_reference};
 pub use openapi::openapi;
 pub use rialto_protocol::base::time::rfc3339;
 pub use routes::routes;
@@ -150,6 +153,8 @@ struct Api {
     overview_pace: dashboard::overview::Pace,
     /// Held while a forecast runs.
     forecasting: tokio::sync::Mutex<()>,
+    last_measurement: metrics::LastMeasurement,
+    requests: Arc<metrics::Requests>,
     validity: Arc<Validity>,
     followers: Followers,
     uploads: compose::Slots,
@@ -233,6 +238,8 @@ pub fn router(state: State) -> Router {
         history: Default::default(),
         overview_pace: Default::default(),
         forecasting: Default::default(),
+        last_measurement: Default::default(),
+        requests: Default::default(),
         validity: validity.clone(),
         followers: Followers::default(),
         uploads: compose::Slots::default(),
@@ -241,6 +248,7 @@ pub fn router(state: State) -> Router {
         namespace_edits: Default::default(),
     });
     tokio::spawn(usage::history::sample_every_minute(Arc::downgrade(&api)));
+    let requests = api.requests.clone();
     let api = Shared::new(api, Arc::new(Caller::anonymous()));
     let (routes, mut rules) = routes::build(&api);
     let routes = docker::add_routes(dashboard::assets::add_routes(routes), &mut rules);
@@ -252,6 +260,7 @@ pub fn router(state: State) -> Router {
         .layer(from_fn_with_state(api.clone(), http::stamp::stamp))
         .with_state(api)
         .layer(from_fn_with_state((authenticator, validity), http::auth::authenticate))
+        .layer(from_fn_with_state(requests, metrics::measure))
 }
 
 async fn unknown_path(request: Request) -> Problem {

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
 use hickory_proto::op::{Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RData, RecordType};
@@ -13,6 +14,7 @@ use super::namespaces::{self, InProgress, Sender};
 use super::task_names::{self, TaskLookup};
 use super::zone::{self, Answer, Directory, Lookup, Question, Zone, ZoneName};
 use crate::executor::network::{Source, Sources};
+use crate::instruments::DNS_FORWARDS;
 
 /// Maximum number of concurrent queries. Further queries get SERVFAIL.
 const QUESTIONS_MAX: usize = 512;
@@ -156,7 +158,7 @@ impl Handler {
         if self.is_withheld(&question.name, from) {
             return Resolution::nothing(ResponseCode::NXDomain);
         }
-        let mut answer = match forwarder.ask(question, from.address).await {
+        let mut answer = match DNS_FORWARDS.record(Instant::now(), forwarder.ask(question, from.address).await) {
             Ok(answer) => answer,
             Err(code) => return Resolution::nothing(code),
         };

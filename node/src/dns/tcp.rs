@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::handler::Handler;
 use super::namespaces::Sender;
 use super::udp::resolve_message;
+use crate::instruments::count_dns_response;
 
 /// Idle connections are closed after this time.
 const IDLE: Duration = Duration::from_secs(5);
@@ -76,6 +77,7 @@ async fn answer(mut stream: TcpStream, from: SocketAddr, handler: &Handler) -> i
         else {
             return Ok(());
         };
+        count_dns_response(&answer);
         let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
         let whole = [&length.to_be_bytes()[..], &answer].concat();
         timeout(IDLE, stream.write_all(&whole)).await??;

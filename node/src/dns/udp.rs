@@ -16,6 +16,7 @@ use super::namespaces::Sender;
 use super::packet::{PLAIN_BYTES_MAX, Packet, Rotation, UDP_BYTES_MAX};
 use super::source_address::{Client, Socket};
 use super::zone::{Answer, Question};
+use crate::instruments::{DNS_OVERLOADED, DNS_RATE_LIMITED, count_dns_response};
 
 /// How long a response from the zone is reused. Changes become visible within this time.
 const FRESH: Duration = Duration::from_millis(50);
@@ -54,6 +55,7 @@ pub async fn serve(socket: UdpSocket, handler: Arc<Handler>, guard: Arc<Guard>, 
         tokio::select! {
             () = closing.cancelled() => return,
             Some(Done { again, end, mut bytes, to }) = done.recv() => {
+                count_dns_response(&bytes);
                 let _ = socket.try_answer(&bytes, &to);
                 if let Some((key, offset)) = again {
                     if kept.len() >= ANSWERS_MAX {
@@ -74,6 +76,7 @@ pub async fn serve(socket: UdpSocket, handler: Arc<Handler>, guard: Arc<Guard>, 
                     let question = &buffer[..length];
                     let packet = Packet::read(question);
                     if !guard.allows(client.from.ip(), now) {
+                        DNS_RATE_LIMITED.increment();
                         if let Some(packet) = &packet {
                             packet.refer(&mut answer);
                             let _ = socket.try_answer(&answer, &client);
@@ -89,13 +92,17 @@ pub async fn serve(socket: UdpSocket, handler: Arc<Handler>, guard: Arc<Guard>, 
                             answer.extend_from_slice(&kept.bytes);
                             packet.address(&mut answer);
                             kept.rotation.rotate(&mut answer, handler.next_offset());
+                            count_dns_response(&answer);
                             // If the kernel's queue is full, the response is lost like any datagram.
                             let _ = socket.try_answer(&answer, &client);
                             continue;
                         }
                     }
                     // Drop the query when overloaded. The client retries.
-                    let Ok(slot) = send.clone().try_reserve_owned() else { continue };
+                    let Ok(slot) = send.clone().try_reserve_owned() else {
+                        DNS_OVERLOADED.increment();
+                        continue;
+                    };
                     let end = packet.as_ref().map_or(0, Packet::end);
                     let key = packet.is_some().then(|| key.clone());
                     let (question, handler) = (question.to_vec(), handler.clone());

@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 
 use super::tables::Tables;
 use super::{Done, Job, Sign, StoreError};
+use crate::instruments::COMMITS;
 
 /// Maximum number of queued jobs. When the queue is full, the brain blocks, and so do its callers.
 const QUEUE_JOBS_MAX: usize = 4_096;
@@ -118,7 +119,7 @@ impl Work {
     fn run(mut self, queue: &Receiver<Job>) {
         while let Some(group) = gather(queue) {
             let group: Vec<Ready> = group.into_iter().map(|job| self.ready(job)).collect();
-            match self.write(&group) {
+            match COMMITS.record(Instant::now(), self.write(&group)) {
                 Ok(()) => group.into_iter().filter_map(Ready::report).for_each(|report| drop(self.done.send(report))),
                 Err(error) => return drop(self.done.send(Done::Failed(StoreError::Write(error)))),
             }

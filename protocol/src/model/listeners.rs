@@ -1,16 +1,17 @@
 //! The addresses and ports at which a machine can be reached. Other machines use them to confine their tasks, and to
 //! recognise the machine as a client.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use serde::{Deserialize, Serialize};
 
 /// The maximum length of each list.
 const ENTRIES_MAX: usize = 256;
 
-/// The value of a `listeners` record. A machine writes it if it has a task network or the cluster separates namespaces.
+/// The value of a `listeners` record. A machine writes it if it has a task network, if it serves the API without TLS,
+/// or if the cluster separates namespaces.
 ///
-/// It has IPv4 addresses only, as tasks do. A listener at `0.0.0.0` serves every address of the machine.
+/// The lists have IPv4 addresses only, as tasks do. A listener at `0.0.0.0` serves every address of the machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -21,6 +22,9 @@ pub struct Listeners {
     pub open: Vec<SocketAddrV4>,
     /// The listeners of DNS and etcd. They show the default namespace to other hosts, so only its tasks may reach them.
     pub closed: Vec<SocketAddrV4>,
+    /// The API's listener without TLS, for service discovery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plain_api: Option<SocketAddr>,
 }
 
 impl Listeners {
@@ -42,7 +46,7 @@ mod tests {
     fn the_record_keeps_its_bytes() {
         let address = Ipv4Addr::new(10, 0, 0, 7);
         let open = vec![SocketAddrV4::new(address, 7480)];
-        let listeners = Listeners { addresses: vec![address], open, closed: Vec::new() };
+        let listeners = Listeners { addresses: vec![address], open, ..Listeners::default() };
         let bytes = b"\xa3\x69addresses\x81\x84\x0a\0\0\x07\x64open\x81\x82\x84\x0a\0\0\x07\x19\x1d\x38\x66closed\x80";
         assert_eq!(encode(&listeners), bytes);
         assert_eq!(decode::<Listeners>(bytes).unwrap(), listeners);

@@ -22,6 +22,7 @@ mod images;
 mod invitations;
 mod lookup;
 mod machines;
+pub mod monitoring;
 mod names;
 mod namespaces;
 pub mod network;

@@ -388,7 +388,7 @@ impl View<'_> {
     }
 
     /// The number of a service's pending tasks. Replicas that never had a claim are counted without visiting them.
-    fn pending_of(&self, document: &Document, service: &str) -> u32 {
+    pub(super) fn pending_of(&self, document: &Document, service: &str) -> u32 {
         if document.app.is_framework() {
             return self.unplaced(&document.app, service);
         }

@@ -100,7 +100,9 @@ fn summary(Snapshot { machines, tasks, .. }: &Snapshot) -> String {
     let cores = machines.iter().map(|machine| machine.used.cpu_millis).sum::<u64>() as f64 / 1e3;
     let memory = human::bytes(machines.iter().map(|machine| machine.used.memory_bytes).sum());
     let known = machines.len();
-    format!("Machines: {up} of {known} up. Tasks: {running} running, {pending} pending. Used: {cores:.2} cores, {memory}")
+    format!(
+        "Machines: {up} of {known} up. Tasks: {running} running, {pending} pending. Used: {cores:.2} cores, {memory}"
+    )
 }
 
 fn warning(warnings: &[String]) -> String {

@@ -1,19 +1,18 @@
 //! Endpoints for the cluster and for this peer.
 //!
 //! `machines` serves status and membership changes, and `rebalance` moves tasks between machines.
-//! `events`, `doctor` and `metrics` report on this peer, and `disk` checks its disks. `backup` writes backups.
+//! `events` and `doctor` report on this peer, and `disk` checks its disks. `backup` writes backups.
 //! `hardware` confirms a machine's new hardware, and `invitations` manages join tokens.
 //! `tls` serves the root certificate, and `labels` changes a machine's labels.
 
 pub mod backup;
 mod backup_files;
-mod disk;
+pub(super) mod disk;
 pub mod doctor;
 pub mod events;
 pub(crate) mod hardware;
 pub mod invitations;
 pub mod labels;
 pub mod machines;
-pub mod metrics;
 pub mod rebalance;
 pub mod tls;

@@ -129,6 +129,7 @@ macro_rules! opaque {
 
 pub enum Cbor {}
 pub enum OpenMetrics {}
+pub enum PrometheusText {}
 pub enum ServerSentEvents {}
 /// A stored document, with the media type that it was stored with.
 pub enum AnyMedia {}
@@ -137,6 +138,7 @@ opaque! {
     Vec<u8> => BINARY,
     Cbor => "application/cbor",
     OpenMetrics => "application/openmetrics-text",
+    PrometheusText => "text/plain",
     ServerSentEvents => "text/event-stream",
     AnyMedia => "*/*",
 }

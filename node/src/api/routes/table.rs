@@ -10,7 +10,7 @@ use rialto_protocol::model::access::Role;
 use super::route::{Section, delete, get, patch, post, put};
 use crate::api::compose;
 use crate::api::http::authorize::Access;
-use crate::api::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, ServerSentEvents, Session};
+use crate::api::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, PrometheusText, ServerSentEvents, Session};
 use crate::api::{
     apps, cluster, dashboard, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi, secrets,
     tasks, tokens, usage, volumes,
@@ -36,6 +36,7 @@ type Reply<T> = Json<Envelope<T>>;
 pub fn sections() -> Vec<Section> {
     vec![
         cluster_routes(),
+        monitoring_routes(),
         machine_routes(),
         token_routes(),
         namespace_routes(),
@@ -73,9 +74,6 @@ fn cluster_routes() -> Section {
              of machines and the cluster.",
         ),
         get("/v1/doctor", CLUSTER, cluster::doctor::examine).about("Run the peer's diagnostic checks."),
-        get("/metrics", CLUSTER, cluster::metrics::metrics)
-            .returns::<OpenMetrics>()
-            .about("Get the peer's metrics. See [Monitoring](operations.md#monitoring)."),
         get("/v1/rebalance", CLUSTER, cluster::rebalance::plan).about("Plan moves that even out the load."),
         post("/v1/rebalance", CLUSTER, cluster::rebalance::begin).about("Start the planned moves."),
         get("/v1/ledger", CLUSTER, apps::explain::ledger)
@@ -106,6 +104,24 @@ fn cluster_routes() -> Section {
         ),
     ];
     Section { name: "Peer and cluster", introduction, routes }
+}
+
+fn monitoring_routes() -> Section {
+    use crate::api::metrics::{self, discovery};
+    let introduction = "These routes serve [Prometheus](monitoring.md), so their responses have no envelope.";
+    let routes = vec![
+        get("/metrics", CLUSTER, metrics::all)
+            .returns::<(OpenMetrics, PrometheusText)>()
+            .about("Get the peer's [metrics](metrics.md). `Accept` selects the [format](monitoring.md#metrics)."),
+        get("/v1/prometheus/metrics", VIEWER, metrics::of_namespace)
+            .returns::<(OpenMetrics, PrometheusText)>()
+            .about("Get the peer's metrics of one namespace. They cover its quota, its services and its tasks."),
+        get("/v1/prometheus/peers", ANY_USER, discovery::peers)
+            .about("List the peers as targets. See [Discovering peers](monitoring.md#discovering-peers)."),
+        get("/v1/prometheus/tasks", VIEWER, discovery::tasks)
+            .about("List the tasks that serve metrics. See [Discovering tasks](monitoring.md#discovering-tasks)."),
+    ];
+    Section { name: "Monitoring", introduction, routes }
 }
 
 fn machine_routes() -> Section {

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
+use std::time::Instant;
 
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
@@ -22,6 +23,7 @@ use super::resolve::DEPTH_MAX;
 use super::throttle::Purpose;
 use super::{ImageError, ImageInfo, Images, Lease, Origin, blocking};
 use crate::executor::task::dir::Image;
+use crate::instruments::PULLS;
 
 /// The most layers of one image to process concurrently.
 pub(super) const LAYERS_AT_ONCE_MAX: usize = 4;
@@ -96,14 +98,14 @@ impl Images {
         let (images, own) = (self.clone(), name.to_owned());
         blocking(move || images.verify(&own)).await?;
         let registries = sources.registries.iter().map(Source::Registry);
-        let mut reasons = Vec::new();
+        let (begun, mut reasons) = (Instant::now(), Vec::new());
         for source in registries.chain(sources.holders.iter().map(|peer| Source::Holder(*peer))) {
             match self.pull_from(None, &source, &sources, &pull.progress).await {
-                Ok(info) => return Ok(info),
+                Ok(info) => return PULLS.record(begun, Ok(info)),
                 Err(error) => reasons.push(format!("{}: {error}", source.name())),
             }
         }
-        Err(nowhere(reasons))
+        PULLS.record(begun, Err(nowhere(reasons)))
     }
 
     /// Pulls a short name from the default registry, subject to the back-off. The image keeps the short name.
@@ -188,14 +190,14 @@ impl Images {
         sources: &Sources<'_>,
         progress: &Progress,
     ) -> Result<ImageInfo, ImageError> {
-        let mut reasons = Vec::new();
+        let (begun, mut reasons) = (Instant::now(), Vec::new());
         for source in sources.of_manifest() {
             match self.pull_from(digest, &source, sources, progress).await {
-                Ok(info) => return Ok(info),
+                Ok(info) => return PULLS.record(begun, Ok(info)),
                 Err(error) => reasons.push(format!("{}: {error}", source.name())),
             }
         }
-        Err(nowhere(reasons))
+        PULLS.record(begun, Err(nowhere(reasons)))
     }
 
     /// Pulls the image whose manifest `source` provides.

@@ -104,12 +104,13 @@ impl Listeners {
         self.etcd.as_ref().and_then(|listener| listener.local_addr().ok())
     }
 
-    /// The listeners that tasks could reach, for the rules that confine them.
+    /// The listeners that tasks could reach, for the rules that confine them and for service discovery.
     pub fn ports(&self) -> MachineListeners {
         let tls = self.tls.as_ref().map(|(listener, _)| listener);
         let api = self.tcp.iter().chain(tls).filter_map(|listener| listener.local_addr().ok());
         let mut ports = MachineListeners::default();
         ports.open = over_ipv4(api);
+        ports.plain_api = self.tcp.as_ref().and_then(|listener| listener.local_addr().ok());
         ports.closed = over_ipv4(self.dns().into_iter().chain(self.etcd()));
         ports
     }

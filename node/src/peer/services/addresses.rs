@@ -1,5 +1,5 @@
-//! Follows this machine's addresses. If the machine has a task network or the cluster separates namespaces, it also
-//! publishes them with the ports of the peer's listeners.
+//! Follows this machine's addresses. It publishes them with the ports of the peer's listeners, if the task network,
+//! the separation of namespaces or service discovery needs them.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
@@ -36,9 +36,14 @@ pub async fn follow(mut listeners: Listeners, sources: Sources, handle: Handle) 
             own.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None }).collect();
         listeners.addresses.sort_unstable();
         sources.set_own(own.into_iter().collect());
-        let is_needed = handle.read(|brain, now| {
+        let has_api = listeners.plain_api.is_some();
+        let is_needed = handle.read(move |brain, now| {
             let view = brain.view(now);
-            view.separates_namespaces() || view.network_machines().own.is_some()
+            // The record of an earlier run may name a listener that no longer exists.
+            has_api
+                || view.advertises_plain_api()
+                || view.separates_namespaces()
+                || view.network_machines().own.is_some()
         });
         let Some(is_needed) = is_needed.await else { return };
         if is_needed && published.as_ref() != Some(&listeners) {

@@ -103,6 +103,9 @@ const EXPECTED: &str = "
     GET    /v1/namespaces/{name}/rights       cluster
     GET    /v1/openapi.json                   user
     GET    /v1/overview                       user
+    GET    /v1/prometheus/metrics             viewer
+    GET    /v1/prometheus/peers               user
+    GET    /v1/prometheus/tasks               viewer
     GET    /v1/pulls                          viewer   peer
     GET    /v1/rebalance                      cluster
     POST   /v1/rebalance                      cluster

@@ -8,5 +8,6 @@ mod explain;
 mod fixture;
 mod follow;
 mod frameworks;
+mod metrics;
 mod openapi;
 mod tokens;

@@ -1,0 +1,198 @@
+//! The definitions of all metrics. Collectors create their samples from them, and the reference page lists them.
+
+use super::sample::{Metric, MetricKind};
+
+/// The name, labels and meaning of a metric.
+pub struct Definition {
+    /// For a counter, the name lacks the suffix `_total`.
+    pub name: &'static str,
+    /// `None` for a histogram.
+    pub kind: Option<MetricKind>,
+    pub labels: &'static [&'static str],
+    /// Plain text without a final full stop.
+    pub help: &'static str,
+}
+
+impl Definition {
+    /// Pairs the metric's labels with their values, which must be in the same order.
+    pub fn labelled(&self, values: &[&str]) -> Vec<(&'static str, String)> {
+        debug_assert_eq!(values.len(), self.labels.len(), "{}", self.name);
+        self.labels.iter().zip(values).map(|(label, value)| (*label, value.to_string())).collect()
+    }
+
+    /// Creates a sample of a counter or a gauge.
+    pub fn sample(&self, labels: &[&str], value: f64) -> Metric {
+        debug_assert!(self.kind.is_some(), "{} is a histogram", self.name);
+        let shape = self.kind.unwrap_or(MetricKind::Gauge);
+        Metric { name: self.name, help: self.help, shape, labels: self.labelled(labels), value }
+    }
+}
+
+/// Related metrics, which share a heading in the reference.
+pub struct Section {
+    pub title: &'static str,
+    /// What applies to all of its metrics, in Markdown.
+    pub introduction: &'static str,
+    pub metrics: &'static [Definition],
+}
+
+const COUNTER: Option<MetricKind> = Some(MetricKind::Counter);
+const GAUGE: Option<MetricKind> = Some(MetricKind::Gauge);
+const HISTOGRAM: Option<MetricKind> = None;
+
+/// Defines a constant for each metric, and lists all of them in `SECTIONS`.
+macro_rules! catalog {
+    ($($title:literal, $introduction:literal {
+        $($constant:ident: $kind:ident $name:literal [$($label:ident),*] $help:literal;)+
+    })+) => {
+        $($(
+            pub const $constant: Definition =
+                Definition { name: $name, kind: $kind, labels: &[$(stringify!($label)),*], help: $help };
+        )+)+
+
+        pub const SECTIONS: &[Section] =
+            &[$(Section { title: $title, introduction: $introduction, metrics: &[$($constant),+] }),+];
+    };
+}
+
+catalog! {
+    "Tasks",
+    "A peer reports the tasks on its own machine. `task` is the name that `rialto ps` shows. Measured values exist while \
+     the container runs, and their counters start at zero with each attempt." {
+        TASK_CPU: COUNTER "rialto_task_cpu_seconds" [namespace, app, service, task] "CPU time that the task has used";
+        TASK_CPU_RESERVED: GAUGE "rialto_task_cpu_reserved_cores" [namespace, app, service, task]
+            "CPU that the task has reserved";
+        TASK_CPU_LIMIT: GAUGE "rialto_task_cpu_limit_cores" [namespace, app, service, task]
+            "The task's CPU limit, if it has one";
+        TASK_MEMORY: GAUGE "rialto_task_memory_bytes" [namespace, app, service, task]
+            "Memory that the task uses, without the inactive page cache";
+        TASK_MEMORY_RESERVED: GAUGE "rialto_task_memory_reserved_bytes" [namespace, app, service, task]
+            "Memory that the task has reserved";
+        TASK_MEMORY_LIMIT: GAUGE "rialto_task_memory_limit_bytes" [namespace, app, service, task]
+            "The task's memory limit, if it has one";
+        TASK_RECEIVED: COUNTER "rialto_task_network_received_bytes" [namespace, app, service, task]
+            "Bytes that the task has received, unless it uses the host network";
+        TASK_SENT: COUNTER "rialto_task_network_sent_bytes" [namespace, app, service, task]
+            "Bytes that the task has sent, unless it uses the host network";
+        TASK_READ: COUNTER "rialto_task_disk_read_bytes" [namespace, app, service, task]
+            "Bytes that the task has read from block devices";
+        TASK_WRITTEN: COUNTER "rialto_task_disk_written_bytes" [namespace, app, service, task]
+            "Bytes that the task has written to block devices";
+        TASK_PROCESSES: GAUGE "rialto_task_processes" [namespace, app, service, task]
+            "Processes and threads in the task's container";
+        TASK_RUNNING: GAUGE "rialto_task_running" [namespace, app, service, task]
+            "1 if the task runs, and 0 while it starts, waits for a restart or stops";
+        TASK_HEALTHY: GAUGE "rialto_task_healthy" [namespace, app, service, task]
+            "1 if the task is healthy and 0 if it is unhealthy; absent until a health check has decided";
+        TASK_RESTARTS: COUNTER "rialto_task_restarts" [namespace, app, service, task]
+            "Earlier attempts of the task on any machine, including those that an update replaced";
+        TASKS_OMITTED: GAUGE "rialto_omitted_tasks" [namespace]
+            "Tasks on this machine that have no series of their own";
+    }
+
+    "Services",
+    "An app's steward reports its services for the whole cluster. A framework's leader reports its templates. One-off \
+     runs are left out." {
+        SERVICE_TASKS: GAUGE "rialto_service_tasks" [namespace, app, service, state]
+            "Tasks of a service, by state (pending, starting, ready or unhealthy)";
+    }
+
+    "Namespaces",
+    "Every peer reports the whole cluster, except in `rialto_namespace_used`. `resource` is `cpu_millis`, `memory_bytes`, \
+     `disk_bytes`, `gpu_milli` or the name of a countable resource." {
+        NAMESPACE_ALLOCATED: GAUGE "rialto_namespace_allocated" [resource, namespace]
+            "Resources that a namespace's tasks have reserved";
+        NAMESPACE_USED: GAUGE "rialto_namespace_used" [resource, namespace]
+            "Memory that a namespace's tasks use on this machine, and their average CPU use since the last scrape";
+        NAMESPACE_GUARANTEED: GAUGE "rialto_namespace_guaranteed" [resource, namespace]
+            "Resources that a namespace is guaranteed";
+        NAMESPACE_LIMIT: GAUGE "rialto_namespace_limit" [resource, namespace] "The limit of a namespace";
+        NAMESPACE_SHARE: GAUGE "rialto_namespace_share" [namespace] "The dominant share of a namespace, from 0 to 1";
+        NAMESPACE_WEIGHT: GAUGE "rialto_namespace_weight" [namespace] "The weight of a namespace";
+        NAMESPACE_PENDING: GAUGE "rialto_namespace_pending_tasks" [namespace] "Tasks that wait for capacity or quota";
+    }
+
+    "Machine", "A peer reports its own machine. `resource` has the same values as for namespaces." {
+        MACHINE_INFO: GAUGE "rialto_machine_info" [machine, id, version]
+            "Always 1; the labels give the machine's name, its peer ID and the peer's version";
+        MACHINE_CAPACITY: GAUGE "rialto_machine_capacity" [machine, resource] "Resources that the machine offers";
+        MACHINE_ALLOCATED: GAUGE "rialto_machine_allocated" [machine, resource]
+            "Resources that the machine's tasks have reserved";
+        MACHINE_DRAINING: GAUGE "rialto_machine_draining" [machine] "1 while the machine is being drained";
+        MACHINE_DISK_FULL: GAUGE "rialto_machine_disk_full" [machine]
+            "1 while the disk of the data directory is full or does not respond";
+    }
+
+    "Cluster", "Every peer reports the whole cluster as it sees it. In a partition the peers disagree." {
+        MACHINES_ALIVE: GAUGE "rialto_machines_alive" [] "Machines in the cluster that are alive";
+        MACHINES_KNOWN: GAUGE "rialto_machines_known" [] "Machines known in the cluster";
+        TASKS: GAUGE "rialto_tasks" [state] "Tasks in the cluster, by state (running or pending)";
+        HELD_BACK: GAUGE "rialto_held_back" [] "Task replacements held back by the mass-failure guard";
+    }
+
+    "Scheduling", "A peer measures the placements that it makes as a steward, with a resolution of one millisecond." {
+        SCHEDULING_DELAY: HISTOGRAM "rialto_scheduling_delay_seconds" []
+            "Time from when a task's service began to wait for capacity until the task was awarded to a machine";
+        AUCTION_DURATION: HISTOGRAM "rialto_auction_duration_seconds" []
+            "Time from the request for bids until the decision";
+    }
+
+    "Images", "These cover pulls from registries and from other peers." {
+        PULL_DURATION: HISTOGRAM "rialto_image_pull_duration_seconds" [] "Time to download and unpack an image";
+        PULL_FAILURES: COUNTER "rialto_image_pull_failures" [] "Pulls for which no source provided the image";
+    }
+
+    "Ledger", "A peer reports its own copy." {
+        LEDGER_RECORDS: GAUGE "rialto_ledger_records" [] "Records and tombstones in the ledger";
+        LEDGER_BYTES: GAUGE "rialto_ledger_bytes" [] "Approximate size of the ledger in bytes";
+        COMMIT_DURATION: HISTOGRAM "rialto_ledger_commit_duration_seconds" []
+            "Time to write one batch of records durably";
+    }
+
+    "API",
+    "`route` is the pattern of a path, such as `/v1/apps/{app}`. Requests from other peers count too. A stream is measured \
+     until it begins, and a request that waits for a condition includes that wait." {
+        API_DURATION: HISTOGRAM "rialto_api_request_duration_seconds" [method, route]
+            "Time until the response began, for authenticated requests to a known route";
+        API_RESPONSES: COUNTER "rialto_api_responses" [code] "Responses, by HTTP status";
+    }
+
+    "Lock group", "Only voters report the metrics after the first two." {
+        LOCKS_UP: GAUGE "rialto_locks_replica_up" [] "1 while the peer's replica runs, whether or not it is a voter";
+        LOCKS_IS_VOTER: GAUGE "rialto_locks_is_voter" [] "1 if the peer is a voter";
+        LOCKS_HAS_LEADER: GAUGE "rialto_locks_has_leader" [] "1 if the peer knows a leader, which implies a quorum";
+        LOCKS_IS_LEADER: GAUGE "rialto_locks_is_leader" [] "1 if the peer is the leader";
+        LOCKS_VOTERS: GAUGE "rialto_locks_voters" [] "Voters in the group";
+        LOCKS_VOTERS_ALIVE: GAUGE "rialto_locks_voters_alive" [] "Voters whose machines are not down";
+        LOCKS_TERM: GAUGE "rialto_locks_term" [] "The Raft term, which rises with each election";
+        LOCKS_DIVERGED: GAUGE "rialto_locks_diverged" [] "1 while the peer's lock store differs from another voter's";
+    }
+
+    "DNS", "These cover all of the peer's DNS listeners." {
+        DNS_RESPONSES: COUNTER "rialto_dns_responses" [code]
+            "Responses, by code (NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED or other)";
+        DNS_DROPPED: COUNTER "rialto_dns_dropped_queries" [reason]
+            "UDP queries that were not resolved, by reason (rate_limit or overload)";
+        DNS_FORWARD_DURATION: HISTOGRAM "rialto_dns_forward_duration_seconds" []
+            "Time to resolve an external name, from the cache or at an upstream server";
+        DNS_FORWARD_FAILURES: COUNTER "rialto_dns_forward_failures" []
+            "Queries for external names that failed or were refused";
+    }
+
+    "Links between peers", "`way` is `sent` or `received`." {
+        LINKS: GAUGE "rialto_links" [kind] "Persistent gossip links, by kind (eager or lazy)";
+        LINK_MESSAGES: COUNTER "rialto_link_messages" [way, kind] "Messages on peer links, by direction and kind";
+        LINK_BYTES: COUNTER "rialto_link_bytes" [way, kind]
+            "Bytes of messages on peer links before encryption, by direction and kind";
+        LINK_DROPPED: COUNTER "rialto_link_dropped" []
+            "Messages dropped because a queue was full or the peer was unreachable";
+        MESH_CONNECTIONS: GAUGE "rialto_mesh_connections" [] "Open connections to other peers";
+        MESH_PEERS: GAUGE "rialto_mesh_peers" [] "Connected peers";
+        REFUSED: COUNTER "rialto_refused" [kind] "Input that was rejected or ignored, by kind";
+    }
+
+    "Process", "These cover the daemon, without its tasks and their shims." {
+        PROCESS_CPU: COUNTER "process_cpu_seconds" [] "Total user and system CPU time in seconds";
+        PROCESS_MEMORY: GAUGE "process_resident_memory_bytes" [] "Resident memory size in bytes";
+    }
+}
