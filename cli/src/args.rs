@@ -23,8 +23,8 @@ mod rollouts;
 mod run;
 mod scheduling;
 mod tokens;
-mod ui;
 mod top;
+mod ui;
 mod volumes;
 
 use std::ffi::OsString;
@@ -52,8 +52,8 @@ pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use run::{Gpus, Run};
 pub use scheduling::{Explain, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};
-pub use ui::Ui;
 pub use top::{Top, TopOrder};
+pub use ui::Ui;
 pub use volumes::{OneVolume, Secret, Volume};
 
 /// Run containers on a masterless cluster. Every command works through any peer.

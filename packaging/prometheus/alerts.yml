@@ -1,0 +1,138 @@
+# Alert rules for a Rialto cluster. They expect the peers in a job named `rialto`; see docs/monitoring.md.
+# Test changes with: promtool test rules alerts_test.yml
+groups:
+  - name: rialto-machines
+    rules:
+      - alert: RialtoPeerDown
+        expr: up{job="rialto"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}. Check the peer, and whether the token has expired."
+      - alert: RialtoNoPeerScraped
+        expr: absent(up{job="rialto"} == 1)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus scrapes no peer. Check its service discovery and its token."
+      - alert: RialtoMachinesDown
+        expr: min by (job) (rialto_machines_known - rialto_machines_alive) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Machines that are down: {{ $value }}. See `rialto machine ls`."
+      - alert: RialtoPartition
+        # Prometheus reaches more peers than one of them does.
+        expr: count by (job) (rialto_machines_alive) > min by (job) (rialto_machines_alive)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Running peers cannot reach each other. Compare `rialto machine ls` on several machines."
+      - alert: RialtoReplacementsHeld
+        expr: max by (job) (rialto_held_back) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Lost tasks are not being replaced. See `rialto status`."
+      - alert: RialtoDiskFull
+        expr: rialto_machine_disk_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The data directory's disk on {{ $labels.machine }} is full or does not respond."
+      - alert: RialtoCapacityLow
+        expr: |
+          sum by (job, resource) (rialto_machine_allocated{resource=~"cpu_millis|memory_bytes"})
+            / sum by (job, resource) (rialto_machine_capacity) > 0.9
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tasks have reserved {{ $value | humanizePercentage }} of {{ $labels.resource }}. See `rialto usage`."
+
+  - name: rialto-tasks
+    rules:
+      - alert: RialtoTasksPending
+        expr: max by (job, namespace, app, service) (rialto_service_tasks{state="pending"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.app }}.{{ $labels.service }} has tasks without a machine. See `rialto explain`."
+      - alert: RialtoTaskUnhealthy
+        expr: max by (job, namespace, app, service, task) (rialto_task_healthy) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.task }} fails its health check. See `rialto ps`."
+      - alert: RialtoTaskRestarting
+        # A task that restarts on another machine continues in another series, which increase() would miss.
+        expr: |
+          max by (job, namespace, app, service, task) (last_over_time(rialto_task_restarts_total[1m]))
+            - min by (job, namespace, app, service, task) (min_over_time(rialto_task_restarts_total[15m])) >= 5
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.task }} restarted {{ $value }} times in 15 minutes. See `rialto logs --previous`."
+      - alert: RialtoTaskNearMemoryLimit
+        expr: rialto_task_memory_bytes / rialto_task_memory_limit_bytes > 0.95
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.task }} uses {{ $value | humanizePercentage }} of its memory limit."
+      - alert: RialtoNamespaceNearLimit
+        expr: max by (job, namespace, resource) (rialto_namespace_allocated / (rialto_namespace_limit > 0)) > 0.9
+        for: 30m
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.namespace }} has reserved {{ $value | humanizePercentage }} of its limit of {{ $labels.resource }}."
+
+  - name: rialto-locks
+    rules:
+      - alert: RialtoLocksNoQuorum
+        # If all voters are down, only the metric of the other peers remains.
+        expr: count by (job) (rialto_locks_is_voter) unless max by (job) (rialto_locks_has_leader) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The lock group has no leader, so locks fail and strict singletons stop. See `rialto locks status`."
+      - alert: RialtoLockVoterDown
+        expr: min by (job) (rialto_locks_voters - rialto_locks_voters_alive) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Voters of the lock group that are down: {{ $value }}. See `rialto locks status`."
+      - alert: RialtoLockReplicaFaulty
+        expr: rialto_locks_replica_up == 0 or rialto_locks_diverged == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The lock replica of {{ $labels.instance }} has stopped or diverged. Run `rialto status` there."
+
+  - name: rialto-peers
+    rules:
+      - alert: RialtoSlowCommits
+        expr: histogram_quantile(0.99, rate(rialto_ledger_commit_duration_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes to the ledger are slow on {{ $labels.instance }}. Check its disk."
+      - alert: RialtoImagePullsFailing
+        expr: increase(rialto_image_pull_failures_total[10m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Image pulls keep failing on {{ $labels.instance }}. See the reasons in `rialto ps -A`."
+      - alert: RialtoApiErrors
+        expr: |
+          sum by (job, instance) (rate(rialto_api_responses_total{code=~"500|503"}[5m]))
+            / sum by (job, instance) (rate(rialto_api_responses_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the API requests to {{ $labels.instance }} fail. See the peer's log."
+      - alert: RialtoDnsErrors
+        expr: |
+          sum by (job, instance) (rate(rialto_dns_responses_total{code="SERVFAIL"}[5m]))
+            / sum by (job, instance) (rate(rialto_dns_responses_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the DNS queries to {{ $labels.instance }} fail. Check its name servers."
