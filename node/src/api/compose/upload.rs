@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rialto_protocol::compose::{Inputs, ReadError, Source};
+use rialto_protocol::compose::{FILE_BYTES_MAX, Inputs, ReadError, Source};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -140,6 +140,9 @@ impl Inputs for Files {
     fn read(&self, from: &str, path: &str) -> Result<Source, ReadError> {
         let name = join(from, path).ok_or_else(|| ReadError::Failed(OUTSIDE.into()))?;
         let file = self.get(&name).ok_or(ReadError::Missing)?;
+        if file.bytes.len() > FILE_BYTES_MAX {
+            return Err(ReadError::Failed(format!("the file is larger than {} KiB", FILE_BYTES_MAX >> 10)));
+        }
         let text = std::str::from_utf8(&file.bytes).map_err(|_| ReadError::Failed("the file is not UTF-8".into()))?;
         self.parsed.borrow_mut().insert(name.clone());
         Ok(Source { name, text: text.into() })
