@@ -6,6 +6,7 @@ use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::lease::Need;
 use crate::ledger::record::{Draft, Stored};
 use crate::model::{ClockReport, TaskSpec, Volume};
+use crate::permits::PermitRequest;
 use crate::rights::RightsRequest;
 use crate::wire::Message;
 
@@ -44,6 +45,8 @@ pub enum Effect {
     Release { claim: ClaimId },
     /// Send a request to the lock group, and report its result or its timeout once, as [`crate::Event::Rights`].
     Rights { request: RightsRequest },
+    /// Send a request to the lock group, and report its result or its timeout once, as [`crate::Event::Permits`].
+    Permits { request: PermitRequest },
     /// Allow or refuse new connections between this peer and the lock group. They are allowed until this is emitted.
     LockTraffic { allowed: bool },
     /// The claim is no longer in the ledger, so its logs can be deleted.

@@ -11,6 +11,7 @@ use crate::model::secret::{Seal, Secret};
 use crate::model::tls::TlsListener;
 use crate::model::token::{Authority, Grant, TokenBody};
 use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
+use crate::permits::Permits;
 use crate::rights::RightsResponse;
 use crate::wire::Message;
 
@@ -41,6 +42,8 @@ pub enum Event {
     Lease { claim: ClaimId, word: LeaseReport },
     /// The result of [`crate::Effect::Rights`].
     Rights { namespace: String, result: Result<RightsResponse, String> },
+    /// The result of [`crate::Effect::Permits`] for the register with this name.
+    Permits { name: String, result: Result<Permits, String> },
     /// A periodic measurement of the machine. `disk_full` is true if there is almost no disk space left for tasks.
     Measured { load_millis: u64, images: Vec<String>, disk_full: bool },
     /// The recent CPU use of this machine's [autoscaled tasks](crate::view::View::own_autoscaled_tasks), in millicores.

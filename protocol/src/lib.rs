@@ -37,6 +37,7 @@
 //! | [`market`] | Auctions and bids |
 //! | [`steward`] | Reconciliation, rolling updates and schedules |
 //! | [`rights`] | Rights under hard limits |
+//! | [`permits`] | Permits under disruption budgets |
 //! | [`lease`] | Leases for tasks that must not run twice |
 //! | [`event`], [`effect`] | The inputs and outputs of a brain |
 //! | [`api`] | The types of the HTTP API |
@@ -58,6 +59,7 @@ pub mod ledger;
 pub mod market;
 pub mod membership;
 pub mod model;
+pub mod permits;
 pub mod placement;
 pub mod rights;
 pub mod steward;

@@ -22,6 +22,7 @@ const LAYERS: &[&str] = &[
     "market",
     "steward",
     "rights",
+    "permits",
     "lease",
     "event",
     "effect",

@@ -8,6 +8,8 @@ mod kinds;
 use rialto_protocol::FORGET_AFTER_MS;
 
 use crate::network::NetworkConditions;
+use crate::rng::SimRng;
+use crate::world::World;
 
 /// A fault to inject or a condition to check.
 #[derive(Clone, Debug)]
@@ -184,5 +186,26 @@ impl Plan {
         self.steps.push((at, Step::Announce { machine, back_ms }));
         self.steps.push((at + 300, Step::Crash { machines: vec![machine], power: false }));
         self.steps.push((at + 300 + back_ms, Step::Start { machines: vec![machine] }));
+    }
+}
+
+impl World {
+    /// Splits `machines` into two or three groups. Often no group has a quorum.
+    pub(crate) fn split_at_random(&mut self, machines: &[usize], rng: &mut SimRng) {
+        self.network.mend_all();
+        let count = rng.between(2, 3);
+        let groups: Vec<(usize, u64)> = machines.iter().map(|machine| (*machine, rng.below(count))).collect();
+        for (from, group) in &groups {
+            groups.iter().filter(|(_, other)| other != group).for_each(|(to, _)| self.network.cut(*from, *to));
+        }
+        self.notice_cuts();
+    }
+
+    /// Repairs the network, and resumes or starts `machines`.
+    pub(crate) fn end_faults(&mut self, machines: &[usize]) {
+        self.network.weather = NetworkConditions::FAIR;
+        self.network.mend_all();
+        self.resume_all();
+        machines.iter().for_each(|machine| self.start(*machine));
     }
 }

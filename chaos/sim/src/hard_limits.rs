@@ -131,7 +131,7 @@ impl Phase<'_> {
             }
             12..14 => self.remove(at, tenant, app),
             14..16 => self.change_limit(at, tenant),
-            16..20 => self.split(),
+            16..20 => self.world.split_at_random(&self.machines, &mut self.rng),
             20..22 => self.world.network.mend_all(),
             22..25 => self.world.crash(at, power),
             25..28 => self.machines.iter().for_each(|machine| self.world.start(*machine)),
@@ -188,17 +188,6 @@ impl Phase<'_> {
         }
     }
 
-    /// Splits the machines into two or three groups. Often no group has a quorum.
-    fn split(&mut self) {
-        self.world.network.mend_all();
-        let count = self.rng.between(2, 3);
-        let groups: Vec<(usize, u64)> = self.machines.iter().map(|machine| (*machine, self.rng.below(count))).collect();
-        for (from, group) in &groups {
-            groups.iter().filter(|(_, other)| other != group).for_each(|(to, _)| self.world.network.cut(*from, *to));
-        }
-        self.world.notice_cuts();
-    }
-
     /// Powers a machine off, and declares that at another machine.
     fn declare_switched_off(&mut self, machine: usize) {
         self.world.crash(machine, true);
@@ -209,10 +198,7 @@ impl Phase<'_> {
     }
 
     fn heal(&mut self) {
-        self.world.network.weather = NetworkConditions::FAIR;
-        self.world.network.mend_all();
-        self.world.resume_all();
-        self.machines.iter().for_each(|machine| self.world.start(*machine));
+        self.world.end_faults(&self.machines);
         self.pass(5_000);
     }
 

@@ -277,6 +277,12 @@ pub const INJECTED_BUGS: &[(&str, InjectedBug, &str, &str)] = &[
         "one-writer",
         "a replica's new task starts while the old one has its volume",
     ),
+    (
+        "ignore-permits",
+        InjectedBug::Brain(BrainBug::IgnorePermits),
+        "disruption-budget",
+        "a machine stops a task without regard to the permits of other machines",
+    ),
 ];
 
 impl InjectedBug {

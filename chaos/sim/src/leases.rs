@@ -12,6 +12,7 @@ use rialto_protocol::lease::{
     LeaseAction, LeaseRenewer, LeaseReport, LockRequest, LockResponse, Need, TTL_SECONDS, kill_at, term_at,
 };
 use rialto_protocol::model::{Guard, TaskSpec};
+use rialto_protocol::permits::Permits;
 use rialto_protocol::rights::Book;
 
 use crate::executor::ContainerStep;
@@ -49,6 +50,8 @@ pub struct LockGroup {
     floors: BTreeMap<String, String>,
     /// The rights under hard limits, by namespace.
     pub(super) rights: BTreeMap<String, Book>,
+    /// The permits under disruption budgets, by register.
+    pub(super) permits: BTreeMap<String, Permits>,
 }
 
 /// The lease renewers of one daemon. They die with it.
@@ -130,7 +133,7 @@ impl LockGroup {
                     Some(_) => LockResponse::Behind { holder: queue[0].holder.clone() },
                 }
             }
-            LockRequest::Rights(_) => unreachable!("the module `rights` delivers these requests"),
+            LockRequest::Rights(_) | LockRequest::Permits(_) => unreachable!("the module `transactions` delivers these requests"),
             LockRequest::Revoke { lease } => {
                 self.revoke(*lease);
                 LockResponse::Gone

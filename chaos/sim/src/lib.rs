@@ -10,9 +10,10 @@
 //! |---|---|
 //! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `deploys`, `contention`, `invitations`, `tokens`, `autoscaling` |
 //! | The hard-limit phase, also as a run of its own | [`hard_limits`] |
+//! | The phase of disruption budgets, also as a run of its own | [`disruptions`] |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
-//! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `rights` |
+//! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `transactions` |
 //! | Simulated parts | [`machine`], [`disk`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
 //! | Inputs | [`workload`], `tenants`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
@@ -26,6 +27,7 @@ mod corruption;
 mod deploys;
 pub mod disk;
 mod disk_faults;
+pub mod disruptions;
 pub mod executor;
 pub mod faults;
 pub mod foresee;
@@ -46,7 +48,6 @@ mod perform;
 pub mod preparation;
 mod queue;
 mod restore;
-mod rights;
 pub mod rng;
 mod rollouts;
 pub mod run;
@@ -59,6 +60,7 @@ pub mod test_cluster;
 mod tokens;
 pub mod trace;
 mod trace_format;
+mod transactions;
 pub mod workload;
 pub mod world;
 

@@ -17,6 +17,7 @@ use crate::invariants::stop_authority::UnauthorizedStop;
 use crate::invariants::{BUDGET, OWNERS, STEWARDS, STRICT, VOLUMES};
 use crate::machine::Requester;
 use crate::network::Network;
+use crate::transactions::LockTransaction;
 use crate::world::{Response, SimEvent, World};
 
 impl World {
@@ -48,7 +49,8 @@ impl World {
                 }
                 Effect::Acquire { claim, need } => self.acquire(machine, claim, need),
                 Effect::Release { claim } => self.release(machine, claim),
-                Effect::Rights { request } => self.send_rights(machine, request),
+                Effect::Rights { request } => self.send_transaction(machine, LockTransaction::Rights(request)),
+                Effect::Permits { request } => self.send_transaction(machine, LockTransaction::Permits(request)),
                 Effect::LockTraffic { allowed } => self.machines[machine].lock_traffic = allowed,
                 Effect::Forget { claim } => self.machines[machine].executor.forget(claim),
                 Effect::Reply { request, reply } => match self.machines[machine].asked.remove(&request) {

@@ -205,6 +205,10 @@ pub fn run(settings: &Settings) -> Outcome {
             run.world.exercise_hard_limits(*seed);
         } else if run.world.promises.is_kept() && run.plan.earlier.is_empty() {
             run.check_autoscaling(*seed);
+            if run.world.promises.is_kept() && SimRng::new(*seed, "has disruption budgets").chance(0.4) {
+                run.end_contention();
+                run.world.exercise_budgets(*seed);
+            }
         }
     }
     Outcome {

@@ -9,7 +9,6 @@ use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::Request;
 use rialto_protocol::lease::{LockRequest, LockResponse as LeaseAnswer};
 use rialto_protocol::ledger::record::Stored;
-use rialto_protocol::rights::RightsRequest;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Event, FORGET_AFTER_MS};
 
@@ -40,8 +39,8 @@ pub(super) enum SimEvent {
     Asked { machine: usize, process: u64, claim: ClaimId, number: u64, ask: LockRequest },
     /// A lease renewer's request gets a response or times out.
     Answered { machine: usize, process: u64, claim: ClaimId, number: u64, answer: Result<LeaseAnswer, String> },
-    /// A request about rights reaches the lock group. `reply_to` is the machine and daemon run that still wait for it.
-    Rights { request: RightsRequest, reply_to: Option<(usize, u64)> },
+    /// A transaction reaches the lock group. `reply_to` is the machine and daemon run that still wait for it.
+    Transaction { request: crate::transactions::LockTransaction, reply_to: Option<(usize, u64)> },
     /// A brain's deadline is reached.
     Wake { machine: usize, process: u64, due_ms: u64 },
     /// A message arrives.
@@ -231,7 +230,7 @@ impl World {
             SimEvent::Answered { machine, process, claim, number, answer } => {
                 self.lease_answered(machine, process, claim, number, answer);
             }
-            SimEvent::Rights { request, reply_to } => self.serve_rights(request, reply_to),
+            SimEvent::Transaction { request, reply_to } => self.serve_transaction(request, reply_to),
             SimEvent::Wake { machine, process, due_ms } => self.wake(machine, process, due_ms),
             SimEvent::Deliver { from, to, process, message } => self.deliver(from, to, process, message),
             SimEvent::Durable { machine, process, number } => self.durable(machine, process, number),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::lease::Need;
 use rialto_protocol::model::TaskSpec;
+use rialto_protocol::permits::PermitRequest;
 use rialto_protocol::rights::RightsRequest;
 use rialto_protocol::wire::Message;
 use tokio::sync::oneshot;
@@ -45,6 +46,9 @@ pub trait Leases: Send + Sync {
 
     /// Sends a request about the rights under a hard limit. Without a response, the machine gets no rights.
     fn rights(&self, _request: RightsRequest) {}
+
+    /// Sends a request about the permits under a disruption budget. Without a response, the task keeps running.
+    fn permits(&self, _request: PermitRequest) {}
 }
 
 /// The ports of one peer.

@@ -100,6 +100,8 @@ pub enum InjectedBug {
     KeepLostTasks,
     /// A task starts while another task of its slot still writes to their volume.
     OverlapWriters,
+    /// A machine checks a disruption budget against its ledger only, and ignores the permits of other machines.
+    IgnorePermits,
 }
 
 // Names of release 0.1.0.

@@ -207,6 +207,7 @@ impl Brain {
             Event::TasksFound => self.tasks_found(),
             Event::Lease { claim, word } => self.handle_lease(claim, word),
             Event::Rights { namespace, result } => self.handle_rights(&namespace, result),
+            Event::Permits { name, result } => self.handle_permits(&name, result),
             Event::Measured { load_millis, images, disk_full } => self.measured(load_millis, images, disk_full),
             Event::CpuMeasured { tasks } => self.report_cpu(tasks),
             Event::Request { id, request } => self.requested(id, request),

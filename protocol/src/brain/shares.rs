@@ -140,6 +140,7 @@ impl Brain {
         let Some(shares) = self.shares() else { return Vec::new() };
         let has_waited = request.has_waited && !self.cx.has(InjectedBug::IgnoreShares);
         let claims_in = |namespace: &str| self.active_claims(namespace);
+        let preference = |claim: &Claim| preference(claim).filter(|_| !self.is_protected(claim));
         reclaim::plan(shares, &Request { has_waited, ..request.clone() }, claims_in, hosts, preference)
     }
 

@@ -88,6 +88,11 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         let read = |text: &str| text.parse::<u32>().map_err(|_| format!("invalid number of tasks '{}'", shown(text)));
         service.rollout.canary = reader.value(&entry.value, &join(path, "canary"), read).unwrap_or(0);
     }
+    if let Some(entry) = level.remove("max_unavailable") {
+        let read =
+            |text: &str| text.parse::<u32>().map_err(|_| format!("invalid number of replicas '{}'", shown(text)));
+        service.rollout.max_unavailable = reader.value(&entry.value, &join(path, "max_unavailable"), read);
+    }
     if let Some(entry) = level.remove("progress_deadline") {
         let path = join(path, "progress_deadline");
         service.rollout.progress_deadline_ms = reader.value(&entry.value, &path, duration);

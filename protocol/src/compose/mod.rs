@@ -49,6 +49,7 @@ mod schedule;
 mod secrets;
 mod service;
 mod shell_words;
+mod sidecar;
 mod suggest;
 mod tree;
 mod volumes;

@@ -87,6 +87,7 @@ fn replace_references(entry: &mut Entry, renamed: &Renamed, containers: &BTreeMa
                 text.push_str(&rest);
             }
         }
+        ("sidecar_of", Value::Scalar(owner)) => renamed.replace(owner),
         ("x-rialto", Value::Map(keys)) => keys.iter_mut().for_each(|key| replace_references(key, renamed, containers)),
         ("network_mode", Value::Scalar(mode)) => {
             let owner = match mode.split_once(':') {

@@ -11,7 +11,7 @@ use super::problems::Problems;
 use super::quantity::shown;
 use super::secrets::ToSet;
 use super::tree::{Entry, Node, Position, Value};
-use super::{AppFile, Problem, depends, load, names, networks, secrets, service, volumes};
+use super::{AppFile, Problem, depends, load, names, networks, secrets, service, sidecar, volumes};
 use crate::model::container::OPTIONS_MAX;
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
 use crate::model::volume::{Content, Named};
@@ -272,6 +272,7 @@ impl<'a> Reader<'a> {
             self.error(place, "services", format!("an app must have 1 to {SERVICES_MAX} services"));
         }
         let renamed = names::services(self, &mut entries);
+        let sidecars = sidecar::places(&entries);
         let mut services: BTreeMap<String, ServiceSpec> = BTreeMap::new();
         for Entry { key: name, at, value } in entries {
             let path = format!("services.{name}");
@@ -280,6 +281,7 @@ impl<'a> Reader<'a> {
             }
         }
         depends::check(self, place, &mut services);
+        sidecar::connect(self, sidecars, &mut services);
         networks::connect(&mut services);
         renamed.add_aliases(&mut services);
         let tasks: u64 = services.values().map(|service| u64::from(service.most_replicas())).sum();

@@ -106,6 +106,7 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
         service.placement.architecture = architecture.flatten();
     }
     container::read(reader, &mut level, path, &mut service);
+    super::sidecar::read(reader, &mut level, path, &mut service);
     networks::read(reader, &mut level, at, path, &mut service);
     hosts::read(reader, &mut level, path, &mut service);
     super::docker_socket::read(reader, &mut level, at, path, &mut service.container.mounts);

@@ -6,7 +6,7 @@ use super::mount_options::Parts;
 use super::parse::{Reader, label_like};
 use super::quantity::shown;
 use super::tree::{Entry, Node, Position, Value};
-use super::{merge, normalize};
+use super::{merge, normalize, sidecar};
 use crate::model::container::OPTIONS_MAX;
 
 /// One entry of `volumes_from`.
@@ -14,10 +14,12 @@ struct Source {
     /// The index of the service.
     service: usize,
     read_only: bool,
+    /// Whether the source must start first. A sidecar waits only for its own task of the source.
+    is_awaited: bool,
     place: Position,
 }
 
-/// Replaces each `volumes_from` with mounts and dependencies.
+/// Replaces each `volumes_from` with mounts and dependencies, and gives each sidecar the mounts of its owner.
 pub fn resolve(reader: &mut Reader, root: &mut Node) {
     let mut shared = Vec::new();
     normalize::each(root, "services", &mut |services| {
@@ -26,6 +28,9 @@ pub fn resolve(reader: &mut Reader, root: &mut Node) {
         for index in 0..services.len() {
             if let Some(entry) = services[index].value.take("volumes_from") {
                 waiting.insert(index, sources(reader, services, index, entry.value));
+            }
+            if let Some(owner) = owner_of(services, index) {
+                waiting.entry(index).or_insert_with(Vec::new).insert(0, owner);
             }
         }
         while !waiting.is_empty() {
@@ -44,6 +49,13 @@ pub fn resolve(reader: &mut Reader, root: &mut Node) {
         let declared = Node { place: root.place, value: Value::Map(shared) };
         overlay(root, Node::mapping(root.place, [("volumes", declared)]), Vec::new());
     }
+}
+
+/// The owner of a sidecar, as a source of mounts. An unknown owner is reported later.
+fn owner_of(services: &[Entry], index: usize) -> Option<Source> {
+    let owner = sidecar::owner_in(services[index].value.get("x-rialto"))?;
+    let service = services.iter().position(|service| Some(service.key.as_str()) == owner.scalar())?;
+    Some(Source { service, read_only: false, is_awaited: false, place: owner.place })
 }
 
 /// Adds what `node` lacks from `defaults`.
@@ -74,7 +86,7 @@ fn sources(reader: &mut Reader, services: &[Entry], index: usize, node: Node) ->
             shown(&services[service].key)
         );
         reader.warn(item.place, &path, message);
-        Some(Source { service, read_only, place: item.place })
+        Some(Source { service, read_only, is_awaited: true, place: item.place })
     };
     items.iter().filter_map(source).collect()
 }
@@ -125,9 +137,9 @@ fn inherit(reader: &mut Reader, services: &mut [Entry], index: usize, source: &S
         }
     }
     let started = Node::mapping(place, [("condition", Node::text(place, "service_started"))]);
-    let inherited = [
-        ("volumes", Node { place, value: Value::List(copies) }),
-        ("depends_on", Node::mapping(place, [(services[source.service].key.as_str(), started)])),
-    ];
+    let mut inherited = vec![("volumes", Node { place, value: Value::List(copies) })];
+    if source.is_awaited {
+        inherited.push(("depends_on", Node::mapping(place, [(services[source.service].key.as_str(), started)])));
+    }
     overlay(&mut services[index].value, Node::mapping(place, inherited), vec!["services".into(), name]);
 }

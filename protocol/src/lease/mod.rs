@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{AppId, ClaimId, TaskId};
 use crate::model::schedule::slot_of;
 use crate::model::singleton::Guard;
+use crate::permits::{PermitRequest, Permits};
 use crate::rights::{RightsRequest, RightsResponse};
 use crate::steward::array;
 
@@ -158,6 +159,8 @@ pub enum LockRequest {
     },
     /// Reads or changes the rights under a hard limit.
     Rights(RightsRequest),
+    /// Reads or changes the permits under a disruption budget.
+    Permits(PermitRequest),
     /// Claims an exactly-once run.
     Claim {
         name: String,
@@ -187,6 +190,8 @@ pub enum LockResponse {
     },
     /// The result of [`LockRequest::Rights`]. An error is a message for users.
     Rights(Result<RightsResponse, String>),
+    /// The result of [`LockRequest::Permits`]. An error is a message for users.
+    Permits(Result<Permits, String>),
     /// The requester has claimed the run, now or earlier.
     Mine {
         token: i64,

@@ -125,6 +125,8 @@ pub struct Bidder {
     /// The claims that wait for their victims to end. `holds` lists those that wait for their gang.
     successors: BTreeSet<ClaimId>,
     holds: BTreeSet<ClaimId>,
+    /// The claims that the current solicitation must not preempt, because of their disruption budgets.
+    pub(crate) protected: BTreeSet<ClaimId>,
     /// The active claims that have a maximum run time.
     timed: BTreeSet<ClaimId>,
     reservations: BTreeMap<BidId, Reservation>,

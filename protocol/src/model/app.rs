@@ -372,6 +372,7 @@ impl ServiceSpec {
             ("schedule", self.schedule.as_ref().and_then(Schedule::fault)),
             ("rollout", self.rollout.fault()),
             ("autoscale", self.autoscale_fault()),
+            ("max_unavailable", self.budget_fault()),
         ];
         if let Some((field, Some(message))) = faults.into_iter().find(|(_, fault)| fault.is_some()) {
             return Some((field, message));

@@ -68,6 +68,9 @@ pub struct NetworkOptions {
     /// `network_mode: service:NAME`: the task joins the network namespace of a task of this service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shared_with: Option<String>,
+    /// Whether the service is a sidecar of `shared_with`. It then has one task for each task of that service.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sidecar: bool,
     /// Whether all networks of the service are internal, so that its tasks cannot connect to the outside.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub internal: bool,
@@ -187,6 +190,9 @@ impl AppSpec {
         }
         if (options.is_unattached() || options.internal) && service.ports.iter().any(|port| port.container > 0) {
             return Some(("ports".into(), "a service without access to the outside cannot publish ports".into()));
+        }
+        if let Some(message) = self.sidecar_fault(service) {
+            return fault("sidecar", &message);
         }
         match self.services.get(options.shared_with.as_ref()?) {
             Some(owner) if owner.container.network.shared_with.is_none() => None,

@@ -97,11 +97,13 @@ impl ServiceSpec {
 }
 
 impl AppSpec {
-    /// Gives each autoscaled service the size that it has in the `deployed` spec, within its new bounds.
+    /// Gives each autoscaled service the size that it has in the `deployed` spec, within its new bounds. Sidecars
+    /// follow their owners.
     pub fn keep_sizes(&mut self, deployed: Option<&AppSpec>) {
         for (name, service) in &mut self.services {
             service.keep_size(deployed.and_then(|deployed| deployed.services.get(name)));
         }
+        self.size_sidecars();
     }
 }
 

@@ -9,6 +9,7 @@ use super::attachment::NetworkOptions;
 use super::gpus::GpuSelection;
 use super::health::HealthCheck;
 use super::host_namespace::HostNamespace;
+use super::sidecar::{PreStartStep, STEPS_MAX};
 use super::volume::Mounts;
 
 /// The maximum length of each list of options.
@@ -172,6 +173,9 @@ pub struct Container {
     /// A name (`SIGQUIT`, `QUIT`) or a number. Default: the image's stop signal, else SIGTERM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
+    /// Commands that must succeed, in this order, before the task starts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pre_start: Vec<PreStartStep>,
     /// A command to run in the container before the stop signal. The grace period covers both.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pre_stop: Option<Vec<String>>,
@@ -285,6 +289,12 @@ impl Container {
         }
         if self.working_dir.as_deref().is_some_and(|path| path_fault(path).is_some()) {
             return fault("working_dir", "the working directory must be an absolute path without '..'".into());
+        }
+        if self.pre_start.len() > STEPS_MAX {
+            return fault("pre_start", format!("a service cannot have more than {STEPS_MAX} steps"));
+        }
+        if let Some(message) = self.pre_start.iter().find_map(PreStartStep::fault) {
+            return fault("pre_start", message);
         }
         if let Some(message) = self.gpus.as_ref().and_then(GpuSelection::fault) {
             return fault("gpus", message);

@@ -9,6 +9,7 @@
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
 //! - Networks of a service: [`attachment`]. The rules for names: [`names`].
 //! - The volumes, names and addresses of single replicas: `replica` and `template`.
+//! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -19,6 +20,7 @@ pub mod autoscale;
 pub mod change;
 pub mod constraint;
 pub mod container;
+pub mod disruption;
 pub(crate) mod docker_socket;
 pub mod event_log;
 pub mod filesystem;
@@ -46,6 +48,7 @@ pub mod rollout;
 pub mod schedule;
 pub mod secret;
 pub mod shipped;
+pub mod sidecar;
 pub mod singleton;
 pub mod task;
 pub(crate) mod template;

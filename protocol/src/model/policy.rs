@@ -16,6 +16,8 @@ pub const HOST_IMAGE: &str = "image=host";
 pub const HOST_NETWORK: &str = "network=host";
 /// The permission to reach machine and link-local addresses from the task network.
 pub const MACHINE_ADDRESSES: &str = "network=machines";
+/// The permission to set a disruption budget, which can delay drains and the return of borrowed resources.
+pub(crate) const DISRUPTION_BUDGET: &str = "max_unavailable";
 /// The limit on the number of processes, among the default limits.
 pub const PIDS: &str = "pids";
 
@@ -71,7 +73,9 @@ impl Policy {
     pub fn forbids(&self, service: &ServiceSpec) -> Option<Forbidden> {
         let mut asks = service.container.asks();
         asks.extend(isolation_asks(&service.container));
-        asks.extend((service.image == "host").then(|| HOST_IMAGE.into()));
+        let mut step_images = service.container.pre_start.iter().filter_map(|step| step.image.as_deref());
+        asks.extend((service.image == "host" || step_images.any(|image| image == "host")).then(|| HOST_IMAGE.into()));
+        asks.extend(service.rollout.max_unavailable.map(|_| DISRUPTION_BUDGET.into()));
         asks.extend((service.network_mode == NetworkMode::Host).then(|| HOST_NETWORK.into()));
         if let Some(ask) = unallowed(&asks, &self.allow) {
             return Some(Forbidden::Access(ask.into()));
@@ -161,7 +165,7 @@ fn isolation_asks(container: &Container) -> impl Iterator<Item = String> {
 }
 
 fn permission_fault(permission: &str) -> Option<String> {
-    const FIXED: [&str; 6] = ["*", "privileged", "seccomp=unconfined", HOST_IMAGE, HOST_NETWORK, MACHINE_ADDRESSES];
+    const FIXED: [&str; 7] = ["*", "privileged", "seccomp=unconfined", HOST_IMAGE, HOST_NETWORK, MACHINE_ADDRESSES, DISRUPTION_BUDGET];
     let is_known = match permission.split_once('=') {
         Some(("bind" | "device", path)) => path.starts_with('/') || path == "*",
         Some(("cap", name)) => !name.is_empty() && name.chars().all(|c| c.is_ascii_uppercase() || "_*".contains(c)),
@@ -181,6 +185,7 @@ mod tests {
     use super::*;
     use crate::model::PortSpec;
     use crate::model::container::Ulimit;
+    use crate::model::sidecar::PreStartStep;
     use crate::model::volume::Bind;
 
     fn with(change: impl FnOnce(&mut ServiceSpec)) -> ServiceSpec {
@@ -192,6 +197,7 @@ mod tests {
     #[test]
     fn a_new_namespace_has_no_host_access() {
         let bind = Bind { host: "/srv".into(), path: "/srv".into(), ..Bind::default() };
+        let on_host = PreStartStep { image: Some("host".into()), ..PreStartStep::default() };
         let port = |host| vec![PortSpec { host: Some(host), ..PortSpec::default() }];
         let rtprio = |hard| [("rtprio".to_string(), Ulimit { soft: 0, hard })].into();
         let profile = Seccomp::profile(r#"{"defaultAction": "SCMP_ACT_ERRNO"}"#.into()).unwrap();
@@ -201,6 +207,8 @@ mod tests {
             (with(|service| service.ports = port(80)), Some("port 80")),
             (with(|service| service.image = "host".into()), Some("image=host")),
             (with(|service| service.network_mode = NetworkMode::Host), Some("network=host")),
+            (with(|service| service.container.pre_start = vec![on_host]), Some("image=host")),
+            (with(|service| service.rollout.max_unavailable = Some(1)), Some("max_unavailable")),
             (with(|service| service.container.privileged = true), Some("privileged")),
             (with(|service| service.container.cap_add = vec!["SYS_ADMIN".into()]), Some("cap=SYS_ADMIN")),
             (with(|service| service.container.mounts.binds = vec![bind]), Some("bind=/srv")),

@@ -30,6 +30,9 @@ pub struct RolloutPolicy {
     /// The time without progress after which the rollout fails, in ms. Default: [`PROGRESS_MS`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress_deadline_ms: Option<u64>,
+    /// The disruption budget. No rollout, drain, move or preemption stops a task if more replicas would then be down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_unavailable: Option<u32>,
 }
 
 /// The settings in `update_config` or `rollback_config`.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::access::Role;
 use super::app::PullPolicy;
 use super::container::Container;
+use super::disruption::PermitWait;
 use super::health::Health;
 pub use super::ports::PortBinding;
 use super::resources::Resources;
@@ -107,6 +108,9 @@ pub struct Claim {
     /// The health status of a running task.
     #[serde(default, skip_serializing_if = "is_default")]
     pub health: Health,
+    /// Why the task keeps running although its machine has been asked to stop it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub permit_wait: Option<PermitWait>,
     /// The earliest start time, in ms since the Unix epoch.
     #[serde(default)]
     pub not_before: Option<u64>,

@@ -6,6 +6,7 @@ mod app_claims;
 mod apps;
 mod autoscale;
 mod awaited;
+mod budgets;
 pub mod cursor;
 mod dependents;
 mod disks;

@@ -35,6 +35,7 @@ impl View<'_> {
                 && !claim.task.app.is_framework()
                 && service.may_overlap()
                 && service.mode != Mode::Global
+                && service.sidecar_of().is_none()
                 && !self.is_outdated(entry)
             {
                 let (need, takes) = (service.need(), claim.need.clone());

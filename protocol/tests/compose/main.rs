@@ -13,6 +13,7 @@ mod multiple_files;
 mod mutations;
 mod replicas;
 mod schema;
+mod sidecars;
 mod syntax;
 
 use std::path::{Path, PathBuf};

@@ -118,7 +118,7 @@ pub fn forecast(world: &World, before: &Placement, after: Placement, under_way: 
         unmoved,
         waited_before,
         why: apps.into_iter().filter_map(|app| explanation(world, app)).collect(),
-        remarks: read_view(world, |view| view.cluster_remarks()).unwrap_or_default(),
+        remarks: read_view(world, |view| [view.cluster_remarks(), view.budget_waits()].concat()).unwrap_or_default(),
         waiting: after.waiting,
         ..Forecast::default()
     }

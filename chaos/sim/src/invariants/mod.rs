@@ -9,7 +9,7 @@
 //! | Membership and access | `admissions`, `tokens` |
 //! | Singletons (P5) | [`strict`] |
 //! | Hard limits | `hard_limits` |
-//! | Availability (P7) | [`survivors`] |
+//! | Availability (P7) | [`survivors`], `disruptions` |
 //! | Scheduling | [`priority`], [`gangs`], [`graph`], [`cron`], [`volumes`], `writers`, [`addresses`] |
 //! | Rollouts | [`rollout`], [`rollout_ends`] |
 //!
@@ -24,6 +24,7 @@ pub mod budget;
 pub mod capacity;
 pub mod convergence;
 pub mod cron;
+pub(crate) mod disruptions;
 pub mod finished;
 pub mod gangs;
 pub mod graph;
@@ -129,6 +130,8 @@ pub const GUARANTEES: &str = "guarantees";
 pub const STRICT: &str = "strict-apart";
 /// A namespace never exceeds its hard limit, and can use all of it.
 pub const HARD_LIMIT: &str = "hard-limit";
+/// Voluntary stops never exceed a disruption budget, and none waits forever.
+pub const DISRUPTIONS: &str = "disruption-budget";
 /// A framework's task is neither lost nor left behind, and starts once unless there is a partition.
 pub const FRAMEWORKS: &str = "framework-tasks";
 /// P7: any surviving subset of machines keeps working.
@@ -159,6 +162,7 @@ pub struct Invariants {
     pub graph: Graph,
     pub strict: Strict,
     pub(crate) hard_limits: hard_limits::HardLimits,
+    pub(crate) disruptions: disruptions::Disruptions,
     pub owners: Owners,
     pub budget: Budget,
     pub history: History,
@@ -177,6 +181,7 @@ impl Invariants {
             graph: Graph::default(),
             strict: Strict::default(),
             hard_limits: hard_limits::HardLimits::default(),
+            disruptions: disruptions::Disruptions::default(),
             owners: Owners::default(),
             budget: Budget::default(),
             history: History::default(),
@@ -253,6 +258,8 @@ impl Invariants {
         let result = self.resurrection.durable(machine, owner, id, claim.as_ref());
         self.judge(RESURRECTION, at_ms, result);
         claim.iter().for_each(|claim| self.hard_limits.durable(claim));
+        let result = claim.as_ref().map_or(Ok(()), |claim| self.disruptions.durable(at_ms, machine, claim, executor));
+        self.judge(DISRUPTIONS, at_ms, result);
         self.capacity.durable(machine, id, claim);
     }
 

@@ -255,6 +255,7 @@ impl Block {
                 | Effect::Changed { .. }
                 | Effect::Acquire { .. }
                 | Effect::Rights { .. }
+                | Effect::Permits { .. }
                 | Effect::Release { .. }
                 | Effect::Note { .. } => {}
             }

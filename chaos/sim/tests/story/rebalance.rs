@@ -147,3 +147,25 @@ fn strict_singletons_are_not_moved() {
     world.run_until(world.now_ms() + 10_000);
     assert_eq!(view(&world, 0, |view| view.rebalance().0.moves), []);
 }
+
+#[test]
+fn moves_that_overlap_a_deploy_do_not_bypass_its_canary() {
+    for delay_ms in [0, 5, 20, 60, 1_500] {
+        let mut world = cluster(7, 3, 2);
+        deploy(&mut world, Restart::Always, 12);
+        world.join(2, world.now_ms());
+        pass(&mut world, 10_000, 12);
+        let (_, moves) = view(&world, 0, |view| view.rebalance());
+        world.ask(0, 1, Request::Relocate(moves));
+        world.run_until(world.now_ms() + delay_ms);
+
+        let mut web = ServiceSpec { command: vec!["newer".into()], ..service(Restart::Always, 12) };
+        web.rollout.canary = 1;
+        let spec = AppSpec { services: [("web".into(), web)].into(), single_run: false };
+        world.ask(0, 2, Request::Deploy { change: ChangeId([10; 16]), author: "test".into(), app: "shop".into(), spec });
+        pass(&mut world, 20_000, 11);
+        let containers = world.machines.iter().flat_map(|machine| machine.executor.live.values());
+        let newer = containers.filter(|container| container.spec.command == ["newer"]).count();
+        assert_eq!((newer, running(&world, 0).len()), (1, 12), "the deploy came {delay_ms} ms after the moves");
+    }
+}

@@ -9,6 +9,7 @@ use rialto_locks_service::once::Claimed;
 use rialto_locks_service::queue::{QueuePosition, queue};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::lease::{LockRequest, LockResponse};
+use rialto_protocol::permits::{PermitRequest, Permits};
 use rialto_protocol::rights::{RightsRequest, RightsResponse};
 use rialto_protocol::wire;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -43,6 +44,14 @@ impl Locks {
     pub async fn rights_request(&self, request: RightsRequest) -> Result<RightsResponse, String> {
         match self.lease_request(LockRequest::Rights(request)).await? {
             LockResponse::Rights(result) => result,
+            _ => Err("a voter sent an unexpected response".into()),
+        }
+    }
+
+    /// Sends a request about the permits under a disruption budget.
+    pub async fn permit_request(&self, request: PermitRequest) -> Result<Permits, String> {
+        match self.lease_request(LockRequest::Permits(request)).await? {
+            LockResponse::Permits(result) => result,
             _ => Err("a voter sent an unexpected response".into()),
         }
     }
@@ -153,6 +162,9 @@ async fn execute(group: &Group, ask: &LockRequest) -> Result<LockResponse, Reque
         }
         LockRequest::Rights(request) => {
             Ok(LockResponse::Rights(super::rights::execute(group, request).await?.map_err(|error| error.to_string())))
+        }
+        LockRequest::Permits(request) => {
+            Ok(LockResponse::Permits(super::permits::execute(group, request).await?.map_err(|error| error.to_string())))
         }
         LockRequest::Revoke { lease } => group.revoke(*lease).await.map(|()| LockResponse::Gone),
         LockRequest::Claim { name, run, floor, holder } => {

@@ -13,6 +13,7 @@ use rialto_locks::KeySpace;
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::lease::{LeaseAction, LeaseRenewer, LockRequest, LockResponse, Need};
+use rialto_protocol::permits::PermitRequest;
 use rialto_protocol::rights::RightsRequest;
 use tokio::sync::{OnceCell, mpsc};
 use tokio::time::timeout;
@@ -32,12 +33,14 @@ enum Command {
     Acquire(ClaimId, Need),
     Release(ClaimId),
     Rights(RightsRequest),
+    Permits(PermitRequest),
 }
 
 /// The driver's handle for acquiring and releasing leases. It is created before the lock group starts.
 #[derive(Clone)]
 pub struct LeaseManager {
-    // The queue is bounded by this machine's claims, which the market limits, and one request per namespace.
+    // The queue is bounded by this machine's claims, which the market limits, and one request per namespace and
+    // per service with a disruption budget.
     commands: mpsc::UnboundedSender<Command>,
     keepers: TaskTracker,
 }
@@ -57,6 +60,10 @@ impl Leases for LeaseManager {
 
     fn rights(&self, request: RightsRequest) {
         let _ = self.commands.send(Command::Rights(request));
+    }
+
+    fn permits(&self, request: PermitRequest) {
+        let _ = self.commands.send(Command::Permits(request));
     }
 }
 
@@ -116,6 +123,20 @@ impl LeaseManager {
                         }
                         // Sending fails only during shutdown.
                         let _ = events.send(Event::Rights { namespace, result }).await;
+                    });
+                }
+                Command::Permits(request) => {
+                    let (locks, events, name) = (locks.clone(), events.clone(), request.name.clone());
+                    tokio::spawn(async move {
+                        let result = match locks {
+                            Some(locks) => locks.permit_request(request).await,
+                            None => Err("this peer's replica has failed".into()),
+                        };
+                        if let Err(error) = &result {
+                            tracing::debug!(name, error, "cannot obtain the permits under a disruption budget");
+                        }
+                        // Sending fails only during shutdown.
+                        let _ = events.send(Event::Permits { name, result }).await;
                     });
                 }
                 Command::Release(claim) => {

@@ -13,7 +13,7 @@
 //!   hash checks.
 //! - `etcd_clients` serves the etcd API, and `key_spaces` maps namespaces to the lock group's stores.
 //! - `leases` holds the leases that tasks need, and `lease_rpc` sends their requests to a voter.
-//! - `rights` stores the rights under hard limits in the lock group.
+//! - `rights` stores the rights under hard limits in the lock group, and `permits` the permits of disruption budgets.
 
 pub mod addresses;
 pub mod cpu_monitor;
@@ -27,6 +27,7 @@ mod lease_rpc;
 pub mod leases;
 mod lock_monitor;
 pub mod locks;
+mod permits;
 mod rights;
 pub mod secrets;
 pub mod shipped;

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::permits::Disruption;
 use super::quota::with_count;
 use super::tasks::spec_key;
 use super::{Agent, GANG_HOLD_MS, HOST_IMAGE};
@@ -20,14 +21,14 @@ use crate::brain::steward::revision_of;
 use crate::effect::Effect;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::{BidResponse, Images, LocalClaim, NetworkAllocation, Reservation, Waiting};
-use crate::model::app::registry_of;
+use crate::model::app::{DEFAULT_CPU_MILLIS, registry_of};
 use crate::model::container::unallowed;
 use crate::model::ports::reserved;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
 use crate::model::{Claim, ClaimState, Guard, OnLost, PortBinding, Resources, ServiceSpec, TaskSpec};
 use crate::steward::{array, cron};
 use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason, Release, Slot, Solicit};
-use crate::wire::{Message, StopReason, preempted};
+use crate::wire::Message;
 
 /// Upper bound on the time that a steward waits for a bid, in ms.
 const DEADLINE_MS_MAX: u64 = 1_000;
@@ -221,10 +222,7 @@ impl Brain {
         let is_foreign = |other: &LocalClaim| other.claim.task.app.namespace != claim.task.app.namespace;
         let victims = claim.takes_over.iter().map(|id| (*id, self.agent.bidder.claims.get(id).is_some_and(is_foreign)));
         for (victim, is_foreign) in victims.collect::<Vec<_>>() {
-            match is_foreign {
-                true => self.evict(victim, preempted::RECLAIMED),
-                false => self.stop_claim(victim, StopReason::Preempted),
-            }
+            self.disrupt(victim, if is_foreign { Disruption::Reclaim } else { Disruption::Preemption });
         }
     }
 
@@ -320,6 +318,7 @@ impl Brain {
         if !self.dirty.take_specs() {
             return;
         }
+        self.agent.permits.review_by(self.cx.now().ms);
         let (mut claims, mut specs, mut once) = (Vec::new(), Vec::new(), Vec::new());
         for LocalClaim { claim, spec, .. } in self.agent.bidder.claims.values() {
             let Some(service) = self.service_run_by(claim) else { continue };
@@ -427,7 +426,11 @@ impl Brain {
             command: award.command.clone(),
             environment,
             limits: award.limits.clone(),
-            reserved_cpu_millis: claim.need.get(CPU_MILLIS),
+            // A sidecar's reservation is part of its owner's, so it does not tell the sidecar's weight.
+            reserved_cpu_millis: match award.container.network.sidecar {
+                true => DEFAULT_CPU_MILLIS,
+                false => claim.need.get(CPU_MILLIS),
+            },
             container: self.permitted_container(&claim.task.app, &award.container),
             grace_ms: award.grace_ms,
             api: award.api,

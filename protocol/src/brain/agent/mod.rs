@@ -13,6 +13,7 @@
 //! - `frameworks`: carries out the commands of a framework's leader.
 //! - `cpu`: reports the CPU use of autoscaled tasks.
 //! - `stop`: stops tasks, after a drain period where one is configured.
+//! - `budget`, `permits`: keep voluntary stops within the disruption budgets of their services.
 //! - `shared_network`: places and stops the tasks that join the network namespace of another.
 //! - `repair`: derives the specs of running tasks that were lost with a damaged ledger.
 //! - `rights`: draws and returns the rights that tasks need under a hard limit.
@@ -20,6 +21,7 @@
 //! - `isolation`: stops the tasks that must not run on an isolated machine.
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
 
+mod budget;
 mod bundles;
 mod claims;
 mod cpu;
@@ -28,6 +30,7 @@ mod global;
 mod isolation;
 mod leases;
 mod offers;
+mod permits;
 mod policy;
 mod prepare;
 mod quota;
@@ -64,6 +67,7 @@ pub(super) struct Agent {
     /// The replacements that stewards have asked this machine to prepare.
     preparations: prepare::LocalPreparations,
     rights: rights::Rights,
+    permits: permits::PermitState,
     /// Images that are present on this machine.
     images: BTreeSet<String>,
     /// The disk is full, so new tasks would fail.
@@ -106,6 +110,7 @@ impl Agent {
             .chain(self.turns.again_ms)
             .chain(self.preparations.deadline())
             .chain(self.rights.deadline())
+            .chain(self.permits.deadline())
             .chain(self.bidder.deadline())
             .min()
     }

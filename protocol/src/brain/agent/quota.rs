@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::permits::Disruption;
 use super::tasks::spec_key;
 use crate::base::codec::encode;
 use crate::base::ids::{BidId, ClaimId, PeerId, TaskId};
@@ -20,7 +21,7 @@ use crate::model::{Claim, ClaimState, Guard, Resources, TaskSpec};
 use crate::placement::reclaim::Request;
 use crate::placement::shares::{Headroom, WHOLE, beyond, times};
 use crate::wire::market::{Decline, DeclineReason, Solicit};
-use crate::wire::{StopReason, preempted};
+use crate::wire::StopReason;
 
 /// How long a namespace may exceed its limit before tasks are stopped, in ms. After a partition, stewards need that
 /// long to stop duplicate tasks, which may be enough.
@@ -56,9 +57,8 @@ impl Brain {
         images: Images<'_>,
         bid: BidId,
     ) -> BidResponse {
-        let now = self.cx.now();
         if self.shares().is_none() {
-            return self.agent.bidder.solicited(now, steward, solicit, until_ms, images, bid);
+            return self.bid_within_budgets(steward, solicit, until_ms, images, bid);
         }
         if let Some(again) = self.agent.bidder.repeated_bid(steward, solicit, images) {
             return again;
@@ -66,7 +66,7 @@ impl Brain {
         let response = self.permitted_copies(solicit).and_then(|count| {
             let solicit = with_count(solicit, count);
             match solicit.victims.is_empty() {
-                true => Ok(self.agent.bidder.solicited(now, steward, &solicit, until_ms, images, bid)),
+                true => Ok(self.bid_within_budgets(steward, &solicit, until_ms, images, bid)),
                 false => self.bid_by_plan(steward, &solicit, images, bid),
             }
         });
@@ -124,7 +124,9 @@ impl Brain {
         // Another steward may have chosen the same victims. Tasks of the same namespace and priority then stand in.
         let kinds = named.iter().filter_map(|id| bidder.claims.get(*id)).map(|mine| &mine.claim);
         let kinds: BTreeSet<(&str, i32)> = kinds.map(|one| (one.task.app.namespace.as_str(), one.priority)).collect();
+        let protected = self.protected_claims(&solicit.victims);
         let preference = |claim: &Claim| match named.contains(&claim.id) {
+            _ if protected.contains(&claim.id) => None,
             true => Some(0),
             false => kinds.contains(&(claim.task.app.namespace.as_str(), claim.priority)).then_some(1),
         };
@@ -205,7 +207,7 @@ impl Brain {
             surplus.extend(beyond(self.active_claims(namespace), &mut limit, |_| true).iter().map(|claim| claim.id));
         }
         self.agent.quotas.corrections = corrections;
-        surplus.into_iter().for_each(|id| self.evict(id, preempted::OVER_LIMIT));
+        surplus.into_iter().for_each(|id| self.disrupt(id, Disruption::OverLimit));
         if self.agent.found && !std::mem::replace(&mut self.agent.quotas.has_pinned_earlier, true) {
             self.pin_earlier_claims();
         }

@@ -48,16 +48,23 @@ impl Brain {
     }
 
     /// Chooses the owner for a slot of an award: the task with the same slot, or else the one with the fewest guests
-    /// of this service. Returns `None` for a service that has its own network.
+    /// of this service. A sidecar accepts only the former. Returns `None` for a service that has its own network.
     pub(super) fn network_owner_for(&self, award: &Award, slot: &str) -> Result<Option<ClaimId>, NackReason> {
         let Some(owner) = &award.container.network.shared_with else { return Ok(None) };
         let guests =
             |owner: &Claim| self.guests_of(owner.id).filter(|guest| guest.task.service == award.service).count();
         let me = self.cx.me();
-        let owners = self.running_on(&award.app, owner, &me);
+        let is_eligible = |owner: &&Claim| !award.container.network.sidecar || owner.task.slot == slot;
+        let owners = self.running_on(&award.app, owner, &me).filter(is_eligible);
         let chosen =
             owners.min_by_key(|owner| (owner.task.slot != slot, guests(owner), std::cmp::Reverse(owner.attempt)));
         chosen.map(|owner| Some(owner.id)).ok_or(NackReason::NoRoom)
+    }
+
+    /// Whether a local claim is a sidecar. It leaves a draining machine only with its owner.
+    pub(super) fn is_sidecar(&self, id: &ClaimId) -> bool {
+        let spec = self.agent.bidder.claims.get(id).and_then(|mine| mine.spec.as_ref());
+        spec.is_some_and(|spec| spec.container.network.sidecar)
     }
 
     /// Stops the guests of a claim that has ended. Their steward then places them next to the owner's replacement.

@@ -1,6 +1,7 @@
 //! Stops this machine's tasks: checks who may request a stop, and drains traffic first.
 
 use super::Agent;
+use super::permits::Disruption;
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
@@ -36,7 +37,13 @@ impl Brain {
             || self.cx.has(InjectedBug::AnyoneStops)
             || app.is_none_or(|app| self.may_steward(&app, &by))
         {
-            self.stop_or_defer(id, why);
+            match why {
+                StopReason::Draining if self.is_sidecar(&id) => {}
+                StopReason::Outdated | StopReason::Draining | StopReason::Duplicate => {
+                    self.disrupt(id, Disruption::Command(why));
+                }
+                _ => self.stop_or_defer(id, why),
+            }
         } else {
             self.cx.report(Some(by), BadInput::Usurped);
         }

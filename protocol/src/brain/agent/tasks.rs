@@ -307,6 +307,7 @@ impl Brain {
         }
         self.agent.found = true;
         self.resume_rights();
+        self.resume_permits();
         self.inject_revival();
         self.update_availability(self.drains());
         let open: Vec<ClaimId> =
@@ -406,6 +407,7 @@ impl Brain {
         self.follow_apps();
         self.quota_tick();
         self.isolation_tick();
+        self.permits_tick();
         self.stop_deferred();
         self.stop_drained();
         self.stop_overdue();

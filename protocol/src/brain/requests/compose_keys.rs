@@ -1,4 +1,4 @@
-//! Finds the constraints, namespaces and mount options that peers of release 0.1.0 would misread.
+//! Finds the constraints, namespaces, mount options and other keys that peers of release 0.1.0 would misread.
 
 use crate::model::ServiceSpec;
 
@@ -9,6 +9,9 @@ pub(super) fn unknown_to_release(service: &ServiceSpec) -> Option<String> {
         (!mounts.filesystems.is_empty(), "a volume with driver_opts"),
         (!mounts.subpaths.is_empty(), "mounting a part of a volume"),
         (!mounts.tmpfs_options.is_empty(), "a tmpfs option other than size and mode"),
+        (service.rollout.max_unavailable.is_some(), "x-rialto.max_unavailable"),
+        (service.container.network.sidecar, "x-rialto.sidecar_of"),
+        (!service.container.pre_start.is_empty(), "pre_start"),
     ];
     let mount = used.into_iter().find(|(is_used, _)| *is_used).map(|(_, feature)| feature.to_string());
     let namespace = service.container.host_namespaces.first().map(|namespace| format!("{}: host", namespace.key()));

@@ -328,6 +328,14 @@ impl Brain {
         let services = self.state.documents()[&app].spec.services.iter();
         let meant = services.filter(|(name, _)| service.as_ref().is_none_or(|service| service == *name));
         for (name, spec) in meant {
+            match spec.sidecar_of() {
+                Some(owner) if service.is_some() => {
+                    let message = format!("cannot scale {name}: it is a sidecar; scale its owner {owner}");
+                    return Err(RequestError::Invalid(message));
+                }
+                Some(_) => continue,
+                None => {}
+            }
             if spec.mode == Mode::Global && replicas > 1 {
                 let message = format!(
                     "cannot scale {name}: it is a global service, which runs one task on each machine that \

@@ -125,8 +125,8 @@ impl Brain {
         together: bool,
         alone: bool,
     ) {
-        if service.mode == Mode::Global {
-            return self.ask_each(app, name, service, slots);
+        if let Some(machines) = self.fixed_machines(app, name, service) {
+            return self.ask_machines(app, name, service, slots, &machines);
         }
         if service.container.mounts.has_per_replica() {
             slots = self.ask_homes(app, name, service, slots);
@@ -532,8 +532,8 @@ impl Brain {
         // Whatever happens to this offer, capacity is free again. A gang backs off, because the capacity may be too
         // little and a retry solicits every machine.
         waiting.again_ms = if service_spec.gang { waiting.soon(now) } else { now };
-        // A global service also solicits each machine separately, and so do replicas with their own volumes.
-        let is_pinned = service_spec.mode == Mode::Global || service_spec.container.mounts.has_per_replica();
+        // A global service also solicits each machine separately, and so do sidecars and replicas with their own volumes.
+        let is_pinned = service_spec.mode == Mode::Global || service_spec.container.mounts.has_per_replica() || service_spec.sidecar_of().is_some();
         if service_spec.gang || is_pinned || service_spec.revision() != revision {
             self.cx.send(from, release);
         } else if let Some(id) = self.steward.auction_of(&app, &service, revision) {

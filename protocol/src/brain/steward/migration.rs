@@ -130,12 +130,6 @@ impl Brain {
         true
     }
 
-    /// Solicits each machine for its own slot of a global service.
-    pub(super) fn ask_each(&mut self, app: &AppId, name: &str, service: &ServiceSpec, slots: Vec<Slot>) {
-        let machines = self.machine_slots(app, name, service);
-        self.ask_machines(app, name, service, slots, &machines);
-    }
-
     /// Solicits one machine for each slot.
     pub(super) fn ask_machines(
         &mut self,

@@ -12,6 +12,7 @@
 //! - `unhealthy`: replaces unhealthy tasks.
 //! - `autoscale`: resizes services by their CPU use.
 //! - `frameworks`: places the tasks of frameworks.
+//! - `sidecars`: places each sidecar next to its owner.
 //! - `migration`: moves a running task to another machine.
 //! - `status`: records outcomes and pending services in the ledger.
 //! - `explain`: reports the reasons for placement decisions.
@@ -32,6 +33,7 @@ mod plan;
 mod prepare;
 mod quota;
 mod replicas;
+mod sidecars;
 mod status;
 mod timers;
 mod timings;

@@ -99,6 +99,7 @@ impl Brain {
         };
         let now = if service.schedule.is_some() { self.majority_now() } else { self.cx.now() };
         let mut plan = reconcile_with(now, Some(work), claims, self, &self.readiness(app, name, revision));
+        self.await_owners(app, service, &mut plan);
         self.withhold_for_volumes((app, name, service), &mut plan);
         plan
     }

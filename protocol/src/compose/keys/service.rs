@@ -10,6 +10,7 @@ use super::mounts::{FILE, MOUNT, SECRET_FILE};
 use super::resources::DEVICE;
 use super::top::NETWORKS_OF_SERVICE;
 use super::{Level, ignored, only, rejected, supported};
+use crate::model::disruption::UNAVAILABLE_MAX;
 use crate::model::limits::REPLICAS_MAX;
 use crate::model::placement::PRIORITY_MAX;
 
@@ -107,6 +108,7 @@ pub const SERVICE: Level = Level {
         supported("healthcheck", Map(&HEALTHCHECK), ""),
         supported("stop_signal", Text, ""),
         supported("stop_grace_period", Text, "default 10 s"),
+        supported("pre_start", List(&Map(&STEP)), "steps that run before each task, in containers of their own"),
         supported("pre_stop", List(&Map(&HOOK)), "one hook, with only `command`"),
         supported("scale", Text, "the same as `deploy.replicas`"),
         supported("cpus", Text, "the same as `deploy.resources.limits.cpus`"),
@@ -242,6 +244,21 @@ pub const EXTENDS: Level = Level {
     keys: &[supported("service", Text, ""), supported("file", Text, "relative to the file that contains this key")],
 };
 
+/// The keys of a `pre_start` step.
+pub const STEP: Level = Level {
+    name: "a step",
+    path: "services.NAME.pre_start",
+    keys: &[
+        supported("command", Command, ""),
+        supported("image", Text, "default: the service's image"),
+        supported("user", Text, "default: the service's user, or that of the step's own image"),
+        supported("working_dir", Text, ""),
+        supported("environment", Dict, "in addition to the service's variables"),
+        supported("per_replica", Switch, "a step always runs before each task; `true` confirms that"),
+        only("privileged", &["false"], "a step has the service's privileges"),
+    ],
+};
+
 /// The keys of a lifecycle hook.
 pub const HOOK: Level = Level {
     name: "a hook",
@@ -318,6 +335,12 @@ pub const EXTENSION: Level = Level {
             Integer(0, u32::MAX as i64),
             "the number of new tasks that start before the rollout must be promoted",
         ),
+        supported(
+            "max_unavailable",
+            Integer(0, UNAVAILABLE_MAX as i64),
+            "no rollout, drain, move or preemption stops a task if more replicas would then be down",
+        ),
+        supported("sidecar_of", Text, "run one task next to each task of this service, with its network and volumes"),
         supported("progress_deadline", Duration, "a rollout fails after this long without progress"),
         supported(
             "health",

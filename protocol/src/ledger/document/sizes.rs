@@ -46,13 +46,14 @@ pub(super) fn autoscales<R: ReadDoc>(doc: &R, service: &ObjId) -> bool {
 }
 
 /// Gives each autoscaled service of a decoded spec its size. The size is always within the bounds, even if they were
-/// changed concurrently.
+/// changed concurrently. Each sidecar gets the size of its owner.
 pub(super) fn apply<R: ReadDoc>(doc: &R, mut spec: AppSpec) -> AppSpec {
     for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.replicas > 0) {
         if let Some(policy) = service.autoscale {
             service.replicas = policy.bound(read(doc, name).unwrap_or(service.replicas));
         }
     }
+    spec.size_sidecars();
     spec
 }
 

@@ -145,7 +145,8 @@ impl Bidder {
             // A claim that is still waiting for its own victims has no capacity to release yet.
             let has_room = !self.successors.contains(&claim.id) && !spoken_for.contains(&claim.id);
             let is_lower = outranks(&solicit.app.namespace, solicit.priority, claim);
-            claim.state < ClaimState::Stopping && !mine.once && is_lower && has_room
+            let is_exempt = mine.once || self.protected.contains(&claim.id);
+            claim.state < ClaimState::Stopping && !is_exempt && is_lower && has_room
         };
         let mut preemptible: Vec<&Claim> = self.claims.values().filter(preemptible).map(|mine| &mine.claim).collect();
         let mut whole: Option<Reservation> = None;

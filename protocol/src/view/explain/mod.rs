@@ -123,6 +123,7 @@ impl View<'_> {
         let prepared = attempts.preparations.iter().filter(|(of, _)| slot.is_none_or(|slot| slot == **of));
         let prepared = prepared.map(|(slot, state)| format!("{}.{name}.{slot} is outdated; {state}", app.name));
         told.steward.extend(prepared.take(TASKS_MAX));
+        told.steward.extend(self.explain_budget(app, name, slot));
         told.steward.extend(self.explain_health(app, name, spec, slot));
         told.steward.extend(self.explain_autoscale(app, name).filter(|_| slot.is_none()));
         if placeless > 0 {

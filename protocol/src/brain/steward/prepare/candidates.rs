@@ -64,6 +64,9 @@ impl Brain {
         let home = self.replica_home((app, name, service), &one.slot.slot);
         let only = match service.mode {
             Mode::Global => self.machine_slots(app, name, service).get(&one.slot.slot).copied(),
+            Mode::Replicated if service.sidecar_of().is_some() => {
+                self.fixed_machines(app, name, service).and_then(|machines| machines.get(&one.slot.slot).copied())
+            }
             Mode::Replicated if home.is_some() => home,
             // All tasks follow the first one to its new volume.
             Mode::Replicated if creates_volume => others().find_map(|other| other.target).map(|target| target.machine),

@@ -1,0 +1,299 @@
+//! Holds back the voluntary stops of tasks with a disruption budget until the lock group has recorded a permit.
+//!
+//! Every voluntary stop passes through the task's own machine, whichever steward or successor requests it. The machine
+//! therefore takes the permit: see [`crate::permits`].
+
+use std::collections::BTreeMap;
+
+use crate::base::ids::{AppId, ClaimId};
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::Brain;
+use crate::brain::context::Urgency;
+use crate::effect::Effect;
+use crate::model::disruption::PermitWait;
+use crate::model::{Claim, ClaimState};
+use crate::permits::{Operation, PermitRequest, Permits, register_name};
+use crate::wire::{StopReason, preempted};
+
+/// The interval at which waiting stops are evaluated again, in ms.
+const REVIEW_MS: u64 = 250;
+/// The delay before the next request after one that failed or only read the register, in ms.
+const RETRY_MS: u64 = 500;
+/// How long a stop stays requested unless the request is repeated, in ms. Requests are repeated every 2 s.
+const REQUESTED_MS: u64 = 3_000;
+/// How long a task waits for the permits of its victims before it is placed again, in ms.
+const SUCCESSOR_MS: u64 = 10_000;
+
+/// The origin of a voluntary stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Disruption {
+    /// A steward's command, for a rollout, a drain or a move.
+    Command(StopReason),
+    /// A task of a higher priority takes over the resources.
+    Preemption,
+    /// A task of another namespace takes over the resources.
+    Reclaim,
+    /// The namespace exceeds its limit.
+    OverLimit,
+}
+
+/// A stop that has no permit yet. Times are monotonic, in ms.
+#[derive(Clone, Copy, Debug)]
+struct PendingStop {
+    claim: ClaimId,
+    disruption: Disruption,
+    first_ms: u64,
+    last_ms: u64,
+}
+
+/// This machine's dealings with the register of one service.
+#[derive(Debug, Default)]
+struct Register {
+    app: AppId,
+    /// The register as of the last response.
+    known: Permits,
+    stops: Vec<PendingStop>,
+    in_flight: Option<Operation>,
+    /// Whether a request may have taken a permit, or may still take one, that `known` does not show. Only a successful
+    /// swap rules that out.
+    is_in_doubt: bool,
+    /// Whether the last request failed.
+    is_cut_off: bool,
+    /// The monotonic time before which no request is sent, in ms.
+    not_before_ms: u64,
+}
+
+/// The registers that this machine has used, by name. Each is kept until its app is removed.
+#[derive(Debug, Default)]
+pub(super) struct PermitState {
+    registers: BTreeMap<String, Register>,
+    review_ms: Option<u64>,
+}
+
+impl PermitState {
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.review_ms
+    }
+
+    /// Schedules a review no later than the monotonic time `ms`, if there is any register.
+    pub(super) fn review_by(&mut self, ms: u64) {
+        if !self.registers.is_empty() {
+            self.review_ms = Some(self.review_ms.map_or(ms, |earlier| earlier.min(ms)));
+        }
+    }
+
+    /// The claims of a service that wait for a permit. `None` if no permit can be obtained now.
+    pub(super) fn expected(&self, app: &AppId, service: &str) -> Option<Vec<ClaimId>> {
+        let Some(register) = self.registers.get(&register_name(app, service)) else { return Some(Vec::new()) };
+        let waiting = register.stops.iter().map(|stop| stop.claim);
+        (!register.is_cut_off).then(|| waiting.collect())
+    }
+
+    fn register_of(&mut self, claim: &Claim) -> &mut Register {
+        let (app, service) = (&claim.task.app, &claim.task.service);
+        let new = || Register { app: app.clone(), ..Register::default() };
+        self.registers.entry(register_name(app, service)).or_insert_with(new)
+    }
+}
+
+impl Brain {
+    /// Stops a claim as soon as the disruption budget of its service allows it. Without a budget, that is at once.
+    pub(super) fn disrupt(&mut self, id: ClaimId, disruption: Disruption) {
+        let claim = self.agent.bidder.claims.get(&id).map(|mine| &mine.claim);
+        let Some(claim) = claim.filter(|claim| self.budget_for(claim).is_some()) else {
+            return self.carry_out(id, disruption);
+        };
+        let now = self.cx.now().ms;
+        let stops = &mut self.agent.permits.register_of(claim).stops;
+        match stops.iter_mut().find(|stop| stop.claim == id && stop.disruption == disruption) {
+            Some(stop) => stop.last_ms = now,
+            None => stops.push(PendingStop { claim: id, disruption, first_ms: now, last_ms: now }),
+        }
+        self.agent.permits.review_by(now);
+    }
+
+    fn carry_out(&mut self, id: ClaimId, disruption: Disruption) {
+        match disruption {
+            Disruption::Command(why) => self.stop_or_defer(id, why),
+            Disruption::Preemption => self.stop_claim(id, StopReason::Preempted),
+            Disruption::Reclaim => self.evict(id, preempted::RECLAIMED),
+            Disruption::OverLimit => self.evict(id, preempted::OVER_LIMIT),
+        }
+    }
+
+    /// Finds the permits that an earlier run of this peer may have left unused, and forgets its waiting stops.
+    pub(super) fn resume_permits(&mut self) {
+        let running = self.agent.bidder.claims.values().map(|mine| &mine.claim);
+        let running = running.filter(|claim| claim.state == ClaimState::Running);
+        let is_concerned = |claim: &&Claim| {
+            claim.permit_wait.is_some() || self.budget_of(&claim.task.app, &claim.task.service).is_some()
+        };
+        for claim in running.filter(is_concerned).cloned().collect::<Vec<_>>() {
+            self.agent.permits.register_of(&claim).is_in_doubt = true;
+            self.set_permit_wait(claim.id, None);
+        }
+        self.agent.permits.review_by(self.cx.now().ms);
+    }
+
+    pub(super) fn permits_tick(&mut self) {
+        let now = self.cx.now().ms;
+        if self.agent.permits.review_ms.take_if(|review_ms| *review_ms <= now).is_none() {
+            return;
+        }
+        for name in self.agent.permits.registers.keys().cloned().collect::<Vec<_>>() {
+            self.review_stops(&name);
+            self.request_permit(&name);
+        }
+    }
+
+    /// Drops the stops that are no longer requested, and carries out those that need no permit any more.
+    fn review_stops(&mut self, name: &str) {
+        let now = self.cx.now().ms;
+        let stops = self.agent.permits.registers.get(name).map(|register| register.stops.clone()).unwrap_or_default();
+        let mut pending = Vec::new();
+        for stop in &stops {
+            let has_successor = matches!(stop.disruption, Disruption::Preemption | Disruption::Reclaim);
+            if has_successor && now >= stop.first_ms + SUCCESSOR_MS {
+                self.give_up_successors(stop.claim);
+            }
+            match self.requested_claim(stop).map(|claim| self.budget_for(claim).is_some()) {
+                Some(true) => pending.push(*stop),
+                Some(false) => self.carry_out(stop.claim, stop.disruption),
+                None => {}
+            }
+        }
+        for stop in stops.iter().filter(|stop| pending.iter().all(|other| other.claim != stop.claim)) {
+            self.set_permit_wait(stop.claim, None);
+        }
+        self.agent.permits.registers.entry(name.into()).and_modify(|register| register.stops = pending);
+    }
+
+    /// The claim of a stop, if it still runs and the stop is still requested.
+    fn requested_claim(&self, stop: &PendingStop) -> Option<&Claim> {
+        let is_requested = match stop.disruption {
+            // A steward repeats this command only rarely while other replicas are down.
+            Disruption::Command(StopReason::Draining) => self.drains(),
+            Disruption::Command(_) | Disruption::OverLimit => self.cx.now().ms < stop.last_ms + REQUESTED_MS,
+            Disruption::Preemption | Disruption::Reclaim => self.successors_of(stop.claim).next().is_some(),
+        };
+        self.own_running(&stop.claim).filter(|_| is_requested)
+    }
+
+    fn own_running(&self, id: &ClaimId) -> Option<&Claim> {
+        self.agent.bidder.claims.get(id).map(|mine| &mine.claim).filter(|claim| claim.state == ClaimState::Running)
+    }
+
+    /// The claims that wait to take over the resources of `victim`.
+    fn successors_of(&self, victim: ClaimId) -> impl Iterator<Item = &Claim> {
+        let claims = self.agent.bidder.claims.values().map(|mine| &mine.claim);
+        claims.filter(move |claim| claim.state <= ClaimState::Starting && claim.takes_over.contains(&victim))
+    }
+
+    /// Ends the claims that wait for a victim without a permit, so that their stewards look for another place.
+    fn give_up_successors(&mut self, victim: ClaimId) {
+        for claim in self.successors_of(victim).cloned().collect::<Vec<_>>() {
+            let text = "placing the task again, because a disruption budget protects a task that it would preempt";
+            self.note_in(&claim.task.app.namespace, "budget", claim.task.to_string(), text);
+            self.stop_claim(claim.id, StopReason::Preempted);
+        }
+    }
+
+    /// The permits that count against a budget: all but this machine's own unused ones, which are returned second.
+    fn split_permits(&self, permits: &Permits) -> (Vec<ClaimId>, Vec<ClaimId>) {
+        let (mut used, unused): (Vec<ClaimId>, Vec<ClaimId>) =
+            permits.claims.iter().copied().partition(|id| self.own_running(id).is_none());
+        if self.cx.has(InjectedBug::IgnorePermits) {
+            used.clear();
+        }
+        (used, unused)
+    }
+
+    /// Sends the next request about a register, if one is due, and publishes why its stops wait.
+    fn request_permit(&mut self, name: &str) {
+        let now = self.cx.now().ms;
+        let Some(register) = self.agent.permits.registers.get(name) else { return };
+        if self.state.documents().get(&register.app).is_none_or(|document| document.deleted) {
+            if register.in_flight.is_none() {
+                self.agent.permits.registers.remove(name);
+                let request = PermitRequest { name: name.into(), operation: Operation::Delete };
+                self.cx.emit(Effect::Permits { request });
+            }
+            return;
+        }
+        let (used, returned) = self.split_permits(&register.known);
+        let claims: Vec<&Claim> = register.stops.iter().filter_map(|stop| self.own_running(&stop.claim)).collect();
+        let wait_of = |claim: &&Claim| match self.fits_budget(claim, &used) {
+            true => (claim.id, register.is_cut_off.then_some(PermitWait::Quorum)),
+            false => (claim.id, Some(PermitWait::Budget)),
+        };
+        let waits: Vec<(ClaimId, Option<PermitWait>)> = claims.iter().map(wait_of).collect();
+        let taken = waits.iter().find(|(_, wait)| *wait != Some(PermitWait::Budget)).map(|(id, _)| *id);
+        let must_swap = taken.is_some() || !returned.is_empty() || register.is_in_doubt;
+        // Another machine may have returned the permit that is in the way.
+        let must_read = register.is_cut_off || claims.iter().any(|claim| self.fits_budget(claim, &[]));
+        let (base, is_due) = (register.known.token, register.in_flight.is_none() && register.not_before_ms <= now);
+        if must_swap || must_read || !waits.is_empty() {
+            self.agent.permits.review_by(now + REVIEW_MS);
+        }
+        waits.into_iter().for_each(|(id, wait)| self.set_permit_wait(id, wait));
+        let operation = match is_due {
+            true if must_swap => Operation::Swap { base, token: self.cx.draw() | 1, returned, taken },
+            true if must_read => Operation::Read,
+            _ => return,
+        };
+        if let Some(register) = self.agent.permits.registers.get_mut(name) {
+            register.is_in_doubt |= taken.is_some();
+            register.in_flight = Some(operation.clone());
+        }
+        self.cx.emit(Effect::Permits { request: PermitRequest { name: name.into(), operation } });
+    }
+
+    /// Handles the result of [`Effect::Permits`].
+    pub(in crate::brain) fn handle_permits(&mut self, name: &str, result: Result<Permits, String>) {
+        let now = self.cx.now().ms;
+        self.agent.permits.review_by(now);
+        let Some(register) = self.agent.permits.registers.get_mut(name) else { return };
+        let operation = register.in_flight.take();
+        register.is_cut_off = result.is_err();
+        if let Ok(permits) = result {
+            register.known = permits;
+        }
+        match operation {
+            Some(Operation::Swap { token, taken, .. }) if register.known.token == token => {
+                register.is_in_doubt = false;
+                taken.into_iter().for_each(|id| self.use_permit(name, id));
+            }
+            // Another machine was first. The next request is based on its change.
+            Some(Operation::Swap { .. }) if !register.is_cut_off => {}
+            _ => register.not_before_ms = now + RETRY_MS,
+        }
+    }
+
+    /// Stops a claim that has its permit, unless the stop was cancelled or a replica went down meanwhile. The next
+    /// request then returns the permit.
+    fn use_permit(&mut self, name: &str, id: ClaimId) {
+        let Some(register) = self.agent.permits.registers.get(name) else { return };
+        let (used, _) = self.split_permits(&register.known);
+        let may_stop = |stop: &&PendingStop| {
+            stop.claim == id && self.requested_claim(stop).is_some_and(|claim| self.fits_budget(claim, &used))
+        };
+        if let Some(stop) = register.stops.iter().find(may_stop).copied() {
+            self.set_permit_wait(id, None);
+            self.carry_out(id, stop.disruption);
+        }
+    }
+
+    /// Publishes in a claim why its stop waits, and logs the start of a wait.
+    fn set_permit_wait(&mut self, id: ClaimId, wait: Option<PermitWait>) {
+        let Some(mine) = self.agent.bidder.claims.get_mut(&id).filter(|mine| mine.claim.permit_wait != wait) else {
+            return;
+        };
+        let is_new = std::mem::replace(&mut mine.claim.permit_wait, wait).is_none();
+        let claim = mine.claim.clone();
+        self.write_claim(&claim, Urgency::Ordinary);
+        if is_new {
+            let text = "the task keeps running until its disruption budget allows it to stop";
+            self.note_in(&claim.task.app.namespace, "budget", claim.task.to_string(), text);
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Reports the stops that wait for a disruption budget, for `rialto explain` and `rialto foresee`.
+
+use std::sync::Arc;
+
+use super::{Reach, View};
+use crate::api::listed;
+use crate::base::ids::AppId;
+use crate::ledger::Document;
+use crate::ledger::index::ClaimEntry;
+use crate::model::ClaimState;
+use crate::model::disruption::PermitWait;
+use crate::view::explain::TASKS_MAX;
+
+impl View<'_> {
+    /// Describes the tasks of all namespaces whose stop waits for a disruption budget.
+    pub fn budget_waits(&self) -> Vec<String> {
+        let of = |(document, name): (&Arc<Document>, &String)| self.explain_budget(&document.app, name, None);
+        self.services_within(Reach::Cluster).flat_map(of).take(TASKS_MAX).collect()
+    }
+
+    /// Describes a service's tasks whose stop waits for its budget, or only the one in `slot`.
+    pub(super) fn explain_budget(&self, app: &AppId, name: &str, slot: Option<&str>) -> Vec<String> {
+        let Some(budget) = self.brain.budget_of(app, name) else { return Vec::new() };
+        let down = self.brain.down_slots(app, name, budget, &[]);
+        let allowed = format!("max_unavailable is {}", budget.max_unavailable);
+        let exhausted = match &down[..] {
+            [] if budget.max_unavailable == 0 => allowed,
+            [] => format!("{allowed}, and other replicas are about to stop"),
+            [slot] => format!("{allowed}, and replica {slot} is down"),
+            slots => format!("{allowed}, and the replicas {} are down", listed(slots.iter().cloned())),
+        };
+        let describe = |entry: &ClaimEntry| {
+            let reason = match entry.claim.permit_wait? {
+                PermitWait::Budget => exhausted.as_str(),
+                PermitWait::Quorum => "a permit needs a quorum of the lock group",
+            };
+            let (task, machine) = (self.titled(&app.namespace, entry.claim.task.to_string()), self.name_of(&entry.owner));
+            Some(format!("{task} keeps running on {machine}, because its stop waits for the disruption budget: {reason}"))
+        };
+        let is_meant = |entry: &&ClaimEntry| {
+            entry.claim.state == ClaimState::Running
+                && self.absence(entry).is_none()
+                && slot.is_none_or(|slot| slot == entry.claim.task.slot)
+        };
+        let claims = self.brain.index().slots(app, name).into_iter().flat_map(|slots| slots.values()).flatten();
+        claims.filter(is_meant).filter_map(describe).take(TASKS_MAX).collect()
+    }
+}
