@@ -41,7 +41,12 @@ pub(crate) enum Operation {
     Read,
     /// Returns permits and takes one, if the register still has the token `base`. It then gets the random `token`, so no
     /// earlier request that is still in transit can succeed.
-    Swap { base: u64, token: u64, returned: Vec<ClaimId>, taken: Option<ClaimId> },
+    Swap {
+        base: u64,
+        token: u64,
+        returned: Vec<ClaimId>,
+        taken: Option<ClaimId>,
+    },
     /// Deletes the register of an app that was removed.
     Delete,
 }

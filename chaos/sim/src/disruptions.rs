@@ -153,7 +153,8 @@ impl Phase<'_> {
     /// Moves the replicas of one machine to another.
     fn relocate(&mut self, from: usize, to: usize) {
         let to = self.world.machines[to].id;
-        let moves = self.containers(from).map(|(claim, one)| Relocation { app: one.spec.task.app.clone(), claim: *claim, to });
+        let moves =
+            self.containers(from).map(|(claim, one)| Relocation { app: one.spec.task.app.clone(), claim: *claim, to });
         let request = Request::Relocate(moves.collect());
         self.world.ask(from, IGNORED, request);
     }
@@ -161,7 +162,8 @@ impl Phase<'_> {
     /// Deploys a task that fits on `target` only in the place of one or two replicas.
     fn preempt(&mut self, at: usize, target: usize) {
         let machine = &self.world.machines[target];
-        let free = machine.capacity.get(CPU_MILLIS).saturating_sub(self.world.promises.capacity.used(target).get(CPU_MILLIS));
+        let free =
+            machine.capacity.get(CPU_MILLIS).saturating_sub(self.world.promises.capacity.used(target).get(CPU_MILLIS));
         let constraints = vec![Constraint { label: None, equal: true, values: vec![machine.name.clone()] }];
         let millis = free + REPLICA_MILLIS * self.rng.between(1, 2);
         self.deploy(at, RIVAL, ServiceSpec { priority: PRIORITIES.1, constraints, ..service(1, millis) });

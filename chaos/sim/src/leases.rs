@@ -133,7 +133,9 @@ impl LockGroup {
                     Some(_) => LockResponse::Behind { holder: queue[0].holder.clone() },
                 }
             }
-            LockRequest::Rights(_) | LockRequest::Permits(_) => unreachable!("the module `transactions` delivers these requests"),
+            LockRequest::Rights(_) | LockRequest::Permits(_) => {
+                unreachable!("the module `transactions` delivers these requests")
+            }
             LockRequest::Revoke { lease } => {
                 self.revoke(*lease);
                 LockResponse::Gone

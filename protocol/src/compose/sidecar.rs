@@ -23,7 +23,8 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
         let path = join(path, "pre_start");
         let has_many = service.most_replicas() > 1 || service.mode == Mode::Global;
         let items = reader.items(entry.value, &path, STEPS_MAX);
-        service.container.pre_start = items.into_iter().filter_map(|item| step(reader, item, &path, has_many)).collect();
+        service.container.pre_start =
+            items.into_iter().filter_map(|item| step(reader, item, &path, has_many)).collect();
     }
     let Some(owner) = owner_in(level.get("x-rialto").map(|entry| &entry.value)).cloned() else { return };
     if let Some(entry) = level.remove("network_mode") {
@@ -49,7 +50,8 @@ fn step(reader: &mut Reader, node: Node, path: &str, has_many: bool) -> Option<P
         *field = level.remove(key).and_then(|entry| reader.text(&entry.value, &join(path, key)));
     }
     let per_replica = level.remove("per_replica");
-    let per_replica = per_replica.and_then(|one| reader.value(&one.value, &join(path, "per_replica"), container::switch));
+    let per_replica =
+        per_replica.and_then(|one| reader.value(&one.value, &join(path, "per_replica"), container::switch));
     if has_many && per_replica != Some(true) {
         let message = "the step runs before every task, not once for the service; set per_replica: true to confirm \
                        that, or move the command to a job in depends_on";

@@ -165,7 +165,8 @@ fn isolation_asks(container: &Container) -> impl Iterator<Item = String> {
 }
 
 fn permission_fault(permission: &str) -> Option<String> {
-    const FIXED: [&str; 7] = ["*", "privileged", "seccomp=unconfined", HOST_IMAGE, HOST_NETWORK, MACHINE_ADDRESSES, DISRUPTION_BUDGET];
+    const FIXED: [&str; 7] =
+        ["*", "privileged", "seccomp=unconfined", HOST_IMAGE, HOST_NETWORK, MACHINE_ADDRESSES, DISRUPTION_BUDGET];
     let is_known = match permission.split_once('=') {
         Some(("bind" | "device", path)) => path.starts_with('/') || path == "*",
         Some(("cap", name)) => !name.is_empty() && name.chars().all(|c| c.is_ascii_uppercase() || "_*".contains(c)),

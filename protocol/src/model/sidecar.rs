@@ -39,9 +39,8 @@ impl PreStartStep {
     /// Returns an error message if the step is invalid.
     pub(crate) fn fault(&self) -> Option<String> {
         let is_text = |text: &String| !text.contains('\0');
-        let is_variable = |(name, value): (&String, &String)| {
-            !name.is_empty() && !name.contains(['=', '\0']) && is_text(value)
-        };
+        let is_variable =
+            |(name, value): (&String, &String)| !name.is_empty() && !name.contains(['=', '\0']) && is_text(value);
         let is_user = |user: &String| !user.is_empty() && user.len() <= VALUE_BYTES_MAX && is_text(user);
         let checks = [
             (self.image.is_some() || !self.command.is_empty(), "a step needs a command or an image"),

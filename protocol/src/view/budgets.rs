@@ -34,8 +34,11 @@ impl View<'_> {
                 PermitWait::Budget => exhausted.as_str(),
                 PermitWait::Quorum => "a permit needs a quorum of the lock group",
             };
-            let (task, machine) = (self.titled(&app.namespace, entry.claim.task.to_string()), self.name_of(&entry.owner));
-            Some(format!("{task} keeps running on {machine}, because its stop waits for the disruption budget: {reason}"))
+            let (task, machine) =
+                (self.titled(&app.namespace, entry.claim.task.to_string()), self.name_of(&entry.owner));
+            Some(format!(
+                "{task} keeps running on {machine}, because its stop waits for the disruption budget: {reason}"
+            ))
         };
         let is_meant = |entry: &&ClaimEntry| {
             entry.claim.state == ClaimState::Running

@@ -49,7 +49,10 @@ fn steps_keep_their_order_and_warn_if_compose_would_run_them_once() {
     ]);
     assert_eq!(serde_json::to_value(&app.spec.services["db"].container.pre_start).unwrap(), expected);
     let warnings = read(&format!("{text}    scale: 2\n")).warnings;
-    assert!(matches!(&warnings[..], [one] if one.line == 5 && one.message.contains("before every task")), "{warnings:?}");
+    assert!(
+        matches!(&warnings[..], [one] if one.line == 5 && one.message.contains("before every task")),
+        "{warnings:?}"
+    );
 }
 
 #[test]
@@ -73,7 +76,8 @@ fn invalid_settings_are_rejected_with_their_reason() {
         ("pre_start: [{command: a, working_dir: b}]", "absolute"),
         ("pre_start: [{command: a, privileged: true}]", "unsupported value"),
     ] {
-        let text = format!("services:\n  db: {{image: a}}\n  job: {{image: a, restart: 'no'}}\n  web: {{image: a, {keys}}}\n");
+        let text =
+            format!("services:\n  db: {{image: a}}\n  job: {{image: a, restart: 'no'}}\n  web: {{image: a, {keys}}}\n");
         let problems = parse(&text, "compose.yaml").expect_err(keys);
         assert!(problems.iter().any(|one| one.line == 4 && one.message.contains(expected)), "{keys}: {problems:?}");
     }

@@ -47,7 +47,13 @@ impl Disruptions {
     }
 
     /// Checks a claim that has become durable on `machine`, which has this executor.
-    pub fn durable(&mut self, at_ms: u64, machine: usize, claim: &Claim, executor: &VirtualExecutor) -> Result<(), String> {
+    pub fn durable(
+        &mut self,
+        at_ms: u64,
+        machine: usize,
+        claim: &Claim,
+        executor: &VirtualExecutor,
+    ) -> Result<(), String> {
         let Some((app, size, budget)) = self.budget.as_ref().filter(|(app, ..)| *app == claim.task.app.name) else {
             return Ok(());
         };
@@ -76,6 +82,9 @@ impl Disruptions {
             return Ok(());
         }
         let reason = claim.reason.as_deref().unwrap_or_default();
-        Err(format!("m{machine} stopped {} ({reason}), so {down} replicas are down under a budget of {budget}", claim.task))
+        Err(format!(
+            "m{machine} stopped {} ({reason}), so {down} replicas are down under a budget of {budget}",
+            claim.task
+        ))
     }
 }

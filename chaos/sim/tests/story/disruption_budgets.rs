@@ -102,7 +102,8 @@ fn the_second_of_two_drains_waits_and_is_explained() {
     keep_within_budget(&mut cluster, 100_000);
     let (gone, held) = if cluster.by_machine("db")[1] == 0 { (1, 2) } else { (2, 1) };
     assert_eq!((cluster.by_machine("db")[gone], cluster.by_machine("db")[held]), (0, 1));
-    let expected = format!("on m{held}, because its stop waits for the disruption budget: max_unavailable is 1, and replica");
+    let expected =
+        format!("on m{held}, because its stop waits for the disruption budget: max_unavailable is 1, and replica");
     assert!(explained(&cluster).contains(&expected), "{}", explained(&cluster));
     let forecast = foresee(&cluster.view(0).snapshot(), &WhatIf::default()).unwrap();
     assert!(forecast.remarks.iter().any(|remark| remark.contains(&expected)), "{forecast:?}");

@@ -162,7 +162,11 @@ fn moves_that_overlap_a_deploy_do_not_bypass_its_canary() {
         let mut web = ServiceSpec { command: vec!["newer".into()], ..service(Restart::Always, 12) };
         web.rollout.canary = 1;
         let spec = AppSpec { services: [("web".into(), web)].into(), single_run: false };
-        world.ask(0, 2, Request::Deploy { change: ChangeId([10; 16]), author: "test".into(), app: "shop".into(), spec });
+        world.ask(
+            0,
+            2,
+            Request::Deploy { change: ChangeId([10; 16]), author: "test".into(), app: "shop".into(), spec },
+        );
         pass(&mut world, 20_000, 11);
         let containers = world.machines.iter().flat_map(|machine| machine.executor.live.values());
         let newer = containers.filter(|container| container.spec.command == ["newer"]).count();

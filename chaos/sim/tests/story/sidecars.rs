@@ -28,7 +28,9 @@ fn has_pairs(cluster: &TestCluster, count: usize, old: &str) -> bool {
     let mut pairs = 0;
     for (at, machine) in cluster.world.machines.iter().enumerate() {
         for sidecar in cluster.containers(at, "shop") {
-            let Some(owner) = sidecar.spec.network_of.and_then(|owner| machine.executor.live.get(&owner)) else { continue };
+            let Some(owner) = sidecar.spec.network_of.and_then(|owner| machine.executor.live.get(&owner)) else {
+                continue;
+            };
             assert_eq!(sidecar.spec.task.slot, owner.spec.task.slot);
             pairs += usize::from(sidecar.spec.command[1] != old && owner.spec.command[1] != old);
         }

@@ -49,12 +49,12 @@ impl Supervisor {
     }
 
     /// Checks the host first, because that is quicker than a pull.
-    async fn obtain(self: &Arc<Self>, spec: Arc<TaskSpec>) -> Result<Option<Lease>, String> {
+    async fn obtain(self: &Arc<Self>, spec: Arc<TaskSpec>) -> Result<Vec<Lease>, String> {
         let (supervisor, task) = (self.clone(), spec.clone());
         let checked = self.runtime.spawn_blocking(move || supervisor.check_host(&task)).await;
         checked.map_err(|error| error.to_string())??;
-        let (_, lease, ..) = self.prepare(&spec).await?;
-        Ok(lease)
+        let (_, leases, ..) = self.prepare(&spec).await?;
+        Ok(leases)
     }
 
     fn check_host(&self, spec: &TaskSpec) -> Result<(), String> {

@@ -1,6 +1,7 @@
 //! Supervises container tasks. Each task has one background job that prepares its image, starts its shim and follows
 //! the shim until the task exits.
 
+mod images;
 mod launch;
 mod network;
 
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use self::images::TaskImages;
 use super::adopt::conclude;
 use super::config::Config;
 use super::health::{self, Check, HealthStatus};
@@ -32,12 +34,10 @@ use super::task_table::{Phase, StopRequest, TaskTable};
 use crate::executor::images::{Fetch, Images, Lease};
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::task::control::{Request, Response, State};
-use crate::executor::task::dir::{Exit, Image, Lease as TaskLease, TaskDir, VERSION};
+use crate::executor::task::dir::{Exit, Lease as TaskLease, TaskDir, VERSION};
 use crate::executor::task::volumes::VolumeStore;
 use crate::executor::task::{devices, mounts, userns};
 
-/// The name of the pseudo-image that exposes the host's own programs.
-const HOST: &str = "host";
 /// How long a task may outlive its grace period before its shim is considered stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -201,13 +201,13 @@ impl Supervisor {
             _ = stop_requests.wait_for(|request| request.stop_by.is_some()) => Err("the task was stopped before it started".into()),
         };
         let launched = match ready {
-            Ok((image, lease, secrets, permit)) => match self.namespace_for(claim, &spec).await {
+            Ok((images, leases, secrets, permit)) => match self.namespace_for(claim, &spec).await {
                 Ok(namespace) => {
                     let supervisor = self.clone();
                     let launch = move || {
-                        let launched = supervisor.launch(claim, &spec, image, &secrets);
-                        // From here on, the task's plan protects the image from garbage collection.
-                        drop(lease);
+                        let launched = supervisor.launch(claim, &spec, images, &secrets);
+                        // From here on, the task's plan protects the images from garbage collection.
+                        drop(leases);
                         launched
                     };
                     // The shim and its children inherit the network namespace that it is started in.
@@ -239,22 +239,15 @@ impl Supervisor {
     pub async fn prepare(
         &self,
         spec: &TaskSpec,
-    ) -> Result<(Image, Option<Lease>, SecretFiles, SemaphorePermit<'_>), String> {
+    ) -> Result<(TaskImages, Vec<Lease>, SecretFiles, SemaphorePermit<'_>), String> {
         let secrets = self.open_secrets(spec).await?;
         self.images.ensure_shipped(spec, self.fetch.as_ref()).await?;
-        let (image, lease) = match spec.image.as_str() {
-            HOST => (Image::Host, None),
-            name => {
-                let ready = self.images.ensure(spec, self.fetch.as_ref()).await;
-                let (image, lease) = ready.map_err(|error| format!("image {name}: {error}"))?;
-                (image, Some(lease))
-            }
-        };
+        let (images, leases) = self.obtain_images(spec).await?;
         if let Some(network) = self.config.network.as_ref().filter(|_| spec.address.is_some()) {
             network.wait_until_set_up().await;
         }
         let permit = self.starts.acquire().await.map_err(|error| error.to_string())?;
-        Ok((image, lease, secrets, permit))
+        Ok((images, leases, secrets, permit))
     }
 
     /// Decrypts the secret files of a task.
@@ -280,6 +273,8 @@ impl Supervisor {
     ) {
         let mut stuck_at: Option<Instant> = None;
         let plan = self.dir(claim).read_plan().ok();
+        // Steps may take long, and must not hold up the starts of other tasks.
+        permit = permit.filter(|_| plan.as_ref().is_none_or(|plan| plan.step_images.is_empty()));
         let check = plan.as_ref().and_then(Check::of);
         let mut deadline = plan.as_ref().filter(|plan| plan.leased).map(|_| self.config.deadlines.of(claim));
         // Deliver a deadline that was set before the shim started.

@@ -220,17 +220,19 @@ impl Images {
         }
     }
 
-    /// Returns the image digest and layers of each task that has not ended.
+    /// Returns the digest and the layers of each image of a task that has not ended.
     fn running(&self) -> Vec<(String, Vec<String>)> {
         let tasks = fs::read_dir(&self.0.tasks).into_iter().flatten().flatten();
         let made_of = tasks.filter_map(|task| {
             let dir = TaskDir::at(task.path());
-            match dir.read_plan().ok()?.image {
-                Image::Layers(image) if dir.read_exit().is_err() => Some((image.digest, image.layers)),
-                _ => None,
-            }
+            let plan = dir.read_plan().ok().filter(|_| dir.read_exit().is_err())?;
+            Some(plan.step_images.into_iter().chain([plan.image]))
         });
-        made_of.collect()
+        let layers_of = |image| match image {
+            Image::Layers(image) => Some((image.digest, image.layers)),
+            Image::Host => None,
+        };
+        made_of.flatten().filter_map(layers_of).collect()
     }
 
     /// Deletes unreferenced blobs and layers, and partial downloads older than `partial_for`.

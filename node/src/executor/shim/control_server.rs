@@ -19,6 +19,8 @@ pub struct ControlServer {
     state: State,
     /// The task has exited, and the exit is about to be reported.
     pub over: bool,
+    /// A client has asked the task to stop.
+    pub stop_requested: bool,
     /// The task's socket for the Docker API. The daemon accepts its connections.
     pub docker_socket: Option<UnixListener>,
 }
@@ -43,7 +45,14 @@ pub enum Action {
 
 impl ControlServer {
     pub fn new(listener: UnixListener) -> Self {
-        Self { listener, clients: Vec::new(), state: State::Starting, over: false, docker_socket: None }
+        Self {
+            listener,
+            clients: Vec::new(),
+            state: State::Starting,
+            over: false,
+            stop_requested: false,
+            docker_socket: None,
+        }
     }
 
     /// Returns the descriptors to poll, starting with the listener.
@@ -98,6 +107,7 @@ impl ControlServer {
             client.notify_output(log_end);
         }
         self.clients.retain(|client| !client.gone);
+        self.stop_requested |= actions.iter().any(|action| matches!(action, Action::Stop { .. }));
         actions
     }
 

@@ -7,6 +7,8 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | `launch` | Creates and starts a container |
+//! | `pre_start` | Runs the steps that precede the task |
 //! | `event_loop` | Waits for all events of a running task |
 //! | `control_server` | Serves the control socket |
 //! | `attach` | Serves attached clients |
@@ -16,38 +18,30 @@
 mod attach;
 mod control_server;
 mod event_loop;
+mod launch;
 mod lease;
 mod output;
+mod pre_start;
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::process::exit;
 use std::time::Duration;
 
-use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::libc;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::{Pid, pipe2, setsid};
+use nix::unistd::{Pid, setsid};
 
-use crate::executor::oci::container::{self, Created, Process as FirstProcess, Streams};
-use crate::executor::oci::rootfs;
+use crate::executor::oci::container::Process as FirstProcess;
 use crate::executor::sys::cgroup::Hierarchies;
-use crate::executor::sys::delegation;
-use crate::executor::sys::process::{OOM_SCORE, Pidfd, Process, boot_id, wall_ms};
+use crate::executor::sys::process::{Pidfd, Process, boot_id, wall_ms};
 use crate::executor::task::control::State;
 use crate::executor::task::dir::{Exit, Image, Layers, Plan, ShimInfo, TaskDir, VERSION};
-use crate::executor::task::log_file::Stream;
-use crate::executor::task::userns::{self, Users};
-use crate::executor::task::{mounts, passwd};
-use attach::AttachedClients;
+use crate::executor::task::{mounts, passwd, userns};
 use control_server::ControlServer;
-use event_loop::EventLoop;
-use lease::LeaseTimer;
-use output::Outputs;
+use launch::Launcher;
 use rialto_protocol::model::Container;
 use rialto_protocol::model::host_namespace::HostNamespace;
 
@@ -88,33 +82,19 @@ fn run(dir: &TaskDir) -> io::Result<()> {
         return Err(io::Error::other(format!("unsupported version {} of plan.json", plan.version)));
     }
     let me = Process::of(std::process::id() as i32).ok_or_else(|| io::Error::other("/proc is not mounted"))?;
-    let mut shim_info = ShimInfo { version: VERSION, boot_id: boot_id()?, shim: me, init: None, started_at: None };
+    let shim_info = ShimInfo { version: VERSION, boot_id: boot_id()?, shim: me, init: None, started_at: None };
     dir.write_shim_info(&shim_info)?;
     dir.reserve_exit()?;
     let hierarchies = Hierarchies::find()?;
     let mut control = ControlServer::new(listener);
     control.docker_socket = plan.docker_api.is_some().then(|| dir.listen_docker()).transpose()?;
 
-    let exit = match start(dir, &plan, secrets, &mut shim_info, &hierarchies) {
+    let mut launcher = Launcher { dir, shim_info, hierarchies: &hierarchies, control: &mut control, users: None };
+    let exit = match launcher.start(&plan, secrets) {
         Ok(task) => {
-            control.set(State::Running { started_at: shim_info.started_at.unwrap_or_default(), digest: plan.digest() });
-            let event_loop = EventLoop {
-                init: task.init,
-                pidfd: &task.pidfd,
-                has_init: plan.has_init(),
-                stop_signal: plan.stop_signal(),
-                outputs: task.outputs,
-                attached: task.attached,
-                control: &mut control,
-                lease: task.lease,
-            };
-            let (code, expired) = event_loop.run();
-            // Without a PID namespace of their own, the other processes outlive the first.
-            if plan.container.host_namespaces.contains(&HostNamespace::Pid) {
-                kill_all(&hierarchies, &plan);
-            }
-            // Release the volumes before reporting the exit.
-            drop(task.held);
+            let started_at = launcher.shim_info.started_at.unwrap_or_default();
+            control.set(State::Running { started_at, digest: plan.digest() });
+            let (code, expired) = task.run(&plan, &mut control, &hierarchies);
             let oom_killed = hierarchies.oom_kills(&plan.cgroup) > 0;
             Exit { version: VERSION, exit_code: Some(code), oom_killed, expired, ended_at: wall_ms(), reason: None }
         }
@@ -141,107 +121,6 @@ fn take_listener() -> io::Result<UnixListener> {
     listener.set_nonblocking(true)?;
     listener.local_addr()?;
     Ok(listener)
-}
-
-struct Task {
-    init: Pid,
-    pidfd: Pidfd,
-    outputs: Outputs,
-    attached: AttachedClients,
-    lease: Option<LeaseTimer>,
-    held: Vec<mounts::Held>,
-}
-
-fn start(
-    dir: &TaskDir,
-    plan: &Plan,
-    secrets: BTreeMap<usize, Vec<u8>>,
-    shim_info: &mut ShimInfo,
-    hierarchies: &Hierarchies,
-) -> Result<Task, String> {
-    delegation::enter(hierarchies, &plan.cgroup)
-        .map_err(|error| format!("cannot join the systemd unit for tasks: {error}"))?;
-    let users = plan
-        .remap
-        .map(Users::make)
-        .transpose()
-        .map_err(|error| format!("cannot create the task's user namespace: {error}"))?;
-    let root = rootfs::assemble(dir, plan, users.as_ref())
-        .map_err(|error| format!("cannot mount the task's root file system: {error}"))?;
-    let process = first_process(plan, &root)?;
-    let prepared = mounts::lay(plan, &root, users.as_ref(), secrets)
-        .map_err(|error| format!("cannot prepare the task's mounts: {error}"))?;
-    let describe = |error: io::Error| error.to_string();
-    let owner =
-        userns::owner(plan.remap, &process.user).map_err(|error| format!("cannot map the task's user: {error}"))?;
-    let own = |stream: &OwnedFd| {
-        nix::unistd::fchown(stream, Some(owner.into()), None).map_err(|errno| describe(errno.into()))
-    };
-    let pipe = || pipe2(nix::fcntl::OFlag::O_CLOEXEC).map_err(|errno| describe(errno.into()));
-    let mut reads = Vec::new();
-    let (mut input, mut terminal) = (None, None);
-    let streams = if plan.container.tty {
-        let ends = nix::pty::openpty(None, None).map_err(|errno| describe(errno.into()))?;
-        for end in [&ends.master, &ends.slave] {
-            fcntl(end.as_fd(), FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).map_err(|errno| describe(errno.into()))?;
-        }
-        own(&ends.slave)?;
-        let copy = |end: &OwnedFd| end.try_clone().map_err(describe);
-        reads.push((Stream::Stdout, copy(&ends.master)?));
-        input = Some(copy(&ends.master)?).filter(|_| plan.container.stdin_open);
-        terminal = Some(ends.master);
-        Streams { stdin: copy(&ends.slave)?, stdout: copy(&ends.slave)?, stderr: ends.slave }
-    } else {
-        let ((stdout, stdout_in), (stderr, stderr_in)) = (pipe()?, pipe()?);
-        reads.extend([(Stream::Stdout, stdout), (Stream::Stderr, stderr)]);
-        let stdin = match plan.container.stdin_open {
-            true => {
-                let (stdin, ours) = pipe()?;
-                own(&stdin)?;
-                input = Some(ours);
-                stdin
-            }
-            false => File::open("/dev/null").map_err(describe)?.into(),
-        };
-        // Programs also open these by path: many use `/dev/stderr` as a log file.
-        [&stdout_in, &stderr_in].into_iter().try_for_each(own)?;
-        Streams { stdin, stdout: stdout_in, stderr: stderr_in }
-    };
-    let attached = AttachedClients::new(input, terminal, plan.container.stdin_once).map_err(describe)?;
-    hierarchies.hold(&plan.cgroup).map_err(|error| format!("cannot create the task's cgroup: {error}"))?;
-    let made = container::create(dir, plan, &root, &prepared, users.as_ref(), process, streams);
-    let mut created = made.map_err(|error| format!("cannot create the container: {error}"))?;
-    container::restrict_devices(plan, hierarchies).map_err(|error| error.to_string())?;
-    let outputs = Outputs::new(dir, plan.log_bytes_max, reads);
-    let outputs = outputs.map_err(|error| format!("cannot create the task's log: {error}"))?;
-    let lease = lease_of(dir, plan)?;
-    let (init, pidfd) = begin(dir, shim_info, &mut created)?;
-    Ok(Task { init, pidfd, outputs, attached, lease, held: prepared.held })
-}
-
-/// Reads the task's current lease, if it has one. Creating the container takes time, so the lease may have changed.
-fn lease_of(dir: &TaskDir, plan: &Plan) -> Result<Option<LeaseTimer>, String> {
-    if !plan.leased {
-        return Ok(None);
-    }
-    let lease = dir.read_lease().map_err(|error| format!("cannot read the task's lease: {error}"))?;
-    if LeaseTimer::is_over(&lease) {
-        return Err("the task's lease expired before the task could start".into());
-    }
-    LeaseTimer::of(lease).map(Some).map_err(|error| format!("cannot create the timer for the task's lease: {error}"))
-}
-
-fn begin(dir: &TaskDir, shim_info: &mut ShimInfo, created: &mut Created) -> Result<(Pid, Pidfd), String> {
-    let describe = |error: io::Error| error.to_string();
-    let pid = created.pid().ok_or("the new container has no process")?;
-    let pidfd = Pidfd::of(pid).map_err(describe)?;
-    // Raising the score needs no privilege.
-    let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), OOM_SCORE);
-    shim_info.init = Process::of(pid);
-    shim_info.started_at = Some(wall_ms());
-    dir.write_shim_info(shim_info).map_err(describe)?;
-    created.start().map_err(|error| format!("cannot start the container: {error}"))?;
-    Ok((Pid::from_raw(pid), pidfd))
 }
 
 fn first_process(plan: &Plan, root: &std::path::Path) -> Result<FirstProcess, String> {

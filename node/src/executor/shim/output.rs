@@ -17,14 +17,15 @@ pub struct Outputs {
 }
 
 impl Outputs {
-    /// Creates the log. `streams` pairs each descriptor with the stream name to record for it.
+    /// Opens the log, which `pre_start` steps may have begun. `streams` pairs each descriptor with the stream name to
+    /// record for it.
     pub fn new(dir: &TaskDir, bytes_max: u64, streams: Vec<(Stream, OwnedFd)>) -> io::Result<Self> {
         for (_, end) in &streams {
             fcntl(end.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         }
         Ok(Self {
             open: streams.into_iter().map(|(stream, end)| (stream, end.into())).collect(),
-            log: Writer::create(dir.path(), bytes_max)?,
+            log: Writer::resume(dir.path(), bytes_max)?,
             buffer: vec![0; FRAME_BYTES_MAX],
         })
     }

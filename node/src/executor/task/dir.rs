@@ -53,6 +53,9 @@ pub struct Plan {
     pub cgroup: String,
     pub hostname: String,
     pub image: Image,
+    /// The image of each `pre_start` step.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub step_images: Vec<Image>,
     /// Replaces the image's command.
     pub command: Vec<String>,
     pub environment: BTreeMap<String, String>,
@@ -311,6 +314,11 @@ impl TaskDir {
         self.0.join("volumes")
     }
 
+    /// Returns the directory of the current `pre_start` step, which holds its writable layer.
+    pub(crate) fn step(&self) -> Self {
+        Self(self.0.join("step"))
+    }
+
     /// Returns the path of the shim's standard error.
     pub fn stderr_path(&self) -> PathBuf {
         self.0.join("shim.err")
@@ -429,7 +437,7 @@ impl TaskDir {
 
     /// Removes the files that only a running task needs. The log and the exit record stay.
     pub fn clear(&self) {
-        for dir in ["upper", "work", "volumes", "api"] {
+        for dir in ["upper", "work", "volumes", "api", "step"] {
             let _ = remove_tree(&self.0.join(dir));
         }
         let _ = fs::remove_file(self.docker_socket());

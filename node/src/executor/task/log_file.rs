@@ -43,9 +43,19 @@ pub struct Writer {
 impl Writer {
     /// Creates a log of at most `bytes_max` bytes in `dir`.
     pub fn create(dir: &Path, bytes_max: u64) -> io::Result<Self> {
-        let half = (bytes_max / 2).max((FRAME_HEAD + FRAME_BYTES_MAX) as u64);
         let file = begin(dir, 0)?;
-        Ok(Self { dir: dir.to_owned(), file, base: 0, length: 0, half })
+        Ok(Self { dir: dir.to_owned(), file, base: 0, length: 0, half: half_of(bytes_max) })
+    }
+
+    /// Continues the log in `dir`, or creates it if there is none.
+    pub(crate) fn resume(dir: &Path, bytes_max: u64) -> io::Result<Self> {
+        let mut file = match File::options().read(true).write(true).open(dir.join("log")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Self::create(dir, bytes_max),
+            opened => opened?,
+        };
+        let base = read_head(&mut file)?;
+        let length = file.seek(SeekFrom::End(0))? - HEAD;
+        Ok(Self { dir: dir.to_owned(), file, base, length, half: half_of(bytes_max) })
     }
 
     /// Adds a frame of at most [`FRAME_BYTES_MAX`] bytes.
@@ -79,6 +89,21 @@ impl Writer {
     }
 }
 
+/// The size limit of each of the two files.
+fn half_of(bytes_max: u64) -> u64 {
+    (bytes_max / 2).max((FRAME_HEAD + FRAME_BYTES_MAX) as u64)
+}
+
+/// Reads a file's header, and returns the position of its first byte in the whole log.
+fn read_head(file: &mut File) -> io::Result<u64> {
+    let mut head = [0; HEAD as usize];
+    file.read_exact(&mut head)?;
+    if &head[..8] != MAGIC {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not a task log"));
+    }
+    Ok(u64::from_le_bytes(std::array::from_fn(|at| head[8 + at])))
+}
+
 fn begin(dir: &Path, base: u64) -> io::Result<File> {
     let file = prepare(dir, base)?;
     fs::rename(dir.join("log.new"), dir.join("log"))?;
@@ -105,12 +130,7 @@ pub fn read(dir: &Path, position: u64, bytes_max: u64) -> io::Result<(Vec<Output
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };
-        let mut head = [0; HEAD as usize];
-        file.read_exact(&mut head)?;
-        if &head[..8] != MAGIC {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not a task log"));
-        }
-        let base = u64::from_le_bytes(std::array::from_fn(|at| head[8 + at]));
+        let base = read_head(&mut file)?;
         if halves.iter().all(|(other, _)| *other != base) {
             halves.push((base, file));
         }

@@ -52,7 +52,8 @@ impl Brain {
 
     /// Whether a machine is known to be alive. One that has announced a restart is not watched meanwhile.
     fn is_reachable(&self, machine: &PeerId) -> bool {
-        let is_restarting = || self.state.index().machines.get(machine).is_some_and(|one| one.restarting_until.is_some());
+        let is_restarting =
+            || self.state.index().machines.get(machine).is_some_and(|one| one.restarting_until.is_some());
         *machine == self.cx.me() || self.cluster.members().state(machine) == State::Alive && !is_restarting()
     }
 

@@ -27,8 +27,8 @@ use crate::model::ports::reserved;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
 use crate::model::{Claim, ClaimState, Guard, OnLost, PortBinding, Resources, ServiceSpec, TaskSpec};
 use crate::steward::{array, cron};
-use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason, Release, Slot, Solicit};
 use crate::wire::Message;
+use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason, Release, Slot, Solicit};
 
 /// Upper bound on the time that a steward waits for a bid, in ms.
 const DEADLINE_MS_MAX: u64 = 1_000;

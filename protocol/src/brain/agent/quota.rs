@@ -20,8 +20,8 @@ use crate::model::resources::PORT_PREFIX;
 use crate::model::{Claim, ClaimState, Guard, Resources, TaskSpec};
 use crate::placement::reclaim::Request;
 use crate::placement::shares::{Headroom, WHOLE, beyond, times};
-use crate::wire::market::{Decline, DeclineReason, Solicit};
 use crate::wire::StopReason;
+use crate::wire::market::{Decline, DeclineReason, Solicit};
 
 /// How long a namespace may exceed its limit before tasks are stopped, in ms. After a partition, stewards need that
 /// long to stop duplicate tasks, which may be enough.

@@ -14,7 +14,7 @@ use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use rialto_protocol::model::{Guard, Subnet, TaskSpec};
 use tracing::warn;
 
-use super::{SecretFiles, Supervisor};
+use super::{SecretFiles, Supervisor, TaskImages};
 use crate::executor::daemon::docker_socket;
 use crate::executor::daemon::etc;
 use crate::executor::daemon::logs::LOG_BYTES_MAX;
@@ -53,7 +53,7 @@ impl Supervisor {
         &self,
         claim: ClaimId,
         spec: &TaskSpec,
-        image: Image,
+        TaskImages { main: image, steps: step_images }: TaskImages,
         secrets: &SecretFiles,
     ) -> io::Result<ShimClient> {
         let spec = &*docker_socket::without_missing_socket(spec);
@@ -73,7 +73,7 @@ impl Supervisor {
         crate::executor::daemon::shipped::mount(&self.images, spec, &dir, &mut mounted)?;
         let units = self.units_for(claim, spec)?;
         let (files, variables) = devices::files(&self.config.provisions.devices, &units);
-        let mut plan = Plan { mounts: mounted, units, ..self.plan(claim, spec, image, etc) };
+        let mut plan = Plan { mounts: mounted, units, step_images, ..self.plan(claim, spec, image, etc) };
         plan.container.devices.extend(files);
         plan.environment.extend(variables);
         self.config.provisions.gpus.add_to(&mut plan, &spec.takes, dir.path())?;
@@ -131,6 +131,7 @@ impl Supervisor {
             cgroup: format!("/{}/{}", self.config.prefix.trim_matches('/'), claim.hex()),
             hostname: String::new(),
             image,
+            step_images: Vec::new(),
             command: spec.command.clone(),
             environment: spec.environment.clone(),
             limits: Limits {
