@@ -533,7 +533,9 @@ impl Brain {
         // little and a retry solicits every machine.
         waiting.again_ms = if service_spec.gang { waiting.soon(now) } else { now };
         // A global service also solicits each machine separately, and so do sidecars and replicas with their own volumes.
-        let is_pinned = service_spec.mode == Mode::Global || service_spec.container.mounts.has_per_replica() || service_spec.sidecar_of().is_some();
+        let is_pinned = service_spec.mode == Mode::Global
+            || service_spec.container.mounts.has_per_replica()
+            || service_spec.sidecar_of().is_some();
         if service_spec.gang || is_pinned || service_spec.revision() != revision {
             self.cx.send(from, release);
         } else if let Some(id) = self.steward.auction_of(&app, &service, revision) {
