@@ -67,7 +67,7 @@ fn wait_for_rows(lab: &Lab, what: &str, is_expected: impl Fn(&[TaskRow]) -> bool
         Ok(rows) if is_expected(&rows) => Ok(rows),
         other => Err(format!("{other:?}")),
     };
-    until(what, TIMEOUT, probe).unwrap()
+    until(what, TIMEOUT, probe).unwrap().0
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The requests that reach every route, every error code that a test can cause, and most optional fields.
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow};
 use rialto_chaos::netns::Lab;
 use rialto_client::new_change;
 use serde_json::{Value, json};
@@ -262,14 +262,6 @@ fn rebalance_and_rollout(api: &mut Observer) -> Result<()> {
     }
     api.poll("GET /v1/rebalance", "/v1/rebalance", |body| !elements(&body["moves"]).is_empty())?;
     api.call("POST /v1/rebalance", Request::new("POST /v1/rebalance"), 200)?;
-    // A task that moves after the next deploy would start with the new revision, in addition to the canary.
-    retry("the move", || {
-        let (_, body) = api.exchange(&Request::new("GET /v1/tasks?app=crowded"), 200)?;
-        let live: Vec<_> = elements(&body["tasks"]).iter().filter(|task| task["ended_at"].is_null()).collect();
-        let has_moved = matches!(live[..], [one, other] if one["machine"] != other["machine"]);
-        ensure!(has_moved && live.iter().all(|task| task["state"] == "running"), "{body}");
-        Ok(())
-    })?;
 
     deploy("crowded", &crowded(2))?.fetch(api.machine)?;
     api.poll("GET /v1/apps/{app}/rollout", "/v1/apps/crowded/rollout", |body| {

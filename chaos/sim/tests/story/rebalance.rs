@@ -171,5 +171,7 @@ fn moves_that_overlap_a_deploy_do_not_bypass_its_canary() {
         let containers = world.machines.iter().flat_map(|machine| machine.executor.live.values());
         let newer = containers.filter(|container| container.spec.command == ["newer"]).count();
         assert_eq!((newer, running(&world, 0).len()), (1, 12), "the deploy came {delay_ms} ms after the moves");
+        let moved = running(&world, 0).iter().filter(|(_, machine)| machine == "m2").count();
+        assert!(delay_ms > 0 || moved < 4, "all moves ended before the deploy, so this test shows nothing");
     }
 }

@@ -4,6 +4,9 @@
 //!
 //! A migration exists only in the steward's memory. While it does, two claims for the task are expected, and the older
 //! one gives way. If the steward dies or abandons the migration, the older claim stays, as with any duplicate.
+//!
+//! A migration never changes a task's revision. An outdated task is left to its rollout, which may be paused or waiting for
+//! the promotion of its canaries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,6 +64,7 @@ impl Steward {
         MigrationStatus::NotStarted {
             service: task.service.clone(),
             slot: Slot { slot: task.slot.clone(), attempt, of: old.claim.of },
+            revision: old.claim.revision,
         }
     }
 }
@@ -96,10 +100,11 @@ impl Brain {
                     migration.until_ms.into_iter().for_each(|until| self.steward.timers.schedule(app, until));
                     return;
                 }
-                MigrationStatus::NotStarted { service, slot } if migration.until_ms.is_none() => {
+                MigrationStatus::NotStarted { service, slot, revision } if migration.until_ms.is_none() => {
                     let deadline_ms = spec.services.get(&service).map_or(0, ServiceSpec::start_deadline_ms);
                     let until = now.saturating_add(deadline_ms);
-                    if self.ask_one(app, spec, &service, slot, migration.to) {
+                    let is_current = spec.services.get(&service).is_some_and(|wanted| wanted.revision() == revision);
+                    if is_current && self.ask_one(app, spec, &service, slot, migration.to) {
                         if let Some(first) = self.steward.stewarded.get_mut(app).and_then(|t| t.migrations.front_mut())
                         {
                             first.until_ms = Some(until);
@@ -190,7 +195,7 @@ pub(super) enum Purpose {
 /// The progress of a migration.
 enum MigrationStatus {
     /// The task runs on its old machine, and no machine has been solicited.
-    NotStarted { service: String, slot: Slot },
+    NotStarted { service: String, slot: Slot, revision: u64 },
     /// An auction, an award or a replacement is in progress.
     InProgress,
     /// The old claim has ended.
