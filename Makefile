@@ -27,7 +27,7 @@ OPENB ?= ../shared/traces/openb
 YARDSTICK ?=
 SEEDS ?= 1..10000
 PEERS ?= 20
-NATIVE_ARCH = $(shell dpkg --print-architecture)
+NATIVE_ARCH = $(shell dpkg --print-architecture 2>/dev/null)
 ARCH = $(NATIVE_ARCH)
 DEB_DIR = $(TARGET_DIR)/deb
 
