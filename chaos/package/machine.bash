@@ -72,7 +72,8 @@ become_init() {
   done <<<"$2"
 
   ip link set lo up
-  ip link add eth0 type veth peer name cable
+  # With other MAC addresses after a reboot, the peer would suspect that it is a clone.
+  ip link add eth0 address 02:00:00:00:00:01 type veth peer name cable address 02:00:00:00:00:02
   ip address add 192.0.2.1/24 dev eth0
   ip link set cable up
   ip link set eth0 up
@@ -111,7 +112,7 @@ boot() {
 # Runs a command on the machine.
 inside() {
   nsenter --target "$init" --all env -i HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
-    DEBIAN_FRONTEND=noninteractive timeout 300 "$@" </dev/null
+    DEBIAN_FRONTEND=noninteractive timeout 120 "$@" </dev/null
 }
 
 # Waits for the machine's processes to end, and removes its cgroups.
