@@ -11,7 +11,7 @@ use crate::lab_terminal::Terminal;
 use crate::permit::permit;
 use crate::{TIMEOUT, app_file, in_namespace};
 
-/// Tasks in every state that the metrics tell apart. The health check of `sick` tries to set the terminal's title.
+/// Tasks in every state that the metrics tell apart. The constraint of `waiting` tries to set the terminal's title.
 const APP: &str = r#"
 name: shop
 services:
@@ -26,7 +26,7 @@ services:
   sick:
     image: host
     command: [sleep, "600"]
-    healthcheck: {test: [CMD, sh, -c, 'printf "\033]0;title\007 forged"; exit 1'], interval: 1s, retries: 1}
+    healthcheck: {test: [CMD, "false"], interval: 1s, retries: 1}
     deploy: {placement: {constraints: [node.hostname == m2]}}
   crash:
     image: host
@@ -35,7 +35,7 @@ services:
   waiting:
     image: host
     command: [sleep, "600"]
-    deploy: {placement: {constraints: [node.labels.rack == none]}}
+    deploy: {placement: {constraints: ["node.labels.rack == \e]0;title\aforged"]}}
 "#;
 
 #[test]
@@ -102,6 +102,7 @@ fn metrics_describe_the_workload(lab: &Lab) {
         (of_task("memory_limit_bytes", "web"), 64.0 * mebibyte, 64.0 * mebibyte),
         (of_task("healthy", "sick"), 0.0, 0.0),
         (of_task("restarts_total", "crash"), 2.0, any),
+        (of_task("running", "crash"), 0.0, 0.0),
         (of_service("web", "ready"), 1.0, 1.0),
         (of_service("sick", "unhealthy"), 1.0, 1.0),
         (of_service("waiting", "pending"), 1.0, 1.0),
@@ -182,7 +183,7 @@ fn peers_and_tasks_are_discovered(lab: &Lab, viewer: &str) {
 
 fn top_shows_machines_and_tasks(machine: &Machine) {
     let mut terminal = Terminal::begin(machine, 250, 30, &["top", "-A", "--interval", "500ms"]);
-    for text in ["Machines: 2 of 2 up", "shop.web.1", "team", "forged", "1 pending", "by CPU"] {
+    for text in ["Machines: 2 of 2 up", "shop.web.1", "team", "(unhealthy)", "forged", "by CPU"] {
         terminal.until_shown(text);
     }
     assert!(!terminal.echoes());
@@ -207,6 +208,8 @@ fn top_shows_machines_and_tasks(machine: &Machine) {
     let second = second.as_array().unwrap().iter().find(|machine| machine["name"] == "m2").unwrap();
     assert!(tasks.len() == 1 && tasks[0]["stats"]["memory_bytes"].as_u64() > Some(0), "{snapshot}");
     assert_eq!(second["used"]["memory_bytes"], tasks[0]["stats"]["memory_bytes"]);
+    let crashing: Value = machine.json(&["top", "shop.crash"]).unwrap();
+    assert!(crashing["tasks"][0]["restarts"].as_u64() >= Some(2), "{crashing}");
     assert_eq!(machine.cli(&["top", "nothing"]).unwrap().code, 3);
 }
 

@@ -83,6 +83,32 @@ impl View<'_> {
         claims.filter(|claim| !claim.state.has_ended() && !self.brain.is_inherited(&claim.task.app)).cloned().collect()
     }
 
+    /// This machine's ended claims whose tasks wait for a restart and have had no later attempt, in all namespaces.
+    pub fn own_restarting_claims(&self) -> Vec<Arc<Claim>> {
+        let me = self.brain.me();
+        // Listing a service's pending slots visits all of its slots, so that is done only after a crash.
+        let mut services = BTreeMap::new();
+        let ended = |claim: &&Arc<Claim>| matches!(claim.state, ClaimState::Exited | ClaimState::Failed);
+        for claim in self.brain.index().claims_of(&me).filter(ended) {
+            let TaskId { app, service, slot } = &claim.task;
+            let document = self.brain.documents().get(app).filter(|document| !document.deleted && !app.is_framework());
+            if let Some(document) = document
+                && document.spec.services.contains_key(service)
+                && !self.is_finished(document, service, claim.revision, slot)
+            {
+                services.insert((app, service), document);
+            }
+        }
+        let mut restarting = Vec::new();
+        for ((_, service), document) in services {
+            for claims in self.waiting(document, service) {
+                let last = claims.iter().max_by_key(|entry| entry.claim.attempt);
+                restarting.extend(last.filter(|entry| entry.owner == me).map(|entry| entry.claim.clone()));
+            }
+        }
+        restarting
+    }
+
     /// The services and frameworks' templates that this peer stewards, in the namespaces that `is_meant` selects.
     /// One-off runs are left out.
     pub fn stewarded_services(&self, is_meant: impl Fn(&str) -> bool) -> Vec<ServiceCounts> {

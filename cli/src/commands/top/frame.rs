@@ -130,7 +130,7 @@ fn machine_table(machines: &[Machine]) -> String {
 }
 
 fn task_table(tasks: &[Task], now: u64) -> String {
-    let cells = |Task { namespace, row, stats, network_rates }: &Task| {
+    let cells = |Task { namespace, row, restarts, stats, network_rates }: &Task| {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
         let rates = |(received, sent): (u64, u64)| format!("{} / {}", human::bytes(received), human::bytes(sent));
         vec![
@@ -140,7 +140,7 @@ fn task_table(tasks: &[Task], now: u64) -> String {
             or_dash(row.machine.clone()),
             or_dash(stats.as_ref().map(|stats| format!("{:.1}%", stats.cpu_millis as f64 / 10.0))),
             or_dash(stats.as_ref().map(|stats| human::bytes(stats.memory_bytes))),
-            row.attempt.saturating_sub(1).to_string(),
+            restarts.to_string(),
             or_dash(row.started_at.as_ref().and_then(|at| human::age(at, now))),
             network_rates.map(rates).unwrap_or_default(),
             row.reason.clone().unwrap_or_default(),
@@ -180,7 +180,7 @@ mod tests {
                 "task": format!("a.b.{slot}"), "app": "a", "service": "b", "slot": slot.to_string(),
                 "state": "pending", "ports": [], "attempt": 0, "reason": "one\nline",
             });
-            Task { namespace: None, row: from_value(row).unwrap(), stats: None, network_rates: None }
+            Task { namespace: None, row: from_value(row).unwrap(), restarts: 0, stats: None, network_rates: None }
         };
         let (machines, tasks) = ((1..=machines).map(machine).collect(), (1..=tasks).rev().map(task).collect());
         let mut snapshot = Snapshot { machines, tasks, ..Snapshot::default() };

@@ -50,6 +50,8 @@ pub struct Task {
     pub namespace: Option<String>,
     #[serde(flatten)]
     pub row: TaskRow,
+    /// The number of attempts before the latest one.
+    pub restarts: u32,
     /// `None` unless the container runs and its machine has responded.
     pub stats: Option<StatsRow>,
     /// The bytes per second that the task has received and sent since the previous sample.
@@ -100,12 +102,20 @@ impl<'a> Sampler<'a> {
         for (namespace, tasks, stats) in responses {
             snapshot.warnings.extend(stats.data.remarks);
             current.extend(stats.data.stats.into_iter().map(|row| (row.claim.clone(), row)));
+            // The row of a task that waits for a restart has no attempt, but those of its ended claims do.
+            let mut attempts: BTreeMap<String, u32> = BTreeMap::new();
+            for row in &tasks.data.tasks {
+                let latest = attempts.entry(row.task.clone()).or_default();
+                *latest = row.attempt.max(*latest);
+            }
             for row in tasks.data.tasks.into_iter().filter(|row| LIVE_STATES.contains(&row.state.as_str())) {
                 let mut stats = row.claim.as_ref().and_then(|claim| current.get(claim)).cloned();
                 let earlier = row.claim.as_ref().and_then(|claim| self.earlier.get(claim));
                 stats.iter_mut().for_each(|stats| rate(stats, earlier));
                 let network_rates = stats.as_ref().zip(earlier).and_then(|(now, earlier)| network_rates(now, earlier));
-                snapshot.tasks.push(Task { namespace: namespace.clone(), row, stats, network_rates });
+                let attempt = if row.claim.is_some() { row.attempt } else { attempts[&row.task] };
+                let restarts = attempt.saturating_sub(1);
+                snapshot.tasks.push(Task { namespace: namespace.clone(), row, restarts, stats, network_rates });
             }
         }
         self.earlier = current;

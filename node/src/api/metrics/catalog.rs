@@ -57,8 +57,9 @@ macro_rules! catalog {
 
 catalog! {
     "Tasks",
-    "A peer reports the tasks on its own machine. `task` is the name that `rialto ps` shows. Measured values exist while \
-     the container runs, and their counters start at zero with each attempt." {
+    "A peer reports the tasks on its own machine, and those that ended there and wait for a restart. `task` is the name \
+     that `rialto ps` shows. Measured values exist while the container runs, and their counters start at zero with \
+     each attempt." {
         TASK_CPU: COUNTER "rialto_task_cpu_seconds" [namespace, app, service, task] "CPU time that the task has used";
         TASK_CPU_RESERVED: GAUGE "rialto_task_cpu_reserved_cores" [namespace, app, service, task]
             "CPU that the task has reserved";

@@ -17,7 +17,9 @@ pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>
     let measured = api.last_measurement.refresh(api).await;
     let state = api.handle.read(move |brain, now| {
         let (view, is_meant) = (brain.view(now), |name: &str| only.as_deref().is_none_or(|only| only == name));
-        (view.usage(is_meant).namespaces, view.stewarded_services(is_meant), view.own_live_claims(), now.wall)
+        // A task that keeps crashing has no live claim for most of the time.
+        let claims = [view.own_live_claims(), view.own_restarting_claims()].concat();
+        (view.usage(is_meant).namespaces, view.stewarded_services(is_meant), claims, now.wall)
     });
     let (namespaces, services, claims, wall) = state.await.ok_or_else(Problem::going_down)?;
     let mut claims_of: BTreeMap<String, Vec<Arc<Claim>>> = BTreeMap::new();

@@ -91,6 +91,9 @@ fn collect_task(scrape: &mut Scrape, claim: &Claim, usage: Option<&Usage>) {
         scrape.add_flag(&metric::TASK_HEALTHY, &labels, claim.health == Health::Healthy);
     }
     scrape.add(&metric::TASK_RESTARTS, &labels, claim.attempt.saturating_sub(1).into());
+    if claim.state.has_ended() {
+        return;
+    }
     scrape.add(&metric::TASK_CPU_RESERVED, &labels, claim.need.get(CPU_MILLIS) as f64 / 1e3);
     scrape.add(&metric::TASK_MEMORY_RESERVED, &labels, claim.need.get(MEMORY_BYTES) as f64);
     let Some(usage) = usage else { return };
