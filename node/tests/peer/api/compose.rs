@@ -64,9 +64,8 @@ async fn an_upload_never_reads_the_files_of_the_peer() {
             let files = upload(&[("compose.yaml", &format!("{WEB}{rest}")), ("part.yaml", part), ("a.env", "A=1\n")]);
             let answer = plan(&api, &files).await;
             assert!(!answer.to_string().contains("canary"), "{rest}{answer}");
-            // Rialto may ignore a key, but it never follows its path.
-            let is_refused = listed(&answer["errors"]).iter().any(|error| error.contains("outside the upload"));
-            assert!(is_refused || rest.contains("label_file"), "{rest}{answer}");
+            let problems = listed(&answer[if rest.contains("label_file") { "warnings" } else { "errors" }]);
+            assert!(problems.iter().any(|problem| problem.contains("outside the upload")), "{rest}{answer}");
         }
         let mut files = upload(&[("compose.yaml", WEB)]);
         files["compose_files"] = json!([format!("{at}/compose.yaml")]);
@@ -76,7 +75,7 @@ async fn an_upload_never_reads_the_files_of_the_peer() {
     assert!(std::path::Path::new("Cargo.toml").exists());
     let relative = format!("{WEB}    configs: [c]\nconfigs: {{c: {{file: Cargo.toml}}}}\n");
     let answer = plan(&api, &upload(&[("compose.yaml", &relative)])).await;
-    assert_eq!(listed(&answer["errors"])[0], "compose.yaml:7 Cargo.toml: file not found");
+    assert_eq!(listed(&answer["errors"]).last().unwrap(), "compose.yaml:7 Cargo.toml: file not found");
     assert_eq!(api.get("/v1/apps").await.1["apps"], json!([]));
 }
 
