@@ -160,7 +160,7 @@ test("a viewer opens every view at phone width, without a control or an error", 
   const errors = [];
   page.on("console", (message) => message.type() === "error" && errors.push(message.location().url));
   await page.setViewportSize({ width: 375, height: 700 });
-  const controls = /^(Restart|Remove|Scale|Run|Roll back|Promote|Replace|Break|Stop|Close|Edit|New|Pull|Review)/;
+  const controls = /^(Restart|Remove|Scale|Run|Roll back|Promote|Replace|Break|Stop|Close|Edit|New|Pull|Review)\b/;
   for (const [path, text] of Object.entries({
     "/apps": "3/3",
     "/apps/shop": "0 3 1 1 *",

@@ -132,7 +132,7 @@ export function deploy({ root, query, signal }) {
       return empty("Add a Compose file", help, button("Start from an example", useExample, { small: true }));
     }
     if (result?.errors.length) {
-      return [notice("bad", `${count(result.errors.length, "error")}.`, "Select one to go to its line."), review];
+      return [notice("bad", `${count(result.errors.length, "error")}.`, "The list is below the editor."), review];
     }
     const plan = result?.plan;
     if (!plan) return [result && notice("ok", `The files of ${result.app} are valid.`), review];
@@ -161,7 +161,7 @@ export function deploy({ root, query, signal }) {
         hint && h("small", null, prose(sentence(hint))),
       );
       const label = h("span", { class: "toned" }, tone === "bad" ? "error" : "warning");
-      return h("li", { class: tone }, h("button", { type: "button", onclick }, label, where, what));
+      return h("li", { class: tone }, h("button", { type: "button", title: hint, onclick }, label, where, what));
     };
     text.mark(all.filter((problem) => problem.file === draft.open));
     update(tabs, fileTabs(draft, new Set(result?.errors.map((error) => error.file)), open));

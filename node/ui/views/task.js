@@ -56,7 +56,6 @@ export function task({ root, params, query, signal }) {
   const [app = "", service = "", ...slot] = name.split(".");
   const top = h("div", { class: "stack" });
   const output = h("div", { class: "stack task-output", hidden: true });
-  output.append(usageCharts({ app, service, task: name }, signal), logCard(name, query, signal));
   const attempts = table({
     key: (/** @type {Api.TaskRow} */ row) => `${row.attempt} ${row.claim}`,
     empty: null,
@@ -83,6 +82,9 @@ export function task({ root, params, query, signal }) {
     const placed = rows.filter((one) => one.claim);
     attempts(placed);
     output.hidden = !placed.length;
+    if (placed.length && !output.firstChild) {
+      output.append(usageCharts({ app, service, task: name }, signal), logCard(name, query, signal));
+    }
     bottom.hidden = placed.every((one) => one === row);
     const parent = /** @type {[string, string]} */ ([app, path`/apps/${app}`]);
     if (!row) {

@@ -10,6 +10,8 @@ import { fromBase64, withoutControls } from "./bytes.js";
 /** The most characters of output that the dialog keeps. */
 const OUTPUT_MAX = 200_000;
 const DRAW_MS = 50;
+/** Runs a command line. A disconnect signals only the first process, which passes the signal to its process group. */
+const SHELL = ["sh", "-c", `trap 'trap - HUP; kill -HUP 0' HUP; sh -c "$0" & wait $!`];
 
 /** Splits a command at spaces outside quotes. @param {string} text */
 function words(text) {
@@ -30,7 +32,7 @@ export function commandDialog(task) {
     event.preventDefault();
     running.abort();
     const own = (running = new AbortController());
-    const command = useShell.checked ? ["sh", "-c", input.value] : words(input.value);
+    const command = useShell.checked ? [...SHELL, input.value] : words(input.value);
     const decoders = { stdout: new TextDecoder(), stderr: new TextDecoder() };
     let [text, timer] = ["", 0];
     const draw = () => {
