@@ -33,6 +33,7 @@ const RARE_BUG_SEED_FIRST: &[(&str, u64)] = &[
     ("lose-revocations", 133),
     ("need-a-majority", 129),
     ("never-fall-back", 137),
+    ("overlap-writers", 135),
     ("revive-ended", 128),
     ("roll-all-at-once", 130),
     ("shrink-at-once", 132),
