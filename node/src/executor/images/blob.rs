@@ -2,13 +2,16 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
 
 use rialto_protocol::base::ids::{hex, unhex};
 use sha2::{Digest as _, Sha256};
 
 use super::ImageError;
+
+/// The size of the buffer through which a blob is received.
+const COPY_BYTES: usize = 256 << 10;
 
 /// A SHA-256 digest. Its text form is `sha256:` followed by 64 hexadecimal digits.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,7 +100,7 @@ impl<T: Write> Write for Hashing<T> {
 /// Copies at most `bytes_max` bytes into a new file and verifies their digest. Returns the number of bytes.
 pub fn receive(from: &mut dyn Read, to: &Path, digest: &Digest, bytes_max: u64) -> Result<u64, ImageError> {
     let mut file = Hashing::new(File::create(to)?);
-    io::copy(&mut from.take(bytes_max.saturating_add(1)), &mut file)?;
+    io::copy(&mut BufReader::with_capacity(COPY_BYTES, from.take(bytes_max.saturating_add(1))), &mut file)?;
     check(&file, digest, bytes_max)?;
     file.inner.sync_all()?;
     Ok(file.bytes)

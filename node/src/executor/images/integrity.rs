@@ -35,7 +35,7 @@ impl Images {
         let path = self.blob_file(&digest);
         let file = tokio::fs::File::open(&path).await?;
         let bytes = file.metadata().await?.len();
-        let data = ReaderStream::with_capacity(file, 64 << 10).boxed();
+        let data = ReaderStream::with_capacity(file, 256 << 10).boxed();
         if bytes > VERIFIED_FIRST_BYTES_MAX {
             return Ok(Some((bytes, self.verifying(digest, data))));
         }
