@@ -207,7 +207,8 @@ impl Driver {
     fn on_event(&mut self, event: Event) -> Result<(), Ended> {
         let event = match event {
             Event::Received { from, message, .. } => {
-                let verified = self.brain.is_news(&message) && (self.ports.verify)(&message);
+                let verified =
+                    self.brain.holds_all_of(&message) || self.brain.is_news(&message) && (self.ports.verify)(&message);
                 Event::Received { from, message, verified }
             }
             other => other,

@@ -270,7 +270,7 @@ impl World {
         let Some(brain) = target.brain.as_mut() else { return };
         // Like the real driver, skip the signature check for a message that the brain already knows.
         if let Event::Received { message, verified, .. } = &mut event {
-            *verified = brain.is_news(message) && self.signer.verify(message);
+            *verified = brain.holds_all_of(message) || brain.is_news(message) && self.signer.verify(message);
         }
         self.trace.mix(machine as u64);
         if self.trace.print {

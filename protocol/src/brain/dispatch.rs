@@ -37,7 +37,7 @@ impl Brain {
             Message::Records(records) => self.take_records(from, records),
             Message::Keep { token, records } => self.keep(from, token, &records),
             Message::Kept { token, applicable } => {
-                if !self.handle_confirmation(token, applicable) {
+                if !self.handle_confirmation(from, token, applicable) {
                     self.handle_copy_ack(from, token, applicable);
                 }
             }

@@ -30,6 +30,12 @@ impl Brain {
         }
     }
 
+    /// Whether a message needs no verification, because the ledger holds each of its records with the same proof.
+    pub fn holds_all_of(&self, message: &Message) -> bool {
+        let Message::Keep { records, .. } = message else { return false };
+        records.iter().all(|one| self.state.ledger().get(&one.record.owner, &one.record.key) == Some(one))
+    }
+
     /// Owners that recently exceeded their write budget, with the number of rejections.
     pub(crate) fn over_budget(&self, now: Now) -> impl Iterator<Item = (PeerId, u64)> {
         self.gossip.over_budget(now.ms)

@@ -87,6 +87,8 @@ pub(super) struct Log {
     obsolete_ms: u64,
     next_index: u32,
     retry_ms: Option<u64>,
+    /// The peer that confirmed the last batch.
+    keeper: Option<PeerId>,
 }
 
 impl Log {
@@ -280,11 +282,17 @@ impl Brain {
         apps.iter().for_each(|app| self.request_confirmation(app, false));
     }
 
-    /// Asks two peers to confirm the last durable batch, which confirms all earlier ones too. A retry asks for the
+    /// Requests the confirmation of the last durable batch, which confirms all earlier ones too. A retry asks for the
     /// first one instead, because a peer that lags behind a busy leader never has the last.
+    ///
+    /// Each request costs its receiver a disk flush. The leader therefore asks only the peer that confirmed last, and
+    /// asks two peers if that one is late or unavailable.
     fn request_confirmation(&mut self, app: &AppId, is_retry: bool) {
-        let (me, keepers) = (self.cx.me(), self.copy_holders());
+        let last = self.frameworks.leaders.get(app).and_then(|leader| leader.log.keeper);
+        let last = last.filter(|peer| !is_retry && self.can_hold_copies(peer));
+        let (me, keepers) = (self.cx.me(), last.map_or_else(|| self.copy_holders(), |peer| vec![peer]));
         let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
+        log.keeper = last;
         let earlier_ms = log.retry_ms.take().filter(|_| !is_retry);
         let mut durable = log.unconfirmed.iter().filter(|batch| batch.is_durable);
         let Some(batch) = (if is_retry { durable.next() } else { durable.next_back() }) else { return };
@@ -317,9 +325,10 @@ impl Brain {
     }
 
     /// Handles another peer's response to a request for confirmation. Returns `false` if the token is not of one.
-    pub(in crate::brain) fn handle_confirmation(&mut self, token: u64, is_applied: bool) -> bool {
-        let batch = self.frameworks.leaders.iter().find_map(|(app, super::Leader { log, .. })| {
+    pub(in crate::brain) fn handle_confirmation(&mut self, from: PeerId, token: u64, is_applied: bool) -> bool {
+        let batch = self.frameworks.leaders.iter_mut().find_map(|(app, super::Leader { log, .. })| {
             let batch = log.unconfirmed.iter().find(|batch| batch.is_durable && log.token(batch.number) == token)?;
+            log.keeper = is_applied.then_some(from);
             Some((app.clone(), batch.number))
         });
         batch.filter(|_| is_applied).into_iter().for_each(|(app, number)| self.confirm_batches(&app, number));

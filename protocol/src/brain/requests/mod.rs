@@ -533,18 +533,20 @@ impl Brain {
 
     /// Chooses two random peers to hold copies, preferring linked peers.
     pub(super) fn copy_holders(&mut self) -> Vec<PeerId> {
-        let away = |peer: &PeerId| self.state.index().machines.get(peer).is_some_and(|m| m.restarting_until.is_some());
-        let alive =
-            |peer: &PeerId| *peer != self.cx.me() && self.cluster.members().state(peer) == State::Alive && !away(peer);
-        let mut peers: Vec<PeerId> = self.gossip.links().filter(alive).collect();
+        let mut peers: Vec<PeerId> = self.gossip.links().filter(|peer| self.can_hold_copies(peer)).collect();
         if peers.len() < COPIES {
-            peers = self.cluster.members().live().filter(|peer| alive(peer)).collect();
+            peers = self.cluster.members().live().filter(|peer| self.can_hold_copies(peer)).collect();
         }
         while peers.len() > COPIES {
             let at = (self.cx.draw() % peers.len() as u64) as usize;
             peers.swap_remove(at);
         }
         peers
+    }
+
+    pub(super) fn can_hold_copies(&self, peer: &PeerId) -> bool {
+        let is_away = self.state.index().machines.get(peer).is_some_and(|machine| machine.restarting_until.is_some());
+        *peer != self.cx.me() && self.cluster.members().state(peer) == State::Alive && !is_away
     }
 
     pub(super) fn handle_copy_ack(&mut self, from: PeerId, token: u64, applicable: bool) {
