@@ -118,7 +118,7 @@ impl Proxy {
         if request.method() == Method::POST && path == "/ui/session" {
             return self.redeem(request.into_body()).await;
         }
-        let is_file = request.method() == Method::GET && (path == "/ui" || path.starts_with("/ui/"));
+        let is_file = request.method() == Method::GET && is_dashboard_path(path);
         let key = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let has_key = key.and_then(|key| key.strip_prefix("Bearer ")).is_some_and(|key| is_same(key, &self.key));
         if !is_file && !has_key {
@@ -161,6 +161,12 @@ impl Proxy {
     }
 }
 
+/// Whether a path stays within `/ui/`, even if a reverse proxy in front of the peer resolves its dot segments.
+fn is_dashboard_path(path: &str) -> bool {
+    let has_dots = path.to_ascii_lowercase().replace("%2e", ".").contains("..");
+    path == "/ui" || (path.starts_with("/ui/") && !has_dots)
+}
+
 /// Whether `Host` is the loopback interface, and `Origin` is absent or the same. This blocks DNS rebinding and other
 /// sites. The port may be any, because SSH may forward it.
 fn is_local(headers: &HeaderMap) -> bool {
@@ -200,4 +206,19 @@ fn json_response(status: StatusCode, value: &impl serde::Serialize) -> Response<
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_paths_within_the_dashboard_need_no_key() {
+        for path in ["/ui", "/ui/", "/ui/assets/main.js", "/ui/tasks/shop.web.1"] {
+            assert!(is_dashboard_path(path), "{path}");
+        }
+        for path in ["/v1/ledger", "/uix", "/ui/../v1/ledger", "/ui/%2E%2e/v1/ledger", "/ui/.%2e%2fv1/ledger"] {
+            assert!(!is_dashboard_path(path), "{path}");
+        }
+    }
 }
