@@ -24,12 +24,13 @@ pub fn resolve(reader: &mut Reader, root: &mut Node) {
     let mut shared = Vec::new();
     normalize::each(root, "services", &mut |services| {
         let Value::Map(services) = &mut services.value else { return };
-        let mut waiting = BTreeMap::new();
+        let (mut waiting, mut owners) = (BTreeMap::new(), BTreeSet::new());
         for index in 0..services.len() {
             if let Some(entry) = services[index].value.take("volumes_from") {
                 waiting.insert(index, sources(reader, services, index, entry.value));
             }
             if let Some(owner) = owner_of(services, index) {
+                owners.insert(owner.service);
                 waiting.entry(index).or_insert_with(Vec::new).insert(0, owner);
             }
         }
@@ -40,7 +41,7 @@ pub fn resolve(reader: &mut Reader, root: &mut Node) {
             let Some(index) = ready.map(|(index, _)| *index) else { break };
             // Of two sources with the same mount point, the later one wins.
             for source in waiting.remove(&index).unwrap_or_default().iter().rev() {
-                shared.extend(name_anonymous_volumes(&mut services[source.service]));
+                shared.extend(name_anonymous_volumes(&mut services[source.service], owners.contains(&source.service)));
                 inherit(reader, services, index, source);
             }
         }
@@ -92,7 +93,8 @@ fn sources(reader: &mut Reader, services: &[Entry], index: usize, node: Node) ->
 }
 
 /// Names the anonymous volumes of a service, so that other tasks can mount them. Returns their declarations.
-fn name_anonymous_volumes(service: &mut Entry) -> Vec<Entry> {
+/// With `per_replica`, each replica keeps a volume of its own.
+fn name_anonymous_volumes(service: &mut Entry, per_replica: bool) -> Vec<Entry> {
     let mut declared = Vec::new();
     normalize::each(&mut service.value, "volumes", &mut |list| {
         let Value::List(items) = &mut list.value else { return };
@@ -106,7 +108,15 @@ fn name_anonymous_volumes(service: &mut Entry) -> Vec<Entry> {
                 Value::Scalar(_) => *item = Node::text(item.place, format!("{name}:{target}")),
                 _ => item.set("source", name.clone()),
             }
-            declared.push(Entry { key: name, at: item.place, value: Node { place: item.place, value: Value::Null } });
+            let place = item.place;
+            let value = match per_replica {
+                true => {
+                    let extension = Node::mapping(place, [("per_replica", Node::text(place, "true"))]);
+                    Node::mapping(place, [("x-rialto", extension)])
+                }
+                false => Node { place, value: Value::Null },
+            };
+            declared.push(Entry { key: name, at: place, value });
         }
     });
     declared

@@ -2,6 +2,7 @@
 
 use rialto_protocol::compose::{AppFile, parse};
 use rialto_protocol::model::Resources;
+use rialto_protocol::model::volume::Named;
 
 fn read(text: &str) -> AppFile {
     parse(text, "compose.yaml").unwrap_or_else(|problems| panic!("{problems:?}"))
@@ -30,6 +31,19 @@ services:
     let mut without = db.clone();
     assert_eq!(without.rollout.max_unavailable.take(), Some(1));
     assert_eq!(without.revision(), db.revision(), "a new budget restarts no task");
+}
+
+#[test]
+fn the_replicas_of_an_owner_do_not_share_an_anonymous_volume() {
+    let app = read(
+        "services:
+  db: {image: db, scale: 3, volumes: [/data]}
+  backup: {image: backup, x-rialto: {sidecar_of: db}}
+",
+    );
+    let [db, backup] = ["db", "backup"].map(|name| &app.spec.services[name].container.mounts.volumes);
+    assert_eq!(db, backup);
+    assert!(matches!(&db[0].name, Some(Named::Own(name)) if name.ends_with("-{{.Task.Slot}}")), "{db:?}");
 }
 
 #[test]
