@@ -32,6 +32,9 @@ const GATHERING_MS_MAX: u64 = 60_000;
 const REST_MS: u64 = 35_000;
 /// The shorter quiet period before any change is applied, in ms. It covers the 4 s that a new steward waits.
 const FIRST_REST_MS: u64 = 12_000;
+/// The time within which a steward asks for the stop of a task on a draining machine, in ms. It first waits 30 s for a
+/// replacement, and then 30 s for the replicas that are down.
+const DRAIN_MS: u64 = 65_000;
 /// The longest wait for the mass-failure guard or another delayed effect of a loss, in ms.
 const HOLD_MS_MAX: u64 = 900_000;
 /// After this much more time, in ms, the forecast is reported even if the cluster has not settled.
@@ -50,7 +53,7 @@ pub struct Simulation {
     as_of: u64,
     /// The placement at the time of the snapshot.
     initial: Placement,
-    /// The simulated time, in ms, until which the loss may have delayed effects.
+    /// The simulated time, in ms, until which a drain or the loss may have delayed effects.
     delayed_until_ms: u64,
     /// Whether tasks were still changing when the wait timed out.
     restless: bool,
@@ -94,6 +97,11 @@ impl Simulation {
             lived_ms,
         };
         story.gather(members.len())?;
+        let specs = read_view(&story.world, names::all_apps).unwrap_or_default();
+        if specs.values().flat_map(|spec| spec.services.values()).any(|one| one.rollout.max_unavailable.is_some()) {
+            // The restored machines learn which stops wait for a budget only when a steward asks for them again.
+            story.delayed_until_ms = story.world.now_ms() + DRAIN_MS;
+        }
         story.rest(FIRST_REST_MS)?;
         Ok(story)
     }
