@@ -29,6 +29,12 @@ export function cores(millis) {
   return millis === 1000 ? "1 core" : `${short(millis / 1000)} cores`;
 }
 
+/** "1.5 of 4 cores", or "512 MiB of 2 GiB". @param {number} part @param {number} total @param {(value: number) => string} format */
+export function partOf(part, total, format) {
+  const [[amount, unit], whole] = [format(part).split(" "), format(total)];
+  return `${unit && whole.includes(` ${unit}`) ? amount : format(part)} of ${whole}`;
+}
+
 /** @param {number} fraction */
 export function percent(fraction) {
   return `${Math.round((Number.isFinite(fraction) ? fraction : 0) * 100)}%`;

@@ -5,7 +5,7 @@ import { picture } from "../cluster/picture.js";
 import { usageCharts } from "../cluster/usage.js";
 import { api } from "../core/api.js";
 import { h, keep } from "../core/dom.js";
-import { bytes, cores, count, listed, number, percent, sentence } from "../core/format.js";
+import { bytes, cores, count, listed, number, partOf, percent, sentence } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { live } from "../core/live.js";
 import { href } from "../core/router.js";
@@ -81,7 +81,7 @@ function totals({ machines, pending }) {
   const share = (/** @type {"cpu" | "memory"} */ resource, /** @type {(value: number) => string} */ format) => {
     const sum = (/** @type {number} */ index) =>
       up.reduce((total, machine) => total + (machine[resource]?.[index] ?? 0), 0);
-    return /** @type {const} */ ([percent(sum(0) / sum(1)), `${format(sum(0))} of ${format(sum(1))}`]);
+    return /** @type {const} */ ([percent(sum(0) / sum(1)), partOf(sum(0), sum(1), format)]);
   };
   const reasons = waiting
     .slice(0, 3)

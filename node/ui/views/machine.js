@@ -4,7 +4,7 @@ import { labelsOf, machineActions } from "../cluster/machine-actions.js";
 import { followCluster, taskUrl } from "../cluster/overview.js";
 import { ApiError, api } from "../core/api.js";
 import { h, keep } from "../core/dom.js";
-import { byName, bytes, cores, duration, number, sentence } from "../core/format.js";
+import { byName, bytes, cores, duration, number, partOf, sentence } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { live } from "../core/live.js";
 import { href } from "../core/router.js";
@@ -65,7 +65,7 @@ function details(row) {
 function allocation(row) {
   /** @param {number} total @param {number} free @param {(value: number) => string} format */
   const bar = (total, free, format) =>
-    total > 0 && meter(total - free, total, `${format(total - free)} of ${format(total)}`);
+    total > 0 && meter(total - free, total, partOf(total - free, total, format));
   /** @type {Array<[string, import("../core/dom.js").Child]>} */
   const others = (row.resources ?? []).map(({ name, total, free }) => [name, bar(total, free, number)]);
   return facts([
