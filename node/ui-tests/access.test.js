@@ -72,7 +72,7 @@ test("rialto ui signs in one browser through the Unix socket", async (t) => {
 test("a viewer sees only their namespace and cannot change a machine", async (t) => {
   const app = (/** @type {string} */ name) =>
     `name: ${name}\nservices:\n  nap:\n    image: host\n    command: [sleep, "600"]\n    stop_grace_period: 0s\n`;
-  await until(() => rialto(["namespace", "create", "viewers"]).then(() => true));
+  await until(() => rialto(["namespace", "create", "viewers", "--allow", "image=host"]).then(() => true));
   await Promise.all([deploy(app("own"), ["--namespace", "viewers"]), deploy(app("foreign"))]);
   t.after(() =>
     Promise.all([rialto(["rm", "--yes", "foreign"]), rialto(["rm", "--yes", "own", "--namespace", "viewers"])]),

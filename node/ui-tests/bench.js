@@ -34,15 +34,19 @@ function report(name, samples, unit) {
 // The first response waits until the peer has read its ledger.
 await fetch(`${url}/v1/version`, { headers });
 const browser = await launch();
-/** @type {Record<"load" | "size" | "change", number[]>} */
-const samples = { load: [], size: [], change: [] };
+/** @type {Record<"load" | "cpu" | "size" | "change", number[]>} */
+const samples = { load: [], cpu: [], size: [], change: [] };
 for (let round = 0; round < ROUNDS; round++) {
   const page = await browser.newPage({ viewport: { width: 1440, height: 900 } });
   await page.addInitScript((value) => sessionStorage.setItem("rialto.token", value), token);
   const received = await countBytes(page);
+  const profiler = await page.context().newCDPSession(page);
+  await profiler.send("Performance.enable", { timeDomain: "threadTicks" });
   const opened = Date.now();
   await page.goto(`${url}/ui/`, { waitUntil: "commit" });
   samples.load.push((await page.evaluate(painted, /** @type {[string, number]} */ ([".machine", 1000]))) - opened);
+  const { metrics } = await profiler.send("Performance.getMetrics");
+  samples.cpu.push(Math.round(1000 * (metrics.find(({ name }) => name === "TaskDuration")?.value ?? NaN)));
   samples.size.push(Math.round(received() / 1000));
   for (const action of ["drain", "undrain"]) {
     const sent = Date.now();
@@ -58,5 +62,6 @@ for (let round = 0; round < ROUNDS; round++) {
 }
 await browser.close();
 report("cluster page, empty cache, until all 1,000 machines are painted (target 1000)", samples.load, "ms");
+report("CPU time of the page's main thread until then", samples.cpu, "ms");
 report("received until then", samples.size, "KB");
 report("a request that changes a machine, until the change is painted (target 1000)", samples.change, "ms");

@@ -56,5 +56,4 @@ test("the cluster page shows a machine die and its tasks move", async (t) => {
   });
   assert.deepEqual(history.unanswered, ["m3"]);
   for (const point of history.points) assert.ok(point.capacity.cpu_millis >= 4000, JSON.stringify(point));
-  t.diagnostic(`the history has these points: ${JSON.stringify(history.points)}`);
 });

@@ -87,7 +87,7 @@ function totals({ machines, pending }) {
     .slice(0, 3)
     .map(([namespace], index) => [
       index ? ", " : "See why in ",
-      link("/tasks", namespace, { namespace, q: "pending" }),
+      link("/tasks", namespace, { namespace, state: "pending" }),
     ]);
   const unreachable = machines.filter(isUnseen).length;
   return h(
