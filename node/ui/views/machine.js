@@ -64,8 +64,7 @@ function details(row) {
 /** @param {Api.MachineRow} row */
 function allocation(row) {
   /** @param {number} total @param {number} free @param {(value: number) => string} format */
-  const bar = (total, free, format) =>
-    total > 0 && meter(total - free, total, partOf(total - free, total, format));
+  const bar = (total, free, format) => total > 0 && meter(total - free, total, partOf(total - free, total, format));
   /** @type {Array<[string, import("../core/dom.js").Child]>} */
   const others = (row.resources ?? []).map(({ name, total, free }) => [name, bar(total, free, number)]);
   return facts([
