@@ -31,7 +31,7 @@ configs:
       rule_files: [alerts.yml]
       scrape_configs:
         - job_name: rialto
-          authorization: &token {credentials_file: /run/secrets/token}
+          authorization: &token {type: Bearer, credentials_file: /run/secrets/token}
           tls_config: &root {ca_file: root.pem}
           http_sd_configs:
             - url: https://${PEER:?set the IP:PORT of the TLS listener of one peer}/v1/prometheus/peers

@@ -80,6 +80,14 @@ impl Terminal {
     }
 }
 
+impl Drop for Terminal {
+    /// After a failed test, nothing else ends a program that waits for keys.
+    fn drop(&mut self) {
+        self.program.kill().ok();
+        self.program.wait().ok();
+    }
+}
+
 fn resize(end: &OwnedFd, columns: u16, rows: u16) {
     let name = ttyname(end.as_fd()).unwrap().display().to_string();
     run("stty", &["-F", &name, "columns", &columns.to_string(), "rows", &rows.to_string()]).unwrap();
