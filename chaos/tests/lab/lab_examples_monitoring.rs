@@ -70,5 +70,5 @@ fn prometheus_scrapes_the_cluster_and_notices_a_dead_machine() {
     until_result(&lab, r#"ALERTS{alertname="RialtoPeerDown"}"#, "instance", &["m3"]);
     let alerts = ["RialtoLockVoterDown", "RialtoMachinesDown"];
     until_result(&lab, &format!(r#"ALERTS{{alertname=~"{}"}}"#, alerts.join("|")), "alertname", &alerts);
-    until_result(&lab, "prometheus_rule_evaluation_failures_total == 0", "task", &task);
+    until_result(&lab, "sum by (task) (prometheus_rule_evaluation_failures_total) == 0", "task", &task);
 }
