@@ -114,7 +114,8 @@ impl Workload {
             next_port: 8_000,
             released_ms: 0,
             volumes: Some(volumes).filter(|_| keeps),
-            replicas: keeps.then(|| SimRng::new(seed, "replicas")),
+            // A scenario expects every task to run again, although its machines stay dead.
+            replicas: (keeps && varies).then(|| SimRng::new(seed, "replicas")),
             strict: SimRng::new(seed, "strict"),
             checks: Some(checks).filter(|_| checked),
         }

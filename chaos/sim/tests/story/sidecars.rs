@@ -54,7 +54,8 @@ fn sidecars_follow_scaling_rollouts_and_a_drain() {
     scale(&mut cluster, "db", 7).unwrap();
     cluster.wait("as many pairs as fit", 20_000, |cluster| has_pairs(cluster, 6, ""));
     let explanation = cluster.view(cluster.steward("shop")).explain(&Subject::of("shop.agent")).unwrap();
-    assert!(explanation.services[0].tasks[0].why.starts_with("waiting for its owner shop.db."), "{explanation:?}");
+    let tasks = &explanation.services[0].tasks;
+    assert!(tasks.iter().any(|task| task.why.starts_with("waiting for its owner shop.db.")), "{explanation:?}");
     scale(&mut cluster, "db", 2).unwrap();
     cluster.wait("two pairs", 30_000, |cluster| has_pairs(cluster, 2, ""));
 
