@@ -69,10 +69,12 @@ async fn a_leased_task_dies_with_its_shim_after_changing_its_user() {
     peer.start_as(claim, TaskSpec { guard: Some(Guard::Lease), ..script(other) });
     peer.line(claim, "ready").await;
     let processes = peer.cgroup_file(claim, "pids", "cgroup.procs");
+    assert!(!std::fs::read_to_string(&processes).unwrap().is_empty());
     peer.die();
     peer.kill_shim(claim);
     let gone = tokio::time::timeout(Duration::from_secs(5), async {
-        while !std::fs::read_to_string(&processes).unwrap().is_empty() {
+        // Only an empty cgroup can be removed.
+        while std::fs::read_to_string(&processes).is_ok_and(|pids| !pids.is_empty()) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
