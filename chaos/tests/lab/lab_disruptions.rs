@@ -113,7 +113,9 @@ fn steps_run_before_a_task_and_a_sidecar_next_to_it() {
     wait_for_rows(&lab, "the failed step", |rows| {
         has(rows, "broken", "failed", Some("pre_start step 1 exited with code 3"))
     });
-    assert_eq!(lab.machine(0).cli(&["logs", "shop.broken.1"]).unwrap().stdout, "no schema\n");
+    wait_for_output("only the step's output", lab.machine(0), &["logs", "shop.broken.1"], |output| {
+        output.stdout == "no schema\n"
+    });
 
     // A step outlives the daemon, and ends with its task.
     wait_for_text(&lab, &["logs", "shop.slow.1"], "waiting\n");

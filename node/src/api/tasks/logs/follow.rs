@@ -172,11 +172,17 @@ pub struct ClaimSelector {
     part: LogRange,
     seen: BTreeSet<ClaimId>,
     begun: bool,
+    reads_failed_starts: bool,
 }
 
 impl ClaimSelector {
     pub fn new(target: Target, part: LogRange) -> Self {
-        Self { target, part, seen: BTreeSet::new(), begun: false }
+        Self { target, part, seen: BTreeSet::new(), begun: false, reads_failed_starts: false }
+    }
+
+    /// Also selects the last attempt of a task that has never started. Its `pre_start` steps may have written output.
+    pub fn with_failed_starts(self) -> Self {
+        Self { reads_failed_starts: true, ..self }
     }
 
     /// Marks all current claims as already read.
@@ -203,8 +209,11 @@ impl ClaimSelector {
             seen.claims.iter().filter(|claim| counts(&claim.row)).map(|claim| claim.row.task.as_str()).collect();
         for claim in seen.claims.iter().filter(|claim| self.target.means(&claim.row)) {
             let (ended, begun) = (has_ended(&claim.row), claim.row.started_at.is_some());
-            // A claim that ended before it started has no output. A superseded duplicate is skipped if the task has
-            // another claim, unless the request names that duplicate.
+            let is_only_output = is_one || !others.contains(claim.row.task.as_str());
+            let begun =
+                begun || self.reads_failed_starts && claim.row.state == "failed" && claim.reachable && is_only_output;
+            // Any other claim that ended before it started has no output. A superseded duplicate is skipped if the task
+            // has another claim, unless the request names that duplicate.
             let is_superseded = claim.row.state == "superseded" && others.contains(claim.row.task.as_str()) && !is_one;
             if ended && (!begun || is_superseded) || !self.seen.insert(claim.claim) {
                 continue;

@@ -73,7 +73,7 @@ pub async fn read(
         }
         (claims.into_iter().map(|claim| (claim, part)).collect(), EarlierAttempts::default())
     } else {
-        let fresh = ClaimSelector::new(target.clone(), part).fresh(&watcher.seen);
+        let fresh = ClaimSelector::new(target.clone(), part).with_failed_starts().fresh(&watcher.seen);
         let earlier = EarlierAttempts::select(&target, &watcher.seen, part, &fresh);
         (fresh, earlier)
     };
