@@ -1,6 +1,6 @@
 //! Forecasts in a child process, `rialtod foresee`, which has limits on its time and memory.
 //!
-//! The child reads one line of JSON with the [`Changes`] and then a ledger snapshot. It prints one JSON result.
+//! The child reads one line of JSON with the changes and then a ledger snapshot. It prints one JSON result.
 
 use std::io::{self, BufRead, Read, Write};
 use std::process::{ExitCode, Stdio};
