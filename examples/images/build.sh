@@ -7,17 +7,20 @@
 # is kept in DIR/layout: another run with more names adds to it. Without names it makes the first three. spark, of 600 MB, is PyPI's
 # pyspark on Debian's Java, and spark-rialto adds the plugin from sdk/spark. dask has Dask and the SDK from sdk/python.
 # Needs root, debootstrap, umoci and skopeo; also Python's pip for the last three, and javac for spark-rialto.
+# Each directory in recipes/ is a further name. README.md describes them.
 set -euo pipefail
 
 suite=bookworm
 dask_version=2026.11.0
 usage() { sed -n '4,5s/^# *//p' "$0" >&2; exit 2; }
 (($# >= 1)) || usage
+here=$(dirname "$(realpath "$0")")
 dir=$1
 shift
 names=("$@")
 (($#)) || names=(nginx redis postgres)
 for name in "${names[@]}"; do
+  [[ ! -f $here/recipes/$name/recipe.bash ]] || continue
   [[ $name =~ ^(nginx|redis|postgres|zookeeper|debian-python|spark|spark-rialto|dask)$ ]] || { echo "build: no such image: $name" >&2; usage; }
 done
 ((EUID == 0)) || { echo "build: only root can make a root" >&2; exit 1; }
@@ -174,8 +177,9 @@ archive() {
   echo "$dir/$1.tar"
 }
 
-here=$(dirname "$(realpath "$0")")
+source "$here/recipes/build.bash"
 grep -x base >/dev/null < <(umoci ls --layout "$layout" 2>/dev/null) || { rm -rf "$layout"; base; }
 for name in "${names[@]}"; do
-  if [[ $name = spark-rialto ]]; then spark_rialto; else image "$name"; fi
+  if [[ -f $here/recipes/$name/recipe.bash ]]; then build_recipe "$name"
+  elif [[ $name = spark-rialto ]]; then spark_rialto; else image "$name"; fi
 done

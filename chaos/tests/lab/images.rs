@@ -30,7 +30,7 @@ pub fn build(names: &[&str]) -> Option<Vec<PathBuf>> {
         "zookeeper" => changed(&example("images/zookeeper-start")),
         "spark-rialto" => changed(&example("../sdk/spark")),
         "dask" => changed(&example("../sdk/python")),
-        _ => None,
+        _ => changed(&example(&format!("images/recipes/{name}"))),
     };
     let archive = |name: &&str| folder.join(format!("{name}.tar"));
     let made = |name: &&str| changed(&archive(name)) > changed(&script).max(since(name));

@@ -1,19 +1,10 @@
 //! `examples/zookeeper` on three peers: the ensemble forms by name, and keeps its data through a rolling restart and a
 //! dead machine.
 
-use std::time::Duration;
+use rialto_chaos::netns::{Lab, example, until};
 
-use rialto_chaos::netns::{Lab, example, run_within, until};
-
+use crate::slow::{SLOW, rialto};
 use crate::{images, live, three};
-
-/// The timeout of a step that unpacks the image or starts several Java processes.
-const SLOW: Duration = Duration::from_secs(300);
-
-fn rialto(lab: &Lab, at: usize, arguments: &[&str]) -> Result<String, String> {
-    let output = run_within(&mut lab.machine(at).cli_command(arguments), SLOW).and_then(|output| output.ok());
-    output.map(|output| output.stdout).map_err(|error| error.to_string())
-}
 
 /// Runs a command of ZooKeeper's client in a replica, against that replica's server, until it prints `expected`.
 fn client(lab: &Lab, at: usize, slot: u32, command: &str, expected: &str) {

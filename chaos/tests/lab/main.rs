@@ -81,6 +81,7 @@ mod lab_workload_identity;
 mod permit;
 mod registry;
 mod scripted_faults;
+mod slow;
 
 use std::path::PathBuf;
 use std::process::Command;
