@@ -11,6 +11,7 @@ use flate2::write::GzEncoder;
 
 use crate::api::Shared;
 use crate::api::http::error::Problem;
+use crate::api::http::ndjson::accepts_gzip;
 
 /// The files of `node/ui` by their relative paths, from `build.rs`.
 static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/ui_files.rs"));
@@ -38,12 +39,10 @@ async fn file(uri: Uri, request: HeaderMap) -> Result<Response, Problem> {
     let found = FILES.iter().find(|(known, _)| *known == name);
     let &(_, content) = found.ok_or_else(|| Problem::not_found(uri.path()).at("path"))?;
     let tag = format!("W/\"{}\"", &blake3::hash(content).to_hex()[..16]);
-    let has = |field: header::HeaderName, text: &str| {
-        request.get(field).and_then(|value| value.to_str().ok()).is_some_and(|value| value.contains(text))
-    };
-    let mut response = if has(header::IF_NONE_MATCH, &tag) {
+    let known = request.get(header::IF_NONE_MATCH).and_then(|value| value.to_str().ok());
+    let mut response = if known.is_some_and(|known| known.contains(&tag)) {
         StatusCode::NOT_MODIFIED.into_response()
-    } else if has(header::ACCEPT_ENCODING, "gzip")
+    } else if accepts_gzip(&request)
         && let Ok(compressed) = compress(content)
     {
         ([(header::CONTENT_ENCODING, "gzip")], compressed).into_response()

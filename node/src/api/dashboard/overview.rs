@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::body::Bytes;
+use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::Overview;
 use schemars::JsonSchema;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, switch};
-use crate::api::http::ndjson::stream_of;
+use crate::api::http::ndjson::{accepts_gzip, compressed_stream_of, stream_of};
 use crate::api::{Shared, cluster, usage};
 
 /// The least time between two lines of a stream.
@@ -37,7 +38,7 @@ pub struct OverviewOptions {
     follow: bool,
 }
 
-pub async fn read(api: Shared, Options(options): Options<OverviewOptions>) -> Result<Response, Problem> {
+pub async fn read(api: Shared, headers: HeaderMap, Options(options): Options<OverviewOptions>) -> Result<Response, Problem> {
     let permit = api.follower()?;
     let mut changes = api.handle.changes();
     changes.mark_unchanged();
@@ -56,7 +57,7 @@ pub async fn read(api: Shared, Options(options): Options<OverviewOptions>) -> Re
         }
         drop(permit);
     });
-    Ok(stream_of(lines))
+    Ok(if accepts_gzip(&headers) { compressed_stream_of(lines) } else { stream_of(lines) })
 }
 
 /// Sends lines until the client or the brain has gone.

@@ -56,7 +56,9 @@ pub async fn limit(caller: Arc<Caller>, validity: Arc<Validity>, response: impl 
     if response.body().size_hint().exact().is_some() {
         return response;
     }
-    let is_ndjson = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == super::ndjson::MEDIA_TYPE);
+    // A plain line cannot be added to a compressed stream.
+    let is_ndjson = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == super::ndjson::MEDIA_TYPE)
+        && !response.headers().contains_key(header::CONTENT_ENCODING);
     response.map(|body| {
         // A separate task releases the handler's resources even if the client has stopped reading.
         let (sender, receiver) = mpsc::channel(1);

@@ -1,9 +1,13 @@
 //! Streaming responses with one JSON value per line (NDJSON).
 
 use std::convert::Infallible;
+use std::io::Write;
 
 use axum::body::{Body, Bytes};
+use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::Response;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use futures::StreamExt;
 use rialto_protocol::api::LogLine;
 use tokio::sync::mpsc;
@@ -58,10 +62,28 @@ pub fn stream_of(lines: mpsc::Receiver<Bytes>) -> Response {
     ndjson(Body::from_stream(ReceiverStream::new(lines).map(Ok::<_, Infallible>)))
 }
 
+/// Whether the client accepts a response that is compressed with gzip.
+pub fn accepts_gzip(request: &HeaderMap) -> bool {
+    request.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok()).is_some_and(|value| value.contains("gzip"))
+}
+
+/// Like [`stream_of`], compressed with gzip. The client can decode each line as soon as it arrives.
+pub fn compressed_stream_of(lines: mpsc::Receiver<Bytes>) -> Response {
+    let encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    let chunks = futures::stream::unfold(Some((lines, encoder)), |open| async move {
+        let (mut lines, mut encoder) = open?;
+        let Some(line) = lines.recv().await else { return Some((encoder.finish(), None)) };
+        let flushed = encoder.write_all(&line).and_then(|()| encoder.flush());
+        Some((flushed.map(|()| std::mem::take(encoder.get_mut())), Some((lines, encoder))))
+    });
+    let mut response = ndjson(Body::from_stream(chunks));
+    response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    response
+}
+
 /// Builds a response with one JSON value per line.
 fn ndjson(body: Body) -> Response {
     let mut response = Response::new(body);
-    let kind = axum::http::HeaderValue::from_static(MEDIA_TYPE);
-    response.headers_mut().insert(axum::http::header::CONTENT_TYPE, kind);
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     response
 }
