@@ -38,7 +38,7 @@ impl Slot {
     const fn limits(self) -> (usize, usize, usize) {
         match self {
             Slot::Connection => (1_024, 256, 16_384),
-            Slot::Forwarded => (128, 64, 448),
+            Slot::Forwarded => (128, 128, 448),
             Slot::Request => (8_192, 1_024, 6_144),
             Slot::Watcher => (131_072, 8_192, 262_144),
             Slot::Waiter => (16_384, 512, 16_384),
@@ -142,3 +142,17 @@ fn operand_bytes(op: &Op) -> usize {
 }
 
 const _: () = assert!(Slot::Request.total_max() < PENDING_MAX);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// kube-apiserver 1.34 opens one connection for each resource type: 62 before any custom resource is defined.
+    #[test]
+    fn every_namespace_can_connect_an_api_server_with_fifty_custom_resources() {
+        for slot in [Slot::Connection, Slot::Forwarded] {
+            let (default, other, _) = slot.limits();
+            assert!(default.min(other) >= 62 + 50, "{slot:?}");
+        }
+    }
+}
