@@ -149,7 +149,7 @@ impl WatchStream {
             Some(AnyWatch::Progress(_)) => {
                 self.catch_up(ALL_WATCHERS).await?;
                 // Watch ID -1 addresses the whole stream.
-                self.send(self.progress(-1, self.watchers.values())).await
+                self.notify(self.progress(-1, self.watchers.values())).await
             }
             // A later client may send a kind of request that is unknown here.
             None => Some(()),
@@ -212,11 +212,18 @@ impl WatchStream {
         WatchResponse { header: header(&self.group, self.group.told().revision), ..WatchResponse::default() }
     }
 
-    /// Builds a progress notification with the highest revision that all of `watchers` have received.
-    fn progress<'a>(&self, watch_id: i64, watchers: impl IntoIterator<Item = &'a Watcher>) -> WatchResponse {
+    /// Builds a progress notification with the highest revision that all of `watchers` have received. Returns `None`
+    /// if one of them is ahead of this replica, because its client would resume from the lower revision.
+    fn progress<'a>(&self, watch_id: i64, watchers: impl IntoIterator<Item = &'a Watcher>) -> Option<WatchResponse> {
         let now = self.group.told().revision;
-        let seen = watchers.into_iter().map(|watcher| watcher.next - 1).fold(now, i64::min);
-        WatchResponse { watch_id, header: header(&self.group, seen), ..WatchResponse::default() }
+        let mut received = watchers.into_iter().map(|watcher| watcher.next - 1);
+        let seen = received.try_fold(now, |lowest, own| (own <= now).then_some(lowest.min(own)))?;
+        Some(WatchResponse { watch_id, header: header(&self.group, seen), ..WatchResponse::default() })
+    }
+
+    async fn notify(&self, progress: Option<WatchResponse>) -> Option<()> {
+        let Some(progress) = progress else { return Some(()) };
+        self.send(progress).await
     }
 
     async fn send(&self, answer: WatchResponse) -> Option<()> {
@@ -226,7 +233,7 @@ impl WatchStream {
     /// Notifies the idle watchers that want it, and starts the next progress interval.
     async fn send_progress(&mut self) -> Option<()> {
         for (watch_id, watcher) in self.watchers.iter().filter(|(_, one)| one.wants_progress && one.is_idle) {
-            self.send(self.progress(*watch_id, [watcher])).await?;
+            self.notify(self.progress(*watch_id, [watcher])).await?;
         }
         self.watchers.values_mut().for_each(|watcher| watcher.is_idle = true);
         Some(())
@@ -315,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_does_not_run_ahead_of_delivered_events() {
+    fn progress_is_neither_ahead_of_a_watcher_nor_before_its_start() {
         let group = Group::stopped(channel(GroupStatus { revision: 9, ..GroupStatus::default() }).1);
         let watcher = |next| Watcher {
             span: Span::one("a"),
@@ -330,9 +337,10 @@ mod tests {
         let watchers = BTreeMap::from([(1, watcher(8)), (2, watcher(10)), (3, watcher(99))]);
         let watching =
             WatchStream { group, watchers, next_id: 0, is_cut_off: false, answers: mpsc::channel(1).0, ends: false };
-        let seen = |answer: WatchResponse| answer.header.unwrap().revision;
-        assert_eq!(seen(watching.progress(-1, watching.watchers.values())), 7);
-        for (id, expected) in [(1, 7), (2, 9), (3, 9)] {
+        let seen = |answer: Option<WatchResponse>| answer.map(|answer| answer.header.unwrap().revision);
+        assert_eq!(seen(watching.progress(-1, watching.watchers.values().take(2))), Some(7));
+        assert_eq!(seen(watching.progress(-1, watching.watchers.values())), None);
+        for (id, expected) in [(1, Some(7)), (2, Some(9)), (3, None)] {
             assert_eq!(seen(watching.progress(id, watching.watchers.get(&id))), expected, "{id}");
         }
     }
