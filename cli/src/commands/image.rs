@@ -112,6 +112,7 @@ fn check(test: &HealthTest) -> String {
         HealthTest::Command(words) => words.join(" "),
         HealthTest::Shell(line) => line.clone(),
         HealthTest::Http { port, path } => format!("http://:{port}{path}"),
+        HealthTest::Https { port, path } => format!("https://:{port}{path}"),
         HealthTest::Tcp { port } => format!("tcp://:{port}"),
     }
 }

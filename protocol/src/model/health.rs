@@ -83,6 +83,8 @@ pub enum HealthTest {
     Http { port: u16, path: String },
     /// Opens a connection to this port of the task.
     Tcp { port: u16 },
+    /// Like `http`, but over TLS. The certificate is not verified.
+    Https { port: u16, path: String },
 }
 
 impl HealthCheck {
@@ -108,10 +110,10 @@ impl HealthCheck {
                 Some("a command argument cannot contain a NUL byte".into())
             }
             Some(HealthTest::Shell(line)) if line.contains('\0') => Some("a command cannot contain a NUL byte".into()),
-            Some(HealthTest::Http { port: 0, .. } | HealthTest::Tcp { port: 0 }) => {
-                Some("the health check port cannot be 0".into())
-            }
-            Some(HealthTest::Http { path, .. })
+            Some(
+                HealthTest::Http { port: 0, .. } | HealthTest::Https { port: 0, .. } | HealthTest::Tcp { port: 0 },
+            ) => Some("the health check port cannot be 0".into()),
+            Some(HealthTest::Http { path, .. } | HealthTest::Https { path, .. })
                 if !path.starts_with('/') || path.contains(|c: char| c.is_control() || c == ' ') =>
             {
                 Some("the health check path must start with '/' and contain no spaces".into())
@@ -120,22 +122,24 @@ impl HealthCheck {
         }
     }
 
-    /// Parses `http://:PORT/PATH` or `tcp://:PORT`.
+    /// Parses `http://:PORT/PATH`, `https://:PORT/PATH` or `tcp://:PORT`.
     ///
     /// # Errors
     ///
     /// Returns a message that shows the expected forms.
     pub fn address(text: &str) -> Result<HealthTest, String> {
-        let wrong =
-            || format!("invalid health check address '{text}': use the form http://:8080/healthz or tcp://:5432");
+        let forms = "http://:8080/healthz, https://:8443/healthz or tcp://:5432";
+        let wrong = || format!("invalid health check address '{text}': use the form {forms}");
         let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(wrong);
         if let Some(port_text) = text.strip_prefix("tcp://:") {
             return Ok(HealthTest::Tcp { port: port(port_text)? });
         }
-        let rest = text.strip_prefix("http://:").ok_or_else(wrong)?;
+        let over_tls = text.strip_prefix("https://:");
+        let rest = over_tls.or(text.strip_prefix("http://:")).ok_or_else(wrong)?;
         let split = rest.find('/').unwrap_or(rest.len());
         let path = if split == rest.len() { "/" } else { &rest[split..] };
-        Ok(HealthTest::Http { port: port(&rest[..split])?, path: path.into() })
+        let (port, path) = (port(&rest[..split])?, path.to_owned());
+        Ok(if over_tls.is_some() { HealthTest::Https { port, path } } else { HealthTest::Http { port, path } })
     }
 }
 
@@ -148,6 +152,7 @@ mod tests {
         let http = |port, path: &str| Ok(HealthTest::Http { port, path: path.into() });
         assert_eq!(HealthCheck::address("http://:80"), http(80, "/"));
         assert_eq!(HealthCheck::address("http://:8080/a?b=c"), http(8080, "/a?b=c"));
+        assert_eq!(HealthCheck::address("https://:443/a"), Ok(HealthTest::Https { port: 443, path: "/a".into() }));
         assert_eq!(HealthCheck::address("tcp://:5432"), Ok(HealthTest::Tcp { port: 5432 }));
         for wrong in ["", "http://", "http://host/", "tcp://:0", "tcp://:70000", "udp://:1", "http://:x/"] {
             assert!(HealthCheck::address(wrong).is_err(), "{wrong}");

@@ -34,6 +34,7 @@ fn only_keys_that_the_release_rejected_need_a_newer_protocol() {
         ("db", "extra_hosts: ['a=192.0.2.1']"),
         ("db", "networks: {back: {aliases: [store]}}"),
         ("db", "pid: host"),
+        ("db", "x-rialto: {health: 'https://:443/'}"),
         ("db", "tmpfs: /t:exec"),
         ("db", "volumes: [{type: volume, target: /a, volume: {subpath: b}}]"),
         ("db", "deploy: {placement: {constraints: [node.role == manager]}}"),

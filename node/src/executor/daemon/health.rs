@@ -10,13 +10,13 @@ use rialto_protocol::api::session::{Decoder, Exec, Frame, Open};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::Health;
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::sessions;
 use super::supervisor::Supervisor;
+use super::{health_tls, sessions};
 use crate::executor::sys::process::wall_ms;
 use crate::executor::task::dir::{Image, Plan};
 
@@ -177,11 +177,12 @@ async fn try_once(supervisor: &Arc<Supervisor>, claim: ClaimId, plan: &Plan, che
             HealthTest::Tcp { port } => connect(supervisor, claim, plan, *port).await.map(drop),
             HealthTest::Http { port, path } => {
                 let stream = connect(supervisor, claim, plan, *port).await?;
-                match http_status(stream, path).await {
-                    Some(200..400) => Ok(()),
-                    Some(status) => Err(format!("GET {path} on port {port} returned status {status}")),
-                    None => Err(format!("GET {path} on port {port} returned no valid HTTP response")),
-                }
+                get(stream, *port, path).await
+            }
+            HealthTest::Https { port, path } => {
+                let stream = health_tls::handshake(connect(supervisor, claim, plan, *port).await?).await;
+                let stream = stream.map_err(|error| format!("the TLS handshake on port {port} failed: {error}"))?;
+                get(stream, *port, path).await
             }
         }
     };
@@ -254,11 +255,21 @@ fn connect_inside(
     addresses.into_iter().find_map(|address| std::net::TcpStream::connect_timeout(&address, CONNECT_MAX).ok())
 }
 
+/// Succeeds if a GET request for `path` returns a status from 200 to 399.
+async fn get(stream: impl AsyncRead + AsyncWrite + Unpin, port: u16, path: &str) -> Result<(), String> {
+    match http_status(stream, path).await {
+        Some(200..400) => Ok(()),
+        Some(status) => Err(format!("GET {path} on port {port} returned status {status}")),
+        None => Err(format!("GET {path} on port {port} returned no valid HTTP response")),
+    }
+}
+
 /// Sends a GET request for `path` and returns the response status.
-async fn http_status(mut stream: TcpStream, path: &str) -> Option<u16> {
+async fn http_status(mut stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> Option<u16> {
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nUser-Agent: rialto-health\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
+    stream.flush().await.ok()?;
     let mut response = Vec::new();
     while !response.contains(&b'\n') && response.len() < RESPONSE_BYTES_MAX {
         let mut buffer = [0; 512];

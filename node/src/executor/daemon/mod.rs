@@ -23,6 +23,7 @@ pub mod deadlines;
 mod docker_socket;
 mod etc;
 mod health;
+mod health_tls;
 pub mod logs;
 pub(super) mod messages;
 mod name_files;

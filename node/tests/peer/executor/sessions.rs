@@ -1,6 +1,8 @@
 //! Tests exec, copy and attach sessions, health checks, resource usage and container options. Skipped without root.
 
 use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::support::session::{Session, command, exec, with, words};
@@ -12,6 +14,8 @@ use rialto_protocol::model::container::{DeviceFile, Seccomp, Tmpfs, Ulimit};
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::volume::VolumeMount;
 use rialto_protocol::model::{Container, Health, TaskSpec};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -300,25 +304,17 @@ async fn health_is_reported_and_survives_a_daemon_restart() {
     exec(&peer, claim, &["touch", "/tmp/well"]).await;
     health(&mut peer, claim, Health::Healthy).await;
 
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
-    std::thread::spawn(move || {
-        for stream in listener.incoming() {
-            let mut stream = stream.unwrap();
-            let mut request = [0; 1024];
-            let count = stream.read(&mut request).unwrap_or(0);
-            let good = request[..count].starts_with(b"GET /good ");
-            let _ = write!(stream, "HTTP/1.1 {}\r\n\r\n", if good { "204 x" } else { "500 x" });
-        }
-    });
+    let (port, tls_port) = (serve_status(|stream| stream), serve_status(with_self_signed_tls));
+    let https = |port, path: &str| HealthTest::Https { port, path: path.into() };
     let http = |path: &str| HealthTest::Http { port, path: path.into() };
-    for test in [http("/good"), HealthTest::Tcp { port }] {
+    for test in [http("/good"), https(tls_port, "/good"), HealthTest::Tcp { port }] {
         let claim = peer.start(with(host(&["sleep", "600"]), |c| c.health = Some(check(test))));
         health(&mut peer, claim, Health::Healthy).await;
     }
     let hangs = HealthCheck { timeout_ms: Some(100), ..check(HealthTest::Command(words(&["sleep", "100"]))) };
     let fail = [
         (check(http("/bad")), format!("GET /bad on port {port} returned status 500")),
+        (check(https(tls_port, "/bad")), format!("GET /bad on port {tls_port} returned status 500")),
         (check(HealthTest::Tcp { port: 1 }), "cannot connect to port 1".into()),
         (
             check(HealthTest::Shell("no-such-program".into())),
@@ -331,6 +327,31 @@ async fn health_is_reported_and_survives_a_daemon_restart() {
         ailment(&mut peer, claim, &wanted).await;
     }
     peer.close().await;
+}
+
+/// Serves HTTP on a loopback port, which it returns. Only the path `/good` succeeds.
+fn serve_status<S: Read + Write + 'static>(wrap: fn(TcpStream) -> S) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut stream = wrap(stream.unwrap());
+            let mut request = [0; 1024];
+            let count = stream.read(&mut request).unwrap_or(0);
+            let good = request[..count].starts_with(b"GET /good ");
+            let _ = write!(stream, "HTTP/1.1 {}\r\n\r\n", if good { "204 x" } else { "500 x" });
+        }
+    });
+    port
+}
+
+fn with_self_signed_tls(stream: TcpStream) -> StreamOwned<ServerConnection, TcpStream> {
+    let made = rcgen::generate_simple_self_signed(["another.example".to_owned()]).unwrap();
+    let key = PrivateKeyDer::Pkcs8(made.key_pair.serialize_der().into());
+    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let config = builder.with_single_cert(vec![made.cert.der().clone()], key).unwrap();
+    StreamOwned::new(ServerConnection::new(Arc::new(config)).unwrap(), stream)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -367,14 +388,14 @@ async fn a_task_without_a_check_is_starting_until_it_listens() {
         return;
     }
     let mut peer = Peer::new().await;
-    let bind = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let bind = || TcpListener::bind("127.0.0.1:0").unwrap();
     let ports = [bind(), bind()].map(|listener| listener.local_addr().unwrap().port());
     let listening = |ports: &[u16]| TaskSpec { listens: ports.to_vec(), ..host(&["sleep", "600"]) };
     let never = peer.start(listening(&ports[..1]));
     health(&mut peer, never, Health::Starting).await;
     let soon = peer.start(listening(&ports[1..]));
     health(&mut peer, soon, Health::Starting).await;
-    let _held = std::net::TcpListener::bind(("127.0.0.1", ports[1])).unwrap();
+    let _held = TcpListener::bind(("127.0.0.1", ports[1])).unwrap();
     health(&mut peer, soon, Health::None).await;
     // Disabling the health check also disables the port check.
     let nothing = with(listening(&ports[..1]), |c| c.health = Some(check(HealthTest::Nothing)));

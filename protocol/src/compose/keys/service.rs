@@ -345,7 +345,7 @@ pub const EXTENSION: Level = Level {
         supported(
             "health",
             Text,
-            "an HTTP or TCP check instead of `healthcheck.test`: `http://:80/healthz` or `tcp://:5432`",
+            "a check instead of `healthcheck.test`: `http://:80/healthz`, `https://:443/healthz` or `tcp://:5432`",
         ),
         supported(
             "pre_stop",
