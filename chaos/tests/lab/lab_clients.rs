@@ -14,32 +14,17 @@ use etcd_client::{
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, User};
 use rialto_chaos::netns::{Lab, until};
-use rialto_protocol::api::{Envelope, Locks};
 use serde_json::Value;
 
-use crate::{Permit, TIMEOUT, permit};
+use crate::{TIMEOUT, three_voters};
 
 const PORT: &str = "2379";
 /// Patroni starts slowly and detects a dead leader only when its lease expires.
 const FAILOVER: Duration = Duration::from_secs(90);
 
-/// Three voting peers that serve the etcd API on all their addresses.
-fn three_voters() -> Option<(Permit, Lab)> {
-    let permit = permit()?;
-    let mut lab = Lab::new(3).unwrap();
-    lab.set_flags(&["--etcd", &format!("0.0.0.0:{PORT}")]);
-    lab.found().unwrap();
-    let votes = || match lab.machine(0).api::<Envelope<Locks>>("/v1/locks") {
-        Ok(reported) if reported.data.voters.len() == 3 && reported.data.quorum => Ok(()),
-        other => Err(format!("{other:?}")),
-    };
-    until("three voters", TIMEOUT, votes).unwrap();
-    Some((permit, lab))
-}
-
 #[test]
 fn the_rust_etcd_client_works() {
-    let Some((_permit, lab)) = three_voters() else { return };
+    let Some((_permit, lab)) = three_voters("0.0.0.0") else { return };
     let served = lab.machine(1).within(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async { tokio::time::timeout(TIMEOUT, by_the_crate()).await })
@@ -128,7 +113,7 @@ fn the_python_etcd3_client_works() {
     if !target.join("python/ready").exists() {
         return rialto_test_support::skip("Python's etcd3 is not installed (scripts/setup)");
     }
-    let Some((_permit, lab)) = three_voters() else { return };
+    let Some((_permit, lab)) = three_voters("0.0.0.0") else { return };
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab/clients/etcd3_client.py");
     let mut command = lab.machine(2).inside(python);
     command.arg(script).arg(PORT).env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
@@ -219,7 +204,7 @@ fn patroni_fails_over() {
     // The postgres user cannot read the lab's directory. This directory is dropped after the lab, when no process
     // writes to it.
     let folder = tempfile::tempdir().unwrap();
-    let Some((_permit, lab)) = three_voters() else { return };
+    let Some((_permit, lab)) = three_voters("0.0.0.0") else { return };
     std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
     let logs = || -> String {
         let read = |at| std::fs::read_to_string(folder.path().join(format!("db{at}.log"))).unwrap_or_default();

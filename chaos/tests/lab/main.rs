@@ -73,6 +73,7 @@ mod lab_restart;
 mod lab_run;
 mod lab_singleton;
 mod lab_soak;
+mod lab_stateful;
 mod lab_terminal;
 mod lab_tls;
 mod lab_tokens;
@@ -88,7 +89,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, Machine, Output, until};
-use rialto_protocol::api::TaskRow;
+use rialto_protocol::api::{Envelope, Locks, TaskRow};
 
 use permit::{Permit, permit};
 
@@ -132,6 +133,20 @@ pub fn cluster_of(peers: usize, count: usize) -> Option<(Permit, Lab)> {
 /// Three peers.
 pub fn three() -> Option<(Permit, Lab)> {
     cluster_of(3, 3)
+}
+
+/// Three voting peers that serve the etcd API on port 2379 of `host`.
+pub fn three_voters(host: &str) -> Option<(Permit, Lab)> {
+    let permit = permit()?;
+    let mut lab = Lab::new(3).unwrap();
+    lab.set_flags(&["--etcd", &format!("{host}:2379")]);
+    lab.found().unwrap();
+    let votes = || match lab.machine(0).api::<Envelope<Locks>>("/v1/locks") {
+        Ok(reported) if reported.data.voters.len() == 3 && reported.data.quorum => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    until("three voters", TIMEOUT, votes).unwrap();
+    Some((permit, lab))
 }
 
 /// Three peers that run `examples/web`.
