@@ -26,6 +26,7 @@ mod lab_examples_guestbook;
 mod lab_examples_https;
 mod lab_examples_load;
 mod lab_examples_monitoring;
+mod lab_examples_patroni;
 mod lab_examples_python;
 mod lab_examples_shared_cluster;
 mod lab_examples_spark;
