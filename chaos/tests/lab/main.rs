@@ -24,6 +24,7 @@ mod lab_docker_habits;
 mod lab_examples;
 mod lab_examples_guestbook;
 mod lab_examples_https;
+mod lab_examples_kubernetes;
 mod lab_examples_load;
 mod lab_examples_monitoring;
 mod lab_examples_patroni;
