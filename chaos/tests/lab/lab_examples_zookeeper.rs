@@ -3,6 +3,7 @@
 
 use rialto_chaos::netns::{Lab, example, until};
 
+use crate::replicas::placement;
 use crate::slow::{SLOW, rialto};
 use crate::{images, live, three};
 
@@ -37,14 +38,6 @@ fn leader_of(lab: &Lab, at: usize, slots: &[u32]) -> u32 {
     until("one leader", SLOW, probe).unwrap().0
 }
 
-/// The machine and the claim of each slot.
-fn placement(lab: &Lab) -> Vec<(usize, Option<String>)> {
-    let rows = lab.machine(0).ps().unwrap();
-    let mut rows = live(&rows, "ensemble");
-    rows.sort_by_key(|row| row.slot.clone());
-    rows.iter().map(|row| (lab.index_of(row.machine.as_ref().unwrap()).unwrap(), row.claim.clone())).collect()
-}
-
 #[test]
 #[ignore = "builds an image from Debian's packages; run by `make examples`"]
 fn the_ensemble_survives_a_rolling_restart_and_a_dead_machine() {
@@ -57,10 +50,10 @@ fn the_ensemble_survives_a_rolling_restart_and_a_dead_machine() {
     leader_of(&lab, 0, &[1, 2, 3]);
     client(&lab, 0, 1, "create /before one", "/before");
 
-    let before = placement(&lab);
+    let before = placement(&lab, 0, "ensemble");
     rialto(&lab, 0, &["restart", "--timeout", "280s", "ensemble.zk"]).unwrap();
     let leader = leader_of(&lab, 0, &[1, 2, 3]);
-    let after = placement(&lab);
+    let after = placement(&lab, 0, "ensemble");
     assert!(before.iter().zip(&after).all(|(old, new)| old.0 == new.0 && old.1 != new.1), "{before:?} {after:?}");
     client(&lab, 0, 3, "get /before", "one");
 

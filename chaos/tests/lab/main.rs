@@ -22,6 +22,7 @@ mod lab_dns;
 mod lab_docker_api;
 mod lab_docker_habits;
 mod lab_examples;
+mod lab_examples_cassandra;
 mod lab_examples_guestbook;
 mod lab_examples_https;
 mod lab_examples_kubernetes;
@@ -83,6 +84,7 @@ mod lab_volumes;
 mod lab_workload_identity;
 mod permit;
 mod registry;
+mod replicas;
 mod scripted_faults;
 mod slow;
 
