@@ -26,6 +26,7 @@ mod lab_examples_cassandra;
 mod lab_examples_guestbook;
 mod lab_examples_https;
 mod lab_examples_kubernetes;
+mod lab_examples_kafka;
 mod lab_examples_load;
 mod lab_examples_monitoring;
 mod lab_examples_patroni;
