@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::ids::{AppId, ClaimId, MoveId, PeerId};
 use crate::lease::Need;
 use crate::ledger::record::{Draft, Stored};
+use crate::model::volume_move::Transfer;
 use crate::model::{ClockReport, TaskSpec, Volume};
 use crate::permits::PermitRequest;
 use crate::rights::RightsRequest;
@@ -47,6 +48,8 @@ pub enum Effect {
     Rights { request: RightsRequest },
     /// Send a request to the lock group, and report its result or its timeout once, as [`crate::Event::Permits`].
     Permits { request: PermitRequest },
+    /// Work on the data of a volume move, and report it as [`crate::Event::Transfer`].
+    Transfer { id: MoveId, transfer: Transfer },
     /// Allow or refuse new connections between this peer and the lock group. They are allowed until this is emitted.
     LockTraffic { allowed: bool },
     /// The claim is no longer in the ledger, so its logs can be deleted.

@@ -1,6 +1,6 @@
 //! Events: the inputs of a brain.
 
-use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, PeerId, TokenId, VolumeId};
+use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, MoveId, PeerId, TokenId, VolumeId};
 use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
 use crate::model::access::Scope;
@@ -10,6 +10,7 @@ use crate::model::namespace::Namespace;
 use crate::model::secret::{Seal, Secret};
 use crate::model::tls::TlsListener;
 use crate::model::token::{Authority, Grant, TokenBody};
+use crate::model::volume_move::TransferReport;
 use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
 use crate::permits::Permits;
 use crate::rights::RightsResponse;
@@ -44,6 +45,8 @@ pub enum Event {
     Rights { namespace: String, result: Result<RightsResponse, String> },
     /// The result of [`crate::Effect::Permits`] for the register with this name.
     Permits { name: String, result: Result<Permits, String> },
+    /// A report about an [`crate::Effect::Transfer`].
+    Transfer { id: MoveId, report: TransferReport },
     /// A periodic measurement of the machine. `disk_full` is true if there is almost no disk space left for tasks.
     Measured { load_millis: u64, images: Vec<String>, disk_full: bool },
     /// The recent CPU use of this machine's [autoscaled tasks](crate::view::View::own_autoscaled_tasks), in millicores.
@@ -139,6 +142,10 @@ pub enum Request {
     VolumeRemove { id: VolumeId, force: bool },
     /// Releases a volume whose machine is down.
     VolumeRelease { name: String },
+    /// Starts to move a volume of this machine to another. `id` is random. Without `to`, the brain chooses the target.
+    VolumeMove { id: MoveId, volume: VolumeId, to: Option<PeerId> },
+    /// Abandons a move from this machine.
+    CancelMove(MoveId),
     /// Stores an encrypted secret, or its removal. `anew` is true if it was only re-encrypted with another key.
     Secret { secret: Secret, anew: bool },
     /// Stores a key, encrypted for some peers. A new key has no timestamp yet.

@@ -48,16 +48,27 @@ struct Phase<'a> {
 
 /// Runs the phase on a new cluster of 3 to 5 machines. Returns the violations.
 pub fn run(seed: u64, plant: Option<InjectedBug>, trace: bool) -> Vec<Violation> {
-    let mut world = World::new(seed, 3 + (seed % 3) as usize);
-    (world.plant, world.trace.print, world.minority_hold_ms) = (plant, trace, Some(3_000));
-    world.gather();
-    if !world.exercise_budgets(seed) {
-        world.promises.broken(SETTLES, world.now_ms(), "a new cluster did not place a service with a budget".into());
-    }
-    world.promises.violations().to_vec()
+    World::trial(seed, plant, trace, |world| world.exercise_budgets(seed))
 }
 
 impl World {
+    /// Runs one phase on a new cluster of 3 to 5 machines, and returns the violations. `phase` returns whether it could
+    /// place its service.
+    pub(crate) fn trial(
+        seed: u64,
+        plant: Option<InjectedBug>,
+        trace: bool,
+        phase: impl FnOnce(&mut World) -> bool,
+    ) -> Vec<Violation> {
+        let mut world = World::new(seed, 3 + (seed % 3) as usize);
+        (world.plant, world.trace.print, world.minority_hold_ms) = (plant, trace, Some(3_000));
+        world.gather();
+        if !phase(&mut world) {
+            world.promises.broken(SETTLES, world.now_ms(), "a new cluster did not place the phase's service".into());
+        }
+        world.promises.violations().to_vec()
+    }
+
     /// Runs the phase on a settled cluster, and adds any violation to [`World::promises`]. Returns `false` if the
     /// cluster has no quorum or no room for the service.
     pub(crate) fn exercise_budgets(&mut self, seed: u64) -> bool {

@@ -283,6 +283,12 @@ pub const INJECTED_BUGS: &[(&str, InjectedBug, &str, &str)] = &[
         "disruption-budget",
         "a machine stops a task without regard to the permits of other machines",
     ),
+    (
+        "copy-before-exit",
+        InjectedBug::Brain(BrainBug::CopyBeforeExit),
+        "moved-data",
+        "a move sends its last changes while the task is still stopping",
+    ),
 ];
 
 impl InjectedBug {

@@ -61,6 +61,8 @@ mod tokens;
 pub mod trace;
 mod trace_format;
 mod transactions;
+mod volume_data;
+pub mod volume_moves;
 pub mod workload;
 pub mod world;
 

@@ -51,6 +51,7 @@ impl World {
                 Effect::Release { claim } => self.release(machine, claim),
                 Effect::Rights { request } => self.send_transaction(machine, LockTransaction::Rights(request)),
                 Effect::Permits { request } => self.send_transaction(machine, LockTransaction::Permits(request)),
+                Effect::Transfer { id, transfer } => self.begin_transfer(machine, id, transfer),
                 Effect::LockTraffic { allowed } => self.machines[machine].lock_traffic = allowed,
                 Effect::Forget { claim } => self.machines[machine].executor.forget(claim),
                 Effect::Reply { request, reply } => match self.machines[machine].asked.remove(&request) {
@@ -289,6 +290,7 @@ impl World {
             self.promises.judge(VOLUMES, now_ms, result);
             let result = crate::invariants::writers::made(self, machine, claim, &spec);
             self.promises.judge(crate::invariants::ONE_WRITER, now_ms, result);
+            self.write_volumes(machine, &spec);
             let result = self.promises.strict.made(machine, claim, &spec);
             self.promises.judge(STRICT, now_ms, result);
             let result = self.promises.hard_limits.check(&spec.task.app.namespace, &self.machines);
@@ -340,7 +342,9 @@ impl World {
                 self.container_todo(machine, claim, todo);
             }
             ContainerStep::End { code } => {
+                let spec = target.executor.live.get(&claim).map(|container| container.spec.clone());
                 if let Some(report) = target.executor.end(claim, code, wall) {
+                    spec.iter().for_each(|spec| self.write_volumes(machine, spec));
                     self.promises.history.ended(claim, self.now_us / 1000, code);
                     self.promises.strict.gone(&claim);
                     self.feed_soon(machine, 300, Event::Task { claim, report });

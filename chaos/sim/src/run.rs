@@ -208,6 +208,9 @@ pub fn run(settings: &Settings) -> Outcome {
             if run.world.promises.is_kept() && SimRng::new(*seed, "has disruption budgets").chance(0.4) {
                 run.end_contention();
                 run.world.exercise_budgets(*seed);
+            } else if run.world.promises.is_kept() && SimRng::new(*seed, "has volume moves").chance(0.5) {
+                run.end_contention();
+                run.world.exercise_moves(*seed);
             }
         }
     }

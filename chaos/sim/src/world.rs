@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use rialto_protocol::base::ids::{ClaimId, ClusterId, PeerId};
+use rialto_protocol::base::ids::{ClaimId, ClusterId, MoveId, PeerId};
 use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
 use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::Request;
 use rialto_protocol::lease::{LockRequest, LockResponse as LeaseAnswer};
 use rialto_protocol::ledger::record::Stored;
+use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Event, FORGET_AFTER_MS};
 
@@ -24,6 +25,7 @@ use crate::queue::Queue;
 use crate::rng::SimRng;
 use crate::signing::Signer;
 use crate::trace::Trace;
+use crate::volume_data::VolumeData;
 
 /// A brain that requests more wake-ups than this within one millisecond is spinning.
 const SPINS_MAX: u32 = 1_000;
@@ -41,6 +43,8 @@ pub(super) enum SimEvent {
     Answered { machine: usize, process: u64, claim: ClaimId, number: u64, answer: Result<LeaseAnswer, String> },
     /// A transaction reaches the lock group. `reply_to` is the machine and daemon run that still wait for it.
     Transaction { request: crate::transactions::LockTransaction, reply_to: Option<(usize, u64)> },
+    /// A step of a volume move ends. `versions` are the contents that a pass has read.
+    Transfer { machine: usize, process: u64, id: MoveId, transfer: Transfer, versions: Vec<Option<u64>> },
     /// A brain's deadline is reached.
     Wake { machine: usize, process: u64, due_ms: u64 },
     /// A message arrives.
@@ -124,6 +128,7 @@ pub struct World {
     pub promises: Invariants,
     /// The model of the lock group.
     pub locks: LockGroup,
+    pub(super) volume_data: VolumeData,
     pub answers: VecDeque<Response>,
     /// The durable records of each change, by change ID. Several peers may have received and written the same change.
     pub(super) changes: HashMap<String, Vec<Arc<Stored>>>,
@@ -158,6 +163,7 @@ impl World {
             corrupted: BTreeMap::new(),
             promises: Invariants::new(machines.len()),
             locks: LockGroup::default(),
+            volume_data: VolumeData::default(),
             machines,
             at,
             clones: Clones::default(),
@@ -231,6 +237,9 @@ impl World {
                 self.lease_answered(machine, process, claim, number, answer);
             }
             SimEvent::Transaction { request, reply_to } => self.serve_transaction(request, reply_to),
+            SimEvent::Transfer { machine, process, id, transfer, versions } => {
+                self.end_transfer((machine, process), id, transfer, &versions);
+            }
             SimEvent::Wake { machine, process, due_ms } => self.wake(machine, process, due_ms),
             SimEvent::Deliver { from, to, process, message } => self.deliver(from, to, process, message),
             SimEvent::Durable { machine, process, number } => self.durable(machine, process, number),

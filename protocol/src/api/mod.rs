@@ -23,6 +23,7 @@ mod tls;
 mod tokens;
 mod typed;
 mod usage;
+mod volume_moves;
 mod volumes;
 
 use std::borrow::Cow;
@@ -48,6 +49,7 @@ pub use tokens::*;
 pub(crate) use typed::HOLD_PREFIX;
 pub use typed::{HoldWarning, TypedHistory, TypedRevision, TypedStatus};
 pub use usage::*;
+pub use volume_moves::*;
 pub use volumes::*;
 
 /// The maximum number of objects that one message names.

@@ -118,6 +118,10 @@ bytes16! {
     VolumeId
 }
 bytes16! {
+    /// Identifies one move of volumes between two machines.
+    MoveId
+}
+bytes16! {
     /// Identifies a key that encrypts secrets.
     KeyId
 }

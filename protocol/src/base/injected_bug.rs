@@ -102,6 +102,8 @@ pub enum InjectedBug {
     OverlapWriters,
     /// A machine checks a disruption budget against its ledger only, and ignores the permits of other machines.
     IgnorePermits,
+    /// A move sends its last changes while its tasks are still stopping.
+    CopyBeforeExit,
 }
 
 // Names of release 0.1.0.

@@ -49,7 +49,12 @@ impl Brain {
             Message::Offer(offer) => self.offered(from, offer),
             Message::Go { claim, .. } => self.start_gang(claim),
             Message::Prepare(prepare) => self.handle_prepare(from, &prepare),
-            Message::Prepared(prepared) => self.handle_prepared(from, prepared),
+            Message::Prepared(prepared) => {
+                if from == self.cx.me() {
+                    self.move_prepared(&prepared);
+                }
+                self.handle_prepared(from, prepared);
+            }
             Message::Stop { claim, why, .. } => self.handle_stop(from, claim, why),
             Message::Move { app, claim, to } => self.handle_move(app, claim, to),
             Message::CpuReport(tasks) => self.handle_cpu_report(from, &tasks),

@@ -21,6 +21,7 @@
 //! | `steward` | reconciliation and auctions for the apps that this peer stewards |
 //! | `frameworks` | the calls of frameworks, and the journals of those that this peer leads |
 //! | `resources` | volumes, secrets and subnets |
+//! | `moves` | the moves of volumes from and to this machine |
 //! | `requests` | client requests and the replication of their changes |
 //! | `retention` | the event log and garbage collection of removed apps |
 //!
@@ -37,6 +38,7 @@ mod gossip;
 mod identity;
 mod inspect;
 mod later;
+mod moves;
 mod repair;
 mod requests;
 mod resources;
@@ -58,6 +60,7 @@ use self::dirty::Dirty;
 use self::frameworks::Frameworks;
 use self::gossip::Gossip;
 use self::identity::Identity;
+use self::moves::Moves;
 use self::repair::Repaired;
 use self::requests::Requests;
 use self::resources::ResourceState;
@@ -117,6 +120,7 @@ pub struct Brain {
     steward: Steward,
     frameworks: Frameworks,
     resources: ResourceState,
+    moves: Moves,
     requests: Requests,
     retention: Retention,
 }
@@ -164,6 +168,7 @@ impl Brain {
             steward: Steward::new(now),
             frameworks: Frameworks::new(now.ms, last > 0),
             resources: ResourceState::default(),
+            moves: Moves::default(),
             requests: Requests::default(),
             retention: Retention::default(),
         };
@@ -208,6 +213,7 @@ impl Brain {
             Event::Lease { claim, word } => self.handle_lease(claim, word),
             Event::Rights { namespace, result } => self.handle_rights(&namespace, result),
             Event::Permits { name, result } => self.handle_permits(&name, result),
+            Event::Transfer { id, report } => self.handle_transfer(id, report),
             Event::Measured { load_millis, images, disk_full } => self.measured(load_millis, images, disk_full),
             Event::CpuMeasured { tasks } => self.report_cpu(tasks),
             Event::Request { id, request } => self.requested(id, request),
@@ -231,6 +237,7 @@ impl Brain {
             self.agent.isolation_deadline(),
             self.steward.deadline(),
             self.frameworks.deadline(),
+            self.moves.deadline(),
             self.retention.deadline(),
             self.requests.deadline(),
         ];
@@ -244,6 +251,7 @@ impl Brain {
         self.identity_tick();
         self.gossip_tick();
         self.subnets_tick();
+        self.moves_tick();
         self.volumes_tick();
         self.secrets_tick();
         self.agent_tick();

@@ -95,6 +95,8 @@ pub struct Reader<'a> {
     pub secrets: Rc<BTreeMap<String, Content>>,
     /// The volumes that `driver_opts` turns into something else.
     pub backings: BTreeMap<String, Backing>,
+    /// The disk space that volumes reserve, in bytes.
+    pub volume_sizes: BTreeMap<Named, u64>,
     /// The secrets that the client must set.
     pub to_set: ToSet,
     /// The images that the client builds, by `services.NAME`.
@@ -124,6 +126,7 @@ impl<'a> Reader<'a> {
             configs: Rc::default(),
             secrets: Rc::default(),
             backings: BTreeMap::new(),
+            volume_sizes: BTreeMap::new(),
             to_set: ToSet::new(),
             builds: BTreeMap::new(),
             optional: BTreeSet::new(),

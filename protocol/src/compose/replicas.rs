@@ -1,17 +1,15 @@
 //! Parses what tells the replicas of a service apart: `x-rialto.per_replica` of a volume, and Swarm's placeholders.
 
 use super::container::switch;
-use super::keys;
 use super::local_paths::is_local;
 use super::parse::{Reader, join};
-use super::tree::{Node, Position};
+use super::tree::{Entry, Position};
 use crate::model::ServiceSpec;
 use crate::model::template::{self, Placeholder};
 use crate::model::volume::Named;
 
-/// Applies `x-rialto` of the volume `key`, after its `driver_opts` were read.
-pub fn of_volume(reader: &mut Reader, node: Node, key: &str, path: &str, named: Named) -> Named {
-    let entry = reader.level(node, path, &keys::VOLUME_EXTENSION).and_then(|mut level| level.remove("per_replica"));
+/// Applies `x-rialto.per_replica` of the volume `key`, after its `driver_opts` were read.
+pub fn of_volume(reader: &mut Reader, entry: Option<Entry>, key: &str, path: &str, named: Named) -> Named {
     let path = join(path, "per_replica");
     let Some(entry) = entry.filter(|entry| reader.value(&entry.value, &path, switch) == Some(true)) else {
         return named;

@@ -14,7 +14,7 @@ use super::tree::{Entry, Node, Value};
 use crate::model::Container;
 use crate::model::container::{OPTIONS_MAX, Tmpfs, path_fault};
 use crate::model::replica::volume_name_fault;
-use crate::model::volume::{Bind, Named, VolumeMount, name_fault};
+use crate::model::volume::{Bind, Named, SIZE_BYTES_MAX, VolumeMount, name_fault};
 
 /// Parses the top-level `volumes`, and maps each name in the file to its namespace-wide name.
 pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
@@ -35,7 +35,7 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
             reader.backings.insert(key.clone(), backing);
         }
         if let Some(entry) = level.remove("x-rialto") {
-            named = named.map(|named| replicas::of_volume(reader, entry.value, &key, &join(&path, "x-rialto"), named));
+            named = named.map(|named| extension(reader, entry.value, &key, &join(&path, "x-rialto"), named));
         }
         let too_long = || named.as_ref().and_then(|named| volume_name_fault(named.name()));
         if let Some(fault) = name_fault(&key).or_else(too_long) {
@@ -45,6 +45,21 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
         }
     }
     volumes
+}
+
+/// Parses `x-rialto` of the volume `key`, and returns the volume's final name.
+fn extension(reader: &mut Reader, node: Node, key: &str, path: &str, named: Named) -> Named {
+    let mut level = reader.level(node, path, &keys::VOLUME_EXTENSION).unwrap_or_default();
+    let named = replicas::of_volume(reader, level.remove("per_replica"), key, path, named);
+    if let Some(entry) = level.remove("size") {
+        let path = join(path, "size");
+        match reader.value(&entry.value, &path, memory) {
+            Some(_) if reader.backings.contains_key(key) => reader.error(entry.at, &path, "conflicts with driver_opts"),
+            Some(size) if size > SIZE_BYTES_MAX => reader.error(entry.at, &path, "the size cannot exceed 1 PiB"),
+            size => reader.volume_sizes.extend(size.map(|size| (named.clone(), size))),
+        }
+    }
+    named
 }
 
 /// Parses `external` and `name` of a config or secret.
@@ -99,6 +114,8 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str, container: &mut C
             }
         }
     }
+    let sized = |volume: &VolumeMount| Some((volume.path.clone(), *reader.volume_sizes.get(volume.name.as_ref()?)?));
+    container.mounts.sizes = container.mounts.volumes.iter().filter_map(sized).collect();
 }
 
 enum Mount {

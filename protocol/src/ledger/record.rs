@@ -63,6 +63,10 @@ impl Kind {
     pub(crate) const NAMESPACE: Kind = Kind(51);
     pub(crate) const JOURNAL: Kind = Kind(64);
     pub const BUNDLE: Kind = Kind(65);
+    pub(crate) const VOLUME_SIZE: Kind = Kind(83);
+    pub(crate) const VOLUME_MOVE: Kind = Kind(84);
+    /// It sorts after the records of the volumes that it confirms, so one commit gives it a higher sequence number.
+    pub(crate) const ARRIVAL: Kind = Kind(85);
 
     /// The name of the kind, or `unknown` for a kind from a later version.
     pub fn name(self) -> &'static str {
@@ -85,6 +89,9 @@ impl Kind {
             Kind::TOKEN_REVOCATION => "token revocation",
             Kind::LISTENERS => "listeners",
             Kind::VOLUME => "volume",
+            Kind::VOLUME_SIZE => "volume size",
+            Kind::VOLUME_MOVE => "volume move",
+            Kind::ARRIVAL => "arrival",
             Kind::IMAGE => "image",
             Kind::NAMESPACE => "namespace",
             Kind::QUOTA => "quota",

@@ -25,6 +25,7 @@ pub use self::claims::LocalClaim;
 pub use self::ports::{NetworkAllocation, PORTS};
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
 use crate::base::time::Now;
+use crate::model::resources::DISK_BYTES;
 use crate::model::{Machine, Resources, Subnet};
 use crate::placement::mix::Mix;
 use crate::placement::preemption::Cost;
@@ -117,7 +118,7 @@ pub struct Bidder {
     pub isolated_ms: u64,
     pub claims: BTreeMap<ClaimId, LocalClaim>,
     by_bid: BTreeMap<BidId, Vec<(String, ClaimId)>>,
-    /// The total resources of active claims, without accounting for preemption.
+    /// The total resources of active claims and of volumes, without accounting for preemption.
     used: Resources,
     /// The part of `used` that is counted twice, for a victim and its successor.
     shared: Resources,
@@ -166,6 +167,16 @@ impl Bidder {
         let mut taken = self.used().into_owned();
         taken.add(&self.reserved);
         taken
+    }
+
+    /// The disk space that no claim, volume or open bid has reserved, in bytes.
+    pub(crate) fn free_disk(&self) -> u64 {
+        self.capacity.free(&self.taken(), DISK_BYTES)
+    }
+
+    /// Accounts for a change in the size of one of this machine's volumes.
+    pub(crate) fn resize_volume(&mut self, before: u64, after: u64) {
+        self.used.resize_disk(before, after);
     }
 
     /// Whether one copy fits in addition to all claims and reservations.

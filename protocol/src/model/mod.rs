@@ -55,6 +55,7 @@ pub(crate) mod template;
 pub mod tls;
 pub mod token;
 pub mod volume;
+pub mod volume_move;
 
 pub use app::{AppSpec, OnLost, PortSpec, PullPolicy, Restart, ServiceSpec};
 pub use container::Container;

@@ -91,6 +91,11 @@ impl Mounts {
         self.names(&task.app).chain(self.replica_names(task, Some(machine))).collect()
     }
 
+    /// The sizes of a task's volumes on `machine`, by their stored names.
+    pub(crate) fn task_sizes(&self, task: &TaskId, machine: &str) -> impl Iterator<Item = (String, u64)> {
+        self.sized().map(move |(name, size)| (name.filled(task, machine).stored(&task.app), size))
+    }
+
     /// Replaces the templates among the names of the volumes with a task's own names.
     pub(crate) fn fill_volumes(&mut self, task: &TaskId, machine: &str) {
         for name in self.volumes.iter_mut().filter_map(|volume| volume.name.as_mut()) {

@@ -78,6 +78,14 @@ impl Resources {
         }
     }
 
+    /// Replaces `before` bytes of the disk space with `after` bytes.
+    pub(crate) fn resize_disk(&mut self, before: u64, after: u64) {
+        match self.get(DISK_BYTES).saturating_sub(before).saturating_add(after) {
+            0 => self.0.remove(DISK_BYTES),
+            bytes => self.0.insert(DISK_BYTES.into(), bytes),
+        };
+    }
+
     /// The minimum of each dimension.
     pub fn least(&self, other: &Resources) -> Resources {
         let both = self.0.iter().filter_map(|(name, amount)| Some((name.clone(), *amount.min(other.0.get(name)?))));

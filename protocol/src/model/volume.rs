@@ -22,6 +22,9 @@ pub const CONFIG_BYTES_MAX: usize = 64 << 10;
 /// The maximum size of a secret, in bytes.
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
 
+/// The maximum size of a volume, in bytes. It keeps sums from overflowing.
+pub(crate) const SIZE_BYTES_MAX: u64 = 1 << 50;
+
 /// The maximum timestamp in a volume or secret record, in ms. It falls in the year 10889 and keeps sums from
 /// overflowing.
 pub const STAMP_MS_MAX: u64 = 1 << 48;
@@ -47,6 +50,9 @@ pub struct Mounts {
     /// `size=N%`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tmpfs_options: BTreeMap<String, Vec<String>>,
+    /// By path in the container, the disk space that a named volume reserves on its machine, in bytes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sizes: BTreeMap<String, u64>,
     /// Configs and secrets.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FileMount>,
@@ -166,6 +172,13 @@ impl Mounts {
         named.filter(|name| !name.is_template()).map(|name| (name.stored(app), name.is_external()))
     }
 
+    /// The named volumes that have a size, each once.
+    pub(crate) fn sized(&self) -> impl Iterator<Item = (&Named, u64)> {
+        let sized = |volume: &VolumeMount| self.sizes.get(&volume.path).copied();
+        let all = self.volumes.iter().filter_map(|volume| Some((volume.name.as_ref()?, sized(volume)?)));
+        all.collect::<BTreeMap<_, _>>().into_iter()
+    }
+
     /// Whether any volume is named.
     pub fn has_named(&self) -> bool {
         self.volumes.iter().any(|volume| volume.name.is_some())
@@ -177,14 +190,17 @@ impl Mounts {
         binds.chain(self.filesystems.iter().map(Filesystem::ask))
     }
 
-    /// Validates the file systems, subpaths and tmpfs options.
+    /// Validates the file systems, subpaths, sizes and tmpfs options.
     fn options_fault(&self) -> Option<String> {
-        let lengths = [self.filesystems.len(), self.subpaths.len(), self.tmpfs_options.len()];
+        let lengths = [self.filesystems.len(), self.subpaths.len(), self.tmpfs_options.len(), self.sizes.len()];
         if lengths.into_iter().chain(self.tmpfs_options.values().map(Vec::len)).any(|length| length > OPTIONS_MAX) {
             return Some(format!("a list cannot have more than {OPTIONS_MAX} entries"));
         }
         if !self.tmpfs_options.values().flatten().all(|option| is_tmpfs_option(option)) {
             return Some("unsupported tmpfs option".into());
+        }
+        if self.sizes.values().any(|size| *size > SIZE_BYTES_MAX) {
+            return Some("the size of a volume cannot exceed 1 PiB".into());
         }
         let of_subpaths = || self.subpaths.values().find_map(|subpath| subpath_fault(subpath));
         self.filesystems.iter().find_map(Filesystem::fault).or_else(of_subpaths)

@@ -44,6 +44,7 @@ mod tokens;
 mod usage;
 mod versions;
 mod volume_groups;
+mod volume_moves;
 
 use std::sync::Arc;
 

@@ -104,6 +104,8 @@ pub const GANGS: &str = "gang-atomic";
 pub const VOLUMES: &str = "volumes-pinned";
 /// No volume is written by two tasks of its slot.
 pub const ONE_WRITER: &str = "one-writer";
+/// A volume that moves keeps every write, and always has a complete copy.
+pub const MOVED_DATA: &str = "moved-data";
 /// No task starts before its dependencies are met.
 pub const GRAPH: &str = "graph-order";
 /// Every scheduled time runs, and runs only once if there is no fault.

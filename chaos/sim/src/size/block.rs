@@ -256,6 +256,7 @@ impl Block {
                 | Effect::Acquire { .. }
                 | Effect::Rights { .. }
                 | Effect::Permits { .. }
+                | Effect::Transfer { .. }
                 | Effect::Release { .. }
                 | Effect::Note { .. } => {}
             }

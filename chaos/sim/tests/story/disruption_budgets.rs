@@ -11,10 +11,13 @@ use rialto_protocol::view::explain::Subject;
 use rialto_sim::InjectedBug;
 use rialto_sim::disruptions::run;
 use rialto_sim::foresee::{WhatIf, foresee};
-use rialto_sim::invariants::DISRUPTIONS;
+use rialto_sim::invariants::{DISRUPTIONS, Violation};
 use rialto_sim::test_cluster::{TestCluster, service};
 
-fn check_seeds(seeds: impl Iterator<Item = u64>, trace: bool) {
+/// Runs one phase for a seed, with an injected bug and with a trace.
+type Trial = fn(u64, Option<InjectedBug>, bool) -> Vec<Violation>;
+
+pub fn check_seeds(run: Trial, seeds: impl Iterator<Item = u64>, trace: bool) {
     let failure = |seed| run(seed, None, trace).first().map(|violation| format!("SEED={seed}: {violation:?}"));
     let failures = seeds.filter_map(failure).inspect(|failure| println!("{failure}")).count();
     assert_eq!(failures, 0);
@@ -22,20 +25,24 @@ fn check_seeds(seeds: impl Iterator<Item = u64>, trace: bool) {
 
 #[test]
 fn budgets_hold_under_random_faults() {
-    check_seeds(1..=12, false);
+    check_seeds(run, 1..=12, false);
     let is_caught =
         |seed| run(seed, InjectedBug::named("ignore-permits"), false).iter().any(|one| one.promise == DISRUPTIONS);
     assert!((1..=12).any(is_caught));
 }
 
-/// `SEED=n` replays one seed with a trace, and `SEEDS=n` sets the number of seeds.
 #[test]
 #[ignore = "run by make soak"]
 fn budgets_hold_in_two_thousand_seeds() {
+    check_seeds_of_environment(run);
+}
+
+/// `SEED=n` replays one seed with a trace, and `SEEDS=n` sets the number of seeds.
+pub fn check_seeds_of_environment(run: Trial) {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     match number("SEED") {
-        Some(seed) => check_seeds(seed..=seed, true),
-        None => check_seeds(1..=number("SEEDS").unwrap_or(2_000), false),
+        Some(seed) => check_seeds(run, seed..=seed, true),
+        None => check_seeds(run, 1..=number("SEEDS").unwrap_or(2_000), false),
     }
 }
 

@@ -37,4 +37,5 @@ mod sim;
 mod size;
 mod strict;
 mod tokens;
+mod volume_moves;
 mod volumes;

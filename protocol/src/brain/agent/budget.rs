@@ -36,7 +36,7 @@ impl Brain {
     }
 
     /// The budget that the stop of a claim counts against. A task that does not serve is down already.
-    pub(super) fn budget_for(&self, claim: &Claim) -> Option<Budget> {
+    pub(in crate::brain) fn budget_for(&self, claim: &Claim) -> Option<Budget> {
         let is_serving = claim.state == ClaimState::Running && claim.health.serves();
         is_serving.then(|| self.budget_of(&claim.task.app, &claim.task.service)).flatten()
     }

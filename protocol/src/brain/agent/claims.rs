@@ -96,10 +96,11 @@ impl Brain {
         }
         let bound = self.agent.bidder.bind_selected_gpus(solicit);
         let bound = bound.map(|bound| bound.map_or_else(|| solicit.clone(), Arc::new));
-        let solicit = &match bound.and_then(|bound| self.within_start_rate(&bound)) {
-            Ok(solicit) => solicit,
-            Err(reason) => return BidResponse::Decline(Decline { auction: solicit.auction, reason }),
-        };
+        let solicit =
+            &match bound.and_then(|bound| self.within_disk(&bound)).and_then(|bound| self.within_start_rate(&bound)) {
+                Ok(solicit) => solicit,
+                Err(reason) => return BidResponse::Decline(Decline { auction: solicit.auction, reason }),
+            };
         let (known, present) = self.agent.images_of(&self.state, solicit);
         let bid = BidId(self.cx.draw16());
         if self.agent.bidder.capacity.has_gpus() {

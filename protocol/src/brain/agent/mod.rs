@@ -120,6 +120,12 @@ impl Agent {
         self.capacity_freed = true;
     }
 
+    /// Accounts for a change in the size of one of this machine's volumes.
+    pub(super) fn resize_volume(&mut self, before: u64, after: u64) {
+        self.bidder.resize_volume(before, after);
+        self.capacity_freed |= after < before;
+    }
+
     pub(super) fn is_disk_full(&self) -> bool {
         self.disk_full
     }

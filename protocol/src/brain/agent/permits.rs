@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::ids::{AppId, ClaimId};
+use crate::base::ids::{AppId, ClaimId, MoveId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
@@ -27,8 +27,10 @@ const SUCCESSOR_MS: u64 = 10_000;
 /// The origin of a voluntary stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disruption {
-    /// A steward's command, for a rollout, a drain or a move.
+    /// A steward's command, for a rollout, a drain or a migration.
     Command(StopReason),
+    /// The task's volume moves to another machine.
+    Move(MoveId),
     /// A task of a higher priority takes over the resources.
     Preemption,
     /// A task of another namespace takes over the resources.
@@ -112,8 +114,14 @@ impl Brain {
         self.agent.permits.review_by(now);
     }
 
+    /// Stops a claim for a move of its volume, within its disruption budget.
+    pub(in crate::brain) fn disrupt_for_move(&mut self, claim: ClaimId, id: MoveId) {
+        self.disrupt(claim, Disruption::Move(id));
+    }
+
     fn carry_out(&mut self, id: ClaimId, disruption: Disruption) {
         match disruption {
+            Disruption::Move(of) => self.stop_for_move(id, of),
             Disruption::Command(why) => self.stop_or_defer(id, why),
             Disruption::Preemption => self.stop_claim(id, StopReason::Preempted),
             Disruption::Reclaim => self.evict(id, preempted::RECLAIMED),
@@ -173,7 +181,10 @@ impl Brain {
         let is_requested = match stop.disruption {
             // A steward repeats this command only rarely while other replicas are down.
             Disruption::Command(StopReason::Draining) => self.drains(),
-            Disruption::Command(_) | Disruption::OverLimit => self.cx.now().ms < stop.last_ms + REQUESTED_MS,
+            Disruption::Move(id) if !self.is_stopping_for(&id) => false,
+            Disruption::Command(_) | Disruption::Move(_) | Disruption::OverLimit => {
+                self.cx.now().ms < stop.last_ms + REQUESTED_MS
+            }
             Disruption::Preemption | Disruption::Reclaim => self.successors_of(stop.claim).next().is_some(),
         };
         self.own_running(&stop.claim).filter(|_| is_requested)

@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
+use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
 use crate::brain::Brain;
 use crate::effect::{BadInput, Effect};
 use crate::market::bidder::{Images, LocalClaim};
-use crate::model::Claim;
 use crate::model::container::unallowed;
+use crate::model::{Claim, ServiceSpec};
 use crate::wire::Message;
-use crate::wire::market::{Award, DeclineReason};
+use crate::wire::market::{Award, DeclineReason, Slot, Solicit};
 use crate::wire::prepare::{Prepare, PrepareStatus, Prepared};
 
 /// How long a preparation lasts after the last request, in ms. It covers a change of steward.
@@ -89,6 +89,30 @@ impl Brain {
             }
         };
         self.cx.send(steward, Message::Prepared(Prepared { task, request, status, after }));
+    }
+
+    /// Starts or renews the preparation of a task whose volumes are moving to this machine. Returns whether it is done.
+    /// This peer gets the executor's result in the place of a steward.
+    pub(in crate::brain) fn prepare_for_move(
+        &mut self,
+        task: &TaskId,
+        service: &ServiceSpec,
+    ) -> Result<bool, DeclineReason> {
+        let (now, steward) = (self.cx.now(), self.cx.me());
+        // The task preempts nothing while it still runs elsewhere.
+        let solicit = Solicit { priority: i32::MIN, ..self.solicit_for(0, &task.app, &task.service, service, 1) };
+        let solicit = self.agent.bidder.bind_selected_gpus(&solicit)?.unwrap_or(solicit);
+        let (known, present) = self.agent.images_of(&self.state, &solicit);
+        let images = Images { known, present, name: &solicit.image };
+        self.agent.bidder.earmark(now, task, ClaimId::default(), &solicit, images)?;
+        let slots = vec![Slot { slot: task.slot.clone(), ..Slot::default() }];
+        let award = self.award(0, BidId::default(), &task.app, &task.service, service, slots);
+        let (revision, until_ms) = (award.revision, now.ms + LIFETIME_MS);
+        let (job, is_done) = self.job_for(task, &award, until_ms);
+        let preparation =
+            LocalPreparation { steward, request: 0, revision, job, in_place: false, after: Vec::new(), until_ms };
+        self.agent.preparations.tasks.insert(task.clone(), preparation);
+        Ok(is_done)
     }
 
     /// Applies the checks of a bid and of an award, and earmarks the capacity. Returns whether the task fits only after
@@ -169,7 +193,7 @@ impl Brain {
     }
 
     /// Ends the preparation of a task, if it has one, and releases its earmark.
-    pub(super) fn end_preparation(&mut self, task: &TaskId) {
+    pub(in crate::brain) fn end_preparation(&mut self, task: &TaskId) {
         if self.agent.preparations.tasks.remove(task).is_some() {
             self.agent.bidder.release_earmark(task);
             self.agent.capacity_freed = true;

@@ -34,7 +34,17 @@ impl Brain {
         if self.astray(&me, names.iter().flatten().cloned()).is_some() {
             return Err(NackReason::Elsewhere);
         }
-        names.into_iter().map(|names| self.own_volumes(names).ok_or(NackReason::Elsewhere)).collect()
+        let tasks: Vec<TaskId> = award.slots.iter().map(|slot| task(&slot.slot)).collect();
+        let sizes: BTreeMap<String, u64> = tasks.iter().flat_map(|task| mounts.task_sizes(task, &machine)).collect();
+        if self.new_volume_bytes(&sizes) > self.agent.bidder.free_disk() {
+            return Err(NackReason::NoRoom);
+        }
+        let all = names.into_iter().map(|names| self.own_volumes(names).ok_or(NackReason::Elsewhere));
+        let all: Vec<BTreeMap<String, VolumeId>> = all.collect::<Result<_, _>>()?;
+        for (id, size) in all.iter().flatten().filter_map(|(name, id)| Some((*id, *sizes.get(name)?))) {
+            self.set_volume_size(id, size);
+        }
+        Ok(all)
     }
 
     /// Whether an award writes to a volume while one of its slots still has a task here. Its steward is then behind.

@@ -55,7 +55,7 @@ impl Brain {
     }
 
     /// Like [`Self::stop_claim`], with a more specific `reason` for users.
-    pub(super) fn stop_claim_because(&mut self, id: ClaimId, why: StopReason, reason: &str) {
+    pub(in crate::brain) fn stop_claim_because(&mut self, id: ClaimId, why: StopReason, reason: &str) {
         let drain_ms = self.agent.drain_ms(&self.state, &id, why);
         let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { return };
         if mine.claim.state >= ClaimState::Stopping {

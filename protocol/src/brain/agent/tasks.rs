@@ -241,6 +241,7 @@ impl Brain {
     pub(super) fn end(&mut self, claim: &Claim) {
         let freed = self.agent.bidder.ended(&claim.id);
         self.stop_guests(claim);
+        self.moves.task_ended();
         self.agent.release_lease(&mut self.cx, &claim.id);
         self.rights_freed(&claim.task.app.namespace);
         let local = Local { key: spec_key(&claim.id), value: None };

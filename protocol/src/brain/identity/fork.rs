@@ -30,7 +30,7 @@ const QUEUED_MAX: usize = 16_384;
 /// A higher sequence number leaves too few for this daemon.
 const SEQ_MAX: u64 = u64::MAX / 2;
 /// The kinds of record that describe the machine that wrote them.
-const OF_THE_MACHINE: [Kind; 11] = [
+const OF_THE_MACHINE: [Kind; 14] = [
     Kind::MACHINE,
     Kind::HARDWARE,
     Kind::TLS_LISTENER,
@@ -40,6 +40,9 @@ const OF_THE_MACHINE: [Kind; 11] = [
     Kind::VERDICT,
     Kind::STEWARDSHIP,
     Kind::VOLUME,
+    Kind::VOLUME_SIZE,
+    Kind::VOLUME_MOVE,
+    Kind::ARRIVAL,
     Kind::IMAGE,
     Kind::EVENT,
 ];

@@ -10,6 +10,7 @@ pub(super) fn unknown_to_release(service: &ServiceSpec) -> Option<String> {
     let used = [
         (!mounts.filesystems.is_empty(), "a volume with driver_opts"),
         (!mounts.subpaths.is_empty(), "mounting a part of a volume"),
+        (!mounts.sizes.is_empty(), "x-rialto.size of a volume"),
         (!mounts.tmpfs_options.is_empty(), "a tmpfs option other than size and mode"),
         (service.rollout.max_unavailable.is_some(), "x-rialto.max_unavailable"),
         (service.container.network.sidecar, "x-rialto.sidecar_of"),

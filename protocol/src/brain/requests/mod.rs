@@ -186,6 +186,8 @@ impl Brain {
             Request::VolumeMake { name } => self.volume_make(id, &scope.namespace, &name),
             Request::VolumeRemove { id: volume, force } => self.volume_remove(id, &scope.namespace, &volume, force),
             Request::VolumeRelease { name } => self.volume_release(id, &scope.namespace, &name),
+            Request::VolumeMove { id: name, volume, to } => self.start_move(id, &scope.namespace, (name, volume), to),
+            Request::CancelMove(name) => self.cancel_move(id, &scope.namespace, name),
             Request::Secret { secret, anew } => self.secret_put(id, secret, anew),
             Request::Seal(seal) => self.seal_put(id, seal),
             Request::Identify(host) => self.identify(id, host),

@@ -1,6 +1,7 @@
 //! Cluster-wide resources that tasks use: volumes, secrets and network addresses.
 //!
 //! - `volumes`: creates named volumes and pins the tasks that use them to their machine.
+//! - `volume_sizes`: reserves disk space for the volumes that have a size.
 //! - `awaited`: holds back the tasks of a restored cluster until their volumes have come back.
 //! - `listeners`: publishes the addresses and ports of this machine.
 //! - `namespaces`: stores namespaces and applies their policies.
@@ -12,6 +13,7 @@ mod listeners;
 mod namespaces;
 mod secrets;
 mod subnets;
+mod volume_sizes;
 mod volumes;
 
 use std::collections::BTreeMap;

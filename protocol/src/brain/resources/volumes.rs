@@ -76,6 +76,9 @@ impl Brain {
         for (name, is_external) in volumes {
             let on = match self.holder(&name) {
                 _ if self.is_awaited(&name) => None,
+                _ if self.transit_of(&name).is_some() => {
+                    self.transit_of(&name).map(|transit| self.state.machine_name(&transit.to))
+                }
                 Some((holder, _)) if holder != *peer => Some(self.state.machine_name(&holder)),
                 None if is_external => None,
                 _ => continue,
@@ -112,6 +115,10 @@ impl Brain {
         };
         let Some(wanted) = spec.services.get(service) else { return };
         if names(app, wanted).iter().any(|name| self.is_awaited(name)) {
+            return missing.clear();
+        }
+        if names(app, wanted).iter().any(|name| self.transit_of(name).is_some()) {
+            self.steward.reconcile_by(app, self.cx.now().ms + VOLUME_RECHECK_MS);
             return missing.clear();
         }
         let new: Vec<String> = names(app, wanted).into_iter().filter(|name| self.holder(name).is_none()).collect();
@@ -184,10 +191,16 @@ impl Brain {
         Some(volume)
     }
 
-    fn write_volume(&mut self, volume: &Volume) {
+    pub(in crate::brain) fn write_volume(&mut self, volume: &Volume) {
         let value = encode(volume);
         self.read_own(Kind::VOLUME, &volume.id.hex(), Some(&value));
         self.cx.write(Kind::VOLUME, &volume.id.hex(), Some(value), Urgency::Now);
+    }
+
+    /// Deletes the records of one of this machine's volumes.
+    pub(in crate::brain) fn erase_volume(&mut self, id: &VolumeId) {
+        self.write_and_read(Kind::VOLUME, &id.hex(), None, Urgency::Now);
+        self.set_volume_size(*id, 0);
     }
 
     pub(in crate::brain) fn volumes_changed(&mut self) {
@@ -208,6 +221,8 @@ impl Brain {
             let why = match holder {
                 Some((_, id)) if id == volume.id => continue,
                 _ if self.cx.has(InjectedBug::ForgetVolumes) => continue,
+                // Its copy has taken the name, and the move deletes it.
+                _ if self.move_of(&volume.id).is_some_and(|(_, one)| !one.phase.is_reversible()) => continue,
                 Some((holder, _)) if self.state.index().volumes.counts(&volume) => {
                     format!("{} created it first during a network partition", self.state.machine_name(&holder))
                 }
@@ -266,6 +281,9 @@ impl Brain {
             return Err(RequestError::NotFound(format!("namespace {namespace}")));
         }
         let stored = qualify(namespace, name);
+        if let Some(target) = self.transit_of(&stored).map(|transit| self.state.machine_name(&transit.to)) {
+            return Err(RequestError::Denied(format!("volume {name} is moving to {target}")));
+        }
         let volume = match self.holder(&stored).map(|(holder, volume)| (holder, volume.clone())) {
             Some((holder, volume)) if holder == self.cx.me() => volume,
             Some((holder, _)) => {
@@ -300,6 +318,10 @@ impl Brain {
         let found = found.filter(|volume| unqualify(&volume.name).0 == namespace);
         let volume = found.ok_or_else(|| RequestError::NotFound(format!("volume {} on this machine", id.hex())))?;
         let name = unqualify(&volume.name).1;
+        if let Some((_, record)) = self.move_of(id) {
+            let target = self.state.machine_name(&record.to);
+            return Err(RequestError::Denied(format!("volume {name} is moving to {target}")));
+        }
         if let Some(claim) = self.user_of(id) {
             let task = &self.agent.bidder().claims[&claim].claim.task;
             return Err(RequestError::Denied(format!("volume {name} is in use by {task}; stop that task first")));
@@ -313,8 +335,7 @@ impl Brain {
             let hint = "remove that service first, or use --force";
             return Err(RequestError::Denied(format!("volume {name} is referenced by {service}; {hint}")));
         }
-        self.read_own(Kind::VOLUME, &id.hex(), None);
-        self.cx.write(Kind::VOLUME, &id.hex(), None, Urgency::Now);
+        self.erase_volume(id);
         self.note_volume(&volume.name, &format!("was removed{}", self.requests.by_user()));
         self.cx.reply_when_durable(request, Reply::Volume(volume));
         Ok(())

@@ -233,6 +233,9 @@ impl Brain {
             Kind::IMAGE => self.read_image(owner, &key.id, value.bytes()),
             Kind::SHORTAGE => self.read_shortage(owner, &key.id, value.bytes().is_some()),
             Kind::VOLUME => self.read_volume(owner, &key.id, value.bytes()),
+            Kind::VOLUME_SIZE => self.read_volume_size(owner, &key.id, value.bytes()),
+            Kind::VOLUME_MOVE => self.read_move(owner, &key.id, value.bytes()),
+            Kind::ARRIVAL => self.read_arrival(owner, &key.id, value.bytes()),
             Kind::RELEASE => self.read_release(owner, &key.id, value.bytes()),
             Kind::AWAITED_VOLUME => self.read_awaited(owner, &key.id, value.bytes()),
             Kind::SECRET => {

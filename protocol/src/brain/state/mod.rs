@@ -7,6 +7,7 @@
 //! - `claims`: applies claims.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
+//! - `volumes`: updates the index of the sizes and the moves of volumes.
 //! - `queries`: lookups that several components and the views share.
 
 mod apply;
@@ -15,6 +16,7 @@ mod frameworks;
 mod invitations;
 mod queries;
 mod tokens;
+mod volumes;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

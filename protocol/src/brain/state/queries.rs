@@ -150,6 +150,18 @@ impl State {
         if !mounts.has_per_replica() {
             return mounts.names(app).any(|(name, _)| name == volume);
         }
+        !self.slots_mounting((app, service, spec), replicas, volume).is_empty()
+    }
+
+    /// The slots up to `replicas` that have the volume with this stored name as their own. For a volume that all
+    /// replicas share, it returns at least the first slot.
+    pub(crate) fn slots_mounting(
+        &self,
+        (app, service, spec): (&AppId, &str, &ServiceSpec),
+        replicas: u32,
+        volume: &str,
+    ) -> Vec<String> {
+        let mounts = &spec.container.mounts;
         let holder = self.index.volumes.holder(volume, |peer| self.index.departed.contains_key(peer));
         let machine = holder.map(|(peer, _)| self.machine_name(&peer)).unwrap_or_default();
         // A slot is a part of its volume's name, so the numbers in that name are the only ones to try.
@@ -162,10 +174,11 @@ impl State {
                 parts.chain(["1"]).filter(|slot| array::is_own(slot, replicas)).map(Into::into).collect()
             }
         };
-        slots.into_iter().any(|slot| {
-            let task = TaskId { app: app.clone(), service: service.into(), slot };
+        let mounts_it = |slot: &String| {
+            let task = TaskId { app: app.clone(), service: service.into(), slot: slot.clone() };
             mounts.task_names(&task, &machine).iter().any(|(name, _)| name == volume)
-        })
+        };
+        slots.into_iter().filter(mounts_it).collect()
     }
 
     pub(in crate::brain) fn is_switched_off(&self, peer: &PeerId) -> bool {

@@ -134,7 +134,7 @@ impl Brain {
                 return;
             }
         }
-        let need = service.need();
+        let need = self.need_with_volumes(app, service);
         let mix = self.state.refresh_mix();
         let holders = self.state.index().stored_image(&app.namespace, &service.image);
         let has_image =

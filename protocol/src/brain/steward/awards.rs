@@ -46,7 +46,7 @@ impl Brain {
         self.steward.outstanding.insert(bid, out);
     }
 
-    pub(super) fn award(
+    pub(in crate::brain) fn award(
         &self,
         auction: u64,
         bid: BidId,

@@ -12,6 +12,7 @@ use crate::market::reasons::FilterReason;
 use crate::membership::State;
 use crate::model::namespace::unqualify;
 use crate::model::{ServiceSpec, template};
+use crate::placement::spread::SpreadCounts;
 use crate::steward::array;
 use crate::steward::reconcile::{ClusterState, Plan, Wait};
 use crate::wire::market::{Bid, Slot, Solicit};
@@ -60,7 +61,7 @@ impl Brain {
         plan.missing.retain(|slot| {
             let volumes = volumes_of(service, &slot.slot);
             let awaited = volumes.iter().find(|(name, is_external)| match self.holder(name) {
-                _ if self.is_awaited(name) => true,
+                _ if self.is_awaited(name) || self.transit_of(name).is_some() => true,
                 Some((holder, _)) => self.cluster.members().state(&holder) == State::Down || self.draining(&holder),
                 None => *is_external || in_creation.contains(name),
             });
@@ -153,6 +154,23 @@ impl Brain {
         homes
     }
 
+    /// The number of a service's tasks that each machine runs, or has the volumes of.
+    pub(in crate::brain) fn replicas_by_machine(&self, service: (&AppId, &str, &ServiceSpec)) -> BTreeMap<PeerId, u32> {
+        self.with_homes(service, &self.tasks_by_machine(service.0, service.1))
+    }
+
+    /// The spread counts of a service without its replicas on one machine.
+    pub(in crate::brain) fn spread_without(
+        &self,
+        service: (&AppId, &str, &ServiceSpec),
+        peer: &PeerId,
+    ) -> SpreadCounts {
+        let mut has = self.replicas_by_machine(service);
+        has.remove(peer);
+        let labels = |peer: &PeerId| self.state.index().machines.get(peer).map(|machine| &machine.labels);
+        SpreadCounts::of_replicas(&service.2.placement, &has, labels)
+    }
+
     /// Whether an auction of new replicas still waits for a response. It does not close early.
     pub(super) fn awaits_every_bid(&self, auction: &Auction) -> bool {
         auction.solicit.volumes.iter().any(|(name, _)| template::is_template(name))
@@ -173,7 +191,7 @@ impl Brain {
         if !spec.container.mounts.has_per_replica() || waiting.is_some_and(|waiting| waiting.tries >= DEFERRALS_MAX) {
             return;
         }
-        let has = self.with_homes(service, &self.tasks_by_machine(app, name));
+        let has = self.replicas_by_machine(service);
         if asked.iter().any(|peer| !bids.contains_key(peer) && !has.contains_key(peer)) {
             awards.retain(|peer, (_, slots)| {
                 slots.truncate(1);

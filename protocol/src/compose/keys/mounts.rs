@@ -23,7 +23,10 @@ pub const VOLUME: Level = Level {
 pub const VOLUME_EXTENSION: Level = Level {
     name: "x-rialto of a volume",
     path: "volumes.NAME.x-rialto",
-    keys: &[supported("per_replica", Switch, "each replica has its own volume, named `NAME-SLOT`")],
+    keys: &[
+        supported("per_replica", Switch, "each replica has its own volume, named `NAME-SLOT`"),
+        supported("size", Text, "disk space that the volume reserves on its machine, such as `20g`"),
+    ],
 };
 
 pub const DRIVER_OPTIONS: Level = Level {

@@ -10,6 +10,7 @@ mod queues;
 pub mod secrets;
 pub(crate) mod token_checker;
 pub(crate) mod tokens;
+pub(crate) mod volume_moves;
 pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::base::codec::decode;
-use crate::base::ids::{AppId, ClaimId, ClusterId, InvitationId, PeerId, TaskId};
+use crate::base::ids::{AppId, ClaimId, ClusterId, InvitationId, PeerId, TaskId, VolumeId};
 use crate::base::table::Table;
 use crate::base::time::Now;
 use crate::ledger::clock_report::SignedClockReport;
@@ -522,7 +523,16 @@ impl LedgerIndex {
         self.claims.get(app)?.get(service)
     }
 
-    /// The total resources of a machine's active claims.
+    /// Indexes a `volume size` record. Returns the size before.
+    pub(crate) fn volume_size(&mut self, owner: PeerId, id: VolumeId, size: u64) -> u64 {
+        let before = self.volumes.set_size(owner, id, size);
+        if before != size {
+            Arc::make_mut(self.used.entry(&owner, Arc::default)).resize_disk(before, size);
+        }
+        before
+    }
+
+    /// The total resources of a machine's active claims and of its volumes.
     pub fn used(&self, machine: &PeerId) -> &Resources {
         static NOTHING: Resources = Resources(BTreeMap::new());
         self.used.get(machine).map_or(&NOTHING, Arc::as_ref)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::awaited::AwaitedVolumes;
+use super::volume_moves::VolumeMoves;
 use crate::base::ids::{PeerId, VolumeId};
 use crate::model::Volume;
 use crate::model::volume::Released;
@@ -16,6 +17,9 @@ pub struct Volumes {
     released: BTreeMap<VolumeId, BTreeMap<PeerId, Released>>,
     /// The volumes whose data has not come back since the cluster was restored.
     pub(crate) awaited: AwaitedVolumes,
+    pub(crate) moves: VolumeMoves,
+    /// The disk space that volumes reserve, in bytes.
+    sizes: BTreeMap<(PeerId, VolumeId), u64>,
 }
 
 impl Volumes {
@@ -48,6 +52,17 @@ impl Volumes {
                 }
             }
         }
+    }
+
+    /// The disk space that a volume reserves, in bytes.
+    pub(crate) fn size(&self, owner: &PeerId, id: &VolumeId) -> u64 {
+        self.sizes.get(&(*owner, *id)).copied().unwrap_or(0)
+    }
+
+    /// Sets a volume's size, and returns the size before.
+    pub(super) fn set_size(&mut self, owner: PeerId, id: VolumeId, size: u64) -> u64 {
+        let before = if size > 0 { self.sizes.insert((owner, id), size) } else { self.sizes.remove(&(owner, id)) };
+        before.unwrap_or(0)
     }
 
     /// Resolves a name to its volume and machine. Volumes of departed machines are ignored.

@@ -74,6 +74,9 @@ impl View<'_> {
             if let Some(reason) = self.in_namespace(&app.namespace).awaited_reason(name) {
                 return Some(reason);
             }
+            if let Some(reason) = self.transit_reason(&stored) {
+                return Some(reason);
+            }
             let Some((holder, _)) = self.brain.holder(&stored) else {
                 if is_external {
                     return Some(format!("volume {name} does not exist; create it with `{cli} volume create {name}`"));
