@@ -60,10 +60,18 @@ follow the change at once. Other running tasks stay where they are.")]
         rm: Vec<String>,
     },
     /// Stop placing tasks on a machine and move its tasks elsewhere.
-    #[command(after_help = "Example:\n  rialto machine drain m2")]
+    #[command(after_help = "\
+Examples:
+  rialto machine drain m2
+  rialto machine drain m2 --move-volumes
+
+Without `--move-volumes`, a task that has a volume stops and waits for its machine.")]
     Drain {
         /// Name or ID of the machine.
         machine: String,
+        /// First move the machine's volumes and their tasks to other machines, and wait for that.
+        #[arg(long)]
+        move_volumes: bool,
     },
     /// Let a drained machine accept tasks again.
     #[command(after_help = "Example:\n  rialto machine undrain m2")]

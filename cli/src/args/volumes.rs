@@ -56,6 +56,20 @@ Examples:
         #[arg(short, long)]
         yes: bool,
     },
+    /// Move a volume and its tasks to another machine.
+    #[command(after_help = "\
+Examples:
+  rialto volume move shop/pgdata --to m3
+  rialto volume move shop/pgdata --detach    # to the best machine, in the background
+  rialto volume move shop/pgdata --cancel
+
+The data is copied while the tasks run. They then stop within their disruption budgets, the last
+changes are sent and verified, and they start on the target. Their other volumes move too. The
+move continues if this command is interrupted.")]
+    Move(MoveVolume),
+    /// List the current moves, and those of the last hour.
+    #[command(after_help = "Example:\n  rialto volume moves")]
+    Moves,
     /// Abandon a volume whose machine is down, so that its tasks can move.
     #[command(after_help = "\
 Example:
@@ -103,6 +117,23 @@ connected peer's machine, or on `--machine`.")]
         #[arg(value_name = "FILE|-", default_value = "-")]
         file: PathBuf,
     },
+}
+
+/// The arguments of `rialto volume move`.
+#[derive(Debug, Group)]
+pub struct MoveVolume {
+    /// Name or ID of the volume.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// Machine that gets the volume [default: the best one for its tasks].
+    #[arg(long, value_name = "MACHINE")]
+    pub to: Option<String>,
+    /// Return once the move has started.
+    #[arg(short, long)]
+    pub detach: bool,
+    /// Cancel the volume's move.
+    #[arg(long, conflicts_with_all = ["to", "detach"])]
+    pub cancel: bool,
 }
 
 /// The arguments that select one volume.

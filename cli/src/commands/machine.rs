@@ -51,8 +51,11 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
             let labels = client.label_machine(&machine, &changes).await?.data.labels;
             out.data(&labels, || pairs(&labels).join("\n"))
         }
-        Machine::Drain { machine } => {
-            client.drain(&machine, true).await?;
+        Machine::Drain { machine, move_volumes } => {
+            match move_volumes {
+                true => super::volume_move::drain(client, &machine).await?,
+                false => drop(client.drain(&machine, true).await?),
+            }
             report(format!("draining {machine}: it accepts no new tasks and its tasks are moving"));
             Ok(())
         }

@@ -57,6 +57,7 @@ mod ui;
 mod usage;
 mod version;
 mod volume;
+mod volume_move;
 mod wait;
 mod watch;
 

@@ -50,6 +50,8 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
             }
             out.data(&removed, String::new)
         }
+        Volume::Move(arguments) => super::volume_move::move_volume(client, out, arguments).await,
+        Volume::Moves => super::volume_move::list(client, out).await,
         Volume::Release { name, yes } => {
             Removal::of(ObjectKind::Volume, &name).warn(client).await?;
             if prompt::is_interactive() && !yes {

@@ -1,7 +1,7 @@
 //! The calls for volumes.
 
 use hyper::Method;
-use rialto_protocol::api::{Envelope, VolumeBody, VolumeRow, Volumes};
+use rialto_protocol::api::{Envelope, VolumeBody, VolumeMoveBody, VolumeMoveRow, VolumeMoves, VolumeRow, Volumes};
 
 use super::{Query, escaped};
 use crate::transport::Call;
@@ -42,5 +42,26 @@ impl Client {
     /// Abandons a volume whose machine is down (`POST /v1/volumes/{name}/release`).
     pub async fn release_volume(&self, name: &str) -> Result<Envelope<VolumeRow>, Error> {
         self.call_json(Call::bare(Method::POST, format!("/v1/volumes/{}/release", escaped(name)))).await
+    }
+
+    /// Starts to move a volume (`POST /v1/volumes/{name}/move`). Without `to`, the volume's machine chooses the target.
+    pub async fn move_volume(&self, name: &str, to: Option<&str>) -> Result<Envelope<VolumeMoveRow>, Error> {
+        let body = VolumeMoveBody::new(to.map(Into::into));
+        self.call_json(Call::with(Method::POST, format!("/v1/volumes/{}/move", escaped(name)), &body)).await
+    }
+
+    /// Lists the current and recent moves (`GET /v1/volume-moves`).
+    pub async fn volume_moves(&self) -> Result<Envelope<VolumeMoves>, Error> {
+        self.call_json(Call::get("/v1/volume-moves")).await
+    }
+
+    /// Returns a move with its progress (`GET /v1/volume-moves/{id}`).
+    pub async fn volume_move(&self, id: &str) -> Result<Envelope<VolumeMoveRow>, Error> {
+        self.call_json(Call::get(format!("/v1/volume-moves/{}", escaped(id)))).await
+    }
+
+    /// Cancels a move (`DELETE /v1/volume-moves/{id}`).
+    pub async fn cancel_move(&self, id: &str) -> Result<Envelope<VolumeMoveRow>, Error> {
+        self.call_json(Call::bare(Method::DELETE, format!("/v1/volume-moves/{}", escaped(id)))).await
     }
 }

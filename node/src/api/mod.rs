@@ -32,7 +32,7 @@
 //! | `dashboard` | The dashboard's files, its overview and its forecasts |
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `docker` | The read-only part of the Docker Engine API |
-//! | `volumes`, `secrets` | Volumes and secrets |
+//! | `volumes`, `volume_moves`, `secrets` | Volumes, their moves, and secrets |
 
 mod apps;
 mod cluster;
@@ -55,6 +55,7 @@ mod shared;
 mod tasks;
 mod tokens;
 mod usage;
+mod volume_moves;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -101,6 +102,7 @@ pub use secrets::SecretStore;
 pub use tasks::logs::store::{Chunk, LogRange, LogStream, Logs};
 pub use tasks::sessions::Containers;
 pub use tokens::with_token_signer;
+pub(crate) use volume_moves::open_transfer;
 
 use http::auth::Authenticator;
 use http::authorize::Authorizer;

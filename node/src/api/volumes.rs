@@ -15,7 +15,7 @@ use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::view::explain::{NoVolume, VolumeAt};
 use rialto_protocol::view::{Eligible, View};
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::Shared;
@@ -23,7 +23,7 @@ use super::http::error::Problem;
 use super::http::extract::{self, NoOptions, Options, Segment, switch};
 use super::http::forward::Duplex;
 use super::http::principal::Identity;
-use super::tasks::sessions::{bridge, require_role, require_upgrade, session_at};
+use super::tasks::sessions::{bridge, require_role, require_upgrade, session_with};
 
 /// The size is omitted if measuring takes longer than this.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -94,10 +94,7 @@ pub async fn make(
         };
     }
     reject_if_forwarded(&api, identity, &name)?;
-    let body = VolumeBody { name, machine: Some(peer.hex()) };
-    let bytes = serde_json::to_vec(&body).map_err(|error| Problem::invalid(error.to_string()))?;
-    let request = Request::builder().method(Method::POST).uri("/v1/volumes").body(Body::from(bytes));
-    send(&api, peer, &row.name, request.map_err(|error| Problem::invalid(error.to_string()))?).await
+    send_json(&api, peer, &row.name, "/v1/volumes".into(), &VolumeBody { name, machine: Some(peer.hex()) }).await
 }
 
 async fn row_of(api: &Shared, id: &VolumeId) -> Result<Response, Problem> {
@@ -219,7 +216,12 @@ pub(super) async fn open_copy(api: &Shared, name: &str) -> Result<Box<dyn Duplex
 /// Opens a copy session on a local volume. The serving process decides whether writing is allowed.
 async fn here(api: &Shared, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
     let volume = at.volume.clone();
-    let (user, role) = api.read(move |view| (view.volume_user(&volume.id), view.volume_role(&volume))).await?;
+    let (user, role, transit) = api
+        .read(move |view| (view.volume_user(&volume.id), view.volume_role(&volume), view.transit_reason(&volume.name)))
+        .await?;
+    if let Some(reason) = transit.filter(|_| at.counts) {
+        return Err(Problem::new(ErrorCode::Conflict, reason));
+    }
     require_role(api, &format!("a service that mounts volume {}", unqualify(&at.volume.name).1), role)?;
     let opened = api.containers.copy_volume(&at.volume, user).await;
     opened.map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot open the volume: {error}")))
@@ -227,11 +229,11 @@ async fn here(api: &Shared, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
 
 async fn open_remote(api: &Shared, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
     let path = format!("/v1/volumes/{}/copy?machine={}", at.volume.id.hex(), at.owner.hex());
-    session_at(api, at.owner, path, |why| unreachable(&at.machine, why)).await
+    session_with(&*api.peers, at.owner, path, |why| unreachable(&at.machine, why)).await
 }
 
 /// Finds a volume by name or id.
-async fn find(api: &Shared, name: &str, machine: Option<&str>) -> Result<VolumeAt, Problem> {
+pub(super) async fn find(api: &Shared, name: &str, machine: Option<&str>) -> Result<VolumeAt, Problem> {
     let (asked, machine) = (name.to_string(), machine.map(str::to_string));
     let found = api.read(move |view| select(view, &asked, machine.as_deref()));
     found.await?
@@ -259,7 +261,7 @@ impl From<NoVolume> for Problem {
 }
 
 /// Rejects a peer's request for a remote volume. A peer's request is never forwarded again.
-fn reject_if_forwarded(api: &Shared, identity: Identity, name: &str) -> Result<(), Problem> {
+pub(super) fn reject_if_forwarded(api: &Shared, identity: Identity, name: &str) -> Result<(), Problem> {
     match identity {
         Identity::Peer(_) => Err(Problem::not_found(format!("local volume {name}")).at(&api.machine)),
         _ => Ok(()),
@@ -267,14 +269,38 @@ fn reject_if_forwarded(api: &Shared, identity: Identity, name: &str) -> Result<(
 }
 
 async fn ask(api: &Shared, at: &VolumeAt, method: Method, path: String) -> Result<Response, Problem> {
+    send_bare(api, at.owner, &at.machine, method, path).await
+}
+
+/// Sends a request without a body to the peer of `machine`.
+pub(super) async fn send_bare(
+    api: &Shared,
+    peer: PeerId,
+    machine: &str,
+    method: Method,
+    path: String,
+) -> Result<Response, Problem> {
     let request = Request::builder().method(method).uri(path).body(Body::empty());
-    send(api, at.owner, &at.machine, request.map_err(|error| Problem::invalid(error.to_string()))?).await
+    send(api, peer, machine, request.map_err(|error| Problem::invalid(error.to_string()))?).await
+}
+
+/// Posts a JSON body to the peer of `machine`.
+pub(super) async fn send_json(
+    api: &Shared,
+    peer: PeerId,
+    machine: &str,
+    path: String,
+    body: &impl Serialize,
+) -> Result<Response, Problem> {
+    let bytes = serde_json::to_vec(body).map_err(|error| Problem::invalid(error.to_string()))?;
+    let request = Request::post(path).body(Body::from(bytes));
+    send(api, peer, machine, request.map_err(|error| Problem::invalid(error.to_string()))?).await
 }
 
 async fn send(api: &Shared, peer: PeerId, machine: &str, request: Request) -> Result<Response, Problem> {
     api.peers.call(peer, request).await.map_err(|error| unreachable(machine, error))
 }
 
-fn unreachable(machine: &str, why: impl std::fmt::Display) -> Problem {
+pub(super) fn unreachable(machine: &str, why: impl std::fmt::Display) -> Problem {
     Problem::unreachable(machine, format!("{machine} cannot be reached: {why}"))
 }

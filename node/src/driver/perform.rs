@@ -56,6 +56,7 @@ impl Driver {
                 Effect::Release { claim } => self.ports.leases.release(claim),
                 Effect::Rights { request } => self.ports.leases.rights(request),
                 Effect::Permits { request } => self.ports.leases.permits(request),
+                Effect::Transfer { id, transfer } => self.ports.network.transfer(id, transfer),
                 Effect::LockTraffic { allowed } => self.ports.network.lock_traffic(allowed),
                 Effect::Forget { claim } => self.ports.tasks.forget(claim),
                 Effect::Reply { request, reply } => self.pending.answer(request, reply),

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use rialto_protocol::base::ids::{ClaimId, PeerId};
+use rialto_protocol::base::ids::{ClaimId, MoveId, PeerId};
 use rialto_protocol::lease::Need;
 use rialto_protocol::model::TaskSpec;
+use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::permits::PermitRequest;
 use rialto_protocol::rights::RightsRequest;
 use rialto_protocol::wire::Message;
@@ -21,6 +22,8 @@ pub trait Network: Send {
     fn members(&self, peers: Vec<(PeerId, Vec<String>)>);
     /// Allows or refuses new connections of the lock group.
     fn lock_traffic(&self, _allowed: bool) {}
+    /// Starts work on the data of a volume move. Its result arrives as an event.
+    fn transfer(&self, _id: MoveId, _transfer: Transfer) {}
 }
 
 /// Starts and stops tasks. Calls never block; results arrive as events.

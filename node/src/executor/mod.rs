@@ -27,6 +27,7 @@
 //! | `task` | all | The task directory, control protocol, log format, mounts and users |
 //! | [`images`] | daemon | The image store; `enter` shares its tar reader |
 //! | [`network`] | daemon | Namespaces, routes, firewall rules and published ports |
+//! | `transfer` | daemon | Copies a volume to another machine |
 //! | `oci` | shim | Creates the container; `enter` shares its limits, filters and init loop |
 //! | `shim` | `rialtod shim` | Owns one container; see [`shim_main`] |
 //! | `enter` | `rialtod enter` | Serves one exec or copy session; see [`enter_main`] |
@@ -49,6 +50,7 @@ mod oci;
 mod shim;
 mod sys;
 mod task;
+pub(crate) mod transfer;
 
 pub use daemon::config::{Config, HostResources, Unseal};
 pub use daemon::messages::{Command, ExecutorEvent};

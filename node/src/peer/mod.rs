@@ -62,6 +62,7 @@ pub(crate) use services::key_spaces::key_space_of;
 use services::leases::LeaseManager;
 use services::locks::{Locks, VoterFinder};
 use services::secrets::SecretManager;
+use services::volume_moves::Transfers;
 use services::{host_monitor, task_network};
 use warnings::Warnings;
 
@@ -255,11 +256,13 @@ impl Peer {
         let ExecutorSetup { tasks, described, images, logs, network, sessions, is_idle, reports } = setup;
         images.iter().for_each(|images| images.coordinate_with(by_mesh.clone()));
         let token_key = identity.clone();
+        let peers = Arc::new(Forward::new(Opener(mesh.clone())));
+        let transfers = Transfers::new(data_dir.path().into(), peers.clone(), handle.clone(), &brain_events);
         let ports = Ports {
             me,
             sign: Arc::new(move |bytes| identity.sign(bytes)),
             verify: Box::new(verify),
-            network: Box::new(Net::new(mesh.clone())),
+            network: Box::new(Net::new(mesh.clone(), transfers)),
             tasks,
             leases: Arc::new(leases.clone()),
             events: events.clone(),
@@ -317,7 +320,7 @@ impl Peer {
             events: Arc::new(events),
             secrets: secrets.clone(),
             inviter: Arc::new(Inviter { cluster: membership.cluster, me, describe: describe.clone() }),
-            peers: Arc::new(Forward::new(Opener(mesh.clone()))),
+            peers,
             here: LocalInfo { data: data_dir.path().into(), listen, dns_wanted: config.dns, dns: listeners.dns() },
             warnings,
             network: network.clone(),

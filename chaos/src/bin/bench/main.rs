@@ -20,6 +20,7 @@ mod runs;
 mod shipping;
 mod stream;
 mod tenants;
+mod volume_move;
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
@@ -31,12 +32,13 @@ use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 17] = [
+const PARTS: [&str; 18] = [
     "run",
     "place",
     "stream",
     "graph",
     "ship",
+    "move",
     "rest",
     "crowd",
     "death",
@@ -57,8 +59,8 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, place, stream, graph, ship, rest, crowd, death, exit, revoke, names, tenants, namespaces,
-    /// reclaim, python, framework, framework-memory.
+    /// Run only these parts: run, place, stream, graph, ship, move, rest, crowd, death, exit, revoke, names, tenants,
+    /// namespaces, reclaim, python, framework, framework-memory.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -105,6 +107,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("ship") {
         shipping::measure(&mut results, arguments.samples(1, 5))?;
+    }
+    if arguments.wants("move") {
+        volume_move::measure(&mut results, arguments.samples(1, 5))?;
     }
     if arguments.wants("rest") {
         idle::measure(&mut results, Duration::from_secs(arguments.samples(10, 60) as u64))?;

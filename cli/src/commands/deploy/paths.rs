@@ -274,7 +274,7 @@ fn quoted(path: &Path) -> String {
 }
 
 /// A progress bar for `bytes` bytes. It is drawn only on a terminal.
-fn progress_bar(title: &str, bytes: u64) -> ProgressBar {
+pub fn progress_bar(title: &str, bytes: u64) -> ProgressBar {
     let template = "{prefix} {bar:30} {binary_bytes:>11} of {binary_total_bytes:<11} {eta}";
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(bytes).with_style(style).with_prefix(one_line(title))

@@ -38,7 +38,11 @@ pub struct OverviewOptions {
     follow: bool,
 }
 
-pub async fn read(api: Shared, headers: HeaderMap, Options(options): Options<OverviewOptions>) -> Result<Response, Problem> {
+pub async fn read(
+    api: Shared,
+    headers: HeaderMap,
+    Options(options): Options<OverviewOptions>,
+) -> Result<Response, Problem> {
     let permit = api.follower()?;
     let mut changes = api.handle.changes();
     changes.mark_unchanged();

@@ -64,7 +64,10 @@ pub fn stream_of(lines: mpsc::Receiver<Bytes>) -> Response {
 
 /// Whether the client accepts a response that is compressed with gzip.
 pub fn accepts_gzip(request: &HeaderMap) -> bool {
-    request.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok()).is_some_and(|value| value.contains("gzip"))
+    request
+        .get(header::ACCEPT_ENCODING)
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|value| value.contains("gzip"))
 }
 
 /// Like [`stream_of`], compressed with gzip. The client can decode each line as soon as it arrives.

@@ -3,7 +3,7 @@
 use axum::Json;
 use rialto_protocol::api::{
     AppEvent, AppEvents, Changed, Envelope, EventRow, Events, Explanation, FrameworkEvent, ImageDetail, LockLine,
-    LockQueue, LogLine, Overview, PullLine, TaskRow, VolumeRow,
+    LockQueue, LogLine, Overview, PullLine, TaskRow, VolumeMoveRow, VolumeRow,
 };
 use rialto_protocol::model::access::Role;
 
@@ -13,7 +13,7 @@ use crate::api::http::authorize::Access;
 use crate::api::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, PrometheusText, ServerSentEvents, Session};
 use crate::api::{
     apps, cluster, dashboard, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi, secrets,
-    tasks, tokens, usage, volumes,
+    tasks, tokens, usage, volume_moves, volumes,
 };
 
 /// Needs no credentials.
@@ -380,6 +380,19 @@ fn volume_routes() -> Section {
             .for_peers()
             .returns::<Session>()
             .about("Copy a volume's data. The session reads or writes the path `/` as a tar archive."),
+        post("/v1/volumes/{name}/move", DEPLOYER, volume_moves::start)
+            .for_peers()
+            .returns::<Reply<VolumeMoveRow>>()
+            .about("Start to move a volume. The response does not wait for the [move](volume-moves.md) to end."),
+        get("/v1/volume-moves", VIEWER, volume_moves::list).about("List the current and recent moves."),
+        get("/v1/volume-moves/{id}", VIEWER, volume_moves::one)
+            .for_peers()
+            .returns::<Reply<VolumeMoveRow>>()
+            .about("Get a move. The response includes the progress if the source responds within 1 s."),
+        delete("/v1/volume-moves/{id}", DEPLOYER, volume_moves::cancel)
+            .for_peers()
+            .returns::<Reply<VolumeMoveRow>>()
+            .about("Cancel a move. The volumes must not belong to the target yet."),
     ];
     Section { name: "Volumes", introduction, routes }
 }
@@ -461,6 +474,10 @@ fn peer_routes() -> Section {
         post("/v1/usage/measure", CLUSTER, usage::measure)
             .for_peers()
             .about("Sum the use of this machine and the listed ones."),
+        get("/v1/volume-moves/{id}/data", CLUSTER, volume_moves::data)
+            .for_peers()
+            .returns::<Session>()
+            .about("Send one pass of a volume to the target of its move. Only the move's source may."),
         get("/v1/images/{name}/manifest", CLUSTER, images::manifest)
             .for_peers()
             .returns::<AnyMedia>()

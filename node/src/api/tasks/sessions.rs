@@ -25,7 +25,7 @@ use super::progress::has_ended;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Segment;
-use crate::api::http::forward::{Duplex, error_response};
+use crate::api::http::forward::{Duplex, Peers, error_response};
 use crate::api::http::principal::Identity;
 use crate::executor::Usage;
 
@@ -135,6 +135,11 @@ pub fn bridge(
         }
         drop(permit);
     });
+    switching_protocols()
+}
+
+/// The response that accepts the upgrade to a session.
+pub fn switching_protocols() -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
@@ -143,8 +148,8 @@ pub fn bridge(
 }
 
 /// Opens a session on another machine. `unreachable` builds the error for a failed connection.
-pub async fn session_at(
-    api: &Shared,
+pub async fn session_with(
+    peers: &dyn Peers,
     peer: PeerId,
     path: String,
     unreachable: impl Fn(String) -> Problem,
@@ -154,7 +159,7 @@ pub async fn session_at(
         .header(header::UPGRADE, UPGRADE)
         .body(Body::empty())
         .map_err(|error| Problem::invalid(error.to_string()))?;
-    let response = api.peers.call(peer, request).await.map_err(|error| unreachable(error.to_string()))?;
+    let response = peers.call(peer, request).await.map_err(|error| unreachable(error.to_string()))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(error_response(response).await);
     }
@@ -231,5 +236,5 @@ async fn open_remote(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dy
         return Err(unreachable(String::new()));
     }
     let path = format!("/v1/tasks/{}/{}", claim.claim.hex(), kind.path_segment());
-    session_at(api, claim.owner, path, |why| unreachable(format!(": {why}"))).await
+    session_with(&*api.peers, claim.owner, path, |why| unreachable(format!(": {why}"))).await
 }

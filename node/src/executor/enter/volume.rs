@@ -38,8 +38,12 @@ pub fn serve(volume: &Path, user: &str, connection: &mut Connection) -> Result<i
 /// unchanged.
 fn restore(volume: &Path, user: &str, connection: &mut Connection) -> Result<(), Failed> {
     let wrong = broken("cannot access the volume");
-    let busy =
-        || failed(ErrorCode::Conflict, "a restore of this volume is already in progress; wait until it has finished");
+    let busy = || {
+        failed(
+            ErrorCode::Conflict,
+            "a move or a restore of this volume is already in progress; wait until it has finished",
+        )
+    };
     let _lock = lock_restore(volume).map_err(&wrong)?.ok_or_else(busy)?;
     let in_use = || {
         let user = if user.is_empty() { "a task" } else { user };

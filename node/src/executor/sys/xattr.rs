@@ -17,15 +17,25 @@ pub fn is_copied(name: &str) -> bool {
     name.starts_with("user.") || name == CAPABILITY
 }
 
+/// Returns whether an attribute moves with a volume. Access control lists and the marks of overlay file systems do too.
+pub fn is_moved(name: &str) -> bool {
+    is_copied(name) || name.starts_with("system.posix_acl_") || name.starts_with("trusted.")
+}
+
 /// Reads the attributes of an open file or directory. Returns none if the file system does not support them.
 pub fn read(file: &impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> {
+    read_if(file, is_copied)
+}
+
+/// Like [`read`], for the attributes that `is_wanted` selects.
+pub fn read_if(file: &impl AsFd, is_wanted: fn(&str) -> bool) -> io::Result<Vec<(String, Vec<u8>)>> {
     let fd = file.as_fd().as_raw_fd();
     // SAFETY: the length matches the buffer. With length 0, the kernel only returns the required size.
     let names = whole(|buffer| unsafe { libc::flistxattr(fd, buffer.as_mut_ptr().cast(), buffer.len()) })?;
     let mut read = Vec::new();
     let mut bytes = 0;
     for name in
-        names.split(|byte| *byte == 0).filter_map(|name| std::str::from_utf8(name).ok()).filter(|name| is_copied(name))
+        names.split(|byte| *byte == 0).filter_map(|name| std::str::from_utf8(name).ok()).filter(|name| is_wanted(name))
     {
         let as_c = CString::new(name)?;
         // SAFETY: the name is a C string, and the buffer as above.
@@ -50,6 +60,22 @@ pub fn write(file: &impl AsFd, attributes: &[(String, Vec<u8>)]) -> io::Result<(
                 return Err(io::Error::new(io::Error::from(errno).kind(), format!("{name}: {}", errno.desc())));
             }
         }
+    }
+    Ok(())
+}
+
+/// Replaces the attributes that move with a volume. Unlike [`write()`], it fails if the file system cannot store one.
+pub fn replace<'a>(file: &impl AsFd, attributes: impl Iterator<Item = (&'a str, &'a [u8])>) -> io::Result<()> {
+    let fd = file.as_fd().as_raw_fd();
+    for (name, _) in read_if(file, is_moved)? {
+        let name = CString::new(name)?;
+        // SAFETY: the name is a C string.
+        Errno::result(unsafe { libc::fremovexattr(fd, name.as_ptr()) })?;
+    }
+    for (name, value) in attributes.filter(|(name, _)| is_moved(name)) {
+        set(fd, &CString::new(name)?, value).map_err(|errno| {
+            io::Error::new(io::Error::from(errno).kind(), format!("{}: {}", name.escape_debug(), errno.desc()))
+        })?;
     }
     Ok(())
 }

@@ -4,8 +4,9 @@
 //! |---|---|
 //! | `data` | The content that tasks see |
 //! | `name` | The volume's name, for administrators |
-//! | `lock`, `starting`, `restore.lock` | Locks for using, preparing and restoring the volume |
+//! | `lock`, `starting`, `restore.lock` | Locks for using, preparing and restoring or moving the volume |
 //! | `filling`, `restoring` | New content that replaces `data` once it is complete |
+//! | `arriving` | The incomplete copy of a volume that is moving to this machine. It becomes `data` |
 //! | `leaving` | Marks a deletion in progress |
 //!
 //! Cleanup deletes a volume's data only if it has the `leaving` mark and the ledger no longer has the volume.
@@ -15,6 +16,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
@@ -37,6 +39,11 @@ const LEAVING: &str = "leaving";
 pub const DATA: &str = "data";
 /// Holds the new content during a restore, and the old content after the swap.
 pub const RESTORING: &str = "restoring";
+/// Holds the copy of a volume until its move has verified it.
+pub const ARRIVING: &str = "arriving";
+/// How often and how long a deletion waits for a move's last pass to end. A broken link ends that within a minute.
+const DISCARD_TRIES: u32 = 600;
+const DISCARD_PAUSE: Duration = Duration::from_millis(100);
 
 /// The directory `DATA/volumes`.
 #[derive(Clone, Debug)]
@@ -143,11 +150,31 @@ impl VolumeStore {
     pub fn make(&self, id: VolumeId, name: &str) -> io::Result<PathBuf> {
         let data = self.data(id);
         if !data.is_dir() {
-            fs::DirBuilder::new().recursive(true).mode(0o711).create(self.dir(id))?;
-            fs::write(self.dir(id).join("name"), format!("{name}\n"))?;
+            self.make_empty(id, name)?;
             fs::DirBuilder::new().recursive(true).mode(0o755).create(&data)?;
         }
         Ok(data)
+    }
+
+    /// Creates the volume's directory without `data`, and returns it.
+    pub fn make_empty(&self, id: VolumeId, name: &str) -> io::Result<PathBuf> {
+        let dir = self.dir(id);
+        fs::DirBuilder::new().recursive(true).mode(0o711).create(&dir)?;
+        fs::write(dir.join("name"), format!("{name}\n")).map(|()| dir)
+    }
+
+    /// Deletes a volume or a copy once no pass of a move uses it. `keep_complete` spares a copy that was verified.
+    pub fn discard(&self, id: VolumeId, keep_complete: bool) -> io::Result<()> {
+        for _ in 0..DISCARD_TRIES {
+            match lock_restore(&self.dir(id)) {
+                Ok(Some(_lock)) if keep_complete && self.data(id).is_dir() => return Ok(()),
+                Ok(Some(_lock)) => return self.remove(id),
+                Ok(None) => std::thread::sleep(DISCARD_PAUSE),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                Err(error) => return Err(error),
+            }
+        }
+        Err(io::Error::other("the volume is still locked"))
     }
 
     /// Deletes the volume and its content.
@@ -162,7 +189,7 @@ impl VolumeStore {
 
     /// Returns the volume's disk usage in bytes and its number of files.
     pub fn measure(&self, id: VolumeId) -> io::Result<(u64, u64)> {
-        let (mut bytes, mut files) = (0, 0);
+        let (mut bytes, mut files, mut linked) = (0, 0, BTreeSet::new());
         let mut dirs = vec![self.data(id)];
         while let Some(dir) = dirs.pop() {
             let entries = match fs::read_dir(&dir) {
@@ -173,7 +200,9 @@ impl VolumeStore {
             };
             for entry in entries.flatten() {
                 let Ok(found) = entry.metadata() else { continue };
-                bytes += found.blocks() * 512;
+                if found.is_dir() || found.nlink() == 1 || linked.insert(found.ino()) {
+                    bytes += found.blocks() * 512;
+                }
                 match found.is_dir() {
                     true => dirs.push(entry.path()),
                     false => files += 1,

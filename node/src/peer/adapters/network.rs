@@ -7,10 +7,11 @@ use axum::Router;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rialto_protocol::Event;
-use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::base::ids::{MoveId, PeerId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::ledger::record::Frame;
+use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::wire::Message;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +21,7 @@ use crate::driver::ports::Network;
 use crate::handle::Handle;
 use crate::mesh::{Mesh, MeshEvent, Packet};
 use crate::peer::services::locks::Locks;
+use crate::peer::services::volume_moves::Transfers;
 
 /// Opens streams to other peers' APIs.
 pub struct Opener(pub Mesh);
@@ -36,13 +38,14 @@ impl api::Open for Opener {
 /// The driver's network port.
 pub struct Net {
     mesh: Mesh,
+    transfers: Transfers,
     /// The last frame and its encoding. A frame goes to several links in a row and is encoded only once.
     last: Mutex<Option<(Arc<Frame>, Packet)>>,
 }
 
 impl Net {
-    pub fn new(mesh: Mesh) -> Self {
-        Self { mesh, last: Mutex::default() }
+    pub fn new(mesh: Mesh, transfers: Transfers) -> Self {
+        Self { mesh, transfers, last: Mutex::default() }
     }
 
     fn packet(&self, frame: Arc<Frame>) -> Packet {
@@ -79,6 +82,10 @@ impl Network for Net {
 
     fn lock_traffic(&self, allowed: bool) {
         self.mesh.allow_locks(allowed);
+    }
+
+    fn transfer(&self, id: MoveId, transfer: Transfer) {
+        self.transfers.start(id, transfer);
     }
 }
 

@@ -132,11 +132,16 @@ const EXPECTED: &str = "
     GET    /v1/usage/history                  user
     POST   /v1/usage/measure                  cluster  peer
     GET    /v1/version                        user
+    GET    /v1/volume-moves                   viewer
+    GET    /v1/volume-moves/{id}              viewer   peer
+    DELETE /v1/volume-moves/{id}              deployer peer
+    GET    /v1/volume-moves/{id}/data         cluster  peer
     GET    /v1/volumes                        viewer
     POST   /v1/volumes                        deployer peer
     GET    /v1/volumes/{name}                 viewer   peer
     DELETE /v1/volumes/{name}                 deployer peer
     GET    /v1/volumes/{name}/copy            deployer peer
+    POST   /v1/volumes/{name}/move            deployer peer
     POST   /v1/volumes/{name}/release         deployer
     GET    /v1/whoami                         user
 ";
