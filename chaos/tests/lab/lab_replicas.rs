@@ -111,3 +111,17 @@ fn replicas_keep_their_volumes_names_and_addresses() {
     assert_ne!(exec(&lab, 2, "echo $RIALTO_ADDRESS"), own);
     expect("the same address", &stable, || addresses(&lab, "db-2").concat());
 }
+
+#[test]
+fn restarting_one_replica_does_not_wait_for_the_others() {
+    let Some((_permit, lab)) = three() else { return };
+    lab.import_web(0).unwrap();
+    let file = app_file(&lab, "ring", RING);
+    lab.machine(0).done(&["deploy", "--detach", "-f", &file.to_string_lossy()]).unwrap();
+    expect("the first replica to join", "", || exec(&lab, 1, "echo >/data/joined"));
+    expect("the second replica", "db-2", || exec(&lab, 2, "hostname"));
+
+    // The second replica never becomes healthy, and the third never starts.
+    lab.machine(0).done(&["restart", "--timeout", "15s", "ring.db.1"]).unwrap();
+    assert_eq!(exec(&lab, 1, "cat /data/who"), "ring_db.1\nring_db.1");
+}

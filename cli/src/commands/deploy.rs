@@ -19,7 +19,7 @@ mod tree;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rialto_client::{Client, Wait, new_change};
+use rialto_client::{Client, Error, Wait, new_change};
 use rialto_protocol::api::plan::Plan;
 use rialto_protocol::api::{ErrorCode, PullRow, TaskRow};
 use rialto_protocol::model::AppSpec;
@@ -116,7 +116,7 @@ pub async fn track_readiness(client: &Client, app: &str, spec: &AppSpec) -> Resu
     Ok(readiness)
 }
 
-/// Waits until the services in `spec` are ready. Fails early on a crash loop or a failed rollout.
+/// Waits until the named app, service or task is ready. Fails early on a crash loop or a failed rollout.
 pub async fn wait_until_ready(
     client: &Client,
     name: Name<'_>,
@@ -128,9 +128,12 @@ pub async fn wait_until_ready(
     let begun = Instant::now();
     let Name { whole, app, .. } = name;
     let mut progress = Progress::new(app, spec);
+    if name.slot.is_some() {
+        progress.ignore_replica_counts();
+    }
     loop {
         let left = deadline.left();
-        let answer = retry(async || client.wait(whole, Wait::Running, left.min(POLL_INTERVAL)).await).await;
+        let answer = retry(async || wait_running(client, name, left.min(POLL_INTERVAL)).await).await;
         let rollout_state = match tracker {
             Some(tracker) => retry(async || tracker.rollout_state(client).await).await?,
             None => RolloutState::Done,
@@ -139,9 +142,9 @@ pub async fn wait_until_ready(
             return Err(failure);
         }
         match answer {
-            Ok(answer) => {
-                progress.see(&answer.data.tasks, &[], &[]);
-                if let Some(rest) = readiness.left(&answer.data.tasks, Instant::now().into_std()) {
+            Ok(tasks) => {
+                progress.see(&tasks, &[], &[]);
+                if let Some(rest) = readiness.left(&tasks, Instant::now().into_std()) {
                     sleep(rest.min(left)).await;
                     if left > POLL_INTERVAL {
                         continue;
@@ -190,6 +193,14 @@ pub async fn wait_until_ready(
             }
             Err(error) => return Err(error.into()),
         }
+    }
+}
+
+/// Returns the named tasks once they run. The error has the code `timed_out` if that takes longer than `at_most`.
+async fn wait_running(client: &Client, name: Name<'_>, at_most: Duration) -> Result<Vec<TaskRow>, Error> {
+    match name.slot {
+        Some(_) => Ok(vec![client.task(name.whole, Some((Wait::Running, at_most))).await?.data]),
+        None => Ok(client.wait(name.whole, Wait::Running, at_most).await?.data.tasks),
     }
 }
 

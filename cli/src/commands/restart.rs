@@ -54,12 +54,14 @@ async fn one(
     spec: &AppSpec,
     deadline: &Deadline,
 ) -> Result<(), Failure> {
-    let service = task.without_slot();
-    let before = track_readiness(client, service.app, spec).await?;
+    // The other replicas may be down for their own reasons. A job's task may never run again, so its service is awaited.
+    let is_job = spec.services.values().any(|service| service.is_batch() || service.schedule.is_some());
+    let awaited = if is_job { task.without_slot() } else { task };
+    let before = track_readiness(client, task.app, spec).await?;
     let ended = client.restart(&restart.name).await?.data;
     report(format!("restarting {}", ended.task));
     if !restart.detach {
-        wait_until_ready(client, service, spec, before, None, deadline).await?;
+        wait_until_ready(client, awaited, spec, before, None, deadline).await?;
     }
     out.data(&ended, String::new)
 }

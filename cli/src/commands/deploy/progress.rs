@@ -27,7 +27,7 @@ pub struct Progress {
 /// The desired state of a service.
 struct DesiredService {
     image: String,
-    /// `None` for a global service, which has one task per eligible machine.
+    /// `None` if the rows decide the count, as for a global service, which has one task per eligible machine.
     replicas: Option<u32>,
 }
 
@@ -52,6 +52,13 @@ impl Progress {
         let services = lasting.map(|(name, service)| (name.clone(), wanted(service))).collect();
         let live_view = io::stderr().is_terminal().then(LiveView::default);
         Self { app: app.into(), services, shown: String::new(), printed: BTreeSet::new(), live_view }
+    }
+
+    /// Counts only the tasks that it is given, for a command that waits for one replica.
+    pub fn ignore_replica_counts(&mut self) {
+        for service in self.services.values_mut() {
+            service.replicas = None;
+        }
     }
 
     /// Returns whether the live tree is shown. Only the tree displays image pulls.
