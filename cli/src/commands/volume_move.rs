@@ -1,7 +1,7 @@
 //! `rialto volume move` and `rialto machine drain --move-volumes`: start moves and follow them to their end.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use rialto_client::Client;
@@ -15,6 +15,8 @@ use crate::{human, table};
 
 /// The interval between requests for the state of a move.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long those requests may fail. The peer may be restarting, or may not have heard of the move yet.
+const RETRY_TIME: Duration = Duration::from_secs(15);
 /// The API's states of a volume that its tasks use, on a machine that is up or down.
 const ACTIVE: [&str; 2] = ["here", "down"];
 
@@ -131,6 +133,9 @@ async fn follow(client: &Client, row: VolumeMoveRow) -> Result<VolumeMoveRow, Fa
     let row = ended?;
     let (route, reason) = (route(&row), row.reason.as_deref().unwrap_or_default());
     match row.state {
+        MoveState::Done if !reason.is_empty() => {
+            Err(Failure::new(Exit::Failed, format!("moved {route}, but {reason}")).hint("`rialto explain` shows why"))
+        }
         MoveState::Done => {
             report(format!("moved {route}"));
             Ok(row)
@@ -143,9 +148,14 @@ async fn follow(client: &Client, row: VolumeMoveRow) -> Result<VolumeMoveRow, Fa
 }
 
 async fn poll(client: &Client, mut row: VolumeMoveRow, bar: &ProgressBar) -> Result<VolumeMoveRow, Failure> {
+    let mut answered = Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let next = client.volume_move(&row.id).await?.data;
+        let next = match client.volume_move(&row.id).await {
+            Err(_) if answered.elapsed() < RETRY_TIME => continue,
+            response => response?.data,
+        };
+        answered = Instant::now();
         if matches!(next.state, MoveState::Done | MoveState::Failed | MoveState::Stalled) {
             return Ok(next);
         }

@@ -43,7 +43,7 @@ pub struct VolumeMoveRow {
     pub from: String,
     pub to: String,
     pub state: MoveState,
-    /// What the move waits for, or why it has stalled or failed.
+    /// What the move waits for, or why it has stalled or failed. If it is done, a task that does not run yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The time in RFC 3339.

@@ -91,9 +91,12 @@ impl Mounts {
         self.names(&task.app).chain(self.replica_names(task, Some(machine))).collect()
     }
 
-    /// The sizes of a task's volumes on `machine`, by their stored names.
+    /// The sizes of a task's volumes on `machine`, by their stored names. It is 0 for the app's own volumes that have none.
+    /// A shared volume without a size is left out, because another app may give it one.
     pub(crate) fn task_sizes(&self, task: &TaskId, machine: &str) -> impl Iterator<Item = (String, u64)> {
-        self.sized().map(move |(name, size)| (name.filled(task, machine).stored(&task.app), size))
+        let names = self.volumes.iter().filter_map(|volume| volume.name.as_ref());
+        let own = names.filter(|name| matches!(name, Named::Own(_))).map(|name| (name, 0));
+        own.chain(self.sized()).map(move |(name, size)| (name.filled(task, machine).stored(&task.app), size))
     }
 
     /// Replaces the templates among the names of the volumes with a task's own names.

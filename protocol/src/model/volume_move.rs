@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::namespace::{stored_fault, unqualify};
-use super::volume::{STAMP_MS_MAX, whole_name_fault};
+use super::volume::{SIZE_BYTES_MAX, STAMP_MS_MAX, whole_name_fault};
 use crate::base::ids::{MoveId, PeerId, TaskId, VolumeId};
 
 /// The maximum number of volumes in one move.
@@ -52,6 +52,11 @@ impl MovePhase {
     /// Whether it is known which machine keeps the volumes.
     pub(crate) fn is_settled(self) -> bool {
         self > Self::HandedOver
+    }
+
+    /// Whether the volumes belong to the target.
+    pub(crate) fn is_handed_over(self) -> bool {
+        (Self::HandedOver..=Self::Done).contains(&self)
     }
 
     /// Whether the target holds the volumes.
@@ -115,6 +120,7 @@ impl VolumeMove {
             stored_fault(&volume.name, whole_name_fault).is_none()
                 && unqualify(&volume.name).0 == namespace
                 && volume.made_at <= STAMP_MS_MAX
+                && volume.size <= SIZE_BYTES_MAX
         };
         (1..=MOVED_VOLUMES_MAX).contains(&self.volumes.len())
             && self.volumes.iter().all(is_valid)

@@ -7,7 +7,7 @@ use crate::base::time::rfc3339;
 use crate::ledger::index::volume_moves::MoveKey;
 use crate::membership::State;
 use crate::model::namespace::unqualify;
-use crate::model::volume_move::{ArrivalState, MovePhase, VolumeMove};
+use crate::model::volume_move::{ArrivalState, MovePhase, VolumeMove, copy_id};
 use crate::model::{ClaimState, Mode, ServiceSpec};
 use crate::steward::array;
 
@@ -79,10 +79,15 @@ impl View<'_> {
             MovePhase::Failed => MoveState::Failed,
             phase if phase.has_moved() || is_adopted => {
                 let is_recent = self.now.wall.saturating_sub(record.changed_at) < STARTING_MS;
-                let pending = record.tasks.iter().find(|task| self.is_pending_on(task, &record.to));
+                // The volumes may have moved on since.
+                let is_there = self.brain.holder(record.name()).is_none_or(|(holder, held)| {
+                    record.has(&held.id)
+                        || holder == record.to && held.id == copy_id(&key.0, &key.1, &record.volumes[0].id)
+                });
+                let pending = record.tasks.iter().find(|task| is_there && self.is_pending_on(task, &record.to));
                 return match pending {
                     Some(task) if is_recent => (MoveState::Starting, Some(format!("waiting for {task} to run"))),
-                    _ => (MoveState::Done, None),
+                    late => (MoveState::Done, late.map(|task| format!("{task} does not run"))),
                 };
             }
             _ if self.is_away(&key.0) => {

@@ -26,6 +26,10 @@ pub fn serve(volume: &Path, user: &str, connection: &mut Connection) -> Result<i
         Ok(Frame::Open(Open::Read { path })) if path == "/" => {
             let data = File::open(volume.join(DATA)).map_err(broken("cannot access the volume"))?;
             copy::read_whole(&data, connection)?;
+            // A deletion renames the directory first, and the backup skips files that vanish.
+            if !volume.join(DATA).exists() {
+                return Err(failed(ErrorCode::Conflict, "the volume was moved or removed during the backup"));
+            }
         }
         Ok(Frame::Open(Open::Write { path, .. })) if path == "/" => restore(volume, user, connection)?,
         Ok(_) => return Err(invalid("a volume can only be read or written as a whole; use the path /".into())),

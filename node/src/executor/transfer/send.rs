@@ -19,11 +19,11 @@ use super::format::{BLOCK_BYTES_MAX, Batch, DEPTH_MAX, Hash, Step};
 use super::send_file::SentFile;
 
 /// The smallest block, in bytes.
-const BLOCK_BYTES_MIN: u64 = 64 << 10;
+const BLOCK_BYTES_MIN: u64 = 32 << 10;
 /// A larger volume gets larger blocks, so that it has no more than this many.
 const BLOCKS: u64 = 1 << 20;
 /// The maximum number of files that are remembered. Every pass sends the others whole.
-const FILES_MAX: usize = 2_000_000;
+const FILES_MAX: usize = 1_000_000;
 /// A batch is sent once its steps or its data have this many bytes.
 const BATCH_BYTES: usize = 512 << 10;
 /// It is also sent after this many steps, so that the receiver checks blocks while the sender reads the next ones.
@@ -108,8 +108,8 @@ struct Walk<'a> {
     after: &'a mut HashMap<Hash, SentFile>,
     /// The names of the directories from the root to the current one.
     parents: Vec<ByteBuf>,
-    /// By device and inode, the first path of each entry that has several.
-    linked: HashMap<(u64, u64), Vec<ByteBuf>>,
+    /// By device and inode, the first path of each entry that has several, and the number of those still to come.
+    linked: HashMap<(u64, u64), (Vec<ByteBuf>, u64)>,
 }
 
 /// Sends the tree at `root`. Returns the bytes that it has added to `read`.
@@ -168,9 +168,14 @@ impl Walk<'_> {
         }
         let path: Vec<ByteBuf> = self.parents.iter().chain([&name]).cloned().collect();
         if found.nlink() > 1 {
-            let first = self.linked.entry((found.dev(), found.ino())).or_insert_with(|| path.clone());
-            if *first != path {
-                return self.output.push(&Step::Link { name, to: first.clone() }).map(|()| None);
+            let inode = (found.dev(), found.ino());
+            let known = self.linked.remove(&inode);
+            let (first, left) = known.clone().unwrap_or_else(|| (path.clone(), found.nlink()));
+            if left > 1 {
+                self.linked.insert(inode, (first, left - 1));
+            }
+            if let Some((to, _)) = known {
+                return self.output.push(&Step::Link { name, to }).map(|()| None);
             }
         }
         if found.is_file() {

@@ -126,7 +126,7 @@ async fn the_last_pass_sends_only_the_changed_blocks() {
     let table = fixture.write("table", noise(4 << 20));
     assert!(fixture.pass(false).await.unwrap() > 4 << 20);
     table.write_all_at(b"changed", 1 << 20).unwrap();
-    assert!((64 << 10..80 << 10).contains(&fixture.finish().await));
+    assert!((32 << 10..50 << 10).contains(&fixture.finish().await));
 }
 
 #[tokio::test]

@@ -64,7 +64,12 @@ impl Transfers {
                 outgoing.pass =
                     Some(self.run(id, async move { worker.pass(id, to, volumes, is_last, &sources).await }));
             }
-            Transfer::Cancel => outgoing.remove(&id).and_then(|one| one.pass).iter().for_each(AbortHandle::abort),
+            Transfer::Cancel => {
+                let Some(Outgoing { sources, pass }) = outgoing.remove(&id) else { return };
+                pass.iter().for_each(AbortHandle::abort);
+                // Freeing the state of a large volume takes too long for the brain's thread.
+                self.runtime.spawn_blocking(move || drop(sources));
+            }
             Transfer::Check { copies } => {
                 let check = move || match VolumeStore::open(&data)? {
                     store if copies.iter().all(|copy| store.data(*copy).is_dir()) => Ok(()),

@@ -36,7 +36,7 @@ impl Brain {
         }
         let tasks: Vec<TaskId> = award.slots.iter().map(|slot| task(&slot.slot)).collect();
         let sizes: BTreeMap<String, u64> = tasks.iter().flat_map(|task| mounts.task_sizes(task, &machine)).collect();
-        if self.new_volume_bytes(&sizes) > self.agent.bidder.free_disk() {
+        if self.new_volume_bytes(&sizes) > self.unreserved_disk() {
             return Err(NackReason::NoRoom);
         }
         let all = names.into_iter().map(|names| self.own_volumes(names).ok_or(NackReason::Elsewhere));

@@ -34,6 +34,11 @@ impl Brain {
         records.map(|record| &**record).filter(|record| !record.phase.is_settled())
     }
 
+    /// The disk space that the volumes of those moves reserve, in bytes.
+    pub(in crate::brain) fn expected_bytes(&self, peer: &PeerId) -> u64 {
+        self.expected_on(peer).fold(0, |sum, record| sum.saturating_add(record.size()))
+    }
+
     /// Why a machine cannot take the volumes and the tasks of a move. `None` if it can.
     pub(super) fn unfit_as_target(&self, record: &VolumeMove, peer: &PeerId) -> Option<String> {
         let index = self.state.index();
@@ -48,8 +53,7 @@ impl Brain {
         if let Some(reason) = closed {
             return Some(reason.to_string());
         }
-        let expected = self.expected_on(peer).fold(0, |sum: u64, other| sum.saturating_add(other.size()));
-        let free = machine.capacity.free(index.used(peer), DISK_BYTES).saturating_sub(expected);
+        let free = machine.capacity.free(index.used(peer), DISK_BYTES).saturating_sub(self.expected_bytes(peer));
         if record.size() > free {
             let (size, free) = (format::amount(DISK_BYTES, record.size()), format::amount(DISK_BYTES, free));
             return Some(format!("the move reserves {size} of disk, and {free} is unreserved"));

@@ -30,6 +30,8 @@ const DELETE_AGAIN_MS: u64 = 60_000;
 pub(super) struct Moves {
     /// The reversible moves that this run of the peer has started.
     outgoing: BTreeMap<MoveId, source::Outgoing>,
+    /// For each move that was handed over, the monotonic time from which the old data may be deleted, in ms.
+    deletable_ms: BTreeMap<MoveId, u64>,
     incoming: BTreeMap<MoveId, target::Incoming>,
     /// The checks and deletions that the driver was asked for.
     jobs: BTreeMap<MoveId, Job>,
@@ -109,7 +111,7 @@ impl Brain {
             // The source has deleted its volume, and the record of the copy is still on its way here.
             None => {
                 record.phase.has_moved()
-                    && !index.departed.contains_key(&record.to)
+                    && [source, &record.to].iter().all(|peer| !index.departed.contains_key(*peer))
                     && self.state.complete(&record.to) < record.adopted_seq
             }
         });

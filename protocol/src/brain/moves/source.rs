@@ -31,6 +31,10 @@ const ANSWER_MS: u64 = 30_000;
 const WAIT_MS: u64 = 3_600_000;
 /// How long the other tasks may take to get their permits after the first has stopped, in ms.
 const PERMITS_MS: u64 = 60_000;
+/// How long the last pass may be without progress, in ms. The tasks are down meanwhile.
+const STUCK_MS: u64 = 300_000;
+/// How long a peer that has just started needs to notice that a machine is down, in ms.
+const DETECTION_MS: u64 = 15_000;
 /// A pass that takes longer than this leaves many changes behind, so another precedes the stop, in ms.
 const LONG_PASS_MS: u64 = 20_000;
 /// The maximum number of such passes.
@@ -51,6 +55,8 @@ pub(super) struct Outgoing {
     took_ms: u64,
     /// The bytes that the current or latest pass has read, and their total.
     progress: (u64, u64),
+    /// The latest change of that progress.
+    progressed_ms: u64,
 }
 
 fn denied<T>(message: String) -> Result<T, RequestError> {
@@ -184,6 +190,7 @@ impl Brain {
 
     fn fail_move(&mut self, id: MoveId, record: VolumeMove, reason: &str) {
         self.moves.outgoing.remove(&id);
+        self.moves.deletable_ms.remove(&id);
         self.set_phase(id, &record, MovePhase::Failed, Some(reason));
         self.cx.hold(Effect::Transfer { id, transfer: Transfer::Cancel });
         let (name, target) = (unqualify(record.name()).1, self.state.machine_name(&record.to));
@@ -200,6 +207,8 @@ impl Brain {
                 self.moves.review_by(self.cx.now().ms + REVIEW_MS);
             }
             let result = match record.phase {
+                // The original of a clone may have taken the move further.
+                _ if self.changed_hardware().is_some() => continue,
                 MovePhase::Done | MovePhase::Failed => {
                     finished.push((record.changed_at, id));
                     continue;
@@ -254,7 +263,9 @@ impl Brain {
 
     fn advance_move(&mut self, id: MoveId, record: &VolumeMove) -> Result<(), String> {
         let (now, target) = (self.cx.now().ms, self.state.machine_name(&record.to));
-        let Some(&Outgoing { since_ms, pass_ms, passes, passed_ms, took_ms, .. }) = self.moves.outgoing.get(&id) else {
+        let Some(&Outgoing { since_ms, pass_ms, passes, passed_ms, took_ms, progressed_ms, .. }) =
+            self.moves.outgoing.get(&id)
+        else {
             return Ok(());
         };
         let answer = self.state.index().volumes.moves.answer(&(self.cx.me(), id)).map(|arrival| &arrival.state);
@@ -266,6 +277,8 @@ impl Brain {
             MovePhase::Copying if passes == 0 || took_ms > LONG_PASS_MS && passes < PASSES_MAX => {
                 self.start_pass(id, record, false);
             }
+            // The tasks must not be down while a pass that is not the last one runs.
+            MovePhase::Waiting if pass_ms.is_some() => {}
             MovePhase::Copying | MovePhase::Waiting => {
                 let preparing =
                     (answer != Some(&ArrivalState::Ready)).then(|| format!("{target} to prepare the tasks"));
@@ -274,7 +287,7 @@ impl Brain {
                     return Err(format!("it waited {} minutes for {awaited}", WAIT_MS / 60_000));
                 }
                 self.set_phase(id, record, MovePhase::Waiting, Some(&format!("waiting for {awaited}")));
-                if pass_ms.is_none() && now >= passed_ms + REFRESH_MS.max(took_ms) {
+                if now >= passed_ms + REFRESH_MS.max(took_ms) {
                     self.start_pass(id, record, false);
                 }
             }
@@ -289,6 +302,9 @@ impl Brain {
                 }
                 _ => {}
             },
+            MovePhase::Verifying if now > since_ms.max(progressed_ms) + STUCK_MS => {
+                return Err(format!("the last pass made no progress for {} minutes", STUCK_MS / 60_000));
+            }
             _ => {}
         }
         Ok(())
@@ -364,7 +380,12 @@ impl Brain {
         let (now, record) = (self.cx.now().ms, self.own_move(id));
         let (Some(outgoing), Some(record)) = (self.moves.outgoing.get_mut(&id), record) else { return };
         let result = match report {
-            TransferReport::Progress { done, total } => return outgoing.progress = (done, total),
+            TransferReport::Progress { done, total } => {
+                if std::mem::replace(&mut outgoing.progress, (done, total)) != (done, total) {
+                    outgoing.progressed_ms = now;
+                }
+                return;
+            }
             TransferReport::Ended(result) => result,
         };
         let Some(pass_ms) = outgoing.pass_ms.take() else { return };
@@ -376,6 +397,7 @@ impl Brain {
         }
         if record.phase == MovePhase::Verifying {
             self.moves.outgoing.remove(&id);
+            self.moves.deletable_ms.insert(id, now);
             self.set_phase(id, &record, MovePhase::HandedOver, None);
             self.cx.hold(Effect::Transfer { id, transfer: Transfer::Cancel });
         }
@@ -384,6 +406,9 @@ impl Brain {
     /// Gives up this machine's volumes once the target holds their copies. Takes them back only if the target can never
     /// use the copies.
     fn await_adoption(&mut self, id: MoveId, record: &VolumeMove) -> Result<(), String> {
+        let now = self.cx.now().ms;
+        let is_alive = now >= *self.moves.deletable_ms.entry(id).or_insert(now + DETECTION_MS)
+            && self.cluster.members().state(&record.to) == State::Alive;
         let (index, target) = (self.state.index(), self.state.machine_name(&record.to));
         if index.departed.contains_key(&record.to) {
             return Err(format!("{target} was removed, so the data from before the move is in use again"));
@@ -392,12 +417,13 @@ impl Brain {
         let adopted_seq = match index.volumes.moves.answer(&(self.cx.me(), id)).map(|arrival| &arrival.state) {
             Some(ArrivalState::Lost(reason)) => return Err(format!("{target} lost its copy: {reason}")),
             // If the target has died, the data here may be the only copy that is left.
-            Some(ArrivalState::Adopted) if self.cluster.members().state(&record.to) <= State::Suspect => {
+            Some(ArrivalState::Adopted) if is_alive => {
                 self.state.ledger().get(&record.to, &key).map_or(0, |stored| stored.record.seq)
             }
             _ => return Ok(()),
         };
         self.set_phase(id, &VolumeMove { adopted_seq, ..record.clone() }, MovePhase::Deleting, None);
+        self.moves.deletable_ms.remove(&id);
         record.volumes.iter().for_each(|volume| self.erase_volume(&volume.id));
         let name = unqualify(record.name()).1;
         self.note_in(record.namespace(), "volume", name, format!("volume {name} moved to {target}"));

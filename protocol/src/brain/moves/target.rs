@@ -46,7 +46,7 @@ impl Brain {
         let (me, index) = (self.cx.me(), self.state.index());
         let is_new = |(source, id): &(PeerId, MoveId), record: &VolumeMove| {
             record.to == me
-                && record.phase == MovePhase::Copying
+                && matches!(record.phase, MovePhase::Copying | MovePhase::HandedOver)
                 && !index.departed.contains_key(source)
                 && index.volumes.moves.arrivals(&me).all(|(known, _)| known != *id)
                 && index.volumes.moves.get(&(me, *id)).is_none()
@@ -70,7 +70,13 @@ impl Brain {
             return;
         }
         let copies: Vec<VolumeId> = record.volumes.iter().map(|volume| copy_id(&from, &id, &volume.id)).collect();
-        let refusal = if volumes.of(&me).any(|volume| copies.contains(&volume.id)) {
+        let is_adopted = volumes.of(&me).any(|volume| copies.contains(&volume.id));
+        if record.phase == MovePhase::HandedOver {
+            // A repair of the ledger has lost the earlier answer. The copies on the disk decide.
+            let state = if is_adopted { ArrivalState::Adopted } else { ArrivalState::Ready };
+            return self.write_arrival(id, &Arrival { from, copies, state: state.clone() }, state);
+        }
+        let refusal = if is_adopted {
             Some("it has completed this move before".into())
         } else if open >= ARRIVALS_MAX {
             Some(format!("it already takes part in {ARRIVALS_MAX} moves"))
@@ -98,8 +104,10 @@ impl Brain {
         match (&arrival.state, record) {
             (ArrivalState::Adopted, _) if !is_open => self.drop_arrival(id),
             (ArrivalState::Adopted | ArrivalState::Lost(_), _) if is_open => {}
-            (ArrivalState::Lost(_), _) => self.discard_copies(id, arrival, false),
-            (_, Some(record)) if record.phase == MovePhase::HandedOver => self.adopt(id, arrival, &record),
+            // The source is ahead of the hand-over only if a repair of the ledger has lost this machine's confirmation.
+            (state, Some(record)) if record.phase.is_handed_over() && !matches!(state, ArrivalState::Lost(_)) => {
+                self.adopt(id, arrival, &record);
+            }
             (ArrivalState::Refused(_), _) if is_open => {}
             (_, Some(record)) if is_open => self.prepare_arrival(id, arrival, &record),
             (_, record) => {
@@ -107,15 +115,11 @@ impl Brain {
                     record.tasks.iter().for_each(|task| self.end_preparation(task));
                 }
                 // Unless the source is known to have kept its volumes, a verified copy may be the only one left.
-                let has_failed = record.is_some_and(|record| record.phase == MovePhase::Failed);
-                self.discard_copies(id, arrival, !has_failed);
+                let keep_complete = record.is_none_or(|record| record.phase != MovePhase::Failed);
+                if self.run_deletion(id, Transfer::Delete { volumes: arrival.copies.clone(), keep_complete }) {
+                    self.drop_arrival(id);
+                }
             }
-        }
-    }
-
-    fn discard_copies(&mut self, id: MoveId, arrival: &Arrival, keep_complete: bool) {
-        if self.run_deletion(id, Transfer::Delete { volumes: arrival.copies.clone(), keep_complete }) {
-            self.drop_arrival(id);
         }
     }
 

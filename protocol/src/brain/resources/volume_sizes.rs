@@ -38,6 +38,11 @@ impl Brain {
         }
     }
 
+    /// This machine's disk space for new volumes, in bytes. The volumes that are moving here come first.
+    pub(in crate::brain) fn unreserved_disk(&self) -> u64 {
+        self.agent.bidder().free_disk().saturating_sub(self.expected_bytes(&self.cx.me()))
+    }
+
     /// The disk space that the volumes among `sizes` reserve once they are created.
     pub(in crate::brain) fn new_volume_bytes(&self, sizes: &BTreeMap<String, u64>) -> u64 {
         sizes.iter().filter(|(name, _)| self.holder(name).is_none()).map(|(_, size)| size).sum()
@@ -74,7 +79,7 @@ impl Brain {
         if shared + each == 0 {
             return Ok(solicit.clone());
         }
-        let left = self.agent.bidder().free_disk().checked_sub(shared);
+        let left = self.unreserved_disk().checked_sub(shared);
         let each = each.saturating_add(solicit.need.get(DISK_BYTES));
         match left.map_or(0, |left| left.checked_div(each).unwrap_or(u64::MAX)).min(solicit.count.into()) {
             0 => Err(DeclineReason::Full(DISK_BYTES.into())),
