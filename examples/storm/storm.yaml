@@ -5,3 +5,5 @@ storm.log.dir: /logs
 # Each supervisor runs at most one worker.
 supervisor.slots.ports: [6700]
 worker.childopts: -Xmx256m
+# Nimbus does not replace a worker this soon after its start. The default is 120 s.
+nimbus.task.launch.secs: 60

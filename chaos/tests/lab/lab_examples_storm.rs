@@ -54,9 +54,10 @@ fn a_topology_counts_words_and_survives_the_loss_of_a_supervisor() {
     supervisors.retain(|task| *task != victim);
     two_workers(&lab, at, &supervisors);
 
-    // Only two supervisors are left, so the worker must return to this one. The other worker has to reach its new task.
+    // The restart ends a worker too. Its replacement must reach the other worker from a new container.
     rialto(&lab, at, &["restart", "--timeout", "280s", supervisors[0]]).unwrap();
     add(&lab, at, "BSD", &mut text);
+    two_workers(&lab, at, &supervisors);
 
     rialto(&lab, at, &["exec", NIMBUS, "--", "storm", "kill", "wordcount"]).unwrap();
 }
