@@ -51,9 +51,9 @@ const ANSWERED: u32 = 1 << 1;
 const TCP: u8 = libc::IPPROTO_TCP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
 
-/// Deletes the UDP flows and unanswered TCP flows that were translated to a task that is not in `there`. Returns their
+/// Deletes the UDP flows and unanswered TCP flows that were translated to a task that `is_stale`. Returns their
 /// number.
-pub fn forget_others(range: Range, there: &BTreeSet<Ipv4Addr>) -> io::Result<usize> {
+pub fn forget_stale(range: Range, is_stale: impl Fn(Ipv4Addr) -> bool) -> io::Result<usize> {
     let socket = nfnetlink::open()?;
     let unanswered = [attribute(STATUS, &[0; 4]), attribute(STATUS_MASK, &ANSWERED.to_be_bytes())].concat();
     let dump = |protocol, status: &[u8]| -> io::Result<Vec<Vec<u8>>> {
@@ -62,7 +62,7 @@ pub fn forget_others(range: Range, there: &BTreeSet<Ipv4Addr>) -> io::Result<usi
         let wanted = [&attribute(REPLY | NESTED, &protocol)[..], &filter, status].concat();
         let mut found = Vec::new();
         request(&socket, GET, NLM_F_DUMP, &wanted, |flow| {
-            found.extend(flow_to_another(flow, range, there).map(<[u8]>::to_vec));
+            found.extend(flow_to_another(flow, range, &is_stale).map(<[u8]>::to_vec));
         })?;
         Ok(found)
     };
@@ -156,8 +156,8 @@ fn forget(socket: &OwnedFd, flows: &[Vec<u8>]) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns a flow's original tuple if the flow was translated to a task that is not in `there`.
-fn flow_to_another<'a>(flow: &'a [u8], range: Range, there: &BTreeSet<Ipv4Addr>) -> Option<&'a [u8]> {
+/// Returns a flow's original tuple if the flow was translated to a task that `is_stale`.
+fn flow_to_another(flow: &[u8], range: Range, is_stale: impl Fn(Ipv4Addr) -> bool) -> Option<&[u8]> {
     let (original, reply) = (find(flow, ORIGINAL)?, find(flow, REPLY)?);
     // Filter here too: kernels before 5.8 ignore the filter, and those before 5.15 ignore the status mask.
     let may_move = match *find(find(reply, PROTOCOL)?, NUMBER)? {
@@ -166,8 +166,7 @@ fn flow_to_another<'a>(flow: &'a [u8], range: Range, there: &BTreeSet<Ipv4Addr>)
         _ => false,
     };
     let (asked, answers) = (address(original, DESTINATION)?, address(reply, SOURCE)?);
-    let is_gone =
-        asked != answers && range.contains(answers) && !range.is_service(answers) && !there.contains(&answers);
+    let is_gone = asked != answers && range.contains(answers) && !range.is_service(answers) && is_stale(answers);
     (may_move && is_gone).then_some(original)
 }
 
@@ -184,7 +183,7 @@ mod tests {
     #[test]
     fn only_udp_and_unanswered_tcp_flows_to_removed_tasks_are_deleted() {
         let (client, service, task, other) = ([10, 208, 4, 9], [10, 216, 0, 9], [10, 208, 8, 2], [10, 208, 8, 3]);
-        let there = BTreeSet::from([Ipv4Addr::from(other)]);
+        let is_stale = |address: Ipv4Addr| address.octets() != other;
         for (asked, answers, protocol, status, is_gone) in [
             (service, task, UDP, ANSWERED, true),
             (service, other, UDP, ANSWERED, false),
@@ -198,10 +197,10 @@ mod tests {
             let reply = direction(answers, client, protocol);
             let (began, answered) = (attribute(ORIGINAL | NESTED, &original), attribute(REPLY | NESTED, &reply));
             let flow = [began, answered, attribute(STATUS, &status.to_be_bytes())].concat();
-            let found = flow_to_another(&flow, Range::DEFAULT, &there);
+            let found = flow_to_another(&flow, Range::DEFAULT, is_stale);
             assert_eq!(found, is_gone.then_some(&original[..]), "{asked:?} {answers:?} {protocol} {status}");
             for length in 0..flow.len() {
-                flow_to_another(&flow[..length], Range::DEFAULT, &there);
+                flow_to_another(&flow[..length], Range::DEFAULT, is_stale);
             }
         }
     }

@@ -23,7 +23,7 @@
 //! | `owners`, `sources` | Tracks the namespace of each address, and provides it to DNS and etcd |
 //! | `tables`, `monitor` | Keeps the rules loaded; reports changes by other programs |
 //! | `netlink` | Links, addresses and routes |
-//! | `conntrack`, `access`, `nfnetlink` | Deletes stale and forbidden flows |
+//! | `conntrack`, `stale_flows`, `access`, `nfnetlink` | Deletes stale and forbidden flows |
 //! | `departures`, `packets` | Resets the connections to tasks that are gone |
 //! | `ingress` | Generates the rules for published ports |
 //! | `client_address`, `return_probe` | Keeps a client's address on its way to a task on another machine |
@@ -55,6 +55,7 @@ mod return_probe;
 mod rules;
 mod ruleset;
 mod sources;
+mod stale_flows;
 mod tables;
 mod tcp_proxy;
 mod udp_relay;

@@ -24,6 +24,7 @@ use super::owners::Owners;
 use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
 use super::published_ports::PublishedPorts;
 use super::rules::{self, Desired};
+use super::stale_flows::StaleFlows;
 use super::tables::Tables;
 use super::{
     LocalNetwork, Network, Overlay, RoutingFaults, Separation, bridge_is_filtered, conntrack, firewall, ingress,
@@ -53,8 +54,8 @@ pub struct Reconciler {
     fallback: Fallback,
     departures: Departures,
     _resetting: AbortOnDropHandle<()>,
-    /// The tasks that the rules forward to, or `None` if the rules of an earlier run may have had others.
-    behind: Option<BTreeSet<Ipv4Addr>>,
+    stale_flows: StaleFlows,
+    _sweeping: AbortOnDropHandle<()>,
     machines: Option<Machines>,
     /// Present once the rules separate namespaces.
     owners: Option<Owners>,
@@ -63,9 +64,11 @@ pub struct Reconciler {
 impl Reconciler {
     /// Call it within a Tokio runtime.
     pub fn new(network: Network) -> Self {
-        let departures = Departures::default();
+        let (departures, stale_flows, range) = (Departures::default(), StaleFlows::default(), network.range());
+        let sweeping = stale_flows.clone().run(move |is_stale| conntrack::forget_stale(range, is_stale));
         Self {
-            _resetting: AbortOnDropHandle::new(tokio::spawn(departures.clone().reset_connections(network.range()))),
+            _resetting: AbortOnDropHandle::new(tokio::spawn(departures.clone().reset_connections(range))),
+            _sweeping: AbortOnDropHandle::new(tokio::spawn(sweeping)),
             tables: Tables::new(network.0.names.clone()),
             network,
             local_net: None,
@@ -78,7 +81,7 @@ impl Reconciler {
             client_addresses: ClientAddresses::new(),
             fallback: Fallback::new(),
             departures,
-            behind: None,
+            stale_flows,
             machines: None,
             owners: None,
         }
@@ -111,14 +114,17 @@ impl Reconciler {
         self.client_addresses.update(&self.network, subnet, &machines.others).await;
         let desired_ports = ingress::published_ports(apps);
         let behind = ingress::behind(apps, &desired_ports);
-        self.departures.update(live_tasks(apps), &behind);
+        let live = live_tasks(apps);
+        self.departures.update(live.clone(), &behind);
         self.published_ports.open(&desired_ports, &self.own).await;
         let held = self.published_ports.held();
         let desired =
             Desired { range, subnet, machines: &machines.others, apps, held: &held, own: &self.own, separation };
         let mut content = rules::rules(&desired);
         self.client_addresses.add_rules(&desired, machines, &mut content);
+        self.stale_flows.before_load(&behind);
         self.tables.load(&desired, content).await?;
+        self.stale_flows.after_load(behind, &live);
         self.client_addresses.probe();
         self.fallback.probe();
         let mut troubles = unknown_addresses(desired_ports.keys(), &held, machines);
@@ -130,7 +136,6 @@ impl Reconciler {
                 self.network.0.sources.publish(subnet, None);
             }
         }
-        self.leave(range, behind).await;
         self.show(troubles);
         // Tasks may start from here on. The rules of the previous run stayed in force until now.
         self.network.0.local_net.send_if_modified(|ready| std::mem::replace(ready, self.local_net) != self.local_net);
@@ -369,20 +374,6 @@ impl Reconciler {
         let tasks = self.owners.get_or_insert_default().record(changes, apps, tenancy);
         self.network.0.sources.publish(subnet, Some(tasks));
         Ok(())
-    }
-
-    /// Redirects UDP flows and unanswered TCP connections away from tasks that the rules no longer forward to.
-    async fn leave(&mut self, range: Range, behind: BTreeSet<Ipv4Addr>) {
-        let before = self.behind.replace(behind.clone());
-        if before.is_some_and(|before| before.is_subset(&behind)) {
-            return;
-        }
-        let forgotten = spawn_blocking(move || conntrack::forget_others(range, &behind)).await;
-        if let Err(error) = forgotten.map_err(io::Error::other).flatten() {
-            tracing::warn!(%error, "cannot delete stale conntrack entries; some traffic may still go to stopped tasks");
-            // Retry at the next change.
-            self.behind = None;
-        }
     }
 
     fn show(&self, more: Vec<String>) {
