@@ -8,9 +8,15 @@ use std::io;
 use std::mem::{replace, take};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep_until};
+
+/// The shortest time between the starts of two sweeps. For each dump, the kernel visits every bucket of a hash table
+/// that all network namespaces share. That takes milliseconds, even with a filter or without any flows.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Tells whether the flows to a task's address are stale.
 pub type IsStale<'a> = &'a dyn Fn(Ipv4Addr) -> bool;
@@ -59,6 +65,7 @@ impl StaleFlows {
     pub async fn run(self, sweep: impl Fn(IsStale<'_>) -> io::Result<usize> + Clone + Send + 'static) {
         loop {
             self.0.due.notified().await;
+            let next = Instant::now() + SWEEP_INTERVAL;
             let (flows, sweep, ended) = (self.clone(), sweep.clone(), self.take_ended());
             let is_stale = move |address| ended.contains(&address) || !flows.state().backends.contains(&address);
             if let Err(error) = spawn_blocking(move || sweep(&is_stale)).await.map_err(io::Error::other).flatten() {
@@ -66,6 +73,7 @@ impl StaleFlows {
                 // Retry at the next change.
                 self.state().is_tracked = false;
             }
+            sleep_until(next).await;
         }
     }
 
@@ -83,8 +91,6 @@ impl StaleFlows {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::sync::{mpsc, oneshot};
     use tokio::time::timeout;
 
@@ -161,5 +167,20 @@ mod tests {
         }
         load(&flows, &[1, 2], &[1, 2]);
         assert_eq!(finish(next(&mut sweeps).await).await, [3, 4]);
+    }
+
+    #[tokio::test]
+    async fn removals_in_quick_succession_share_one_sweep() {
+        let ((flows, mut sweeps), began) = (start(), Instant::now());
+        load(&flows, &[1, 2, 3, 4], &[1, 2, 3, 4]);
+        let sweep = next(&mut sweeps).await;
+        for backends in [&[2, 3, 4][..], &[3, 4], &[4]] {
+            load(&flows, backends, backends);
+        }
+        finish(sweep).await;
+        assert_eq!(finish(next(&mut sweeps).await).await, [1, 2, 3]);
+        assert!(began.elapsed() >= SWEEP_INTERVAL);
+        load(&flows, &[1, 4], &[1, 4]);
+        assert!(timeout(2 * SWEEP_INTERVAL, sweeps.recv()).await.is_err(), "a new backend needs no sweep");
     }
 }
