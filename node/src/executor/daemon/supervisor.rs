@@ -41,6 +41,9 @@ use crate::executor::task::{devices, mounts, userns};
 /// How long a task may outlive its grace period before its shim is considered stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The directory of compiled seccomp profiles, relative to the data directory.
+const SECCOMP_CACHE: &str = "executor/seccomp";
+
 /// The decrypted secrets of a task, keyed by their index in its list of files.
 type SecretFiles = BTreeMap<usize, Vec<u8>>;
 
@@ -88,6 +91,11 @@ impl Supervisor {
         }
         for name in ["tasks", "bench"] {
             TaskDir::at(config.data.join("executor").join(name)).create()?;
+        }
+        // Another build may have compiled the cached profiles. Tasks also start without the directory.
+        let cache = TaskDir::at(config.data.join(SECCOMP_CACHE));
+        if let Err(error) = cache.remove().and_then(|()| cache.create()) {
+            warn!(%error, "cannot reset the cache of seccomp profiles; tasks may start more slowly");
         }
         launch::refresh_etc(&config.data);
         let volumes = VolumeStore::open(&config.data)?;

@@ -18,10 +18,11 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask};
 use nix::unistd::execvp;
+use rialto_protocol::model::container::Seccomp;
 use rialto_protocol::model::host_namespace::HostNamespace;
 
 use super::unknown_calls::Filter;
-use super::{cdi, device_bpf, init, prepared_mounts, spec};
+use super::{cdi, compiled_profile, device_bpf, init, prepared_mounts, spec};
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::Pidfd;
 use crate::executor::task::dir::{Plan, TaskDir};
@@ -88,11 +89,13 @@ pub fn create(
     // Without `no_new_privs`, loading a filter needs a capability.
     let borrows_sys_admin =
         unknown_calls.is_some() && plan.container.gains_privileges && lend_sys_admin(&mut oci_config);
+    let profile = take_profile(plan, &mut oci_config);
     oci_config.save(plan.bench.join("config.json"))?;
     let program = Program {
         shim: Arc::new(Pidfd::of(std::process::id() as i32)?.0),
         init: plan.has_init(),
         terminal: plan.container.tty,
+        profile,
         unknown_calls,
         borrows_sys_admin,
     };
@@ -107,6 +110,20 @@ pub fn create(
         .with_systemd(false)
         .build();
     built.map(Created).map_err(flatten_error)
+}
+
+/// Removes the default seccomp profile from `config` and returns its compiled form, which the caller must load.
+///
+/// Returns `None` and leaves the profile to the library in every other case. That includes a task without
+/// `no_new_privs`, whose profile must be loaded before the library drops capabilities.
+fn take_profile(plan: &Plan, config: &mut oci::Spec) -> Option<Filter> {
+    if plan.container.seccomp != Seccomp::Default || plan.container.gains_privileges {
+        return None;
+    }
+    let linux = config.linux_mut().as_mut()?;
+    let filter = compiled_profile::filter(linux.seccomp().as_ref()?, plan.seccomp_cache.as_ref()?).ok()?;
+    linux.set_seccomp(None);
+    Some(filter)
 }
 
 /// Adds `CAP_SYS_ADMIN` to the effective and permitted sets of the first process. Returns whether it was missing.
@@ -409,6 +426,8 @@ struct Program {
     init: bool,
     /// Whether to make the standard streams the controlling terminal.
     terminal: bool,
+    /// The seccomp profile, unless the library loads it.
+    profile: Option<Filter>,
     /// The filter to load after the seccomp profile.
     unknown_calls: Option<Filter>,
     /// Whether the process has `CAP_SYS_ADMIN` only to load that filter.
@@ -420,6 +439,10 @@ impl workload::Executor for Program {
         let fail = |what: &str, errno: Errno| {
             workload::ExecutorValidationError::ArgValidationError(format!("{what}: {errno}"))
         };
+        // The library calls this method right after the point at which it would load the profile.
+        self.profile.iter().try_for_each(Filter::load).map_err(|error| {
+            workload::ExecutorValidationError::ArgValidationError(format!("cannot load the seccomp filter: {error}"))
+        })?;
         // A custom profile may forbid further filters. Unknown calls then fail with the profile's own error.
         let _ = self.unknown_calls.as_ref().map(Filter::load);
         if self.borrows_sys_admin {

@@ -9,11 +9,13 @@
 //! | `rootfs` | Mounts the root file system |
 //! | `prepared_mounts` | Mounts that the shim creates on the container's behalf |
 //! | `seccomp`, `docker_seccomp` | The default seccomp profile and user-supplied ones |
+//! | `compiled_profile` | The default profile as a BPF program that shims share |
 //! | `unknown_calls` | The filter that returns ENOSYS for calls that a profile cannot know |
 //! | `device_bpf` | The device filter for cgroup v2 |
 //! | `init` | A minimal init process |
 
 mod cdi;
+mod compiled_profile;
 pub(super) mod container;
 mod device_bpf;
 mod docker_seccomp;

@@ -30,11 +30,14 @@ const NUMBER_MAX: u32 = 0xe_ffff;
 const NUMBER: u32 = 0;
 const ARCHITECTURE: u32 = 4;
 
-/// The filter for unknown calls. It allows all others, which leaves the decision to the profile.
+/// A seccomp filter in BPF.
 #[derive(Clone)]
-pub struct Filter(Vec<sock_filter>);
+pub struct Filter(pub(super) Vec<sock_filter>);
 
 impl Filter {
+    /// Returns the filter for unknown calls. It allows all others, which leaves the decision to the profile. Load it
+    /// after the profile.
+    ///
     /// Returns `None` unless the profile's default action is an error.
     pub fn for_profile(profile: &LinuxSeccomp) -> Option<Self> {
         if profile.default_action() != LinuxSeccompAction::ScmpActErrno {
@@ -66,7 +69,7 @@ impl Filter {
         Some(Self(program))
     }
 
-    /// Loads the filter. Call it after the profile is loaded, with `no_new_privs` or `CAP_SYS_ADMIN`.
+    /// Loads the filter. The process needs `no_new_privs` or `CAP_SYS_ADMIN`.
     pub fn load(&self) -> io::Result<()> {
         let program = libc::sock_fprog { len: self.0.len() as u16, filter: self.0.as_ptr().cast_mut() };
         // SAFETY: the kernel only reads the instructions, which outlive the call.

@@ -85,6 +85,9 @@ pub struct Plan {
     pub hide: Vec<PathBuf>,
     /// The staging directory: an empty mount point on which each shim mounts a private tmpfs.
     pub bench: PathBuf,
+    /// The directory in which shims share compiled seccomp profiles.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seccomp_cache: Option<PathBuf>,
     /// The user namespace mapping. With `None`, the task uses the host's UIDs and GIDs.
     #[serde(default)]
     pub remap: Option<Remap>,

@@ -380,6 +380,29 @@ for call in ((400,), (9999,), (468,), (248,), (101, 0, 0, 0, 0), (159, ctypes.cr
 }
 
 on_containers! {
+    async fn tasks_share_a_compiled_seccomp_profile_and_are_filtered_without_it(peer) {
+        let cache = peer.data.path().join("executor/seccomp");
+        let programs = || std::fs::read_dir(&cache).unwrap().count();
+        // Only the filter keeps a task from creating a user namespace.
+        let unshare = || script("unshare -U true 2>&1 | grep -c 'Operation not permitted'");
+        let refused = (0, "1\n".to_owned());
+        for _ in 0..2 {
+            assert_eq!(peer.run(unshare()).await, refused);
+            assert_eq!(programs(), 1);
+        }
+        let privileged = with(host(&["unshare", "-m", "true"]), |c| c.cap_add = vec!["SYS_ADMIN".into()]);
+        assert_eq!(peer.run(privileged).await.0, 0);
+        assert_eq!(peer.run(unshare()).await, refused);
+        assert_eq!(programs(), 2);
+        peer.die();
+        peer.restart().await;
+        assert_eq!(programs(), 0);
+        std::fs::remove_dir(&cache).unwrap();
+        assert_eq!(peer.run(unshare()).await, refused);
+    }
+}
+
+on_containers! {
     async fn a_cpu_reservation_sets_the_weight_and_the_shim_has_a_name(peer) {
         let mut spec = host(&["sleep", "60"]);
         spec.reserved_cpu_millis = 500;

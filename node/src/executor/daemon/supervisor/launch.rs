@@ -14,7 +14,7 @@ use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use rialto_protocol::model::{Guard, Subnet, TaskSpec};
 use tracing::warn;
 
-use super::{SecretFiles, Supervisor, TaskImages};
+use super::{SECCOMP_CACHE, SecretFiles, Supervisor, TaskImages};
 use crate::executor::daemon::docker_socket;
 use crate::executor::daemon::etc;
 use crate::executor::daemon::logs::LOG_BYTES_MAX;
@@ -148,6 +148,7 @@ impl Supervisor {
             names: None,
             host_network: false,
             bench: self.bench(),
+            seccomp_cache: Some(self.config.data.join(SECCOMP_CACHE)),
             remap: self.config.remap,
             hide: self.config.hide.clone(),
             log_bytes_max: LOG_BYTES_MAX,

@@ -233,10 +233,9 @@ impl Peer {
         life["shim"]["pid"].as_i64().unwrap() as i32
     }
 
-    /// Returns the path of the container's OCI configuration in its shim's mount namespace.
+    /// Returns the path of the container's OCI configuration.
     pub fn config_file(&self, claim: ClaimId) -> PathBuf {
-        let bench = self.data.path().join("executor/bench/config.json");
-        Path::new("/proc").join(self.shim(claim).to_string()).join("root").join(bench.strip_prefix("/").unwrap())
+        self.dir(claim).join("config.json")
     }
 
     /// Kills the shim of a running task.
