@@ -125,7 +125,7 @@ bench-locks: setup
 
 openb: setup
 	$(call release,openb)
-	for list in default multigpu50; do for bids in 8 16; do \
+	for list in default multigpu50 gpuspec33; do for bids in 8 16; do \
 	  $(TARGET)/openb --nodes $(OPENB)/openb_node_list_gpu_node.csv --tasks $(OPENB)/openb_pod_list_$$list.csv \
 	    --bids $$bids --lag 0,100,1000 --seeds 10 || exit 1; \
 	done; done

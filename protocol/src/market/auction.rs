@@ -185,13 +185,14 @@ impl Candidate {
     }
 }
 
-/// Returns a function that estimates from the ledger the fragmentation cost of one more such task on a GPU machine.
+/// Returns a function that estimates from the ledger the cost of one more such task on a GPU machine: the
+/// fragmentation that it causes, and the scarcity of the GPUs that it takes.
 pub fn cost_by(readings: &LedgerIndex, need: &Resources, mix: &Mix) -> impl Fn(&PeerId) -> i64 {
     let ask = Demand::of(need);
     move |peer| {
-        let machine = readings.machines.get(peer);
-        let room = machine.map(|machine| FreeResources::of(&machine.capacity, readings.used(peer)));
-        room.and_then(|room| place(&room, &ask, mix)).map_or(i64::MAX, |placement| placement.cost)
+        let Some(machine) = readings.machines.get(peer) else { return i64::MAX };
+        let placement = place(&FreeResources::of(&machine.capacity, readings.used(peer)), &ask, mix);
+        placement.map_or(i64::MAX, |placement| placement.cost + mix.scarcity_cost(&ask, &machine.name, &machine.labels))
     }
 }
 

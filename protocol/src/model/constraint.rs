@@ -42,7 +42,7 @@ pub(crate) fn oci_architecture(name: &str) -> &str {
 }
 
 /// A condition on a machine's name or on one of its labels.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Constraint {
     /// The label to compare, or `node.role`, `node.platform.os` or `node.platform.arch`. `None` compares the machine's
     /// name.

@@ -6,8 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use super::scarcity::Scarcity;
 use super::score::Demand;
 use crate::model::Resources;
+use crate::model::resources::{GPU_WHOLE, GPUS_MAX};
 
 /// The maximum number of task classes in a mix. The most frequent are kept.
 pub const CLASSES_MAX: usize = 64;
@@ -91,7 +93,7 @@ impl Cluster {
     }
 }
 
-/// Typical task sizes and their weights.
+/// Typical task sizes and their weights, and the machines that constrained tasks compete for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mix {
     pub(super) classes: Vec<(Demand, u64)>,
@@ -100,6 +102,7 @@ pub struct Mix {
     /// The cluster's CPU per GPU. `memory_bytes` is its memory per GPU.
     pub(super) cpu_millis: u64,
     pub(super) memory_bytes: u64,
+    scarcity: Scarcity,
 }
 
 impl Mix {
@@ -115,6 +118,18 @@ impl Mix {
         classes.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
         classes.truncate(CLASSES_MAX);
         let weight = classes.iter().map(|(_, weight)| weight).sum();
-        Self { classes, weight, cpu_millis, memory_bytes }
+        Self { classes, weight, cpu_millis, memory_bytes, scarcity: Scarcity::default() }
+    }
+
+    pub(crate) fn with(self, scarcity: Scarcity) -> Self {
+        Self { scarcity, ..self }
+    }
+
+    /// The cost of taking a task's GPUs away from constrained tasks on one machine, in millionths of a GPU. It adds to
+    /// the cost of a [`Placement`](super::score::Placement).
+    pub(crate) fn scarcity_cost(&self, demand: &Demand, name: &str, labels: &BTreeMap<String, String>) -> i64 {
+        // No machine has more GPUs, so the product cannot overflow.
+        let taken = demand.gpu_milli().min(GPUS_MAX as u64 * GPU_WHOLE);
+        (taken * self.scarcity.price(name, labels)) as i64
     }
 }

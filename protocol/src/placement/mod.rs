@@ -1,6 +1,7 @@
 //! Placement algorithms: pure functions of machines, tasks and their resources.
 //!
 //! - [`score`] rates a machine by the GPU fragmentation that a task would cause, given the workload [`mix`].
+//! - `scarcity` prices the GPUs that constrained tasks compete for.
 //! - [`spread`] counts a service's tasks per machine and failure domain.
 //! - [`preemption`] chooses the tasks to stop for work of a higher priority.
 //! - [`rebalance`] plans moves that even out the load.
@@ -11,6 +12,7 @@ pub mod mix;
 pub mod preemption;
 pub mod rebalance;
 pub(crate) mod reclaim;
+pub(crate) mod scarcity;
 pub mod score;
 pub(crate) mod shares;
 pub mod spread;

@@ -45,6 +45,11 @@ impl Demand {
         self.whole > 0 || self.share > 0
     }
 
+    /// The whole request, in thousandths of a GPU.
+    pub(crate) fn gpu_milli(&self) -> u64 {
+        self.whole.saturating_mul(GPU_WHOLE).saturating_add(self.share)
+    }
+
     /// The minimum free share that makes a GPU usable for this task.
     fn least(&self) -> u64 {
         if self.share > 0 { self.share } else { GPU_WHOLE }

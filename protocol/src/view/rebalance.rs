@@ -9,6 +9,7 @@ use crate::membership::State;
 use crate::model::namespace::qualify;
 use crate::model::{ClaimState, Executor, Mode, ServiceRef, ServiceSpec};
 use crate::placement::rebalance::{Evenness, MachineLoad, Movable, evenness, plan};
+use crate::placement::score::Demand;
 use crate::view::View;
 
 impl View<'_> {
@@ -44,7 +45,15 @@ impl View<'_> {
         }
         let mix = brain.index().mix_now();
         let before = evenness(&places, &mix);
-        let may = |task: &Movable, to: &PeerId, place: &MachineLoad| self.may_go(task, to, place).unwrap_or(false);
+        let scarcity = brain.state().scarcity();
+        let machines = brain.index().machines.iter();
+        let prices: BTreeMap<&PeerId, u64> =
+            machines.map(|(peer, machine)| (peer, scarcity.price(&machine.name, &machine.labels))).collect();
+        let may = |task: &Movable, to: &PeerId, place: &MachineLoad| {
+            // Scarce GPUs are left free on purpose, so no task moves onto them.
+            let is_scarcer = Demand::of(&task.need).wants_gpus() && prices.get(to) > prices.get(&task.owner);
+            !is_scarcer && self.may_go(task, to, place).unwrap_or(false)
+        };
         let moves = plan(&mut places, tasks, &mix, may);
         let row = |evenness: Evenness| EvennessRow {
             fullest_permille: evenness.fullest,

@@ -1,4 +1,4 @@
-//! Tests requests for all GPUs of a machine, or for GPUs by number.
+//! Tests requests for all GPUs of a machine or for GPUs by number, and the choice between scarce and plentiful GPUs.
 
 use rialto_protocol::model::gpus::GpuSelection;
 use rialto_protocol::model::{Resources, ServiceSpec};
@@ -50,5 +50,27 @@ fn selected_gpus_are_shared_replaced_in_place_and_explained() {
         }
         cluster.scale("large", 0);
         cluster.wait("the late one", 30_000, |cluster| cluster.running("late") == 1);
+    }
+}
+
+#[test]
+fn tasks_with_a_choice_leave_scarce_gpus_to_constrained_tasks() {
+    let mut capacity = Resources::of(4_000, 1 << 30);
+    (0..4).for_each(|gpu| capacity.set(format!("gpu_milli:{gpu}"), 1_000));
+    let mut anywhere = service(1, 100);
+    anywhere.reservations.set("gpu", 1);
+    let constraints = vec!["node.labels.rack == r0".parse().unwrap()];
+    let constrained = ServiceSpec { constraints, ..anywhere.clone() };
+    for seed in 1..=3 {
+        let mut cluster = TestCluster::with_capacity(seed, 3, &capacity);
+        // Packing alone would put the later tasks beside the first.
+        for (app, web) in [("constrained", &constrained), ("one", &anywhere), ("two", &anywhere)] {
+            cluster.deploy(app, vec![("web", web.clone())]);
+            cluster.wait(app, 10_000, |cluster| cluster.running(app) == 1);
+            cluster.run(1_000);
+            assert_eq!(cluster.by_machine(app)[0], usize::from(app == "constrained"), "{app}, seed {seed}");
+        }
+        cluster.scale("constrained", 4);
+        cluster.wait("the constrained tasks", 10_000, |cluster| cluster.running("constrained") == 4);
     }
 }

@@ -12,7 +12,9 @@ use rialto_protocol::base::time::Now;
 use rialto_protocol::ledger::index::{LedgerIndex, Pending, Stewardship};
 use rialto_protocol::market::auction::{Auction, BIDS_MS, Candidate, choose, cost_by, decide, summary};
 use rialto_protocol::market::bidder::{BidResponse, Bidder, Images};
+use rialto_protocol::model::constraint::Constraint;
 use rialto_protocol::model::{Claim, ClaimState, Executor, Machine, Resources, TaskSpec, constraint};
+use rialto_protocol::placement::mix::Mix;
 use rialto_protocol::placement::spread::SpreadCounts;
 use rialto_protocol::wire::market::{Award, Slot, Solicit};
 use rialto_sim::SimRng;
@@ -69,6 +71,8 @@ struct Replay<'a> {
     settings: Settings,
     rng: SimRng,
     view: LedgerIndex,
+    /// The constraints of each app's service, which a real peer reads from the app's document.
+    constraints: BTreeMap<AppId, Vec<Constraint>>,
     bidders: BTreeMap<PeerId, Bidder>,
     /// The index of each machine, by peer id.
     places: BTreeMap<PeerId, usize>,
@@ -111,6 +115,7 @@ impl<'a> Replay<'a> {
             hosts,
             settings,
             view: LedgerIndex::default(),
+            constraints: BTreeMap::new(),
             bidders: BTreeMap::new(),
             places: BTreeMap::new(),
             account: Account::new(hosts),
@@ -148,6 +153,7 @@ impl<'a> Replay<'a> {
             deadline_ms: BIDS_MS,
             ..Solicit::default()
         };
+        self.constraints.insert(solicit.app.clone(), task.constraints.clone());
         let mut asked = self.choose(&solicit);
         asked.truncate(self.settings.asked_max);
         let next = asked.split_off(self.settings.bids.min(asked.len())).into();
@@ -179,9 +185,14 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
+    /// The workload mix. It covers only the tasks that have reached the ledger.
+    fn mix(&mut self) -> Arc<Mix> {
+        self.view.mix_with(|app, _| self.constraints.get(app).map_or(&[], Vec::as_slice))
+    }
+
     /// Selects the machines to contact, as a real steward does.
     fn choose(&mut self, solicit: &Solicit) -> Vec<PeerId> {
-        let mix = self.view.mix();
+        let mix = self.mix();
         let view = &self.view;
         let allowed =
             |machine: &Machine| constraint::unmet(&solicit.constraints, &machine.name, &machine.labels).is_none();
@@ -195,7 +206,7 @@ impl<'a> Replay<'a> {
 
     /// Solicits bids, in as many rounds as the auction needs.
     fn collect(&mut self, auction: &mut Auction, mut ask: Vec<PeerId>) {
-        let mix = self.view.mix();
+        let mix = self.mix();
         let images = Images { known: true, present: true, name: IMAGE };
         // The steward's identity does not affect a bid.
         let steward = PeerId([0; 32]);

@@ -31,8 +31,10 @@ use crate::ledger::replica::MergeResult;
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::sync::Records;
 use crate::ledger::{ChangeValue, Document, Ledger, Responder};
+use crate::model::constraint::Constraint;
 use crate::model::{AppSpec, ServiceSpec};
 use crate::placement::mix::Mix;
+use crate::placement::scarcity::Scarcity;
 pub(super) use apply::{Value, app_of_change};
 
 /// How many documents stay open in memory.
@@ -153,7 +155,12 @@ impl State {
 
     /// Returns the typical needs of the cluster's tasks, and recomputes them first if they are out of date.
     pub(super) fn refresh_mix(&mut self) -> Arc<Mix> {
-        self.index.mix()
+        self.index.mix_with(|app, service| constraints_of(&self.documents, app, service))
+    }
+
+    /// Computes the current prices of the GPUs that constrained tasks compete for.
+    pub(crate) fn scarcity(&self) -> Scarcity {
+        self.index.scarcity(|app, service| constraints_of(&self.documents, app, service))
     }
 
     /// Takes the pending services of unreachable stewards out of the queue.
@@ -265,6 +272,12 @@ impl State {
             self.documents.get_mut(&app).map(Arc::make_mut).into_iter().for_each(Document::close);
         }
     }
+}
+
+/// The constraints of a service's current revision. Empty if the service is unknown.
+fn constraints_of<'a>(documents: &'a Table<AppId, Arc<Document>>, app: &AppId, service: &str) -> &'a [Constraint] {
+    let service = documents.get(app).and_then(|document| document.spec.services.get(service));
+    service.map_or(&[], |service| &service.constraints)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ pub(crate) mod token_checker;
 pub(crate) mod tokens;
 pub(crate) mod volume_moves;
 pub mod volumes;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +36,6 @@ use crate::model::namespace::{qualify, unqualify};
 use crate::model::rank::Rank;
 use crate::model::rollout::Progress;
 use crate::model::{Claim, Machine, Resources, Subnet};
-use crate::placement::mix::{Cluster, Mix, Needs};
 
 /// The decoded value of a record, for the most numerous kinds. All holders of the record share it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -253,11 +253,7 @@ pub struct LedgerIndex {
     pub(crate) happenings: EventLogs,
     /// The change records of each app.
     pub changes: Table<AppId, Arc<BTreeSet<(PeerId, RecordKey)>>>,
-    /// The sizes of running and pending GPU tasks.
-    needs: Needs,
-    mix: Arc<Mix>,
-    /// The number of machines when the mix was computed.
-    mix_machines: usize,
+    workload: workload::Workload,
 }
 
 /// The maximum number of pending tasks per service that count towards the workload mix.
@@ -274,34 +270,16 @@ impl LedgerIndex {
         self.changes.share(&other.changes);
     }
 
-    /// The workload mix. It is recomputed when it has changed significantly.
-    pub fn mix(&mut self) -> Arc<Mix> {
-        if self.needs.is_other() || self.mix_machines != self.machines.len() {
-            self.mix = Arc::new(self.needs.mix(&self.cluster()));
-            self.mix_machines = self.machines.len();
-        }
-        self.mix.clone()
-    }
-
-    /// The current workload mix, computed without updating the cache.
-    pub fn mix_now(&self) -> Mix {
-        self.needs.clone().mix(&self.cluster())
-    }
-
-    fn cluster(&self) -> Cluster {
-        let mut cluster = Cluster::default();
-        self.machines.values().for_each(|machine| cluster.add(&machine.capacity));
-        cluster
-    }
-
     /// Indexes a stewardship record. Its pending tasks enter the queue and the workload mix.
     pub fn stewardship(&mut self, owner: PeerId, app: AppId, stewardship: Stewardship) {
         let count = |pending: &Pending| u64::from(pending.count.min(PENDING_MAX));
-        stewardship.pending.iter().for_each(|pending| self.needs.add(&pending.need, count(pending)));
+        for pending in &stewardship.pending {
+            self.workload.add(&app, &pending.service, &pending.need, count(pending));
+        }
         let waits: Vec<_> = stewardship.pending.iter().map(|pending| (pending.rank, pending.service.clone())).collect();
         if let Some(old) = Arc::make_mut(self.stewardships.entry(&app, Arc::default)).insert(owner, stewardship) {
-            old.pending.iter().for_each(|pending| self.needs.sub(&pending.need, count(pending)));
             for pending in old.pending {
+                self.workload.sub(&app, &pending.service, &pending.need, count(&pending));
                 let waited = (pending.rank, app.clone(), pending.service, owner);
                 self.queue.remove(&waited);
                 self.queues.remove(&waited);
@@ -421,7 +399,7 @@ impl LedgerIndex {
         }
         let Some(claim) = claim else { return before.map(|before| before.task.app.clone()) };
         if !claim.state.has_ended() {
-            self.needs.add(&claim.need, 1);
+            self.workload.add(&claim.task.app, &claim.task.service, &claim.need, 1);
         }
         let TaskId { app, service, slot } = &claim.task;
         let services = Arc::make_mut(self.claims.entry(app, Arc::default));
@@ -477,7 +455,7 @@ impl LedgerIndex {
         if let Some(at) = entries.iter().position(|entry| entry.owner == owner && entry.claim.id == claim.id) {
             let old = entries.remove(at);
             if !old.claim.state.has_ended() {
-                self.needs.sub(&old.claim.need, 1);
+                self.workload.sub(app, service, &old.claim.need, 1);
             }
         }
         if entries.is_empty() {

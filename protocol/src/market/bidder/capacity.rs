@@ -106,7 +106,7 @@ impl Bidder {
             let names: Vec<&str> = self.capacity.gpus(taken).map(|(name, _)| name).collect();
             let mut room = FreeResources::of(&self.capacity, taken);
             let first = place(&room, &ask, &self.mix)?;
-            reservation.score -= first.cost;
+            reservation.score -= first.cost + self.mix.scarcity_cost(&ask, &self.name, &self.labels);
             let mut next = Some(first).filter(|_| ask.wants_gpus());
             while let Some(placement) = next {
                 let bound = placement.gpus.iter();
