@@ -3,6 +3,7 @@
 //! Three-peer benchmarks give each peer its own network, mount and UTS namespaces. The 20- and 50-peer benchmarks use
 //! the loopback interface. All peers share the host's cores.
 
+mod crun;
 mod dns;
 mod exits;
 mod failover;
@@ -18,6 +19,7 @@ mod results;
 mod revocation;
 mod runs;
 mod shipping;
+mod starts;
 mod stream;
 mod tenants;
 mod volume_move;
@@ -32,8 +34,9 @@ use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 18] = [
+const PARTS: [&str; 19] = [
     "run",
+    "start",
     "place",
     "stream",
     "graph",
@@ -59,8 +62,8 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, place, stream, graph, ship, move, rest, crowd, death, exit, revoke, names, tenants,
-    /// namespaces, reclaim, python, framework, framework-memory.
+    /// Run only these parts: run, start, place, stream, graph, ship, move, rest, crowd, death, exit, revoke, names,
+    /// tenants, namespaces, reclaim, python, framework, framework-memory.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -95,6 +98,9 @@ fn main() -> Result<()> {
     let mut results = Results::default();
     if arguments.wants("run") {
         runs::measure(&mut results, arguments.samples(5, 30))?;
+    }
+    if arguments.wants("start") {
+        starts::measure(&mut results, arguments.samples(2, 10))?;
     }
     if arguments.wants("place") {
         placement::measure(&mut results, arguments.samples(3, 20))?;

@@ -1,0 +1,68 @@
+//! Measures a job of 100 containers with the default network on three peers, compared with crun if it is installed.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use rialto_chaos::netns::{Lab, Machine};
+use rialto_client::{Wait, new_change};
+use rialto_protocol::api::TaskRow;
+use rialto_protocol::model::Range;
+
+use crate::crun::Crun;
+use crate::placement::{client, spec};
+use crate::results::{Results, Target};
+
+const PEERS: usize = 3;
+const TASKS: u32 = 100;
+const LIMIT: Duration = Duration::from_secs(120);
+/// The time in which the peers remove a job's links and files. That work must not slow down the next measurement.
+const SETTLE: Duration = Duration::from_secs(2);
+
+/// Alternates between a job whose tasks run `true`, and as many containers under crun on a machine without a peer.
+pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
+    let mut lab = Lab::new(PEERS + 1)?;
+    lab.found_with(PEERS)?;
+    let crun = Crun::prepare(lab.machine(PEERS), &lab.folder().join("crun"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    // The first round warms caches and is not counted.
+    for round in 0..=samples {
+        let took = runtime.block_on(run_job(lab.machine(round % PEERS), &format!("job-{round}")))?;
+        std::thread::sleep(SETTLE);
+        let baseline = crun.as_ref().ok().map(|crun| crun.run_many(TASKS)).transpose()?;
+        std::thread::sleep(SETTLE);
+        if round > 0 {
+            ours.push(took.as_secs_f64());
+            theirs.extend(baseline.map(|took| took.as_secs_f64()));
+        }
+    }
+    let ratios = ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect();
+    results.add("100 tasks with the default network, three peers", "s", ours, Target::None);
+    match crun {
+        Ok(_) => {
+            results.add("100 containers under crun, without link or seccomp", "s", theirs, Target::None);
+            results.add("100 tasks: time relative to crun", "×", ratios, Target::AtMost(3.0));
+        }
+        Err(reason) => println!("skipping crun: {reason:#}"),
+    }
+    Ok(())
+}
+
+/// Returns the time from the deploy until the last task has exited.
+async fn run_job(machine: &Machine, app: &str) -> Result<Duration> {
+    let (client, began) = (client(machine), Instant::now());
+    client.deploy(app, spec(TASKS, false), false, new_change()).await?;
+    client.wait(app, Wait::Finished, LIMIT).await.with_context(|| format!("waiting for {app}"))?;
+    let took = began.elapsed();
+    let rows: Vec<TaskRow> = machine.json(&["ps", "-a"])?;
+    let is_complete = |row: &&TaskRow| row.app == app && row.exit_code == Some(0) && has_own_address(row);
+    let complete = rows.iter().filter(is_complete).count();
+    ensure!(complete == TASKS as usize, "{complete} of {TASKS} tasks of {app} had their own address and exited with 0");
+    client.remove(app, new_change()).await?;
+    Ok(took)
+}
+
+/// A task on the host network has the address of its machine instead.
+fn has_own_address(row: &TaskRow) -> bool {
+    row.address.as_ref().and_then(|address| address.parse().ok()).is_some_and(|ip| Range::DEFAULT.contains(ip))
+}
