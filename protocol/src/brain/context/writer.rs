@@ -22,9 +22,8 @@ const URGENT_MS: u64 = 50;
 const ORDINARY_MS: u64 = 200;
 /// Size of the token bucket for immediate flushes.
 const BURST: u64 = 40;
-/// Frames per second that the immediate flushes of all members may cause. Each member sends each flush to all, so the
-/// refill rate of the bucket is this number divided by the square of the cluster's size.
-const FRAMES: u64 = 4_000;
+/// Refill rate of that bucket per second. It is divided among the members, because each flush sends a frame to all.
+const FLUSHES: u64 = 400;
 /// Minimum refill rate per member and second.
 const FLUSHES_MIN: u64 = 20;
 
@@ -98,7 +97,7 @@ impl Writer {
             last_flush_ms: None,
             tokens: BURST * 1000,
             tokens_at_ms: now.ms,
-            per_second: FRAMES,
+            per_second: FLUSHES,
             doubt_until_ms: 0,
             paused: false,
             first: last + 1,
@@ -266,7 +265,7 @@ impl Writer {
     pub fn refill(&mut self, now: Now, members: usize) {
         self.tokens = self.tokens_at(now);
         self.tokens_at_ms = now.ms;
-        self.per_second = (FRAMES / (members as u64).max(1).pow(2)).max(FLUSHES_MIN);
+        self.per_second = (FLUSHES / (members as u64).max(1)).max(FLUSHES_MIN);
     }
 
     fn tokens_at(&self, now: Now) -> u64 {
@@ -333,8 +332,8 @@ mod tests {
             due
         };
         assert!((0..BURST).all(|_| leave(0) == 0));
-        let after: Vec<u64> = (0..3).map(|at| leave(at * 4)).collect();
-        assert_eq!(after, [4, 8, 12], "250 per second");
+        let after: Vec<u64> = (0..3).map(|at| leave(at * 10)).collect();
+        assert_eq!(after, [10, 20, 30], "a hundred a second");
         let mut many = Writer::new(PeerId([1; 32]), 0, at(0));
         many.refill(at(0), 1_000);
         assert_eq!(many.per_second, FLUSHES_MIN);
