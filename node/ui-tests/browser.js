@@ -19,8 +19,8 @@ export async function countBytes(page) {
   const session = await page.context().newCDPSession(page);
   /** @type {Map<string, number>} */
   const sizes = new Map();
-  session.on("Network.dataReceived", ({ requestId, dataLength }) =>
-    sizes.set(requestId, (sizes.get(requestId) ?? 0) + dataLength),
+  session.on("Network.dataReceived", ({ requestId, encodedDataLength }) =>
+    sizes.set(requestId, (sizes.get(requestId) ?? 0) + encodedDataLength),
   );
   session.on("Network.loadingFinished", ({ requestId, encodedDataLength }) => sizes.set(requestId, encodedDataLength));
   await session.send("Network.enable");

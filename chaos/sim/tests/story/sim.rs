@@ -20,6 +20,7 @@ const BUG_SEED_FIRST: u64 = 127;
 const RARE_BUG_SEED_FIRST: &[(&str, u64)] = &[
     ("anyone-stops", 135),
     ("blind-executors", 128),
+    ("copy-before-exit", 149),
     ("drop-unknown", 128),
     ("endless-leases", 129),
     ("forget-removals", 133),
