@@ -1,7 +1,7 @@
 //! The records with which two machines move volumes, and the work that they ask their drivers to do.
 //!
-//! The source machine owns a [`VolumeMove`], and the target machine an [`Arrival`]. One write decides the move: the
-//! source's change to [`MovePhase::HandedOver`]. Before it, only the source may use the volumes. After it, only the target
+//! The source machine owns a `VolumeMove`, and the target machine an `Arrival`. One write decides the move: the
+//! source's change to `MovePhase::HandedOver`. Before it, only the source may use the volumes. After it, only the target
 //! may. The source deletes its data only after the target has recorded that it holds the volumes.
 
 use serde::{Deserialize, Serialize};
