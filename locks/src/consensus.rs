@@ -218,7 +218,22 @@ impl Consensus {
 
     /// Handles a message from node `from`. A malformed or misaddressed message is dropped.
     pub fn message(&mut self, from: u64, bytes: &[u8]) {
-        let Ok(mut message) = Message::decode(bytes) else { return };
+        self.receive(from, bytes);
+    }
+
+    /// Like [`Consensus::message`]. Returns whether the message is routine: a heartbeat or replication without a fault.
+    pub(crate) fn receive(&mut self, from: u64, bytes: &[u8]) -> bool {
+        use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse};
+        let Ok(message) = Message::decode(bytes) else { return false };
+        let is_routine =
+            matches!(message.get_msg_type(), MsgHeartbeat | MsgHeartbeatResponse | MsgAppend | MsgAppendResponse)
+                && message.term == self.term()
+                && !message.reject;
+        self.handle_message(from, message);
+        is_routine
+    }
+
+    fn handle_message(&mut self, from: u64, mut message: Message) {
         if message.from != from || message.to != self.raw.raft.id || self.disturbs_repair(&message) {
             return;
         }

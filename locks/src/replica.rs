@@ -3,12 +3,14 @@
 //! - `leader`: the leader's duties and leader changes.
 //! - `reads`: linearizable reads and lease renewals.
 //! - `hash_check`: the comparison of stores between replicas, and the repair of one that differs.
+//! - `rest`: the slower ticks of an unused group.
 //! - `force_new`: recovery after the loss of a quorum.
 
 mod force_new;
 mod hash_check;
 mod leader;
 mod reads;
+mod rest;
 
 use std::collections::VecDeque;
 
@@ -25,6 +27,7 @@ use crate::voters::Candidate;
 use crate::wire::{Body, Envelope, Request};
 use hash_check::HashCheck;
 pub use hash_check::{HASH_CHECK_MS, Integrity};
+use rest::Rest;
 
 /// Every request gets a response within this many ms. Without a quorum, the response is an error.
 pub const RESPONSE_TIMEOUT_MS: u64 = 4_500;
@@ -107,6 +110,7 @@ pub struct Replica {
     lessor: Lessor,
     pending: Pending,
     hashes: HashCheck,
+    rest: Rest,
     candidates: Vec<Candidate>,
     unresponsive: Unresponsive,
     /// The term in which this replica took up the leader's duties, while it leads.
@@ -148,6 +152,7 @@ impl Replica {
             lessor: Lessor::default(),
             pending: Pending::default(),
             hashes: HashCheck::default(),
+            rest: Rest::default(),
             candidates: Vec::new(),
             unresponsive: Unresponsive::default(),
             leads: None,
@@ -214,6 +219,9 @@ impl Replica {
     /// Handles one input. `now_ms` is the caller's monotonic clock.
     pub fn handle(&mut self, now_ms: u64, input: Input) {
         self.now_ms = self.now_ms.max(now_ms);
+        if !matches!(input, Input::Tick | Input::Parcel { .. } | Input::Persisted { .. } | Input::Candidates(_)) {
+            self.wake();
+        }
         match input {
             _ if self.damaged => {}
             Input::Tick => self.tick(),
@@ -227,6 +235,7 @@ impl Replica {
             Input::ReadIn { ticket, space, range } => self.read(ticket, space, range),
             Input::Candidates(candidates) => {
                 self.unresponsive.readmit(&candidates);
+                self.rest_on_candidates(&candidates);
                 self.candidates = candidates;
             }
             Input::ForceNew => self.force_new(0),
@@ -251,6 +260,9 @@ impl Replica {
     }
 
     fn tick(&mut self) {
+        if !self.rest_tick() {
+            return;
+        }
         self.consensus.tick();
         self.follow_leader();
         self.leader_tick();
@@ -268,10 +280,12 @@ impl Replica {
         match body {
             Body::Raft(message) => {
                 self.notify_removed(from);
-                self.consensus.message(from, &message);
+                let is_routine = self.consensus.receive(from, &message);
+                self.rest_on_message(from, is_routine);
             }
             Body::Gone { index } => self.gone |= self.consensus.leader() == 0 && index >= self.consensus.applied(),
             Body::Ask { id, ask } => {
+                self.wake();
                 let origin = Origin::There { node: from, id };
                 if self.pending.len() >= PENDING_MAX {
                     return self.answer(origin, Err(RequestError::Busy));
@@ -280,6 +294,7 @@ impl Replica {
             }
             Body::Told { id, answer } => self.told(from, id, answer),
             Body::Hash { round, hash } => self.receive_hash(from, round, hash),
+            Body::Rest(is_resting) => self.receive_rest(from, is_resting),
             // Only the epoch of this message matters.
             Body::Anew => {}
         }

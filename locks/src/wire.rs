@@ -39,6 +39,9 @@ pub enum Body {
         #[serde(with = "serde_bytes")]
         hash: [u8; 32],
     },
+    /// With `true`, a follower offers to slow its ticks, and the leader tells it to. With `false`, any member returns
+    /// the others to normal ticks. Replicas of release 0.1.0 cannot decode this message and drop it.
+    Rest(bool),
 }
 
 /// A request that only the leader can serve.

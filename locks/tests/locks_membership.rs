@@ -1,5 +1,6 @@
 //! Tests membership changes: forcing a new group after the loss of a quorum, the return of old voters, and the
-//! replacement of voters that are unresponsive, lose their disk or leave. Also tests the repair of a corrupt store.
+//! replacement of voters that are unresponsive, lose their disk or leave. Also tests the repair of a corrupt store,
+//! and the rest of an unused group.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -85,6 +86,10 @@ impl TestGroup {
         self.input(node, Input::Ask { ticket, ask: Request::Write(put) });
         self.pass(6_000);
         self.answers.remove(&ticket)
+    }
+
+    fn resting(&self) -> usize {
+        self.replicas.values().filter(|replica| replica.rests_until_ms().is_some()).count()
     }
 
     fn voters(&self, node: u64) -> Vec<u64> {
@@ -331,4 +336,59 @@ fn a_diverged_replica_takes_no_snapshot_from_a_leader_that_sent_no_hash() {
     group.pass(5_000);
     assert_eq!(group.replicas[&2].store(), group.replicas[&3].store());
     assert_eq!(group.put(2, 3), Some(Ok(())));
+}
+
+/// Starts three voters and leaves them unused until they rest.
+fn resting_group() -> TestGroup {
+    let mut group = TestGroup::default();
+    (1..=3).for_each(|node| group.start(node));
+    group.pass(10_000);
+    assert_eq!((group.voters(1), group.resting()), (vec![1, 2, 3], 3));
+    group
+}
+
+#[test]
+fn an_unused_group_rests_until_a_request_arrives() {
+    let mut group = resting_group();
+    let term = group.replicas[&1].group().term;
+    // Hash checks do not end the rest.
+    for _ in 0..3 * HASH_CHECK_MS / TICK_MS {
+        group.pass(TICK_MS);
+        assert_eq!(group.resting(), 3);
+    }
+    group.input(
+        2,
+        Input::Ask { ticket: 1, ask: Request::Write(Op::Put(Put { key: b"key".to_vec(), ..Put::default() })) },
+    );
+    group.pass(TICK_MS);
+    assert_eq!((group.answers.remove(&1), group.resting()), (Some(Ok(())), 0));
+    group.pass(6_000);
+    assert_eq!((group.resting(), group.replicas[&1].group().term), (3, term));
+}
+
+#[test]
+fn a_resting_group_replaces_its_leader() {
+    for (has_request, within_ms) in [(true, 1_400), (false, 3_000)] {
+        let mut group = resting_group();
+        // Gossip has not noticed the failure yet.
+        group.gossip.insert(1, ALIVE);
+        group.replicas.remove(&1);
+        if has_request {
+            group.input(2, Input::Ask { ticket: 1, ask: Request::Look(1) });
+        }
+        group.pass(within_ms);
+        assert!([2, 3].contains(&group.replicas[&2].group().leader), "with a request: {has_request}");
+        group.pass(10_000);
+        assert_eq!(group.resting(), 0, "a member is missing");
+    }
+}
+
+#[test]
+fn a_group_with_a_lease_does_not_rest() {
+    let mut group = resting_group();
+    group.input(1, Input::Ask { ticket: 1, ask: Request::Write(Op::Grant { id: 7, ttl_seconds: 20 }) });
+    group.pass(19_000);
+    assert_eq!((group.answers.remove(&1), group.resting()), (Some(Ok(())), 0));
+    group.pass(7_000);
+    assert_eq!(group.resting(), 3, "the lease has expired");
 }

@@ -57,6 +57,8 @@ pub struct Outcome {
     pub voters: usize,
     /// The number of repairs of a diverged store.
     pub repairs: u64,
+    /// Whether a replica has rested.
+    pub has_rested: bool,
     /// The number of keys whose history was too long to check.
     pub undecided: usize,
 }
@@ -180,10 +182,13 @@ impl World {
         for node in 0..settings.nodes {
             world.at(node as u64 * 300_000, Event::Start { node });
         }
+        // In some seeds, the first fault hits an unused group, which is resting.
+        let is_unused = settings.seed.is_multiple_of(6) && settings.plant.is_none();
+        let (first_fault, first_request) = if is_unused { (2 * CALM, 2 * CALM + 500_000) } else { (CALM, 1_000_000) };
         for client in 0..settings.clients {
-            world.at(1_000_000 + client as u64 * 10_000, Event::Ask { client });
+            world.at(first_request + client as u64 * 10_000, Event::Ask { client });
         }
-        world.at(CALM, Event::Strike);
+        world.at(first_fault, Event::Strike);
         if settings.only.is_none() && settings.plant.is_none() && world.corruption_rng.chance(0.3) {
             world.at(CALM, Event::Corrupt);
         }
@@ -304,6 +309,7 @@ impl World {
         let now_ms = self.local_ms(node);
         let Some(replica) = &mut self.machines[node].replica else { return };
         replica.handle(now_ms, input);
+        self.outcome.has_rested |= replica.rests_until_ms().is_some();
         for output in replica.flush(now_ms) {
             self.output(node, output);
         }

@@ -14,15 +14,17 @@ fn settings(seed: u64) -> Settings {
 
 #[test]
 fn sixty_seeds_violate_no_invariant() {
-    let mut repairs = 0;
+    let (mut repairs, mut rested) = (0, 0);
     for seed in 1..=60 {
         let outcome = run(settings(seed));
         repairs += outcome.repairs;
+        rested += u32::from(outcome.has_rested);
         assert!(outcome.broken.is_empty(), "SEED={seed}: {:?}", outcome.broken);
         assert!(outcome.grants > 0 && outcome.acts > 100 && outcome.undecided == 0, "SEED={seed}: {outcome:?}");
         assert!(outcome.voters >= 3 && outcome.terms > 1, "SEED={seed}: {outcome:?}");
     }
     assert!(repairs >= 5, "only {repairs} corrupt stores were repaired");
+    assert!(rested >= 5, "only {rested} groups rested");
 }
 
 #[test]

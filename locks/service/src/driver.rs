@@ -113,6 +113,7 @@ impl Driver {
         let mut ticks = interval(Duration::from_millis(TICK_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut jobs = Vec::with_capacity(ROUND_MAX);
+        let mut rests_until_ms = None;
         loop {
             tokio::select! {
                 number = written.recv() => match number {
@@ -126,6 +127,12 @@ impl Driver {
                 _ = ticks.tick(), if self.takes_part() => self.input(Input::Tick),
             }
             self.flush();
+            if std::mem::replace(&mut rests_until_ms, self.replica.rests_until_ms()) != rests_until_ms {
+                match rests_until_ms {
+                    Some(until_ms) => ticks.reset_at((self.began + Duration::from_millis(until_ms)).into()),
+                    None => ticks.reset(),
+                }
+            }
         }
     }
 

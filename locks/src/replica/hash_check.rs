@@ -166,7 +166,7 @@ impl Replica {
             && self.hashes.majority(&self.consensus.group().voters) != Some(own)
     }
 
-    fn other_members(&self) -> Vec<u64> {
+    pub(super) fn other_members(&self) -> Vec<u64> {
         self.consensus.others().into_iter().map(|(node, _)| node).collect()
     }
 }

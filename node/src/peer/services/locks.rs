@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use rialto_locks::voters::{Candidate, PeerStatus};
+use rialto_locks::voters::{Candidate, PeerStatus, SETTLED_MS_MIN};
 use rialto_locks::{KeySpace, RequestError, node_id};
 use rialto_locks_service::{Group, LogError, Settings, Transport, start};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
@@ -27,6 +27,7 @@ use crate::api::Voters;
 use crate::handle::Handle;
 use crate::identity::random;
 use crate::mesh::{Mesh, PeerStream};
+use crate::updates::Scope;
 
 /// Maximum number of messages queued for one peer. Excess messages are dropped and later resent.
 const QUEUE_MAX: usize = 512;
@@ -34,6 +35,8 @@ const QUEUE_MAX: usize = 512;
 const MESSAGE_BYTES_MAX: usize = rialto_locks::wire::ENVELOPE_BYTES_MAX;
 /// Interval between membership updates to the replica.
 const MEMBERSHIP_INTERVAL: Duration = Duration::from_millis(500);
+/// The same interval once all machines have been up for [`SETTLED_MS_MIN`]. A change to a machine ends it early.
+const SETTLED_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before retrying an unreachable peer.
 pub(super) const BACKOFF: Duration = Duration::from_millis(250);
 /// Timeout for opening a stream and for a request.
@@ -204,7 +207,12 @@ impl Locks {
     async fn exchange(&self, from: PeerId, mut stream: PeerStream) {
         self.directory.learn(from, None);
         let ended = match stream.read_u8().await {
-            Ok(REPLICA) => self.receive_messages(node_id(&from.0), stream).await,
+            Ok(REPLICA) => {
+                let ended = self.receive_messages(node_id(&from.0), stream).await;
+                // A resting replica notices the death of its leader sooner this way.
+                self.group.unreachable(node_id(&from.0)).await;
+                ended
+            }
             Ok(CLIENT) => {
                 self.serve_here(stream).await;
                 Ok(())
@@ -333,6 +341,7 @@ impl Locks {
     async fn report_membership(self) {
         let mut since: HashMap<u64, (bool, Instant)> = HashMap::new();
         let mut changes = self.group.changes();
+        let mut updates = self.handle.changes();
         loop {
             let takes_part = !changes.borrow_and_update().voters.is_empty();
             tokio::select! {
@@ -340,6 +349,7 @@ impl Locks {
                 changed = changes.changed(), if !takes_part => if changed.is_err() { return },
                 () = self.closing.cancelled() => return,
             }
+            let seen = updates.borrow().count();
             let read = self.handle.watch(|brain, now| (brain.view(now).machines(), now.wall));
             let Some((rows, wall)) = read.await else { return };
             let now = Instant::now();
@@ -368,6 +378,10 @@ impl Locks {
             }
             since.retain(|node, _| candidates.iter().any(|candidate| candidate.node == *node));
             self.group.candidates(candidates).await;
+            if since.values().all(|(is_up, at)| *is_up && now - *at > Duration::from_millis(SETTLED_MS_MIN)) {
+                let machines_changed = updates.wait_for(|updates| updates.since(seen) == Scope::Everything);
+                drop(timeout(SETTLED_INTERVAL, machines_changed).await);
+            }
         }
     }
 }
