@@ -7,6 +7,7 @@
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
 //! - `sibling_hosts` keeps `/etc/hosts` of the tasks on the host network up to date.
+//! - `startup_pages` unmaps the code that only the startup has needed.
 //! - `volume_moves` copies and deletes the data of volumes that move.
 //! - `secrets` encrypts secrets and distributes their keys.
 //! - `tls` issues or reloads the certificates of the TLS listener.
@@ -34,6 +35,7 @@ pub mod secrets;
 pub mod shipped;
 mod short_names;
 pub mod sibling_hosts;
+pub mod startup_pages;
 pub mod task_network;
 pub mod tls;
 pub mod volume_moves;
