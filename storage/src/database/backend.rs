@@ -1,12 +1,11 @@
 //! File access that detects changes to an open database.
 //!
 //! redb verifies checksums only when it opens a file. If a page were damaged later, the next write to that page would
-//! copy the damage and give it a valid checksum. This backend remembers a hash of each block that it has read or
+//! copy the damage and give it a valid checksum. This backend remembers a CRC-32 of each block that it has read or
 //! written, and fails a read that returns anything else. The hashes take 2 KiB of memory per MiB of file.
 
 use std::fs::File;
 use std::io;
-use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -24,7 +23,7 @@ pub(super) struct VerifyingBackend {
     file: FileBackend,
     path: PathBuf,
     /// The hash of each block whose content is known.
-    hashes: Mutex<Vec<Option<NonZeroU64>>>,
+    hashes: Mutex<Vec<Option<u32>>>,
 }
 
 impl VerifyingBackend {
@@ -33,7 +32,7 @@ impl VerifyingBackend {
     }
 
     /// Locks the hashes, and extends them to cover the first `bytes` of the file.
-    fn hashes(&self, bytes: u64) -> MutexGuard<'_, Vec<Option<NonZeroU64>>> {
+    fn hashes(&self, bytes: u64) -> MutexGuard<'_, Vec<Option<u32>>> {
         let mut hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
         let blocks = hashes.len().max(bytes.div_ceil(BLOCK_BYTES as u64) as usize);
         hashes.resize(blocks, None);
@@ -42,13 +41,10 @@ impl VerifyingBackend {
 }
 
 /// The number and hash of each block that lies completely within `data`, which is at `offset` in the file.
-fn whole_blocks(offset: u64, data: &[u8]) -> impl Iterator<Item = (usize, NonZeroU64)> {
+fn whole_blocks(offset: u64, data: &[u8]) -> impl Iterator<Item = (usize, u32)> {
     let first = offset.div_ceil(BLOCK_BYTES as u64);
     let aligned = data.get((first * BLOCK_BYTES as u64 - offset) as usize..).unwrap_or_default();
-    let hash = |block: &[u8]| {
-        let hash = blake3::hash(block);
-        NonZeroU64::MIN | u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
-    };
+    let hash = crc32fast::hash;
     (first as usize..).zip(aligned.chunks_exact(BLOCK_BYTES).map(hash))
 }
 
