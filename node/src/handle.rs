@@ -6,7 +6,7 @@ use rialto_protocol::event::Request;
 use rialto_protocol::{Brain, Now};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::updates::{Scope, Updates};
+use crate::updates::Updates;
 
 /// A closure that reads the brain's current state.
 pub type ReadFn = Box<dyn FnOnce(&Brain, Now) + Send>;
@@ -73,20 +73,28 @@ impl Handle {
 
     /// Waits until a machine is removed from the cluster. Returns `false` if this peer shuts down first.
     pub async fn departure(&self, peer: PeerId) -> bool {
-        let mut changes = self.changes();
-        let mut last_count = changes.borrow().count();
         loop {
+            let changed = self.cluster_change();
             match self.watch(move |brain, now| brain.view(now).has_departed(&peer)).await {
                 Some(false) => {}
                 has_gone => return has_gone.is_some(),
             }
             // A change that affects only apps cannot remove a machine.
-            let updates = changes
-                .wait_for(|updates| updates.since(last_count) == Scope::Everything)
-                .await
-                .map(|updates| updates.count());
-            let Ok(count) = updates else { return false };
-            last_count = count;
+            if !changed.await {
+                return false;
+            }
+        }
+    }
+
+    /// Completes at the first change after this call that affects more than apps, such as a change to a machine or a
+    /// namespace. It yields `false` if the brain stops first.
+    pub(crate) fn cluster_change(&self) -> impl Future<Output = bool> + Send + use<> {
+        let (mut changes, calls) = (self.changes.borrow().cluster_changes(), self.calls.clone());
+        async move {
+            tokio::select! {
+                changed = changes.changed() => changed.is_ok(),
+                () = calls.closed() => false,
+            }
         }
     }
 

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use tokio::sync::watch;
+
 /// Number of retained notifications. A watcher that has missed more must read everything again.
 const RECENT_MAX: usize = 64;
 
@@ -37,16 +39,26 @@ impl Scope {
 pub struct Updates {
     count: u64,
     recent: VecDeque<Scope>,
+    /// Signals only the notifications about everything.
+    everything: watch::Sender<()>,
 }
 
 impl Updates {
     /// Appends a notification.
     pub fn tell(&mut self, scope: Scope) {
         self.count += 1;
+        if scope == Scope::Everything {
+            self.everything.send_replace(());
+        }
         self.recent.push_back(scope);
         if self.recent.len() > RECENT_MAX {
             self.recent.pop_front();
         }
+    }
+
+    /// Subscribes to the later notifications about everything. Changes to apps alone do not wake the receiver.
+    pub(crate) fn cluster_changes(&self) -> watch::Receiver<()> {
+        self.everything.subscribe()
     }
 
     /// Returns the number of the latest notification.

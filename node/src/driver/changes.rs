@@ -29,9 +29,10 @@ impl Changes {
 
     /// Records a change.
     pub fn note(&mut self, scope: Scope) {
-        match &mut self.pending {
-            Some(pending) => pending.add(&scope),
-            None => self.pending = Some(scope),
+        match (&mut self.pending, scope) {
+            (Some(Scope::Apps(pending)), Scope::Apps(more)) => pending.extend(more),
+            (Some(Scope::Everything), _) => {}
+            (pending, scope) => *pending = Some(scope),
         }
     }
 

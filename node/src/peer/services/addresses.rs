@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use rialto_protocol::event::Request;
 use rialto_protocol::model::listeners::Listeners;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use crate::executor::network::Sources;
 use crate::handle::Handle;
 use crate::machine;
-use crate::updates::Scope;
 
 /// Interval between checks of the machine's interfaces.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -27,10 +26,9 @@ pub fn over_ipv4(listeners: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketA
 
 /// Runs until the brain stops.
 pub async fn follow(mut listeners: Listeners, sources: Sources, handle: Handle) {
-    let mut changes = handle.changes();
     let mut published = None;
     loop {
-        let count = changes.borrow().count();
+        let changed = handle.cluster_change();
         let own = machine::interface_addresses(true);
         listeners.addresses =
             own.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None }).collect();
@@ -51,9 +49,9 @@ pub async fn follow(mut listeners: Listeners, sources: Sources, handle: Handle) 
             published = written.is_ok().then(|| listeners.clone());
         }
         // A new namespace or subnet is reported as a change to everything.
-        let created = changes.wait_for(|updates| !is_needed && updates.since(count) == Scope::Everything);
-        if matches!(timeout(CHECK_INTERVAL, created).await, Ok(Err(_))) {
-            return;
+        tokio::select! {
+            _ = changed, if !is_needed => {}
+            () = sleep(CHECK_INTERVAL) => {}
         }
     }
 }

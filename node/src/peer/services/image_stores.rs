@@ -11,7 +11,6 @@ use super::{image_repair, shipped, short_names};
 use crate::executor::images::{Fetch, Images};
 use crate::handle::Handle;
 use crate::peer::adapters::images::{FetchByMesh, announce, collect, relieve};
-use crate::updates::Scope;
 
 /// The dependencies of the background work.
 pub struct ImageStores {
@@ -40,19 +39,17 @@ impl ImageStores {
     }
 
     async fn serve_others(&self) -> Option<()> {
-        let (mut others, mut changes) = (self.images.watch_others(), self.handle.changes());
+        let mut others = self.images.watch_others();
         let mut served = BTreeSet::new();
         loop {
-            let seen = changes.borrow_and_update().count();
+            // This includes a change to a namespace.
+            let everything = self.handle.cluster_change();
             let stores: Vec<Images> = others.borrow_and_update().values().cloned().collect();
             self.empty_removed(stores.clone()).await?;
             stores
                 .iter()
                 .filter(|store| served.insert(store.namespace().to_owned()))
                 .for_each(|store| self.serve(store));
-            // A change to a namespace is reported as a change to everything.
-            let everything =
-                async { changes.wait_for(|updates| updates.since(seen) == Scope::Everything).await.is_ok() };
             tokio::select! {
                 opened = others.changed() => opened.ok()?,
                 is_running = everything, if !stores.is_empty() => is_running.then_some(())?,

@@ -27,7 +27,6 @@ use crate::api::Voters;
 use crate::handle::Handle;
 use crate::identity::random;
 use crate::mesh::{Mesh, PeerStream};
-use crate::updates::Scope;
 
 /// Maximum number of messages queued for one peer. Excess messages are dropped and later resent.
 const QUEUE_MAX: usize = 512;
@@ -341,7 +340,6 @@ impl Locks {
     async fn report_membership(self) {
         let mut since: HashMap<u64, (bool, Instant)> = HashMap::new();
         let mut changes = self.group.changes();
-        let mut updates = self.handle.changes();
         loop {
             let takes_part = !changes.borrow_and_update().voters.is_empty();
             tokio::select! {
@@ -349,7 +347,7 @@ impl Locks {
                 changed = changes.changed(), if !takes_part => if changed.is_err() { return },
                 () = self.closing.cancelled() => return,
             }
-            let seen = updates.borrow().count();
+            let machines_changed = self.handle.cluster_change();
             let read = self.handle.watch(|brain, now| (brain.view(now).machines(), now.wall));
             let Some((rows, wall)) = read.await else { return };
             let now = Instant::now();
@@ -379,8 +377,7 @@ impl Locks {
             since.retain(|node, _| candidates.iter().any(|candidate| candidate.node == *node));
             self.group.candidates(candidates).await;
             if since.values().all(|(is_up, at)| *is_up && now - *at > Duration::from_millis(SETTLED_MS_MIN)) {
-                let machines_changed = updates.wait_for(|updates| updates.since(seen) == Scope::Everything);
-                drop(timeout(SETTLED_INTERVAL, machines_changed).await);
+                let _ = timeout(SETTLED_INTERVAL, machines_changed).await;
             }
         }
     }
