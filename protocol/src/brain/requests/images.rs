@@ -36,6 +36,9 @@ impl Brain {
     /// that ran, or else that of the image that machines hold now.
     pub(in crate::brain) fn digest_to_run(&self, app: &AppId, service: &str, spec: &ServiceSpec) -> Option<String> {
         let of_first = || {
+            if self.state.index().tallies.of(app, service).is_some_and(|tally| tally.with_digest == 0) {
+                return None;
+            }
             let revision = spec.revision();
             let entries = self.state.index().slots(app, service)?.values().flatten();
             let ran = entries.filter(|entry| entry.claim.revision == revision && entry.claim.image_digest.is_some());

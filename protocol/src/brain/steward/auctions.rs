@@ -369,6 +369,9 @@ impl Brain {
             }
             false => SpreadCounts::of(&spec.placement, has, |peer| self.labels(peer)),
         };
+        if self.state.index().tallies.of(app, name).is_some_and(|tally| tally.failed == 0) {
+            return crowd;
+        }
         for entry in self.state.index().slots(app, name).into_iter().flat_map(|slots| slots.values()).flatten() {
             if entry.claim.state == ClaimState::Failed {
                 crowd.shun(&entry.owner);
@@ -379,8 +382,10 @@ impl Brain {
 
     /// The number of a service's tasks that each machine holds or has been awarded. Lost machines are excluded.
     pub(super) fn tasks_by_machine(&self, app: &AppId, service: &str) -> BTreeMap<PeerId, u32> {
-        let mut has: BTreeMap<PeerId, u32> = BTreeMap::new();
-        for entry in self.state.index().slots(app, service).into_iter().flat_map(|slots| slots.values()).flatten() {
+        let tally = self.state.index().tallies.of(app, service);
+        let mut has = tally.map(|tally| tally.live.clone()).unwrap_or_default();
+        let uncounted = self.state.index().slots(app, service).filter(|_| tally.is_none());
+        for entry in uncounted.into_iter().flat_map(|slots| slots.values()).flatten() {
             if !entry.claim.state.has_ended() {
                 *has.entry(entry.owner).or_default() += 1;
             }

@@ -8,6 +8,7 @@ pub(crate) mod invitations;
 pub(crate) mod namespaces;
 mod queues;
 pub mod secrets;
+mod tallies;
 pub(crate) mod token_checker;
 pub(crate) mod tokens;
 pub(crate) mod volume_moves;
@@ -254,6 +255,7 @@ pub struct LedgerIndex {
     /// The change records of each app.
     pub changes: Table<AppId, Arc<BTreeSet<(PeerId, RecordKey)>>>,
     workload: workload::Workload,
+    pub(crate) tallies: tallies::Tallies,
 }
 
 /// The maximum number of pending tasks per service that count towards the workload mix.
@@ -401,6 +403,7 @@ impl LedgerIndex {
         if !claim.state.has_ended() {
             self.workload.add(&claim.task.app, &claim.task.service, &claim.need, 1);
         }
+        self.tallies.count(owner, &claim, 1);
         let TaskId { app, service, slot } = &claim.task;
         let services = Arc::make_mut(self.claims.entry(app, Arc::default));
         let entries = entry(entry(services, service), slot);
@@ -454,6 +457,7 @@ impl LedgerIndex {
         let Some(entries) = slots.get_mut(slot) else { return };
         if let Some(at) = entries.iter().position(|entry| entry.owner == owner && entry.claim.id == claim.id) {
             let old = entries.remove(at);
+            self.tallies.count(owner, &old.claim, -1);
             if !old.claim.state.has_ended() {
                 self.workload.sub(app, service, &old.claim.need, 1);
             }
