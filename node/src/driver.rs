@@ -3,7 +3,7 @@
 //! There are four inputs: durability reports from the store, [`Event`]s from the mesh and the executor, [`Call`]s from
 //! the API, and the brain's own deadline. The driver drains the queued input, performs the effects in order, and only
 //! then waits again. It checks the deadline after draining, so a peer that was paused reads its neighbours' heartbeats
-//! before it suspects them.
+//! before it suspects them. It also starts a flush only then, so that one commit serves all the drained input.
 //!
 //! The driver verifies signatures only for messages that the brain reports as new, so duplicates cost no cryptography.
 //!
@@ -158,7 +158,7 @@ impl Driver {
                 return end;
             }
             if self.brain.next_deadline().is_some_and(|at| at <= clock::now().ms)
-                && let Err(end) = self.take(Event::Woke)
+                && let Err(end) = self.wake()
             {
                 return end;
             }
@@ -236,7 +236,13 @@ impl Driver {
     }
 
     fn take(&mut self, event: Event) -> Result<(), Ended> {
-        let effects = self.brain.handle(clock::now(), event);
+        let effects = self.brain.handle_queued(clock::now(), event);
+        self.perform(effects)
+    }
+
+    /// Performs the work that is due, which includes the flush of what the drained input has written.
+    fn wake(&mut self) -> Result<(), Ended> {
+        let effects = self.brain.handle(clock::now(), Event::Woke);
         self.perform(effects)
     }
 }

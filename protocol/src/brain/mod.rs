@@ -188,6 +188,15 @@ impl Brain {
         (brain, first)
     }
 
+    /// Like [`Brain::handle`], but starts no flush, so that the events queued behind this one can share it. A flush that
+    /// is due shows in [`Brain::next_deadline`].
+    pub fn handle_queued(&mut self, now: Now, event: Event) -> Vec<Effect> {
+        self.cx.defer_flush(true);
+        let effects = self.handle(now, event);
+        self.cx.defer_flush(false);
+        effects
+    }
+
     /// Handles one event. The caller must perform the returned effects in order.
     pub fn handle(&mut self, now: Now, event: Event) -> Vec<Effect> {
         self.cx.advance(now);

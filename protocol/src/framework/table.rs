@@ -94,6 +94,7 @@ pub struct Table {
     /// The unplaced tasks of each template, oldest first.
     queues: BTreeMap<String, BTreeSet<(u64, Submission)>>,
     bytes: usize,
+    unfinished: usize,
 }
 
 impl Table {
@@ -153,7 +154,16 @@ impl Table {
     }
 
     pub(crate) fn has_unfinished(&self) -> bool {
-        self.tasks.values().any(|task| !task.state.is_finished())
+        self.unfinished > 0
+    }
+
+    pub(crate) fn unfinished_count(&self) -> usize {
+        self.unfinished
+    }
+
+    /// The number of unplaced tasks.
+    pub(crate) fn queued_count(&self) -> usize {
+        self.queues.values().map(BTreeSet::len).sum()
     }
 
     /// The number of the last event.
@@ -315,6 +325,7 @@ impl Table {
             return;
         }
         self.bytes += task.overrides.size();
+        self.unfinished += usize::from(!task.state.is_finished());
         self.by_id.insert(task.id.clone(), submission);
         if task.is_unplaced() {
             self.queues.entry(task.service.clone()).or_default().insert((task.order, submission));
@@ -334,7 +345,9 @@ impl Table {
     pub(super) fn edit(&mut self, submission: Submission, change: impl FnOnce(&mut Task)) {
         let Some(task) = self.tasks.get_mut(&submission) else { return };
         let was_unplaced = task.is_unplaced();
+        self.unfinished -= usize::from(!task.state.is_finished());
         change(task);
+        self.unfinished += usize::from(!task.state.is_finished());
         let entry = (task.order, submission);
         match (was_unplaced, task.is_unplaced()) {
             (false, true) => drop(self.queues.entry(task.service.clone()).or_default().insert(entry)),

@@ -35,6 +35,8 @@ pub(super) struct Context {
     /// Other peers' records to store at the end of this tick.
     store: Vec<StoreOp>,
     writer: Writer,
+    /// Whether the current event must not start a flush.
+    is_flush_deferred: bool,
     /// Another process has written under this identity, so this one must stop writing.
     retired: bool,
     /// Bugs that the simulator injected.
@@ -50,6 +52,7 @@ impl Context {
             out: Vec::new(),
             store: Vec::new(),
             writer: Writer::new(config.me, last, now),
+            is_flush_deferred: false,
             retired: false,
             planted: BTreeSet::new(),
             config,
@@ -144,7 +147,11 @@ impl Context {
 
     /// Whether this tick ends with a flush of own writes.
     pub(super) fn is_flush_due(&self) -> bool {
-        self.writer.deadline().is_some_and(|due_ms| due_ms <= self.now.ms)
+        !self.is_flush_deferred && self.writer.deadline().is_some_and(|due_ms| due_ms <= self.now.ms)
+    }
+
+    pub(super) fn defer_flush(&mut self, is_deferred: bool) {
+        self.is_flush_deferred = is_deferred;
     }
 
     /// Queues an operation on the stored records.
@@ -169,8 +176,9 @@ impl Context {
             self.flush_store(None);
         }
         self.writer.refill(self.now, live_members);
-        let flush = self.writer.flush(self.now);
-        self.out.extend(flush);
+        if !self.is_flush_deferred {
+            self.out.extend(self.writer.flush(self.now));
+        }
     }
 
     /// Completes a commit. Returns `None` if it is not the commit in flight.
@@ -254,5 +262,30 @@ impl Context {
 impl Context {
     pub(super) fn set_now(&mut self, now: Now) {
         self.now = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Urgency;
+    use crate::brain::test_support::founder;
+    use crate::effect::Effect;
+    use crate::event::Event;
+    use crate::ledger::record::{Kind, Signature};
+
+    #[test]
+    fn queued_events_leave_their_flush_to_the_next_wake() {
+        let mut brain = founder();
+        let mut now = brain.now();
+        now.ms += 1_000;
+        let is_commit = |effect: &Effect| matches!(effect, Effect::Commit { .. });
+        // Complete the commit that founds the cluster.
+        let committed = Event::Committed { commit: 1, signatures: vec![Signature([0; 64])] };
+        brain.cx.write(Kind::EVENT, "1", None, Urgency::Now);
+        for event in [committed, Event::TasksFound] {
+            assert!(!brain.handle_queued(now, event).iter().any(is_commit));
+        }
+        assert!(brain.next_deadline().is_some_and(|due_ms| due_ms <= now.ms));
+        assert!(brain.handle(now, Event::Woke).iter().any(is_commit));
     }
 }

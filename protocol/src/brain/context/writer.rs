@@ -16,6 +16,8 @@ use crate::ledger::sync::Mark;
 
 /// A flush starts immediately if the previous one is older than this, in ms.
 const QUIET_MS: u64 = 50;
+/// Minimum interval between a flush and one that only [`Urgency::Soon`] needs, in ms.
+const SOON_MS: u64 = 20;
 /// Maximum delay of an urgent write under load, in ms.
 const URGENT_MS: u64 = 50;
 /// Maximum delay of an ordinary write under load, in ms.
@@ -23,7 +25,7 @@ const ORDINARY_MS: u64 = 200;
 /// Size of the token bucket for immediate flushes.
 const BURST: u64 = 40;
 /// Refill rate of that bucket per second. It is divided among the members, because each flush sends a frame to all.
-const FLUSHES: u64 = 400;
+const FLUSHES: u64 = 800;
 /// Minimum refill rate per member and second.
 const FLUSHES_MIN: u64 = 20;
 
@@ -35,6 +37,8 @@ const HEADS_MAX: usize = 16_384;
 pub enum Urgency {
     /// A client is waiting for the write.
     Now,
+    /// A client is waiting, but an immediate write will probably follow and share the flush.
+    Soon,
     Urgent,
     Ordinary,
 }
@@ -273,14 +277,17 @@ impl Writer {
         (self.tokens + passed.saturating_mul(self.per_second)).min(BURST * 1000)
     }
 
+    fn token_wait_ms(&self, now: Now) -> u64 {
+        1000_u64.saturating_sub(self.tokens_at(now)).div_ceil(self.per_second)
+    }
+
     fn hurry(&mut self, now: Now, urgency: Urgency) {
         let since = self.last_flush_ms.map_or(u64::MAX, |last| now.ms.saturating_sub(last));
         let wait = match urgency {
             _ if since >= QUIET_MS => 0,
             // Under load, flush as soon as a token is available instead of waiting for the maximum delay.
-            Urgency::Now => {
-                1000_u64.saturating_sub(self.tokens_at(now)).div_ceil(self.per_second).min(URGENT_MS - since)
-            }
+            Urgency::Now => self.token_wait_ms(now).min(URGENT_MS - since),
+            Urgency::Soon => SOON_MS.saturating_sub(since).max(self.token_wait_ms(now).min(URGENT_MS - since)),
             Urgency::Urgent => URGENT_MS - since,
             Urgency::Ordinary => ORDINARY_MS.saturating_sub(since),
         };
@@ -323,7 +330,7 @@ mod tests {
     #[test]
     fn immediate_writes_follow_the_refill_rate_after_a_burst() {
         let mut writer = Writer::new(PeerId([1; 32]), 0, at(0));
-        writer.refill(at(0), 4);
+        writer.refill(at(0), 8);
         let mut leave = |ms: u64| {
             writer.write(at(ms), key("a"), Some(vec![1]), Urgency::Now);
             let due = writer.deadline().unwrap();

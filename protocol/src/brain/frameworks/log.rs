@@ -32,6 +32,10 @@ const LOG_FACTOR: usize = 3;
 const RETRY_MS: u64 = 200;
 /// The number of segments that a request for confirmation carries. Gossip delivers the others.
 const CARRIED_MAX: usize = 2;
+/// After a batch with this many calls, submissions get no flush of their own for this many ms. The delay would slow a
+/// client that makes only a few calls at a time.
+const CROWD_CALLS: usize = 8;
+const CROWDED_MS: u64 = 250;
 /// Marks the tokens of those requests.
 const TOKEN_MARK: u64 = 1 << 63;
 /// The maximum number of actions that wait for a confirmation. Further results are dropped, and their calls repeated.
@@ -68,6 +72,10 @@ pub(super) struct Log {
     pub stream: u32,
     /// The encoded operations of the next batch.
     ops: Vec<ByteBuf>,
+    /// The number of calls among them.
+    calls: usize,
+    /// The monotonic time until which new tasks wait for the flush of their placement, in ms.
+    crowded_until_ms: u64,
     /// Whether the next batch is written even without operations.
     is_forced: bool,
     needs_checkpoint: bool,
@@ -164,11 +172,17 @@ impl Brain {
         let stream = self.state.journal_mut(app).stream_mut(log.stream);
         let Some(table) = stream.and_then(|stream| stream.table.as_mut()) else { return };
         let time = (table.header().time != wall).then_some(Op::Time(wall));
+        let (mut urgency, is_crowded) = (Urgency::Now, self.cx.now().ms < log.crowded_until_ms);
         for op in time.into_iter().chain(ops) {
+            // The placement of a new task follows shortly, and must be written too.
+            if is_crowded && matches!(op, Op::Submit(..)) {
+                urgency = Urgency::Soon;
+            }
+            log.calls += usize::from(matches!(op, Op::Call(_)));
             log.ops.push(ByteBuf::from(encode(&op)));
             table.apply(op);
         }
-        self.cx.promise_write(Urgency::Now);
+        self.cx.promise_write(urgency);
         self.table_changed(app);
     }
 
@@ -234,6 +248,9 @@ impl Brain {
         let reaches = Confirmed::all_of(table);
         let is_checkpoint = log.needs_checkpoint || log.bytes > LOG_BYTES_MIN.max(LOG_FACTOR * log.checkpoint_bytes);
         let mut ops = std::mem::take(&mut log.ops);
+        if std::mem::take(&mut log.calls) >= CROWD_CALLS {
+            log.crowded_until_ms = now + CROWDED_MS;
+        }
         // A batch that only publishes the confirmed position needs no confirmation itself.
         let is_awaited = is_checkpoint || !ops.is_empty() || !log.unconfirmed.is_empty();
         if is_checkpoint {

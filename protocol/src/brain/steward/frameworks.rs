@@ -20,9 +20,6 @@ use crate::wire::Message;
 use crate::wire::framework::Launch;
 use crate::wire::market::{Award, AwardResult, Release, Slot};
 
-/// Minimum interval between placements for one framework, in ms. Tasks that arrive within it share an auction.
-const PLACE_MS: u64 = 10;
-
 impl Steward {
     /// Begins to place a framework's tasks.
     pub(in crate::brain) fn adopt_framework(&mut self, state: &State, cx: &Context, app: &AppId) {
@@ -52,15 +49,18 @@ impl Brain {
     /// Opens an auction for each template that has unplaced tasks.
     pub(super) fn place_framework_tasks(&mut self, app: &AppId) {
         let now = self.cx.now().ms;
+        let is_bidding = self.steward.auctions.values().any(|auction| auction.app == *app);
         let (Some(stewarded), Some(table)) = (self.steward.stewarded.get_mut(app), self.state.table(app)) else {
             return;
         };
-        if now < stewarded.reconciled_ms + PLACE_MS {
-            return self.steward.timers.schedule(app, stewarded.reconciled_ms + PLACE_MS);
+        // Tasks that are in an auction or fit nowhere are still queued, but are no reason to hurry.
+        let fresh = if is_bidding || !stewarded.waiting.is_empty() { 0 } else { table.queued_count() };
+        if let Some(until_ms) = stewarded.batching.wait_until(now, fresh, table.unfinished_count()) {
+            return self.steward.timers.schedule(app, until_ms);
         }
         let services: BTreeSet<String> = table.queued_services().cloned().collect();
         if !services.is_empty() {
-            stewarded.reconciled_ms = now;
+            stewarded.batching.auction_began(now);
         }
         stewarded.waiting.retain(|service, _| services.contains(service));
         stewarded.answers.retain(|service, _| services.contains(service));

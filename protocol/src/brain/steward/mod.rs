@@ -24,6 +24,7 @@ mod assignment;
 mod auctions;
 mod autoscale;
 mod awards;
+mod batching;
 mod explain;
 mod frameworks;
 mod migration;
@@ -117,6 +118,8 @@ pub(super) struct Steward {
 struct StewardedApp {
     settle_until: Option<u64>,
     reconciled_ms: u64,
+    /// For a framework, its recent load.
+    batching: batching::Batching,
     /// The app's place in the queue for reconciliation.
     place: Option<Place>,
     /// The stop commands of the current reconciliation.
