@@ -113,6 +113,7 @@ fn end(number: u16) {
     for machine in std::fs::read_dir(folder(number)).into_iter().flatten().flatten() {
         cleanup::remove_cgroups(&machine.path());
     }
+    cleanup::remove_reserved_cgroups(&folder(number));
     for name in &namespaces {
         // The next sweep retries a failed removal.
         super::run("ip", &["netns", "del", name]).ok();

@@ -1,5 +1,7 @@
 //! Removes the cgroups and mounts that killed peers leave behind.
 
+use std::fs::OpenOptions;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +13,8 @@ const PEERS: &str = "rialto";
 const PEER_DIGITS: usize = 12;
 /// The file in a machine's directory that holds those digits, for cleaning up after a killed lab.
 const PEER_FILE: &str = "peer";
+/// The file in a lab's directory that lists the lab's top-level cgroups, one per line.
+const RESERVED_FILE: &str = "cgroups";
 /// The time that the kernel may need to release a cgroup after its last process is killed.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -27,12 +31,45 @@ pub(crate) fn remove_cgroups(folder: &Path) {
         return;
     }
     for peers in hierarchies().iter().map(|mount| mount.join(PEERS)) {
-        let cgroup = peers.join(&peer);
-        // The next sweep retries a failed removal.
-        let gone = || if remove_tree(&cgroup) { Ok(()) } else { Err("still in use".into()) };
-        until("the removal of a cgroup", RELEASE_TIMEOUT, gone).ok();
+        remove_when_released(&peers.join(&peer));
         std::fs::remove_dir(&peers).ok();
     }
+}
+
+/// Records a top-level cgroup as that of the lab with this directory. Fails if the cgroup exists.
+pub(crate) fn reserve_cgroup(folder: &Path, name: &str) -> Result<()> {
+    if !is_top_level(name) {
+        return Err(LabError::Impossible(format!("{name:?} is not the name of a top-level cgroup")));
+    }
+    if let Some(cgroup) = hierarchies().iter().map(|mount| mount.join(name)).find(|cgroup| cgroup.exists()) {
+        let cgroup = cgroup.display();
+        return Err(LabError::Impossible(format!(
+            "the cgroup {cgroup} belongs to another program; stop that program and remove the cgroup in each hierarchy"
+        )));
+    }
+    let file = OpenOptions::new().create(true).append(true).open(folder.join(RESERVED_FILE));
+    file.and_then(|mut file| writeln!(file, "{name}")).map_err(LabError::io("recording a cgroup"))
+}
+
+/// Removes the cgroups that the lab with this directory has reserved. Their processes must be dead.
+pub(crate) fn remove_reserved_cgroups(folder: &Path) {
+    let file = folder.join(RESERVED_FILE);
+    let Ok(names) = std::fs::read_to_string(&file) else { return };
+    for name in names.lines().filter(|name| is_top_level(name)) {
+        hierarchies().iter().for_each(|mount| remove_when_released(&mount.join(name)));
+    }
+    // The directory may be kept for inspection, and another program may then use these names.
+    std::fs::remove_file(file).ok();
+}
+
+fn is_top_level(name: &str) -> bool {
+    Path::new(name).file_name().is_some_and(|last| last == name) && !name.contains('\n')
+}
+
+/// Removes a cgroup and its descendants as soon as the kernel has released them, or gives up after a timeout.
+fn remove_when_released(cgroup: &Path) {
+    let gone = || if remove_tree(cgroup) { Ok(()) } else { Err("still in use".into()) };
+    until("the removal of a cgroup", RELEASE_TIMEOUT, gone).ok();
 }
 
 /// The mount points of all cgroup hierarchies: v1, hybrid or v2.

@@ -12,9 +12,21 @@ pub(crate) struct Response {
     pub body: String,
 }
 
-/// Sends `GET path`. HTTP/1.0 avoids chunked encoding.
-pub(crate) fn get(mut stream: impl Read + Write, host: &str, path: &str) -> io::Result<Response> {
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n")?;
+/// Sends `GET path`.
+pub(crate) fn get(stream: impl Read + Write, host: &str, path: &str) -> io::Result<Response> {
+    send(stream, host, "GET", path, "")
+}
+
+/// Sends a request in one write. HTTP/1.0 avoids chunked encoding.
+pub(crate) fn send(
+    mut stream: impl Read + Write,
+    host: &str,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> io::Result<Response> {
+    let length = if method == "GET" { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
+    stream.write_all(format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\n{length}\r\n{body}").as_bytes())?;
     let mut response = Vec::new();
     stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response)?;
     let response = String::from_utf8_lossy(&response);

@@ -7,7 +7,7 @@ use nix::unistd::geteuid;
 
 use super::allocation::Allocation;
 use super::faults::port;
-use super::{Binaries, Faults, LabError, Machine, Result, command, processes, run, until};
+use super::{Binaries, Faults, LabError, Machine, Result, cleanup, command, processes, run, until};
 
 /// The timeout until every peer of a new cluster sees all others.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -104,6 +104,12 @@ impl Lab {
     /// The lab's directory, which is deleted with the lab.
     pub fn folder(&self) -> std::path::PathBuf {
         self.allocation.folder()
+    }
+
+    /// Makes the lab remove the top-level cgroup `name`, which a program on its machines is about to create. Fails if
+    /// that cgroup exists.
+    pub fn reserve_cgroup(&self, name: &str) -> Result<()> {
+        cleanup::reserve_cgroup(&self.folder(), name)
     }
 
     /// Prints the last lines of each peer's log.

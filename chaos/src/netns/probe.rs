@@ -116,11 +116,23 @@ impl Machine {
 
     /// Sends `GET path` from this machine. Returns the body if the status is 200.
     pub fn fetch(&self, address: SocketAddr, path: &str) -> Result<String> {
-        let what = format!("GET http://{address}{path} from {}", self.name());
+        self.request(address, "GET", path, "", PROBE_TIMEOUT)
+    }
+
+    /// Like [`Machine::fetch`], with a method, a body and a timeout for the response.
+    pub fn request(
+        &self,
+        address: SocketAddr,
+        method: &str,
+        path: &str,
+        body: &str,
+        limit: Duration,
+    ) -> Result<String> {
+        let what = format!("{method} http://{address}{path} from {}", self.name());
         let response = self.within(|| {
             let stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
-            stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
-            http::get(stream, &address.to_string(), path)
+            stream.set_read_timeout(Some(limit))?;
+            http::send(stream, &address.to_string(), method, path, body)
         })?;
         let response = response.map_err(LabError::io(what.clone()))?;
         match response.status {

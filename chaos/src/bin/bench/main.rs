@@ -11,6 +11,7 @@ mod frameworks;
 mod graph;
 mod idle;
 mod namespaces;
+mod nomad;
 mod placement;
 mod propagation;
 mod python;
@@ -34,7 +35,7 @@ use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 19] = [
+const PARTS: [&str; 21] = [
     "run",
     "start",
     "place",
@@ -54,6 +55,8 @@ const PARTS: [&str; 19] = [
     "python",
     "framework",
     "framework-memory",
+    "nomad",
+    "nomad-death",
 ];
 
 /// Measures Rialto on real peers.
@@ -63,7 +66,7 @@ struct Arguments {
     #[arg(long)]
     quick: bool,
     /// Run only these parts: run, start, place, stream, graph, ship, move, rest, crowd, death, exit, revoke, names,
-    /// tenants, namespaces, reclaim, python, framework, framework-memory.
+    /// tenants, namespaces, reclaim, python, framework, framework-memory, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -72,6 +75,9 @@ struct Arguments {
     /// The number of tasks with one call each in the part framework [default: 20,000].
     #[arg(long, value_name = "N")]
     singles: Option<NonZeroUsize>,
+    /// Measure only this system in the parts nomad and nomad-death.
+    #[arg(long, value_name = "SYSTEM")]
+    side: Option<nomad::Side>,
 }
 
 impl Arguments {
@@ -158,6 +164,13 @@ fn main() -> Result<()> {
     if arguments.wants("framework-memory") {
         let tasks = arguments.tasks.map_or(arguments.samples(50_000, 1_000_000), NonZeroUsize::get);
         frameworks::measure_memory(&mut results, tasks)?;
+    }
+    if arguments.wants("nomad") {
+        nomad::measure_jobs(&mut results, arguments.side, arguments.samples(6, 30), arguments.samples(1, 5))?;
+    }
+    // One sample takes about a minute, so a quick run includes this part only on request.
+    if arguments.wants("nomad-death") && !(arguments.quick && arguments.only.is_empty()) {
+        nomad::measure_failover(&mut results, arguments.side, arguments.samples(1, 5))?;
     }
     results.print();
     Ok(())

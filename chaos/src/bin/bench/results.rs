@@ -91,6 +91,13 @@ impl Measurement {
     }
 }
 
+/// The median of samples in any order, as the table shows it.
+pub fn median(samples: &[f64]) -> f64 {
+    let mut sorted = samples.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    quantile(&sorted, 0.5)
+}
+
 /// The nearest-rank quantile. It is NaN without samples.
 fn quantile(sorted: &[f64], share: f64) -> f64 {
     let rank = (share * sorted.len() as f64).ceil() as usize;
