@@ -27,10 +27,16 @@ impl Trace {
 
     /// Mixes in bytes.
     pub fn mix_bytes(&mut self, bytes: &[u8]) {
-        for chunk in bytes.chunks(8) {
-            let mut eight = [0; 8];
-            eight[..chunk.len()].copy_from_slice(chunk);
-            self.mix(u64::from_le_bytes(eight));
+        // Every message passes through here. In the test build, an iterator or a copy costs several calls per word.
+        let mut rest = bytes;
+        while let [a, b, c, d, e, f, g, h, tail @ ..] = rest {
+            self.mix(u64::from_le_bytes([*a, *b, *c, *d, *e, *f, *g, *h]));
+            rest = tail;
+        }
+        if !rest.is_empty() {
+            let mut padded = [0; 8];
+            padded[..rest.len()].copy_from_slice(rest);
+            self.mix(u64::from_le_bytes(padded));
         }
     }
 
