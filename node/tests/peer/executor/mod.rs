@@ -3,13 +3,15 @@
 //! | Module | Subject |
 //! |---|---|
 //! | `containers` | Lifecycle, limits, isolation and adoption |
-//! | `sessions` | Exec, attach, copy, health checks and container options |
+//! | `sessions` | Exec, attach, copy and container options |
+//! | `health` | Health checks |
 //! | `images`, `volumes`, `userns`, `lease` | Tasks with images, mounts, remapped users and leases |
 //! | `null` | The null executor |
 //! | `speed` | Benchmarks |
 //! | `support` | The test fixture |
 
 mod containers;
+mod health;
 mod images;
 mod lease;
 mod null;
