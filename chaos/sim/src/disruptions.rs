@@ -11,12 +11,12 @@ use rialto_protocol::event::{Relocation, Request};
 use rialto_protocol::model::constraint::Constraint;
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::resources::CPU_MILLIS;
-use rialto_protocol::model::{AppSpec, Pace, Sequence, ServiceSpec};
+use rialto_protocol::model::{Pace, Sequence, ServiceSpec};
 
 use crate::executor::{Container, Phase as ContainerPhase};
 use crate::injected_bug::InjectedBug;
-use crate::invariants::{DISRUPTIONS, SETTLES, Violation, settles};
-use crate::network::NetworkConditions;
+use crate::invariants::{DISRUPTIONS, Violation, settles};
+use crate::phase::{Phase, run_alone};
 use crate::rng::SimRng;
 use crate::test_cluster::service;
 use crate::world::World;
@@ -34,41 +34,18 @@ const STEPS: usize = 30;
 const ROLLOUT_MS_MAX: u64 = 180_000;
 /// The time for the first placement, in ms.
 const PLACED_MS_MAX: u64 = 20_000;
-/// The ticket of requests whose response is ignored.
-const IGNORED: u64 = u64::MAX;
 
-struct Phase<'a> {
-    world: &'a mut World,
-    rng: SimRng,
-    /// The machines that take part.
-    machines: Vec<usize>,
+struct Budgets {
     service: ServiceSpec,
     version: u32,
 }
 
 /// Runs the phase on a new cluster of 3 to 5 machines. Returns the violations.
 pub fn run(seed: u64, plant: Option<InjectedBug>, trace: bool) -> Vec<Violation> {
-    World::trial(seed, plant, trace, |world| world.exercise_budgets(seed))
+    run_alone(seed, plant, trace, |_| (), World::exercise_budgets)
 }
 
 impl World {
-    /// Runs one phase on a new cluster of 3 to 5 machines, and returns the violations. `phase` returns whether it could
-    /// place its service.
-    pub(crate) fn trial(
-        seed: u64,
-        plant: Option<InjectedBug>,
-        trace: bool,
-        phase: impl FnOnce(&mut World) -> bool,
-    ) -> Vec<Violation> {
-        let mut world = World::new(seed, 3 + (seed % 3) as usize);
-        (world.plant, world.trace.print, world.minority_hold_ms) = (plant, trace, Some(3_000));
-        world.gather();
-        if !phase(&mut world) {
-            world.promises.broken(SETTLES, world.now_ms(), "a new cluster did not place the phase's service".into());
-        }
-        world.promises.violations().to_vec()
-    }
-
     /// Runs the phase on a settled cluster, and adds any violation to [`World::promises`]. Returns `false` if the
     /// cluster has no quorum or no room for the service.
     pub(crate) fn exercise_budgets(&mut self, seed: u64) -> bool {
@@ -83,15 +60,11 @@ impl World {
         let test = HealthTest::Command(vec!["fit".into(), rng.below(2_000).to_string()]);
         service.container.health = Some(HealthCheck { test: Some(test), ..HealthCheck::default() });
         self.promises.disruptions.enforce(APP, replicas, budget);
-        let mut phase = Phase { world: self, rng, machines, service, version: 0 };
+        let mut phase = Phase::new(self, rng, Budgets { service, version: 0 });
         if !phase.roll_out(PLACED_MS_MAX) {
             return false;
         }
-        for _ in 0..STEPS {
-            phase.step();
-            let pause_ms = phase.rng.exponential(1_200);
-            phase.pass(pause_ms);
-        }
+        phase.repeat(STEPS, 1_200, Phase::<Budgets>::step);
         phase.heal();
         if !phase.roll_out(ROLLOUT_MS_MAX) && phase.world.promises.is_kept() {
             let waits = settles::reader(phase.world).map(|view| view.budget_waits());
@@ -102,16 +75,7 @@ impl World {
     }
 }
 
-impl Phase<'_> {
-    fn pass(&mut self, ms: u64) {
-        self.world.run_until(self.world.now_ms() + ms);
-        self.world.answers.retain(|answer| answer.ticket != IGNORED);
-    }
-
-    fn any_machine(&mut self) -> usize {
-        self.machines[self.rng.below(self.machines.len() as u64) as usize]
-    }
-
+impl Phase<'_, Budgets> {
     /// The app's containers on a machine.
     fn containers(&self, machine: usize) -> impl Iterator<Item = (&ClaimId, &Container)> {
         self.world.machines[machine].executor.live.iter().filter(|(_, one)| one.spec.task.app.name == APP)
@@ -121,44 +85,32 @@ impl Phase<'_> {
         let (at, other, power) = (self.any_machine(), self.any_machine(), self.rng.chance(0.5));
         match self.rng.below(32) {
             0..7 => self.next_version(at),
-            7..11 => self.world.ask(at, IGNORED, Request::Drain { on: true }),
-            11..14 => self.world.ask(at, IGNORED, Request::Drain { on: false }),
+            7..11 => self.send(at, Request::Drain { on: true }),
+            11..14 => self.send(at, Request::Drain { on: false }),
             14..16 => self.relocate(at, other),
             16..19 => self.preempt(at, other),
-            19..22 => self.world.split_at_random(&self.machines, &mut self.rng),
+            19..22 => self.split(),
             22..25 => self.world.network.mend_all(),
-            25..27 => {
-                self.world.crash(at, power);
-                if power {
-                    self.world.promises.disruptions.powered_off(self.world.now_ms(), at);
-                }
-            }
-            27..30 => self.machines.iter().for_each(|machine| self.world.start(*machine)),
-            30 => {
-                let ms = self.rng.between(500, 8_000);
-                self.world.pause(at, ms);
-            }
-            _ => {
-                let (loss, reorder) = (0.2 * self.rng.unit(), 0.3 * self.rng.unit());
-                self.world.network.weather =
-                    NetworkConditions { loss, reorder, duplicate: 0.05, ..NetworkConditions::FAIR };
-            }
+            25..27 => self.crash(at, power),
+            27..30 => self.start_all(),
+            30 => self.pause(at),
+            _ => self.degrade_network(),
         }
     }
 
     fn deploy(&mut self, at: usize, app: &str, service: ServiceSpec) {
-        let spec = AppSpec { services: [("main".to_string(), service)].into(), single_run: false };
         let change = ChangeId(self.rng.bytes());
-        self.world.ask(at, IGNORED, Request::Deploy { change, author: "trial".into(), app: app.into(), spec });
+        self.send_deploy(at, change, app, service);
     }
 
     /// Deploys a new version. Its update policy often allows more stops at once than the budget does.
     fn next_version(&mut self, at: usize) {
-        self.version += 1;
+        self.state.version += 1;
         let order = if self.rng.chance(0.25) { Sequence::StartFirst } else { Sequence::StopFirst };
-        self.service.rollout.update = Some(Pace { parallelism: self.rng.below(4) as u32, order, ..Pace::unsaid() });
-        self.service.environment.insert("VERSION".into(), self.version.to_string());
-        self.deploy(at, APP, self.service.clone());
+        self.state.service.rollout.update =
+            Some(Pace { parallelism: self.rng.below(4) as u32, order, ..Pace::unsaid() });
+        self.state.service.environment.insert("VERSION".into(), self.state.version.to_string());
+        self.deploy(at, APP, self.state.service.clone());
     }
 
     /// Moves the replicas of one machine to another.
@@ -167,7 +119,7 @@ impl Phase<'_> {
         let moves =
             self.containers(from).map(|(claim, one)| Relocation { app: one.spec.task.app.clone(), claim: *claim, to });
         let request = Request::Relocate(moves.collect());
-        self.world.ask(from, IGNORED, request);
+        self.send(from, request);
     }
 
     /// Deploys a task that fits on `target` only in the place of one or two replicas.
@@ -181,10 +133,10 @@ impl Phase<'_> {
     }
 
     fn heal(&mut self) {
-        self.world.end_faults(&self.machines);
+        self.end_faults();
         self.pass(5_000);
         for at in self.machines.clone() {
-            self.world.ask(at, IGNORED, Request::Drain { on: false });
+            self.send(at, Request::Drain { on: false });
             self.deploy(at, RIVAL, service(0, REPLICA_MILLIS));
         }
         // The last version must not be concurrent with one that a partition has held back.
@@ -193,20 +145,18 @@ impl Phase<'_> {
 
     /// Deploys a new version, and returns whether it serves in every slot within `ms`.
     fn roll_out(&mut self, ms: u64) -> bool {
-        let (at, until_ms) = (self.any_machine(), self.world.now_ms() + ms);
+        let at = self.any_machine();
         self.next_version(at);
-        while self.world.promises.is_kept() && self.world.now_ms() < until_ms {
-            self.pass(500);
-            let is_updated = |one: &&Container| {
-                let is_current = one.spec.environment.get("VERSION") == self.service.environment.get("VERSION");
-                is_current && one.phase == ContainerPhase::Running && one.health.serves()
-            };
-            let containers = self.machines.iter().flat_map(|machine| self.containers(*machine)).map(|(_, one)| one);
-            let slots: BTreeSet<&String> = containers.filter(is_updated).map(|one| &one.spec.task.slot).collect();
-            if slots.len() == self.service.replicas as usize {
-                return true;
-            }
-        }
-        false
+        self.wait(ms, Self::is_rolled_out)
+    }
+
+    fn is_rolled_out(&self) -> bool {
+        let is_updated = |one: &&Container| {
+            let is_current = one.spec.environment.get("VERSION") == self.state.service.environment.get("VERSION");
+            is_current && one.phase == ContainerPhase::Running && one.health.serves()
+        };
+        let containers = self.machines.iter().flat_map(|machine| self.containers(*machine)).map(|(_, one)| one);
+        let slots: BTreeSet<&String> = containers.filter(is_updated).map(|one| &one.spec.task.slot).collect();
+        slots.len() == self.state.service.replicas as usize
     }
 }

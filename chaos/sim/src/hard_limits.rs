@@ -9,12 +9,12 @@ use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::constraint::Constraint;
 use rialto_protocol::model::namespace::{Namespace, Policy};
 use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
-use rialto_protocol::model::{AppSpec, Mode, Resources, Restart, ServiceSpec};
+use rialto_protocol::model::{Mode, Resources, Restart, ServiceSpec};
 use rialto_protocol::rights::{Operation, RightsRequest};
 
 use crate::injected_bug::InjectedBug;
-use crate::invariants::{HARD_LIMIT, SETTLES, Violation, settles};
-use crate::network::NetworkConditions;
+use crate::invariants::{HARD_LIMIT, Violation, settles};
+use crate::phase::{Phase, app_of, run_alone};
 use crate::rng::SimRng;
 use crate::world::World;
 
@@ -28,48 +28,33 @@ const LIMIT_MAX: u64 = 16;
 const APPS: [&str; 3] = ["hard-a", "hard-b", "hard-c"];
 /// The time in which a tenant must reach its limit after the faults, in ms. It covers the mass-failure guard.
 const REACHED_MS_MAX: u64 = 150_000;
-/// The ticket of requests whose response is ignored.
-const IGNORED: u64 = u64::MAX;
 
-struct Phase<'a> {
-    world: &'a mut World,
-    rng: SimRng,
+struct Limits {
     tenants: Vec<Namespace>,
-    /// The machines that take part.
-    machines: Vec<usize>,
 }
 
 /// Runs the phase on a new cluster of 3 to 5 machines whose clocks are wrong and drift. Returns the violations.
 pub fn run(seed: u64, plant: Option<InjectedBug>, trace: bool) -> Vec<Violation> {
     let mut rng = SimRng::new(seed, "hard limit clocks");
-    let mut world = World::new(seed, 3 + (seed % 3) as usize);
-    (world.plant, world.trace.print, world.minority_hold_ms) = (plant, trace, Some(3_000));
-    world.identify_hardware();
-    for machine in &mut world.machines {
-        machine.drift_ppm = rng.between(0, 100_000) as i64 - 50_000;
-        machine.wall_offset_ms = rng.below(20_000) as i64;
-    }
-    world.gather();
-    if !world.exercise_hard_limits(seed) {
-        world.promises.broken(SETTLES, world.now_ms(), "a new cluster refused a hard limit".into());
-    }
-    world.promises.violations().to_vec()
+    let prepare = |world: &mut World| {
+        world.identify_hardware();
+        for machine in &mut world.machines {
+            machine.drift_ppm = rng.between(0, 100_000) as i64 - 50_000;
+            machine.wall_offset_ms = rng.below(20_000) as i64;
+        }
+    };
+    run_alone(seed, plant, trace, prepare, World::exercise_hard_limits)
 }
 
 impl World {
     /// Runs the phase on a settled cluster, and adds any violation to [`World::promises`]. Returns `false` if the
     /// cluster cannot have hard limits, because it lacks a quorum or has older peers.
     pub(crate) fn exercise_hard_limits(&mut self, seed: u64) -> bool {
-        let (machines, rng) = (settles::honest(self).collect(), SimRng::new(seed, "hard limits"));
-        let mut phase = Phase { world: self, rng, tenants: Vec::new(), machines };
+        let mut phase = Phase::new(self, SimRng::new(seed, "hard limits"), Limits { tenants: Vec::new() });
         if !(0..phase.rng.between(1, 2)).all(|number| phase.create_tenant(number)) {
             return false;
         }
-        for _ in 0..STEPS {
-            phase.step();
-            let pause_ms = phase.rng.exponential(800);
-            phase.pass(pause_ms);
-        }
+        phase.repeat(STEPS, 800, Phase::<Limits>::step);
         phase.heal();
         phase.reach_limits();
         true
@@ -87,16 +72,7 @@ fn service(replicas: u64, units: u64) -> ServiceSpec {
     }
 }
 
-impl Phase<'_> {
-    fn pass(&mut self, ms: u64) {
-        self.world.run_until(self.world.now_ms() + ms);
-        self.world.answers.retain(|answer| answer.ticket != IGNORED);
-    }
-
-    fn any_machine(&mut self) -> usize {
-        self.machines[self.rng.below(self.machines.len() as u64) as usize]
-    }
-
+impl Phase<'_, Limits> {
     fn create_tenant(&mut self, number: u64) -> bool {
         let mut tenant = Namespace::new(format!("hard{number}"));
         (tenant.policy, tenant.quota.hard) = (Policy::unrestricted(), true);
@@ -107,7 +83,7 @@ impl Phase<'_> {
             && matches!(self.world.call(at, Request::SetNamespace(tenant.clone())), Some(Ok(_)));
         if is_created {
             self.world.promises.hard_limits.enforce(&tenant.name, tenant.quota.limit.clone());
-            self.tenants.push(tenant);
+            self.state.tenants.push(tenant);
         }
         is_created
     }
@@ -122,7 +98,7 @@ impl Phase<'_> {
     }
 
     fn step(&mut self) {
-        let (at, tenant) = (self.any_machine(), self.rng.below(self.tenants.len() as u64) as usize);
+        let (at, tenant) = (self.any_machine(), self.rng.below(self.state.tenants.len() as u64) as usize);
         let (app, power) = (APPS[self.rng.below(APPS.len() as u64) as usize], self.rng.chance(0.5));
         match self.rng.below(32) {
             0..12 => {
@@ -131,22 +107,15 @@ impl Phase<'_> {
             }
             12..14 => self.remove(at, tenant, app),
             14..16 => self.change_limit(at, tenant),
-            16..20 => self.world.split_at_random(&self.machines, &mut self.rng),
+            16..20 => self.split(),
             20..22 => self.world.network.mend_all(),
             22..25 => self.world.crash(at, power),
-            25..28 => self.machines.iter().for_each(|machine| self.world.start(*machine)),
-            28 => {
-                let ms = self.rng.between(500, 8_000);
-                self.world.pause(at, ms);
-            }
+            25..28 => self.start_all(),
+            28 => self.pause(at),
             29 => self.declare_switched_off(at),
             // A repair needs a peer with an intact ledger.
             30 if self.machines.len() > 2 && self.world.corrupted.is_empty() => self.world.corrupt(at, power),
-            _ => {
-                let (loss, reorder) = (0.2 * self.rng.unit(), 0.3 * self.rng.unit());
-                self.world.network.weather =
-                    NetworkConditions { loss, reorder, duplicate: 0.05, ..NetworkConditions::FAIR };
-            }
+            _ => self.degrade_network(),
         }
     }
 
@@ -163,13 +132,13 @@ impl Phase<'_> {
     }
 
     fn request(&mut self, at: usize, tenant: usize, request: impl FnOnce(ChangeId, String) -> Request) {
-        let scope = Scope::new(self.tenants[tenant].name.clone(), "tenant", Role::Deployer);
+        let scope = Scope::new(self.state.tenants[tenant].name.clone(), "tenant", Role::Deployer);
         let request = Box::new(request(ChangeId(self.rng.bytes()), scope.user.clone()));
-        self.world.ask(at, IGNORED, Request::Scoped { scope, request });
+        self.send(at, Request::Scoped { scope, request });
     }
 
     fn deploy(&mut self, at: usize, tenant: usize, app: &str, service: ServiceSpec) {
-        let spec = AppSpec { services: [("main".to_string(), service)].into(), single_run: false };
+        let spec = app_of(service);
         self.request(at, tenant, |change, author| Request::Deploy { change, author, app: app.into(), spec });
     }
 
@@ -178,13 +147,13 @@ impl Phase<'_> {
     }
 
     fn change_limit(&mut self, at: usize, tenant: usize) {
-        let mut changed = self.tenants[tenant].clone();
+        let mut changed = self.state.tenants[tenant].clone();
         for (name, limit) in &mut changed.quota.limit.0 {
             *limit = self.rng.between(2, LIMIT_MAX) * if name == CPU_MILLIS { UNIT.0 } else { UNIT.1 };
         }
         if self.set_in_lock_group(at, &changed) {
-            self.world.ask(at, IGNORED, Request::SetNamespace(changed.clone()));
-            self.tenants[tenant] = changed;
+            self.send(at, Request::SetNamespace(changed.clone()));
+            self.state.tenants[tenant] = changed;
         }
     }
 
@@ -192,13 +161,13 @@ impl Phase<'_> {
     fn declare_switched_off(&mut self, machine: usize) {
         self.world.crash(machine, true);
         let (at, id) = (self.any_machine(), self.world.machines[machine].id);
-        for tenant in &self.tenants {
+        for tenant in &self.state.tenants {
             self.world.request_rights(at, &RightsRequest::new(&tenant.name, Operation::Forfeit(vec![id])));
         }
     }
 
     fn heal(&mut self) {
-        self.world.end_faults(&self.machines);
+        self.end_faults();
         self.pass(5_000);
     }
 
@@ -210,7 +179,7 @@ impl Phase<'_> {
             let used: u64 = others.map(|container| container.spec.reserved_cpu_millis).sum();
             self.world.machines[*at].capacity.get(CPU_MILLIS).saturating_sub(used)
         };
-        let needed = self.tenants.len() as u64 * LIMIT_MAX * UNIT.0;
+        let needed = self.state.tenants.len() as u64 * LIMIT_MAX * UNIT.0;
         // The main workload may have left a machine drained.
         let is_draining = |at: &usize| {
             let (id, rows) =
@@ -227,19 +196,19 @@ impl Phase<'_> {
         while self.world.promises.is_kept() {
             // The requests are repeated, because a peer may not know the earlier changes yet.
             let at = self.any_machine();
-            for tenant in 0..self.tenants.len() {
-                let wanted = self.tenants[tenant].clone();
+            for tenant in 0..self.state.tenants.len() {
+                let wanted = self.state.tenants[tenant].clone();
                 let known =
                     settles::look(self.world, at).and_then(|view| Some(view.namespace(&wanted.name)?.quota.clone()));
                 if known.as_ref() != Some(&wanted.quota) {
-                    self.world.ask(at, IGNORED, Request::SetNamespace(wanted));
+                    self.send(at, Request::SetNamespace(wanted));
                 }
                 APPS.into_iter().for_each(|app| self.remove(at, tenant, app));
                 self.deploy(at, tenant, "hard-filler", filler.clone());
             }
             self.pass(2_000);
             let on_target = &self.world.machines[target..=target];
-            let unreached = self.tenants.iter().find_map(|Namespace { name, quota, .. }| {
+            let unreached = self.state.tenants.iter().find_map(|Namespace { name, quota, .. }| {
                 let used = self.world.promises.hard_limits.used_by(name, on_target);
                 let is_short = quota.limit.0.iter().any(|(dimension, limit)| used.get(dimension) < *limit);
                 is_short.then(|| format!("{name} uses {used:?} of {:?} on m{target}", quota.limit))

@@ -11,6 +11,8 @@
 //! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `deploys`, `contention`, `invitations`, `tokens`, `autoscaling` |
 //! | The hard-limit phase, also as a run of its own | [`hard_limits`] |
 //! | The phase of disruption budgets, also as a run of its own | [`disruptions`] |
+//! | The phase of volume moves, also as a run of its own | [`volume_moves`] |
+//! | The common part of those three phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `transactions` |
@@ -45,6 +47,7 @@ pub mod network;
 pub mod oracle;
 pub mod parallel;
 mod perform;
+mod phase;
 pub mod preparation;
 mod queue;
 mod restore;

@@ -9,14 +9,14 @@ use std::collections::BTreeSet;
 use rialto_protocol::api::{MoveState, VolumeMoveRow};
 use rialto_protocol::base::ids::{ChangeId, MoveId, VolumeId};
 use rialto_protocol::event::Request;
+use rialto_protocol::model::ServiceSpec;
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::volume::{Named, VolumeMount};
-use rialto_protocol::model::{AppSpec, ServiceSpec};
 
 use crate::executor::Phase as ContainerPhase;
 use crate::injected_bug::InjectedBug;
 use crate::invariants::{MOVED_DATA, SETTLES, Violation, settles};
-use crate::network::NetworkConditions;
+use crate::phase::{Phase, run_alone};
 use crate::rng::SimRng;
 use crate::test_cluster::service;
 use crate::world::World;
@@ -31,14 +31,8 @@ const STEPS: usize = 30;
 /// The time for the first placement, and for everything to end after the faults, in ms.
 const PLACED_MS_MAX: u64 = 20_000;
 const SETTLED_MS_MAX: u64 = 240_000;
-/// The ticket of requests whose response is ignored.
-const IGNORED: u64 = u64::MAX;
 
-struct Phase<'a> {
-    world: &'a mut World,
-    rng: SimRng,
-    /// The machines that take part.
-    machines: Vec<usize>,
+struct Moves {
     service: ServiceSpec,
     /// The source and the ID of the latest move.
     latest: (usize, MoveId),
@@ -46,7 +40,7 @@ struct Phase<'a> {
 
 /// Runs the phase on a new cluster of 3 to 5 machines. Returns the violations.
 pub fn run(seed: u64, plant: Option<InjectedBug>, trace: bool) -> Vec<Violation> {
-    World::trial(seed, plant, trace, |world| world.exercise_moves(seed))
+    run_alone(seed, plant, trace, |_| (), World::exercise_moves)
 }
 
 impl World {
@@ -71,19 +65,15 @@ impl World {
             self.promises.disruptions.enforce(APP, REPLICAS, 1);
         }
         self.volume_data.app = Some(APP.into());
-        let mut phase = Phase { world: self, rng, machines, service, latest: (0, MoveId::default()) };
+        let mut phase = Phase::new(self, rng, Moves { service, latest: (0, MoveId::default()) });
         phase.deploy();
         if !phase.wait(PLACED_MS_MAX, Phase::is_quiet) {
             return false;
         }
         phase.world.volume_data.failing = 0.05;
-        for _ in 0..STEPS {
-            phase.step();
-            let pause_ms = phase.rng.exponential(1_000);
-            phase.pass(pause_ms);
-        }
+        phase.repeat(STEPS, 1_000, Phase::<Moves>::step);
         phase.world.volume_data.failing = 0.0;
-        phase.world.end_faults(&phase.machines);
+        phase.end_faults();
         if let Err(text) = phase.finish()
             && phase.world.promises.is_kept()
         {
@@ -94,28 +84,7 @@ impl World {
     }
 }
 
-impl Phase<'_> {
-    fn pass(&mut self, ms: u64) {
-        self.world.run_until(self.world.now_ms() + ms);
-        self.world.answers.retain(|answer| answer.ticket != IGNORED);
-    }
-
-    /// Runs until a condition holds. Returns whether it did within `ms`.
-    fn wait(&mut self, ms: u64, is_so: impl Fn(&Self) -> bool) -> bool {
-        let until_ms = self.world.now_ms() + ms;
-        while self.world.promises.is_kept() && self.world.now_ms() < until_ms {
-            self.pass(500);
-            if is_so(self) {
-                return true;
-            }
-        }
-        false
-    }
-
-    fn any_machine(&mut self) -> usize {
-        self.machines[self.rng.below(self.machines.len() as u64) as usize]
-    }
-
+impl Phase<'_, Moves> {
     fn step(&mut self) {
         match self.rng.below(32) {
             0..12 => {
@@ -126,39 +95,31 @@ impl Phase<'_> {
                 }
             }
             12..14 => self.deploy(),
-            14 => self.world.ask(self.latest.0, IGNORED, Request::CancelMove(self.latest.1)),
-            15..17 => self.world.split_at_random(&self.machines, &mut self.rng),
+            14 => self.send(self.state.latest.0, Request::CancelMove(self.state.latest.1)),
+            15..17 => self.split(),
             17..22 => self.world.network.mend_all(),
             22 => {
                 let machine = self.any_machine();
-                self.crash(machine);
+                self.crash_or_power_off(machine);
             }
-            23..30 => self.machines.iter().for_each(|machine| self.world.start(*machine)),
+            23..30 => self.start_all(),
             30 => {
-                let (machine, ms) = (self.any_machine(), self.rng.between(500, 8_000));
-                self.world.pause(machine, ms);
+                let machine = self.any_machine();
+                self.pause(machine);
             }
-            _ => {
-                let (loss, reorder) = (0.2 * self.rng.unit(), 0.3 * self.rng.unit());
-                self.world.network.weather =
-                    NetworkConditions { loss, reorder, duplicate: 0.05, ..NetworkConditions::FAIR };
-            }
+            _ => self.degrade_network(),
         }
     }
 
-    fn crash(&mut self, machine: usize) {
+    fn crash_or_power_off(&mut self, machine: usize) {
         let power = self.rng.chance(0.5);
-        self.world.crash(machine, power);
-        if power {
-            self.world.promises.disruptions.powered_off(self.world.now_ms(), machine);
-        }
+        self.crash(machine, power);
     }
 
     fn deploy(&mut self) {
         let (at, change) = (self.any_machine(), ChangeId(self.rng.bytes()));
-        self.service.environment.insert("VERSION".into(), change.hex());
-        let spec = AppSpec { services: [("main".to_string(), self.service.clone())].into(), single_run: false };
-        self.world.ask(at, IGNORED, Request::Deploy { change, author: "trial".into(), app: APP.into(), spec });
+        self.state.service.environment.insert("VERSION".into(), change.hex());
+        self.send_deploy(at, change, APP, self.state.service.clone());
     }
 
     /// The app's volumes that each running machine holds in its own view.
@@ -175,15 +136,15 @@ impl Phase<'_> {
         let (held, target, id) = (self.held(), self.any_machine(), MoveId(self.rng.bytes()));
         if let Some(&(source, volume)) = held.get(self.rng.below(held.len().max(1) as u64) as usize) {
             let to = (source != target).then_some(self.world.machines[target].id);
-            self.world.ask(source, IGNORED, Request::VolumeMove { id, volume, to });
-            self.latest = (source, id);
+            self.send(source, Request::VolumeMove { id, volume, to });
+            self.state.latest = (source, id);
         }
         target
     }
 
     /// The latest move as its source sees it.
     fn latest_state(&self) -> Option<MoveState> {
-        Some(settles::look(self.world, self.latest.0)?.volume_move(&self.latest.1)?.0.state)
+        Some(settles::look(self.world, self.state.latest.0)?.volume_move(&self.state.latest.1)?.0.state)
     }
 
     /// Lets the latest move reach a late step, and then crashes or isolates one of its machines.
@@ -196,13 +157,13 @@ impl Phase<'_> {
         }
         let delay_ms = self.rng.exponential(300);
         self.pass(delay_ms);
-        let (source, victim) = (self.latest.0, if self.rng.chance(0.5) { self.latest.0 } else { target });
+        let (source, victim) = (self.state.latest.0, if self.rng.chance(0.5) { self.state.latest.0 } else { target });
         if self.rng.chance(0.3) && source != target {
             self.world.network.cut(source, target);
             self.world.network.cut(target, source);
             return self.world.notice_cuts();
         }
-        self.crash(victim);
+        self.crash_or_power_off(victim);
         if self.rng.chance(0.5) {
             self.pass(200);
             self.world.start(victim);
@@ -245,7 +206,7 @@ impl Phase<'_> {
                 break;
             }
             let (id, (source, volume)) = (MoveId(self.rng.bytes()), self.held()[0]);
-            self.latest = (source, id);
+            self.state.latest = (source, id);
             let reply = self.world.call(source, Request::VolumeMove { id, volume, to: None });
             // The main workload may have filled the other machines.
             let has_no_room = |phase: &Self| {
