@@ -66,3 +66,27 @@ fn a_task_is_replaced_in_the_rack_that_lost_it() {
         assert_eq!(cluster.by_machine(APP)[(lost + 3) % 6], 1, "SEED={seed}: {:?}", cluster.by_machine(APP));
     }
 }
+
+/// Kills the steward's machine or another one. Returns the simulated time until its task runs elsewhere, in ms.
+fn replacement_ms(seed: u64, machines: usize, is_steward: bool) -> u64 {
+    let mut cluster = TestCluster::new(seed, machines);
+    cluster.deploy(APP, vec![("web", service(machines as u32, 100))]);
+    cluster.wait("one on each machine", 10_000, |cluster| cluster.by_machine(APP) == vec![1; machines]);
+    cluster.run(1_000 + seed * 170);
+    let lost = (cluster.steward(APP) + usize::from(!is_steward)) % machines;
+    cluster.world.crash(lost, true);
+    let ms = cluster.wait("the replacement", 20_000, |cluster| cluster.running(APP) == machines);
+    cluster.run(5_000);
+    assert_eq!(cluster.running(APP), machines, "SEED={seed}");
+    ms
+}
+
+#[test]
+fn the_death_of_the_steward_does_not_delay_a_replacement() {
+    for seed in 1..=6 {
+        let machines = 3 + 2 * (seed as usize % 3);
+        let [other, steward] = [false, true].map(|is_steward| replacement_ms(seed, machines, is_steward));
+        println!("SEED={seed}: {other} ms, and {steward} ms for the steward");
+        assert!(other.max(steward) <= 7_200, "SEED={seed}: {other} ms, and {steward} ms for the steward");
+    }
+}

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Steward;
+use super::{SETTLE_MS, Steward};
 use crate::base::ids::{AppId, PeerId, rendezvous};
 use crate::base::time::Now;
 use crate::brain::Brain;
 use crate::brain::context::Context;
+use crate::membership::State;
 use crate::model::Machine;
 
 /// An incarnation younger than this is not eligible while older ones exist, in ms.
@@ -23,6 +24,9 @@ pub(in crate::brain) const CLOCK_TOLERANCE_MS: u64 = 1_000;
 /// How long other peers may still use the previous set of eligible peers after it changes, in ms. A peer that became an
 /// app's steward through the change waits this long before it places a new app.
 pub(super) const DOUBT_MS: u64 = 1_000;
+/// The settling period after a steward has been marked down, in ms. That steward was suspect for at least the rest of
+/// [`SETTLE_MS`], and would have refuted the suspicion if it could still reach this peer.
+const SUCCESSION_MS: u64 = 2_000;
 /// Number of top-ranked peers accepted as an app's steward. Other peers may consider a few of them dead or too young.
 const PLAUSIBLE: usize = 3;
 /// Maximum number of previous eligible sets kept.
@@ -42,6 +46,8 @@ pub(super) struct Assignment {
     found: Arc<BTreeMap<u64, PeerId>>,
     /// Previous eligible sets, each with the monotonic time until which other peers may still use it, in ms.
     former: Vec<(u64, Eligible)>,
+    /// The monotonic times of the last change of the eligible set and of the one before it, in ms.
+    changed_ms: (u64, u64),
     stale: bool,
     /// The monotonic time at which the next incarnation matures, in ms.
     until_ms: u64,
@@ -49,7 +55,14 @@ pub(super) struct Assignment {
 
 impl Assignment {
     pub fn new(now: Now) -> Self {
-        Self { eligible: Arc::default(), found: Arc::default(), former: Vec::new(), stale: true, until_ms: now.ms }
+        Self {
+            eligible: Arc::default(),
+            found: Arc::default(),
+            former: Vec::new(),
+            changed_ms: (now.ms, now.ms),
+            stale: true,
+            until_ms: now.ms,
+        }
     }
 
     /// The time at which to recompute the set even if membership has not changed.
@@ -148,10 +161,25 @@ impl Brain {
             assignment.found = Arc::default();
             assignment.former.truncate(FORMER_MAX - 1);
             assignment.former.insert(0, (now + DOUBT_MS, before));
+            assignment.changed_ms = (now, assignment.changed_ms.0);
         }
         assignment.stale = false;
         assignment.until_ms = now + young_ms.map_or(MATURE_MS, |ms| ms.min(MATURE_MS));
         changed
+    }
+
+    /// The monotonic end of the settling period for an app that this peer takes over now, in ms. The period is shorter
+    /// if the previous steward has just been marked down, but it still covers the stewards before that one.
+    pub(super) fn settling_end(&self, app: &AppId) -> u64 {
+        let (now, assignment) = (self.cx.now().ms, &self.steward.assignment);
+        let (last_ms, earlier_ms) = assignment.changed_ms;
+        let before = assignment.former.first().filter(|_| last_ms == now);
+        match before.and_then(|(_, eligible)| heaviest(eligible, app.ring())) {
+            Some(steward) if self.cluster.members().state(&steward) == State::Down => {
+                (now + SUCCESSION_MS).max(earlier_ms + SETTLE_MS)
+            }
+            _ => now + SETTLE_MS,
+        }
     }
 
     /// The age of a machine's incarnation, in ms. It uses that machine's own clock, so that all peers agree. Until its

@@ -390,7 +390,7 @@ impl Brain {
         if self.state.documents()[app].deleted {
             // Nothing has to be placed, so no settling period is needed.
         } else if synced || self.state.index().claims.contains_key(app) {
-            stewarded.settle_until = Some(now + SETTLE_MS);
+            stewarded.settle_until = Some(self.settling_end(app));
             self.sync_with_random_peers();
         } else if self.steward.is_in_doubt(&self.cx, app) {
             stewarded.settle_until = Some(now + DOUBT_MS);
