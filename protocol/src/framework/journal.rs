@@ -13,7 +13,7 @@ use super::{Op, Table};
 use crate::base::codec::decode;
 use crate::base::ids::{AppId, PeerId};
 
-/// The part of a stream that another peer holds too, as far as its writer knows.
+/// The part of a stream that another peer holds too, as far as its writer knows. It is also the value of a `receipt`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Confirmed {
     /// The number of submissions. No later one was acknowledged to a client.
@@ -30,11 +30,20 @@ impl Confirmed {
         Self { submitted: table.header.submitted, event: table.last_event(), epoch: table.epoch() }
     }
 
-    /// The part of this position that a table has reached.
+    /// The later of two positions in one stream.
+    pub(crate) fn join(self, other: Self) -> Self {
+        Self {
+            submitted: self.submitted.max(other.submitted),
+            event: self.event.max(other.event),
+            epoch: self.epoch.max(other.epoch),
+        }
+    }
+
+    /// The part of this position that a table has reached, with the submissions that count in any case.
     pub(crate) fn within(self, table: &Table) -> Self {
         let all = Self::all_of(table);
         Self {
-            submitted: self.submitted.min(all.submitted),
+            submitted: self.submitted.max(table.header.binding).min(all.submitted),
             event: self.event.min(all.event),
             epoch: self.epoch.min(all.epoch),
         }
@@ -90,6 +99,8 @@ pub(crate) struct Stream {
     /// The number of the last segment in the table.
     pub applied: u64,
     pub confirmed: Confirmed,
+    /// The part that this peer has confirmed to the writer or may have shown to a client.
+    pub vouched: Confirmed,
     /// The monotonic time at which its last segment arrived, in ms.
     pub received_ms: u64,
     /// The segments that wait for earlier ones.
@@ -107,6 +118,7 @@ impl Stream {
             table,
             applied: 0,
             confirmed: Confirmed::default(),
+            vouched: Confirmed::default(),
             received_ms: 0,
             waiting: BTreeMap::new(),
             records: 0,
@@ -121,11 +133,7 @@ impl Stream {
     }
 
     fn take(&mut self, segment: Segment) {
-        self.confirmed = Confirmed {
-            submitted: self.confirmed.submitted.max(segment.confirmed.submitted),
-            event: self.confirmed.event.max(segment.confirmed.event),
-            epoch: self.confirmed.epoch.max(segment.confirmed.epoch),
-        };
+        self.confirmed = self.confirmed.join(segment.confirmed);
         if segment.number <= self.applied {
             return;
         }
@@ -192,6 +200,13 @@ impl Journal {
     pub(crate) fn has_applied(&self, writer: PeerId, index: u32) -> bool {
         let both = self.records.get(&(writer, index)).zip(self.head());
         both.is_some_and(|((id, number), (head, table))| table.header.stream == *id && *number <= head.applied)
+    }
+
+    /// Extends [`Stream::vouched`] to the whole head, unless this peer writes it.
+    pub(crate) fn vouch_for_head(&mut self, me: PeerId) {
+        let head = self.head().filter(|(head, _)| head.writer != me);
+        let Some((id, all)) = head.map(|(_, table)| (table.header.stream, Confirmed::all_of(table))) else { return };
+        self.stream_mut(id).into_iter().for_each(|head| head.vouched = all);
     }
 
     /// Applies a record, or its deletion.

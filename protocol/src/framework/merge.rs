@@ -1,7 +1,7 @@
 //! Joins the table of another stream into the head, after two leaders have worked at the same time.
 //!
 //! Each table knows which submissions it has included. A task that one side has included and no longer holds was
-//! acknowledged there, so the merge tells it from a new task without remembering ids.
+//! acknowledged there, or gave way to another copy of its id. The merge therefore needs no list of old ids.
 
 use super::table::{Ancestor, Group, Session};
 use super::{Cause, Confirmed, Op, Submission, Table, Task, TaskState, Update};
@@ -30,9 +30,10 @@ impl Table {
         // The tasks of a framework that was closed and opened again are of no concern.
         if theirs.epoch >= ours.reopened.max(theirs.reopened) {
             self.merge_groups(other);
-            self.drop_acknowledged(other, ours.epoch > theirs.epoch);
+            let counts = |one: Submission| one.stream() != other.header.stream || one.number() <= submitted;
+            self.drop_acknowledged(other, ours.epoch > theirs.epoch, counts);
             let mut tasks: Vec<_> = other.tasks.iter().collect();
-            tasks.retain(|(one, _)| one.stream() != other.header.stream || one.number() <= submitted);
+            tasks.retain(|(one, _)| counts(**one));
             tasks.sort_by_key(|(_, task)| task.order);
             for (submission, task) in tasks {
                 self.merge_task(*submission, task, theirs.epoch > ours.epoch);
@@ -63,13 +64,17 @@ impl Table {
         }
     }
 
-    /// Handles the tasks that were acknowledged on the other side. A newer epoch on this side still needs their end.
-    fn drop_acknowledged(&mut self, other: &Table, has_newer_epoch: bool) {
+    /// Handles the tasks that the other side has dropped. A newer epoch on this side still needs an end for their ids.
+    fn drop_acknowledged(&mut self, other: &Table, has_newer_epoch: bool, counts: impl Fn(Submission) -> bool) {
         let is_gone = |one: &&Submission| other.has_included(**one) && !other.tasks.contains_key(*one);
         for submission in self.tasks.keys().filter(is_gone).copied().collect::<Vec<_>>() {
-            match has_newer_epoch {
-                true => self.update(ended_elsewhere(submission)),
-                false => self.remove(submission),
+            let Some(task) = self.tasks.get(&submission) else { continue };
+            match other.find(&task.id) {
+                // Each side has dropped the other's copy in a merge of its own. One must stay.
+                Some((rival, _)) if self.has_included(rival) => {}
+                Some((rival, _)) if !task.state.is_finished() && counts(rival) => self.remove(submission),
+                _ if has_newer_epoch => self.update(ended_elsewhere(submission)),
+                _ => self.remove(submission),
             }
         }
     }
@@ -96,6 +101,9 @@ impl Table {
                 submission
             }
         };
+        if kept != submission && kept.stream() == self.header.stream {
+            self.header.binding = self.header.binding.max(kept.number());
+        }
         if is_duplicate && !was_acknowledged {
             self.report_duplicate(kept);
         }

@@ -71,6 +71,9 @@ pub(crate) struct Header {
     pub groups: BTreeMap<String, Group>,
     /// The number of submissions in this stream.
     pub submitted: u32,
+    /// The submissions up to this number count even if they are unconfirmed. A merge has kept one of them in place of
+    /// another copy of its id.
+    pub binding: u32,
     /// The number of the last acknowledged event.
     pub acked: u64,
     pub time: u64,
@@ -201,7 +204,7 @@ impl Table {
             self.header.ancestors.insert(self.header.stream, ancestor);
             self.trim_ancestors();
         }
-        (self.header.stream, self.header.term, self.header.submitted) = (stream, term, 0);
+        (self.header.stream, self.header.term, self.header.submitted, self.header.binding) = (stream, term, 0, 0);
     }
 
     pub(super) fn trim_ancestors(&mut self) {

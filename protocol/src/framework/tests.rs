@@ -110,6 +110,35 @@ fn a_newer_epoch_learns_the_end_of_a_task_that_an_older_one_acknowledged() {
     }
 }
 
+/// Two tables that have each accepted the id `both`.
+fn rivals() -> (Table, Table) {
+    let (mut left, mut right) = (opened(), opened());
+    right.begin_stream(2, 2, 5);
+    submit(&mut left, ["both"]).unwrap();
+    submit(&mut right, ["both"]).unwrap();
+    (left, right)
+}
+
+#[test]
+fn a_copy_that_gave_way_is_replaced_by_the_one_that_stayed() {
+    let (mut left, mut right) = rivals();
+    right.merge(&left, 9, Confirmed::all_of(&left));
+    left.begin_stream(3, 3, 9);
+    open(&mut left);
+    left.merge(&right, 2, Confirmed::all_of(&right));
+    assert_eq!(left.find("both").map(|(one, task)| (one.stream(), task.state)), Some((2, TaskState::Pending)));
+}
+
+#[test]
+fn an_unconfirmed_copy_counts_once_another_has_given_way_to_it() {
+    let (mut left, mut right) = rivals();
+    let confirmed = Confirmed { submitted: 0, ..Confirmed::all_of(&right) };
+    right.merge(&left, 9, Confirmed::all_of(&left));
+    left.begin_stream(3, 3, 9);
+    left.merge(&right, 2, confirmed.within(&right));
+    assert_eq!(ids(&left), ["both"]);
+}
+
 #[test]
 fn an_epoch_that_no_client_has_received_does_not_count() {
     let mut crashed = opened();

@@ -63,6 +63,7 @@ impl Kind {
     pub(crate) const NAMESPACE: Kind = Kind(51);
     pub(crate) const JOURNAL: Kind = Kind(64);
     pub const BUNDLE: Kind = Kind(65);
+    pub(crate) const RECEIPT: Kind = Kind(95);
     pub(crate) const VOLUME_SIZE: Kind = Kind(83);
     pub(crate) const VOLUME_MOVE: Kind = Kind(84);
     /// It sorts after the records of the volumes that it confirms, so one commit gives it a higher sequence number.
@@ -77,6 +78,7 @@ impl Kind {
             Kind::CLAIM => "claim",
             Kind::BUNDLE => "bundle",
             Kind::JOURNAL => "journal",
+            Kind::RECEIPT => "receipt",
             Kind::VERDICT => "verdict",
             Kind::CHANGE => "change",
             Kind::STEWARDSHIP => "stewardship",

@@ -9,6 +9,7 @@ use rialto_protocol::event::Request;
 use rialto_protocol::framework::{Call, Cause, GroupRequest, NamedTask, Outcome, Preference, Refusal, TaskState};
 use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::{Resources, ServiceSpec};
+use rialto_protocol::wire::Message;
 use rialto_sim::InjectedBug;
 use rialto_sim::frameworks::run;
 use rialto_sim::invariants::FRAMEWORKS;
@@ -264,6 +265,105 @@ fn the_highest_epoch_wins_after_a_partition_and_one_copy_of_an_id_stays() {
         let both = events(&cluster, "both");
         assert!(both.iter().any(|event| event.duplicate) && !both.iter().any(|event| event.finished), "{both:?}");
     }
+}
+
+#[test]
+fn one_copy_of_an_id_stays_when_two_leaders_merge_at_the_same_time() {
+    for seed in 1..=6 {
+        let mut cluster = TestCluster::new(seed, 3);
+        let epoch = open(&mut cluster, 600_000);
+        cluster.run(1_000);
+        let first = leader(&cluster);
+        let (left, right) = ((first + 1) % 3, (first + 2) % 3);
+        cluster.cut_off(right);
+        cluster.at = first;
+        accepted(&mut cluster, Call::Submit { epoch, tasks: vec![task("both", "forever")] });
+        cluster.run(1_000);
+        cluster.world.crash(first, false);
+        // The restart gives the left leader the higher term.
+        cluster.at = left;
+        stay(&mut cluster, 8);
+        cluster.world.crash(left, false);
+        cluster.world.start(left);
+        stay(&mut cluster, 8);
+        cluster.at = right;
+        let epoch = open(&mut cluster, 600_000);
+        accepted(&mut cluster, Call::Submit { epoch, tasks: vec![task("both", "forever")] });
+        // The right leader merges the first stream, while the left one merges the right stream.
+        cluster.run(1_000);
+        cluster.world.network.mend_all();
+        cluster.run(10_000);
+        cluster.world.start(first);
+        cluster.run(10_000);
+        assert_eq!(cluster.running("jobs"), 1, "SEED={seed}: {:?}", events(&cluster, "both"));
+    }
+}
+
+/// Cuts the leader and one other peer off until the rest have their own leader. `promise` gets the pair and a call that
+/// submits a task, and kills the leader. The leader returns long before the other peer. The task must still exist then.
+fn assert_promise_is_kept(promise: impl Fn(&mut TestCluster, (usize, usize), Call)) {
+    let mut cluster = TestCluster::new(10, 5);
+    let epoch = open(&mut cluster, 600_000);
+    cluster.run(1_000);
+    let old = leader(&cluster);
+    let other = (old + 1) % 5;
+    for rest in (2..5).map(|step| (old + step) % 5) {
+        for one in [old, other] {
+            cluster.world.network.cut(one, rest);
+            cluster.world.network.cut(rest, one);
+        }
+    }
+    cluster.world.notice_cuts();
+    cluster.run(15_000);
+    // The task fits nowhere, so no placement follows its submission in the journal.
+    let mut task = task("a", "true");
+    task.template = Some(Arc::new(service(0, 100_000)));
+    promise(&mut cluster, (old, other), Call::Submit { epoch, tasks: vec![task] });
+
+    cluster.world.network.mend_all();
+    cluster.cut_off(other);
+    cluster.world.start(old);
+    cluster.run(60_000);
+    cluster.at = old;
+    assert_eq!(events(&cluster, "a"), [], "the leader's records do not state that it was confirmed");
+    cluster.world.network.mend_all();
+    cluster.run(10_000);
+    for at in 0..5 {
+        cluster.at = at;
+        assert_eq!(events(&cluster, "a").len(), 1, "m{at}");
+    }
+    let mut records = cluster.world.machines[other].disk.records.iter();
+    assert!(
+        !records.any(|((_, key), one)| key.kind.name() == "receipt" && one.record.value.is_some()),
+        "a receipt is left"
+    );
+}
+
+#[test]
+fn an_accepted_task_survives_a_leader_that_crashes_right_after_its_response_in_a_partition() {
+    for restarts in [false, true] {
+        assert_promise_is_kept(|cluster, (leader, keeper), submit| {
+            cluster.at = leader;
+            accepted(cluster, submit);
+            cluster.world.crash(leader, true);
+            if restarts {
+                cluster.world.crash(keeper, true);
+                cluster.world.start(keeper);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_task_that_a_peer_has_shown_survives_although_its_leader_got_no_confirmation() {
+    assert_promise_is_kept(|cluster, (leader, reader), submit| {
+        cluster.at = reader;
+        call(cluster, Call::Touch);
+        cluster.world.ask(leader, 0, Request::Framework { name: "jobs".into(), call: submit });
+        cluster.lose(|message| matches!(message, Message::Keep { .. }));
+        cluster.wait("the peer shows the task", 150, |cluster| !events(cluster, "a").is_empty());
+        cluster.world.crash(leader, true);
+    });
 }
 
 #[test]

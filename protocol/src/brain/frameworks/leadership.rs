@@ -18,6 +18,11 @@ use crate::membership::State;
 const SUCCESSION_MS: u64 = 1_000;
 /// How long a closed framework is kept, in ms. Its logs can be read in that time.
 const CLOSED_MS: u64 = 3_600_000;
+/// A stream with unconfirmed submissions is kept until every member has been alive for this long, in ms. Their receipts
+/// have arrived by then.
+const RECEIPTS_MS: u64 = 30_000;
+/// How long such a stream is kept while a member is missing, in ms.
+const UNCONFIRMED_MS_MAX: u64 = 86_400_000;
 /// A stream ends before the numbers of its submissions run out.
 const SUBMISSIONS_MAX: u32 = 1 << 31;
 
@@ -62,13 +67,12 @@ impl Brain {
     }
 
     fn needs_leader(&self, app: &AppId) -> bool {
-        let Some(journal) = self.state.journals().get(app) else { return false };
-        let Some((_, table)) = journal.head() else { return false };
+        let Some(table) = self.state.table(app) else { return false };
         table.is_open()
             || table.task_count() > 0
             || self.frameworks.is_present(self.cx.now().ms, app)
             || self.state.may_run(app)
-            || self.unmerged(journal).is_some()
+            || self.unmerged(app).is_some()
     }
 
     /// Prepares to lead a framework for a call that opens it. Returns whether this peer leads it now.
@@ -133,30 +137,32 @@ impl Brain {
     ///
     /// No client was promised an unconfirmed submission or epoch. Its client has repeated the call at the successor,
     /// where the task may have run and been acknowledged since, so it is dropped. A writer that is down may have had no
-    /// time to publish a confirmation. Records that arrive in its absence have been replicated, so they count.
-    fn counted(&self, stream: &Stream, table: &Table) -> Confirmed {
+    /// time to publish a confirmation, and the peer that holds the receipt may be down too. Records that arrive in the
+    /// writer's absence have been replicated, so they count.
+    fn counted(&self, app: &AppId, stream: &Stream, table: &Table) -> Confirmed {
         let (members, now) = (self.cluster.members(), self.cx.now().ms);
         let is_gone = members.state(&stream.writer) > State::Suspect
             && members.since(&stream.writer).is_some_and(|since_ms| since_ms <= stream.received_ms)
             && stream.received_ms + SETTLE_MS <= now;
         match is_gone || self.cx.has(InjectedBug::MergeUnconfirmed) {
             true => Confirmed::all_of(table),
-            false => stream.confirmed.within(table),
+            false => self.promised(app, stream, table),
         }
     }
 
     /// A stream that the head does not include, with the part that counts.
-    fn unmerged<'a>(&self, journal: &'a Journal) -> Option<(&'a Stream, &'a Table, Confirmed)> {
+    fn unmerged(&self, app: &AppId) -> Option<(&Stream, &Table, Confirmed)> {
+        let journal = self.state.journals().get(app)?;
         let (_, head) = journal.head()?;
         let others = journal.tables().filter(|(_, table)| table.header().stream != head.header().stream);
-        let mut counted = others.map(|(stream, table)| (stream, table, self.counted(stream, table)));
+        let mut counted = others.map(|(stream, table)| (stream, table, self.counted(app, stream, table)));
         counted.find(|(stream, table, part)| !head.includes(table, stream.applied, *part))
     }
 
     fn merge_streams(&mut self, app: &AppId) {
         let Some(id) = self.frameworks.leaders.get(app).map(|leader| leader.log.stream) else { return };
         for _ in 0..self.state.journals().get(app).map_or(0, |journal| journal.streams().len()) {
-            let found = self.state.journals().get(app).and_then(|journal| self.unmerged(journal));
+            let found = self.unmerged(app);
             let Some((segment, other, counted)) = found.map(|(one, table, count)| (one.applied, table.clone(), count))
             else {
                 return;
@@ -167,6 +173,18 @@ impl Brain {
             self.request_checkpoint(app);
             self.request_sweep(app);
         }
+    }
+
+    /// Whether a receipt for a replaced stream may still arrive.
+    fn awaits_receipts(&self, table: &Table) -> bool {
+        let (members, now) = (self.cluster.members(), self.cx.now().ms);
+        let age_ms = self.majority_now().wall.abs_diff(table.header().time);
+        let is_steady = |peer: PeerId| {
+            members.state(&peer) == State::Alive && members.since(&peer).is_some_and(|ms| ms + RECEIPTS_MS <= now)
+        };
+        let has_heard_all =
+            || age_ms >= RECEIPTS_MS && members.live_count() == members.known_count() && members.live().all(is_steady);
+        age_ms < UNCONFIRMED_MS_MAX.min(self.cx.config().forget_after_ms) && !has_heard_all()
     }
 
     /// Deletes this peer's streams that the head includes, and the last stream of a framework that was closed long ago.
@@ -185,7 +203,10 @@ impl Brain {
         let is_over = is_old && journal.streams().len() == 1 && !self.needs_leader(app);
         let is_obsolete = |id: u32, stream: &Stream| match &stream.table {
             _ if id == table.header().stream => is_over,
-            Some(own) => table.includes(own, stream.applied, stream.confirmed.within(own)),
+            Some(own) if table.includes(own, stream.applied, Confirmed::all_of(own)) => true,
+            Some(own) => {
+                table.includes(own, stream.applied, self.promised(app, stream, own)) && !self.awaits_receipts(own)
+            }
             None => stream.term < head.term,
         };
         let own = journal.streams().iter().filter(|(id, stream)| stream.writer == me && is_obsolete(**id, stream));

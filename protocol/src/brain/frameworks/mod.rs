@@ -6,6 +6,7 @@
 //! - `calls`: forwards this peer's calls to their leaders, and answers the calls that arrive.
 //! - `leadership`: begins and ends terms, merges other streams and deletes obsolete ones.
 //! - `log`: writes a leader's operations as records, and has them confirmed.
+//! - `receipts`: keeps a merge from dropping what this peer has confirmed or shown.
 //! - `tasks`: follows the claims of the tasks, and stops those that must not run.
 //! - `expiry`: closes a framework that has been silent for its failover timeout.
 //!
@@ -15,6 +16,7 @@ mod calls;
 mod expiry;
 mod leadership;
 mod log;
+mod receipts;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +50,8 @@ pub(super) struct Frameworks {
     review_ms: Option<u64>,
     /// The monotonic time until which this peer's ledger may be out of date after a restart, in ms.
     stale_until_ms: u64,
+    /// Whether the first tick is over.
+    has_ticked: bool,
     budget: log::Budget,
 }
 
@@ -102,7 +106,13 @@ impl Brain {
             self.frameworks.contacts.retain(|app, _| self.state.table(app).is_some_and(Table::is_open));
         }
         due.extend(self.frameworks.candidates.iter().filter(|(_, ms)| **ms <= now).map(|(app, _)| app.clone()));
+        // The daemon's previous run may have confirmed or shown all that the restored heads hold.
+        let is_first = !std::mem::replace(&mut self.frameworks.has_ticked, true);
         for app in &due {
+            if is_first || self.frameworks.is_present(now, app) {
+                self.vouch_for_head(app);
+            }
+            self.review_receipts(app);
             self.review_leadership(app);
             if is_review {
                 self.delete_obsolete_streams(app);
@@ -145,6 +155,7 @@ impl Brain {
     fn note_contact(&mut self, app: &AppId) {
         if self.state.journals().contains_key(app) {
             self.frameworks.contacts.insert(app.clone(), self.cx.now().ms);
+            self.vouch_for_head(app);
         }
     }
 

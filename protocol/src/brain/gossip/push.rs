@@ -411,12 +411,13 @@ impl Brain {
             let held = self.state.ledger().get(&one.record.owner, &one.record.key);
             held.is_some_and(|held| held.record.seq >= one.record.seq)
         };
+        let are_kept = records.iter().all(kept);
         let mut segments = records.iter().map(|one| &one.record).filter(|one| one.key.kind == Kind::JOURNAL);
-        let is_replayed = segments.all(|one| self.state.has_applied_segment(one.owner, &one.key.id));
+        let is_replayed = segments.all(|one| self.confirm_segment(one.owner, &one.key.id));
         if !is_replayed {
             self.gossip.pull_gap(&mut self.cx, &self.state, from, from);
         }
-        let applicable = applicable && is_replayed && records.iter().all(kept);
+        let applicable = applicable && is_replayed && are_kept;
         let own = self.gossip.next_token;
         self.gossip.next_token += 1;
         self.gossip.keeping.insert(own, (from, token, applicable));

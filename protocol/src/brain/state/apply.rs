@@ -209,6 +209,7 @@ impl Brain {
             Kind::CLAIM => self.read_claim(owner, &key.id, value),
             Kind::BUNDLE => self.read_bundle(owner, &key.id, value.bytes()),
             Kind::JOURNAL => self.read_segment(owner, &key.id, value.bytes()),
+            Kind::RECEIPT => self.read_receipt(owner, &key.id, value.bytes()),
             Kind::VERDICT => {
                 if let Some(verdict) = self.typed::<SuspicionRecord>(owner, value.bytes()) {
                     let is_charge = self.cluster.members().is_charge(&verdict.subject, verdict.life);

@@ -1,4 +1,4 @@
-//! Applies the records of frameworks: the segments of their journals, and the bundles of their claims.
+//! Applies the records of frameworks: the segments of their journals, the receipts, and the bundles of their claims.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use crate::base::codec::decode;
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::brain::Brain;
 use crate::effect::BadInput;
-use crate::framework::{Journal, Segment, Table, parse_key};
+use crate::framework::{Confirmed, Journal, Segment, Table, parse_key};
 use crate::ledger::Document;
 use crate::ledger::bundle::decode_bundle;
 
@@ -16,6 +16,8 @@ use crate::ledger::bundle::decode_bundle;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Frameworks {
     journals: BTreeMap<AppId, Journal>,
+    /// The position in each receipt, by its stream and owner.
+    receipts: BTreeMap<AppId, BTreeMap<(u32, PeerId), Confirmed>>,
     /// For each document, the stream and the version of the table that it was derived from.
     documents: BTreeMap<AppId, (u32, u64)>,
     /// The claims in each bundle that is not empty, by its owner and index.
@@ -45,10 +47,10 @@ impl State {
         self.frameworks.bundles.range((owner, 0)..=(owner, u32::MAX)).map(|((_, index), claims)| (*index, claims))
     }
 
-    /// Whether this peer's table includes a journal record, and no newer leader has taken over.
-    pub(in crate::brain) fn has_applied_segment(&self, writer: PeerId, key: &str) -> bool {
-        let applied = |(app, index)| self.journals().get(&app).is_some_and(|one| one.has_applied(writer, index));
-        parse_key(key).is_some_and(applied)
+    /// The stream, the owner and the position of each receipt of a framework.
+    pub(in crate::brain) fn receipts(&self, app: &AppId) -> impl Iterator<Item = (u32, PeerId, Confirmed)> + use<'_> {
+        let all = self.frameworks.receipts.get(app).into_iter().flatten();
+        all.map(|((stream, owner), position)| (*stream, *owner, *position))
     }
 
     /// Derives a framework's document from its table, so that placement, quotas and the network treat it as an app.
@@ -79,6 +81,21 @@ impl Brain {
         };
         self.state.journal_mut(&app).take(self.cx.now().ms, owner, index, segment);
         self.table_changed(&app);
+        self.frameworks.journal_changed(app);
+    }
+
+    pub(super) fn read_receipt(&mut self, owner: PeerId, key: &str, value: Option<&[u8]>) {
+        let (Some((app, stream)), Ok(position)) = (parse_key(key), value.map(decode::<Confirmed>).transpose()) else {
+            return self.cx.report(Some(owner), BadInput::Unreadable);
+        };
+        let receipts = self.state.frameworks.receipts.entry(app.clone()).or_default();
+        match position {
+            Some(position) => receipts.insert((stream, owner), position),
+            None => receipts.remove(&(stream, owner)),
+        };
+        if receipts.is_empty() {
+            self.state.frameworks.receipts.remove(&app);
+        }
         self.frameworks.journal_changed(app);
     }
 
