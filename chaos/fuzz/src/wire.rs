@@ -20,6 +20,7 @@ pub fn check(bytes: &[u8]) -> bool {
     let records = match &message {
         Message::Frame(frame) if frame.is_sound() => {
             assert!(frame.stored().iter().all(|record| record.signed() == frame.signed()), "a proof is wrong");
+            assert_eq!(wire::receive(&wire::encode_packed(frame)).ok(), Some(Incoming::Message(message.clone())));
             frame.stored()
         }
         Message::Records(response) => &response.records[..],
@@ -41,7 +42,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
         let mut sent = SENT.lock().unwrap_or_else(PoisonError::into_inner);
         let of_kind = sent.entry(message.kind()).or_default();
         if of_kind.len() < SEEDS_PER_KIND {
-            of_kind.push(wire::encode(message));
+            of_kind.push(match message {
+                Message::Frame(frame) if of_kind.len().is_multiple_of(2) => wire::encode_packed(frame),
+                _ => wire::encode(message),
+            });
         }
         false
     });

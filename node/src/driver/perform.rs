@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use rialto_protocol::base::ids::AppId;
 use rialto_protocol::ledger::clock_report::clock_report_to_sign;
 use rialto_protocol::model::namespace::qualify;
+use rialto_protocol::wire::Message;
 use rialto_protocol::{Effect, Event};
 
 use super::{Driver, Ended, clock};
@@ -26,6 +27,9 @@ impl Driver {
         let mut effects = VecDeque::from(effects);
         while let Some(effect) = effects.pop_front() {
             match effect {
+                Effect::Send { to, message: Message::Frame(frame) } if self.brain.reads_packed_frames(&to) => {
+                    self.ports.network.send_packed(to, frame);
+                }
                 Effect::Send { to, message } => self.ports.network.send(to, message),
                 Effect::Commit { commit, drafts, local } => self.writer.write(Job::Commit { commit, drafts, local }),
                 Effect::Store { ops, token } => self.writer.write(Job::Store { ops, token }),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rialto_protocol::base::ids::{ClaimId, MoveId, PeerId};
 use rialto_protocol::lease::Need;
+use rialto_protocol::ledger::record::Frame;
 use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::permits::PermitRequest;
@@ -18,6 +19,10 @@ use crate::store::Sign;
 /// Sends messages to other peers. Calls never block; a message that cannot be sent soon is dropped and counted.
 pub trait Network: Send {
     fn send(&self, to: PeerId, message: Message);
+    /// Sends a frame to a peer that reads the packed encoding.
+    fn send_packed(&self, to: PeerId, frame: Arc<Frame>) {
+        self.send(to, Message::Frame(frame));
+    }
     fn links(&self, peers: Vec<(PeerId, Vec<String>)>);
     fn members(&self, peers: Vec<(PeerId, Vec<String>)>);
     /// Allows or refuses new connections of the lock group.

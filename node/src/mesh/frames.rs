@@ -1,8 +1,11 @@
 //! Message framing: a four-byte big-endian length followed by CBOR.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use libp2p::Stream;
 use rialto_protocol::base::codec::MESSAGE_BYTES_MAX;
+use rialto_protocol::ledger::record::Frame;
 use rialto_protocol::wire::{self, Message};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
@@ -21,6 +24,11 @@ impl Packet {
     /// Encodes a message.
     pub fn of(message: &Message) -> Self {
         Self { kind: message.kind(), bytes: wire::encode(message).into() }
+    }
+
+    /// Encodes a frame for a peer that reads the packed encoding.
+    pub(crate) fn packed(frame: &Arc<Frame>) -> Self {
+        Self { kind: Message::Frame(frame.clone()).kind(), bytes: wire::encode_packed(frame).into() }
     }
 
     /// Returns the message's size in bytes, without the length prefix.

@@ -13,16 +13,16 @@ use crate::ledger::record::RecordKey;
 use crate::ledger::{Document, Ledger};
 use crate::market::bidder::Bidder;
 use crate::membership::Membership;
-use crate::wire::Message;
+use crate::wire::{Message, PROTOCOL_SAFETY};
 
 impl Brain {
-    /// Whether a message contains anything new.
+    /// Whether a message contains anything new, or is a frame that this peer must still forward.
     ///
     /// The driver calls this before the expensive signature check. It passes a message with nothing new to the brain
     /// unverified, because duplicates show which links are redundant.
     pub fn is_news(&self, message: &Message) -> bool {
         match message {
-            Message::Frame(frame) => self.state.ledger().is_news(frame),
+            Message::Frame(frame) => self.state.ledger().is_news(frame) || self.gossip.must_forward(frame),
             // Records of this identity may come from another run of this peer, so they are always examined.
             Message::Records(answer) => self.state.ledger().is_news_in(answer),
             Message::Vitals(all) => all.iter().any(|signed| self.gossip.is_newer(&self.cx, &self.state, signed)),
@@ -34,6 +34,11 @@ impl Brain {
     pub fn holds_all_of(&self, message: &Message) -> bool {
         let Message::Keep { records, .. } = message else { return false };
         records.iter().all(|one| self.state.ledger().get(&one.record.owner, &one.record.key) == Some(one))
+    }
+
+    /// Whether a driver may encode the frames for this peer with [`encode_packed`](crate::wire::encode_packed).
+    pub fn reads_packed_frames(&self, peer: &PeerId) -> bool {
+        self.state.supports(peer, PROTOCOL_SAFETY)
     }
 
     /// Owners that recently exceeded their write budget, with the number of rejections.

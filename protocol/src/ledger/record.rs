@@ -250,6 +250,18 @@ pub struct Frame {
 }
 
 impl Frame {
+    pub(crate) fn new(owner: PeerId, prev: u64, entries: Vec<Entry>, signature: Signature) -> Self {
+        Self {
+            owner,
+            prev,
+            entries,
+            signature,
+            leaves: Memo::default(),
+            stored: Memo::default(),
+            step: Memo::default(),
+        }
+    }
+
     /// The sequence number of the last record.
     pub fn last(&self) -> u64 {
         self.prev.saturating_add(self.entries.len() as u64)

@@ -2,10 +2,12 @@
 //!
 //! [`Message`] lists every kind, and [`receive`] decodes one. The [`market`] submodule defines the auction messages,
 //! [`prepare`] those that precede the replacement of a task, and [`check_in`] those that detect cloned machines.
+//! [`encode_packed`] writes a frame in a shorter encoding.
 
 pub mod check_in;
 pub mod framework;
 pub mod market;
+mod packed;
 pub mod prepare;
 
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use self::check_in::{CheckIn, Sightings};
 use self::market::{Award, AwardResult, Bid, Decline, Offer, Release, Solicit};
+pub use self::packed::encode_packed;
 use self::prepare::{Prepare, Prepared};
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::ledger::clock_report::SignedClockReport;
@@ -303,6 +306,9 @@ pub enum Incoming {
 /// Decodes a message from a peer. A message from a later version is not an error: it is returned as
 /// [`Incoming::Unknown`].
 pub fn receive(bytes: &[u8]) -> Result<Incoming, DecodeError> {
+    if let Some(frame) = packed::decode(bytes) {
+        return Ok(Incoming::Message(Message::Frame(Arc::new(frame?))));
+    }
     decode(bytes).map(Incoming::Message).or_else(|unread| match decode::<Shape>(bytes) {
         Ok(Shape(name)) => Ok(Incoming::Unknown(name.chars().take(NAME_CHARS_MAX).collect())),
         Err(_) => Err(unread),

@@ -23,6 +23,7 @@ mod market;
 mod membership;
 mod mixed_versions;
 mod overload;
+mod packed_frames;
 mod quotas;
 mod rebalance;
 mod replacements;

@@ -39,21 +39,27 @@ impl api::Open for Opener {
 pub struct Net {
     mesh: Mesh,
     transfers: Transfers,
-    /// The last frame and its encoding. A frame goes to several links in a row and is encoded only once.
-    last: Mutex<Option<(Arc<Frame>, Packet)>>,
+    plain: LastFrame,
+    packed: LastFrame,
 }
 
 impl Net {
     pub fn new(mesh: Mesh, transfers: Transfers) -> Self {
-        Self { mesh, transfers, last: Mutex::default() }
+        Self { mesh, transfers, plain: LastFrame::default(), packed: LastFrame::default() }
     }
+}
 
-    fn packet(&self, frame: Arc<Frame>) -> Packet {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+/// The last frame and its encoding. A frame goes to several links in a row and is encoded only once.
+#[derive(Default)]
+struct LastFrame(Mutex<Option<(Arc<Frame>, Packet)>>);
+
+impl LastFrame {
+    fn packet(&self, frame: Arc<Frame>, encode: fn(&Arc<Frame>) -> Packet) -> Packet {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match &*last {
             Some((known, packet)) if Arc::ptr_eq(known, &frame) => packet.clone(),
             _ => {
-                let packet = Packet::of(&Message::Frame(frame.clone()));
+                let packet = encode(&frame);
                 *last = Some((frame, packet.clone()));
                 packet
             }
@@ -64,12 +70,16 @@ impl Net {
 impl Network for Net {
     fn send(&self, to: PeerId, message: Message) {
         let packet = match message {
-            Message::Frame(frame) => self.packet(frame),
+            Message::Frame(frame) => self.plain.packet(frame, |frame| Packet::of(&Message::Frame(frame.clone()))),
             sightings @ Message::Sightings(_) => return self.mesh.respond(to, Packet::of(&sightings)),
             other => Packet::of(&other),
         };
         // The mesh counts dropped messages, and anti-entropy repairs the loss.
         self.mesh.send(to, packet);
+    }
+
+    fn send_packed(&self, to: PeerId, frame: Arc<Frame>) {
+        self.mesh.send(to, self.packed.packet(frame, Packet::packed));
     }
 
     fn links(&self, peers: Vec<(PeerId, Vec<String>)>) {

@@ -6,14 +6,25 @@
 use std::sync::Arc;
 
 use crate::base::ids::PeerId;
+use crate::brain::context::Context;
 use crate::ledger::record::Frame;
 
 /// Frames per second above which batching starts.
 const LOAD_THRESHOLD: u32 = 64;
-/// How long frames are held under load, in ms. A frame takes about fourteen hops in a cluster of a thousand peers.
-const GATHER_MS: u64 = 20;
+/// How long frames are held under load, in ms, in a cluster of up to [`FEW_HOPS_MEMBERS`].
+const HOLD_MS: u64 = 20;
+const FEW_HOPS_MEMBERS: usize = 16;
+/// The range of that time in a larger cluster, where a frame takes ten hops or more.
+const MANY_HOPS_HOLD_MS: (u64, u64) = (4, 12);
 /// A batch of this size is forwarded immediately.
 const WAITING_MAX: usize = 64;
+
+/// Chooses how long the next batch is held, in ms. With a fixed time, neighbours fall into step and send each other the
+/// same frames.
+pub(super) fn hold_ms(cx: &mut Context, members: usize) -> u64 {
+    let (least, most) = MANY_HOPS_HOLD_MS;
+    if members <= FEW_HOPS_MEMBERS { HOLD_MS } else { least + cx.draw() % (most - least + 1) }
+}
 
 /// The held frames and the recent frame rate.
 #[derive(Debug, Default)]
@@ -44,8 +55,8 @@ impl ForwardBatch {
     }
 
     /// Counts a frame and returns whether to forward it now. Otherwise it is held until [`ForwardBatch::due`] returns
-    /// it.
-    pub fn admit(&mut self, now_ms: u64, frame: &Arc<Frame>, from: &PeerId) -> bool {
+    /// it. `hold_ms` is called for the first frame of a batch.
+    pub fn admit(&mut self, now_ms: u64, frame: &Arc<Frame>, from: &PeerId, hold_ms: impl FnOnce() -> u64) -> bool {
         let second = now_ms / 1000;
         if second > self.second {
             self.before = if second == self.second + 1 { self.count } else { 0 };
@@ -57,8 +68,8 @@ impl ForwardBatch {
             return true;
         }
         self.waiting.push((frame.clone(), vec![*from]));
-        let due_ms = if self.waiting.len() < WAITING_MAX { now_ms + GATHER_MS } else { now_ms };
-        self.due_ms = Some(self.due_ms.map_or(due_ms, |held| held.min(due_ms)));
+        let due_ms = self.due_ms.unwrap_or_else(|| now_ms + hold_ms());
+        self.due_ms = Some(if self.waiting.len() < WAITING_MAX { due_ms } else { due_ms.min(now_ms) });
         false
     }
 
@@ -98,10 +109,10 @@ mod tests {
     fn frames_are_batched_in_order_under_load_and_skip_peers_that_have_them() {
         let (mut batch, from, other) = (ForwardBatch::default(), PeerId([1; 32]), PeerId([2; 32]));
         for seq in 1..=u64::from(LOAD_THRESHOLD) {
-            assert!(batch.admit(5_000, &frame(seq), &from), "{seq}");
+            assert!(batch.admit(5_000, &frame(seq), &from, || HOLD_MS), "{seq}");
         }
         for seq in 100..103 {
-            assert!(!batch.admit(5_000 + seq, &frame(seq), &from), "{seq}");
+            assert!(!batch.admit(5_000 + seq, &frame(seq), &from, || HOLD_MS), "{seq}");
         }
         batch.has(other, &frame(101));
         batch.has(other, &frame(7));
@@ -111,14 +122,14 @@ mod tests {
         let sent: Vec<_> = due.iter().map(|(frame, by)| (frame.last(), by.len())).collect();
         assert_eq!(sent, [(100, 1), (101, 2), (102, 1)]);
         assert_eq!((batch.deadline(), batch.is_loaded(6_999)), (None, true));
-        assert!(!batch.is_loaded(7_000) && batch.admit(7_000, &frame(200), &from), "the load is over");
+        assert!(!batch.is_loaded(7_000) && batch.admit(7_000, &frame(200), &from, || HOLD_MS), "the load is over");
     }
 
     #[test]
     fn batch_size_is_bounded() {
         let mut batch = ForwardBatch::default();
         for seq in 1..=u64::from(LOAD_THRESHOLD) + WAITING_MAX as u64 {
-            batch.admit(5_000, &frame(seq), &PeerId([1; 32]));
+            batch.admit(5_000, &frame(seq), &PeerId([1; 32]), || HOLD_MS);
         }
         assert_eq!(batch.due(5_000).len(), WAITING_MAX);
     }

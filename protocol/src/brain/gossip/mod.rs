@@ -6,6 +6,7 @@
 //! - `push`: sends frames, and validates and stores the records that arrive.
 //! - `plumtree`: decides which links carry whole frames (eager) and which carry only announcements (lazy).
 //! - `batch`: batches forwarded frames under load.
+//! - `unforwarded`: remembers the frames that other messages overtook.
 //! - `announce`: announces sequence numbers, and requests announced frames that did not arrive.
 //! - `anti_entropy`: compares ledgers with another peer and exchanges the difference.
 //! - `clock_report`: creates and spreads each peer's signed clock report.
@@ -16,6 +17,7 @@ mod batch;
 mod clock_report;
 mod plumtree;
 mod push;
+mod unforwarded;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,6 +26,7 @@ use self::anti_entropy::AntiEntropy;
 use self::batch::ForwardBatch;
 use self::clock_report::ClockReports;
 use self::plumtree::Tree;
+use self::unforwarded::Unforwarded;
 use crate::base::ids::PeerId;
 use crate::base::time::Now;
 use crate::brain::Brain;
@@ -57,6 +60,7 @@ pub(super) struct Gossip {
     vitals: ClockReports,
     announcements: Announcements,
     batch: ForwardBatch,
+    unforwarded: Unforwarded,
     budgets: Budgets,
     /// When the batched clock reports are announced.
     flush_ms: Option<u64>,
@@ -87,6 +91,7 @@ impl Gossip {
             vitals: ClockReports::new(now),
             announcements: Announcements::default(),
             batch: ForwardBatch::default(),
+            unforwarded: Unforwarded::default(),
             budgets: Budgets::default(),
             flush_ms: None,
             announce_ms: None,

@@ -17,6 +17,10 @@ use crate::base::ids::PeerId;
 const EVALUATION_FRAMES: u32 = 64;
 /// Minimum time between a graft or prune and the next evaluation, in ms. The change needs time to take effect.
 const QUIET_MS: u64 = 1_000;
+/// The same time for a peer with more than [`EAGER_FEW`] eager links. It receives each frame several times, and a wrong
+/// prune is unlikely to cut it off.
+const QUIET_MANY_MS: u64 = 100;
+const EAGER_FEW: usize = 4;
 /// How long a grafted link stays eager, in ms.
 const GRAFTED_MS: u64 = 10_000;
 /// A link that delivered fewer frames is not evaluated.
@@ -29,8 +33,8 @@ const EAGER_MIN: usize = 2;
 pub(super) struct Tree {
     links: BTreeMap<PeerId, Link>,
     items: u32,
-    /// The earliest time of the next evaluation.
-    quiet_ms: u64,
+    /// The time of the last graft or prune.
+    changed_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -82,7 +86,7 @@ impl Tree {
     pub fn graft(&mut self, now_ms: u64, peer: &PeerId) {
         if let Some(link) = self.links.get_mut(peer) {
             *link = Link { kept_ms: now_ms + GRAFTED_MS, ..Link::default() };
-            self.quiet_ms = now_ms + QUIET_MS;
+            self.changed_ms = Some(now_ms);
         }
     }
 
@@ -98,8 +102,14 @@ impl Tree {
     fn prune(&mut self, now_ms: u64, peer: &PeerId) {
         if let Some(link) = self.links.get_mut(peer) {
             *link = Link { lazy: true, ..Link::default() };
-            self.quiet_ms = now_ms + QUIET_MS;
+            self.changed_ms = Some(now_ms);
         }
+    }
+
+    /// Whether the last graft or prune has had time to take effect.
+    fn has_settled(&self, now_ms: u64) -> bool {
+        let quiet_ms = if self.eager().count() > EAGER_FEW { QUIET_MANY_MS } else { QUIET_MS };
+        self.changed_ms.is_none_or(|changed_ms| changed_ms + quiet_ms <= now_ms)
     }
 
     /// Counts a new or duplicate frame on a link. If an evaluation is due, prunes the least useful link and returns it.
@@ -108,7 +118,7 @@ impl Tree {
         let count = if is_news { &mut link.news } else { &mut link.again };
         *count = count.saturating_add(1);
         self.items = self.items.saturating_add(1);
-        if self.items < EVALUATION_FRAMES || now_ms < self.quiet_ms {
+        if self.items < EVALUATION_FRAMES || !self.has_settled(now_ms) {
             return None;
         }
         self.items = 0;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::Gossip;
+use super::batch::hold_ms;
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
@@ -58,17 +59,18 @@ impl Gossip {
     /// Pushes a frame over every eager link except its source, and announces it on the others. Own frames and liveness
     /// frames go immediately. Other frames are batched under load.
     pub(in crate::brain) fn push(&mut self, cx: &mut Context, cluster: &Cluster, frame: &Arc<Frame>, from: &PeerId) {
+        let members = cluster.members().live_count();
         if frame.tells_of_life() {
             // The frames of one owner must stay in order.
             for (waiting, by) in self.batch.all() {
                 self.send_frame(cx, &waiting, &by);
             }
             self.send_frame(cx, frame, &[*from]);
-        } else if *from == cx.me() || self.batch.admit(cx.now().ms, frame, from) {
+        } else if *from == cx.me() || self.batch.admit(cx.now().ms, frame, from, || hold_ms(cx, members)) {
             self.send_frame(cx, frame, &[*from]);
         }
         self.announcements.pushed(&frame.owner, frame.last());
-        self.gather_frames(cx.now().ms, cluster.members().live_count());
+        self.gather_frames(cx.now().ms, members);
     }
 
     /// Sends a frame over every eager link, except to the peers in `by`. Liveness frames go over all links: a suspected
@@ -80,6 +82,18 @@ impl Gossip {
         let links = links.filter(|peer| !by.contains(peer) && *peer != frame.owner);
 
         cx.emit_all(links.map(|to| Effect::Send { to, message: Message::Frame(frame.clone()) }));
+    }
+
+    /// Notes new records that arrived outside a frame. While all links are eager, no other peer depends on this one.
+    fn arrived_without_frame(&mut self, records: &[Arc<Stored>]) {
+        if self.tree.lazy().next().is_some() {
+            self.unforwarded.add(records);
+        }
+    }
+
+    /// Whether a frame must be forwarded even if the ledger holds its records.
+    pub(in crate::brain) fn must_forward(&self, frame: &Frame) -> bool {
+        self.unforwarded.contains(frame)
     }
 
     /// Whether a frame refers to out-of-band records and is the latest such frame of its owner.
@@ -205,7 +219,12 @@ impl Brain {
             self.cx.report(Some(from), BadInput::Unadmitted);
             return self.gossip.anti_entropy.with(from);
         }
+        let is_overtaken = self.gossip.unforwarded.take(frame);
         if !self.state.ledger().is_news(frame) {
+            if is_overtaken {
+                self.gossip.brought(&mut self.cx, from, true);
+                self.gossip.push(&mut self.cx, &self.cluster, frame, &from);
+            }
             return;
         }
         if !self.gossip.is_within_budget(&mut self.cx, &self.state, &frame.owner, frame.stored(), Some(frame)) {
@@ -218,7 +237,7 @@ impl Brain {
         if is_first_reference {
             self.gossip.apart.insert(frame.owner, frame.last());
         }
-        if is_first_reference || !taken.news.is_empty() {
+        if is_first_reference || is_overtaken || !taken.news.is_empty() {
             self.gossip.push(&mut self.cx, &self.cluster, frame, &from);
         }
         let gap = taken.gap;
@@ -266,6 +285,7 @@ impl Brain {
         if !taken.news.is_empty() {
             let complete = self.state.ledger().owner(&answer.owner).map_or(0, |held| held.complete);
             self.gossip.announcements.pulled(&answer.owner, complete);
+            self.gossip.arrived_without_frame(&taken.news);
         }
         self.gossip.gather_frames(self.cx.now().ms, self.cluster.members().live_count());
         let brought = !taken.news.is_empty();
@@ -300,6 +320,7 @@ impl Brain {
         let taken = if fits { self.state.insert_single(one) } else { MergeResult::default() };
         let is_news = !taken.news.is_empty();
         if is_news {
+            self.gossip.arrived_without_frame(&taken.news);
             self.apply_taken(&owner, taken, None);
         } else if self.state.complete(&owner) > before {
             // The record was already held, but it now closes a gap. Persist the new sequence numbers.
