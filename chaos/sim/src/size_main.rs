@@ -78,17 +78,27 @@ fn main() {
     let mut rng = SimRng::new(args.seed, "load");
     let mut apps = 0;
     let rate = args.rate;
-    phase(&mut cluster, &args, "load", args.load, |cluster, _| {
+    let mut latencies = Latencies::default();
+    phase(&mut cluster, &args, "load", args.load, |cluster, step| {
         // Ten apps per second, each submitted to a random peer.
         apps += 1;
         let mut web = service((rate / 10).max(1) as u32);
         web.environment.insert("RUN".into(), apps.to_string());
         let spec = AppSpec { services: [("web".to_string(), web)].into(), single_run: false };
         let peer = rng.below(cluster.len() as u64) as usize;
+        // One deploy per second is timed.
+        if step.is_multiple_of(10) {
+            if step > 0 {
+                latencies.add(cluster.end_watch());
+            }
+            cluster.watch_next_record(peer);
+        }
         let (change, app) = (ChangeId(rng.bytes()), format!("load{apps}"));
         cluster.ask(peer, Request::Deploy { change, author: "ops".into(), app, spec });
     });
     if args.load > 0 {
+        latencies.add(cluster.end_watch());
+        latencies.print("record latency under load", 1);
         cluster.run_for(5_000);
         println!("placed: {} of {}", running(&cluster, &args), args.tasks as u64 + apps * (rate / 10).max(1));
     }
@@ -114,6 +124,7 @@ fn phase(
         return;
     }
     cluster.tally = Tally::default();
+    cluster.take_sent_bytes();
     let (began, worked) = (Instant::now(), cpu_seconds());
     for step in 0..seconds * 10 {
         each(cluster, step);
@@ -121,6 +132,15 @@ fn phase(
     }
     let tally = std::mem::take(&mut cluster.tally);
     print_result(cluster, &tally, name, seconds, (began.elapsed(), cpu_seconds() - worked), args);
+    let mut sent = cluster.take_sent_bytes();
+    sent.sort_unstable();
+    let kbps = |bytes: u64| bytes as f64 * 8.0 / 1000.0 / seconds as f64;
+    println!(
+        "{name}, with transport headers: mean {:.0} kb/s, p90 {:.0} kb/s, busiest peer {:.0} kb/s",
+        kbps(sent.iter().sum()) / sent.len() as f64,
+        kbps(percentile(&sent, 0.9)),
+        kbps(percentile(&sent, 1.0)),
+    );
 }
 
 fn print_result(cluster: &LargeCluster, tally: &Tally, name: &str, seconds: u64, took: (Duration, f64), args: &Args) {
@@ -175,28 +195,50 @@ fn micros(cost: &Cost) -> f64 {
 
 /// Measures how long single records take to reach all peers.
 fn spread(cluster: &mut LargeCluster, args: &Args, rng: &mut SimRng) {
-    let (mut took, mut last, mut late) = (Vec::new(), Vec::new(), 0);
+    let mut latencies = Latencies::default();
     for _ in 0..args.records {
         let pause = 100 + rng.below(400);
         cluster.run_for(pause);
-        let (each, lacking) = cluster.spread_one(rng.below(args.peers as u64) as usize, 30_000);
-        last.extend(each.iter().max());
-        took.extend(each);
-        late += lacking;
+        latencies.add(cluster.spread_one(rng.below(args.peers as u64) as usize, 30_000));
     }
-    took.sort_unstable();
-    last.sort_unstable();
-    let ms = |all: &[u64], share: f64| {
-        all.get(((all.len() as f64 - 1.0) * share) as usize).map_or(0.0, |us| *us as f64 / 1e3)
-    };
-    println!(
-        "record latency to one peer: p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms; to all: p50 {:.1} ms; not \
-             delivered in 30 s: {late}",
-        ms(&took, 0.5),
-        ms(&took, 0.99),
-        ms(&took, 1.0),
-        ms(&last, 0.5),
-    );
+    latencies.print("record latency", 30);
+}
+
+/// The times that records took to reach other peers, in µs.
+#[derive(Default)]
+struct Latencies {
+    to_one: Vec<u64>,
+    to_all: Vec<u64>,
+    /// The number of deliveries that did not happen in time.
+    late: usize,
+}
+
+impl Latencies {
+    fn add(&mut self, (each, lacking): (Vec<u64>, usize)) {
+        self.to_all.extend(each.iter().max());
+        self.to_one.extend(each);
+        self.late += lacking;
+    }
+
+    fn print(mut self, name: &str, within_seconds: u64) {
+        self.to_one.sort_unstable();
+        self.to_all.sort_unstable();
+        let ms = |sorted: &[u64], share: f64| percentile(sorted, share) as f64 / 1e3;
+        println!(
+            "{name} to one peer: p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms; to all: p50 {:.1} ms; not delivered in \
+             {within_seconds} s: {}",
+            ms(&self.to_one, 0.5),
+            ms(&self.to_one, 0.99),
+            ms(&self.to_one, 1.0),
+            ms(&self.to_all, 0.5),
+            self.late,
+        );
+    }
+}
+
+/// The value below which this share of the sorted values lies, or 0 if there are none.
+fn percentile(sorted: &[u64], share: f64) -> u64 {
+    sorted.get(((sorted.len() as f64 - 1.0) * share) as usize).copied().unwrap_or(0)
 }
 
 /// Partitions the cluster in half, edits apps on both sides and heals it. Prints when the ledgers have converged and

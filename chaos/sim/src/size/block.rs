@@ -11,10 +11,10 @@ use rialto_protocol::base::ids::{ClaimId, PeerId, TaskId, rendezvous};
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::ledger::record::Signature;
 use rialto_protocol::model::Health;
-use rialto_protocol::wire::Message;
+use rialto_protocol::wire::{Incoming, Message, encode_packed, receive};
 use rialto_protocol::{Brain, Effect, Event, Now};
 
-use super::bytes::MessageSizer;
+use super::bytes::{MessageSizer, with_transport};
 use super::tally::{Tally, kind};
 use crate::SimRng;
 use crate::queue::Queue;
@@ -29,6 +29,9 @@ pub const DIAL_US: u64 = 1_500;
 const COMMIT_US: u64 = 1_000;
 const SIGN_US: u64 = 50;
 const START_US: u64 = 5_000;
+/// The peer that decodes its own copy of each new frame. The others share one copy and the values derived from it, so
+/// only this peer shows what a frame costs.
+const DECODING_PEER: u32 = 1;
 
 /// Converts a simulated time in µs to the clocks that a brain reads.
 pub fn now_at(us: u64) -> Now {
@@ -44,6 +47,8 @@ pub struct Packet {
     pub is_linked: bool,
     sender: PeerId,
     at_us: u64,
+    /// The size of the messages with their headers.
+    bytes: usize,
     message: Message,
     more: Vec<Message>,
 }
@@ -74,6 +79,8 @@ pub struct Peer {
     pub linked: BTreeSet<u32>,
     /// The running tasks, by claim.
     pub live: BTreeMap<ClaimId, TaskId>,
+    /// The size of the IP packets that the peer has sent.
+    pub sent_bytes: u64,
 }
 
 /// A record whose dissemination is being timed.
@@ -81,6 +88,7 @@ pub struct Peer {
 pub struct Watch {
     pub owner: PeerId,
     pub seq: u64,
+    pub since_us: u64,
     /// When each peer received the record, in µs.
     pub held: BTreeMap<u32, u64>,
 }
@@ -160,15 +168,27 @@ impl Block {
         self.queue.push(self.now_us + after_us, QueuedEvent::Tell { peer, event });
     }
 
-    pub fn feed(&mut self, peer: u32, event: Event) {
+    pub fn feed(&mut self, peer: u32, mut event: Event) {
         let brain = &mut self.peers[(peer - self.first) as usize].brain;
         let mut is_news = true;
         if let Event::Received { message, .. } = &event {
             is_news = brain.is_news(message);
             self.tally.received(message, is_news);
         }
-        let kind = kind(&event, is_news);
-        let began = Instant::now();
+        let mut kind = kind(&event, is_news);
+        let mut began = Instant::now();
+        if peer == DECODING_PEER
+            && is_news
+            && let Event::Received { message: Message::Frame(frame), .. } = &mut event
+        {
+            kind = "decoded frame";
+            let bytes = encode_packed(frame);
+            began = Instant::now();
+            let Ok(Incoming::Message(Message::Frame(copy))) = receive(&bytes) else {
+                panic!("cannot decode {frame:?}")
+            };
+            *frame = copy;
+        }
         let effects = brain.handle(now_at(self.now_us), event);
         self.tally.handled(kind, began.elapsed());
         if let Some(watch) = self.watch.as_mut().filter(|watch| brain.complete(&watch.owner) >= watch.seq) {
@@ -261,12 +281,19 @@ impl Block {
                 | Effect::Note { .. } => {}
             }
         }
+        let bytes: usize = self.sent_packets.iter().map(|packet| with_transport(packet.bytes)).sum();
+        self.peer_mut(peer).sent_bytes += bytes as u64;
         self.outgoing.packets.append(&mut self.sent_packets);
         self.arm(peer);
     }
 
     fn send(&mut self, from: u32, to: &PeerId, message: Message) {
-        let bytes = self.sizer.weigh(&message);
+        let bytes = match &message {
+            Message::Frame(frame) if self.peer_mut(from).brain.reads_packed_frames(to) => {
+                self.sizer.weigh_packed(frame)
+            }
+            other => self.sizer.weigh(other),
+        };
         self.tally.sent(&message, bytes);
         let Some(to) = self.numbers.get(to).copied().filter(|to| *to != from) else { return };
         let peer = self.peer_mut(from);
@@ -276,11 +303,12 @@ impl Block {
             self.tally.apart.bytes += bytes as u64;
         }
         if let Some(packet) = self.sent_packets.iter_mut().find(|packet| packet.to == to) {
+            packet.bytes += bytes;
             return packet.more.push(message);
         }
         // Without a link, a connection must be opened first.
         let dial_us = if is_linked { 0 } else { DIAL_US };
         let at_us = self.now_us + dial_us + HOP_US + rendezvous(u64::from(from), u64::from(to)) % (2 * HOP_US);
-        self.sent_packets.push(Packet { from, to, is_linked, sender, at_us, message, more: Vec::new() });
+        self.sent_packets.push(Packet { from, to, is_linked, sender, at_us, bytes, message, more: Vec::new() });
     }
 }

@@ -7,17 +7,29 @@ use std::sync::Arc;
 use rialto_protocol::base::codec;
 use rialto_protocol::ledger::clock_report::SignedClockReport;
 use rialto_protocol::ledger::record::Frame;
-use rialto_protocol::wire::{Have, Message};
+use rialto_protocol::wire::{Have, Message, encode_packed};
 
 /// The size of the header that the mesh puts before each message.
 const HEADER: usize = 4;
+/// The bytes that yamux and Noise add to each write: a header of 12, a length of 2 and an authentication tag of 16.
+const WRITE_OVERHEAD: usize = 30;
+/// The IPv4 and TCP headers of a segment with timestamps, and the payload that they leave of an MTU of 1,500.
+const SEGMENT_OVERHEAD: usize = 52;
+const SEGMENT_PAYLOAD: usize = 1_448;
 /// The maximum number of cached sizes. The cache is cleared when it is exceeded.
 const KNOWN_MAX: usize = 20_000;
+
+/// The size of the IP packets for one write of `bytes`. It does not include the receiver's acknowledgements.
+pub(super) fn with_transport(bytes: usize) -> usize {
+    let payload = bytes + WRITE_OVERHEAD;
+    payload + payload.div_ceil(SEGMENT_PAYLOAD) * SEGMENT_OVERHEAD
+}
 
 /// Measures messages, and caches the size of those that many peers forward unchanged.
 #[derive(Debug, Default)]
 pub struct MessageSizer {
     frames: HashMap<usize, (Arc<Frame>, usize)>,
+    packed: HashMap<usize, (Arc<Frame>, usize)>,
     vitals: HashMap<usize, (Arc<SignedClockReport>, usize)>,
     /// The last announcement, which is sent over several links.
     have: Option<(Arc<Have>, usize)>,
@@ -68,6 +80,15 @@ impl MessageSizer {
                 Message::Vitals(all) => 10 + all.iter().map(|one| self.weigh_vitals(one)).sum::<usize>(),
                 other => self.encoded(other),
             }
+    }
+
+    /// Like [`MessageSizer::weigh`], for a frame in the packed encoding.
+    pub(super) fn weigh_packed(&mut self, frame: &Arc<Frame>) -> usize {
+        if self.packed.len() > KNOWN_MAX {
+            self.packed.clear();
+        }
+        let known = self.packed.entry(Arc::as_ptr(frame) as usize);
+        HEADER + known.or_insert_with(|| (frame.clone(), encode_packed(frame).len())).1
     }
 
     fn weigh_vitals(&mut self, one: &Arc<SignedClockReport>) -> usize {

@@ -102,7 +102,15 @@ impl LargeCluster {
             };
             let (wants, linked) = (BTreeSet::new(), BTreeSet::new());
             let live = initial.running(at).iter().map(|run| (run.claim, run.task.clone())).collect();
-            cluster.block(at as u32).peers.push(Peer { id: *id, brain, armed: None, wants, linked, live });
+            cluster.block(at as u32).peers.push(Peer {
+                id: *id,
+                brain,
+                armed: None,
+                wants,
+                linked,
+                live,
+                sent_bytes: 0,
+            });
             cluster.block(at as u32).perform(at as u32, effects);
             cluster.begin(at as u32, initial);
             each(at);
@@ -247,10 +255,7 @@ impl LargeCluster {
     /// Has a peer write a record and waits for all peers to receive it. Returns the latency to each peer in µs, and the
     /// number of peers that did not receive it within `within_ms`.
     pub fn spread_one(&mut self, peer: usize, within_ms: u64) -> (Vec<u64>, usize) {
-        let owner = self.peer(peer as u32).id;
-        let seq = self.peer(peer as u32).brain.complete(&owner) + 1;
-        let since_us = self.now_us;
-        self.blocks.iter_mut().for_each(|block| block.watch = Some(Watch { owner, seq, held: BTreeMap::new() }));
+        let seq = self.watch_next_record(peer);
         let name = format!("image{seq}");
         self.ask(
             peer,
@@ -268,10 +273,34 @@ impl LargeCluster {
         while self.now_ms() < until && self.blocks.iter().any(lacks) {
             self.run_for(10);
         }
-        let held = self.blocks.iter_mut().filter_map(|block| block.watch.take()).flat_map(|watch| watch.held);
-        let took: Vec<u64> = held.filter(|(at, _)| *at as usize != peer).map(|(_, us)| us - since_us).collect();
+        self.end_watch()
+    }
+
+    /// Starts to time the dissemination of a peer's next record, and returns its sequence number.
+    pub fn watch_next_record(&mut self, peer: usize) -> u64 {
+        let owner = self.id(peer);
+        let (seq, since_us) = (self.brain(peer).complete(&owner) + 1, self.now_us);
+        for block in &mut self.blocks {
+            block.watch = Some(Watch { owner, seq, since_us, held: BTreeMap::new() });
+        }
+        seq
+    }
+
+    /// Returns the latency of the watched record to each other peer in µs, and the number of peers that lack it.
+    pub fn end_watch(&mut self) -> (Vec<u64>, usize) {
+        let watches: Vec<Watch> = self.blocks.iter_mut().filter_map(|block| block.watch.take()).collect();
+        let mut took = Vec::new();
+        for Watch { owner, since_us, held, .. } in watches {
+            took.extend(held.into_iter().filter(|(at, _)| self.peer(*at).id != owner).map(|(_, us)| us - since_us));
+        }
         let lacking = self.len() - 1 - took.len();
         (took, lacking)
+    }
+
+    /// The size of the IP packets that each peer has sent since the last call.
+    pub fn take_sent_bytes(&mut self) -> Vec<u64> {
+        let peers = self.blocks.iter_mut().flat_map(|block| &mut block.peers);
+        peers.map(|peer| std::mem::take(&mut peer.sent_bytes)).collect()
     }
 
     /// The identity of a peer.

@@ -104,11 +104,32 @@ fn load(cluster: &mut LargeCluster, seconds: u8) {
 
 /// A hundred peers is the worst case: fewer have few others to solicit, and with more each is solicited rarely.
 #[test]
-fn a_peer_has_about_twenty_connections_under_load() {
+fn a_peer_has_about_twenty_connections_and_sends_under_a_megabit_under_load() {
     let mut cluster = cluster(100);
     cluster.run_for(3_000);
+    cluster.take_sent_bytes();
     load(&mut cluster, 15);
     assert!(cluster.connections().0 <= 21, "{:?}", cluster.connections());
+    let bits_per_second = cluster.take_sent_bytes().iter().sum::<u64>() * 8 / 100 / 15;
+    assert!(bits_per_second <= 1_000_000, "a peer sends {bits_per_second} b/s");
+}
+
+#[test]
+fn a_frame_is_forwarded_by_peers_that_already_hold_its_records() {
+    let mut cluster = cluster(20);
+    cluster.run_for(3_000);
+    load(&mut cluster, 2);
+    cluster.run_for(5_000);
+    let owner = cluster.id(0);
+    let frame = frame(owner, cluster.brain(1).complete(&owner) + 1, 10);
+    for peer in 1..19 {
+        cluster.inject(0, peer, Message::Told(frame.stored().to_vec()));
+    }
+    cluster.run_for(5);
+    assert!(cluster.brain(19).complete(&owner) < frame.last());
+    cluster.inject(0, 1, Message::Frame(frame.clone()));
+    cluster.run_for(10);
+    assert_eq!(cluster.brain(19).complete(&owner), frame.last(), "the frame arrives without a request");
 }
 
 #[test]
