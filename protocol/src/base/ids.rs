@@ -245,7 +245,7 @@ pub fn rendezvous(key: u64, node: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-fn ring(bytes: &[u8]) -> u64 {
+pub(crate) fn ring(bytes: &[u8]) -> u64 {
     let mut first = [0; 8];
     first.copy_from_slice(&blake3::hash(bytes).as_bytes()[..8]);
     u64::from_le_bytes(first)

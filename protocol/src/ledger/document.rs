@@ -5,11 +5,14 @@
 //! overwriting each other. Each later change is replicated as a record of the peer that made it.
 //!
 //! The submodule `edit` turns an [`Edit`] into operations, `conflicts` reports concurrent edits, `json` converts
-//! values to JSON, and `sizes` stores the sizes of autoscaled services.
+//! values to JSON, and `sizes` stores the sizes of autoscaled services. `direct` handles the most frequent changes
+//! without loading the document, and `operations` encodes a first specification for it.
 
 mod conflicts;
+mod direct;
 mod edit;
 mod json;
+mod operations;
 mod sizes;
 
 use std::cmp::Reverse;
@@ -25,6 +28,7 @@ use automerge::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
+use self::direct::Tip;
 pub use self::edit::Edit;
 use self::edit::write;
 use self::json::{json_of, to_json};
@@ -47,6 +51,8 @@ pub struct ChangeValue {
 
 /// The maps next to `services`, called notes. Stewards and users write to them without changing the specification.
 const NOTES: [&str; 4] = ["outcomes", "cursors", "runs", "orders"];
+/// The maps that the genesis creates, in order.
+const GENESIS_MAPS: [&str; 5] = ["services", NOTES[0], NOTES[1], NOTES[2], NOTES[3]];
 /// The maximum number of requested runs that are kept per service.
 pub const RUNS_MAX: usize = 1_000;
 /// The maximum number of earlier states to search.
@@ -114,7 +120,9 @@ pub struct Document {
     held: BTreeSet<[u8; 32]>,
     /// The loaded Automerge document. It is closed soon after use, because it takes twenty times the size of its
     /// changes.
-    open: Option<Automerge>,
+    open: Option<Box<Automerge>>,
+    /// Set only while the document is closed, and if its next change may be handled without loading it.
+    tip: Option<Box<Tip>>,
 }
 
 /// The reason why a change was rejected.
@@ -157,6 +165,7 @@ impl Document {
             waiting: Vec::new(),
             held: BTreeSet::new(),
             open: None,
+            tip: None,
         }
     }
 
@@ -209,6 +218,9 @@ impl Document {
 
     /// Makes an edit and returns the bytes of the change. Returns `None` if the edit changes nothing.
     pub fn edit(&mut self, editor: EditorId, edit: &Edit) -> Option<Vec<u8>> {
+        if let Some(bytes) = self.edit_directly(editor, edit) {
+            return Some(bytes);
+        }
         let mut doc = self.take_open();
         let is_torn = self.is_unsound && self.heads(&doc).next().is_some_and(|last| read_at(&doc, &last).is_some());
         doc.set_actor(ActorId::from(editor.0));
@@ -237,22 +249,18 @@ impl Document {
         let options = CommitOptions::default().with_time(0);
         let is_end = matches!(edit, Edit::Delete);
         let (hash, mut log) = transaction.commit_with(if is_end { options.with_message(END) } else { options });
-        let change = hash.and_then(|hash| doc.get_change_by_hash(&hash));
-        let bytes = change.map(|mut change| match change.raw_bytes().len() < DEFLATED_FROM {
-            true => change.raw_bytes().to_vec(),
-            false => change.bytes().into_owned(),
-        });
+        let mut change = hash.and_then(|hash| doc.get_change_by_hash(&hash));
+        let bytes = change.as_mut().map(bytes_of);
         debug_assert!(result.is_ok(), "a local edit always applies: {result:?}");
         if let Some(bytes) = &bytes {
-            self.held.insert(*blake3::hash(bytes).as_bytes());
-            self.changes.push(bytes.as_slice().into());
+            self.hold(bytes);
             // A local edit depends on every known change, so it can resolve a conflict but cannot create one.
             self.read(&doc, &before, &mut log);
             if self.is_unsound || !self.conflicts.is_empty() {
                 self.read_conflicts(&doc);
             }
         }
-        self.open = Some(doc);
+        self.open = Some(Box::new(doc));
         bytes
     }
 
@@ -265,6 +273,9 @@ impl Document {
         }
         let change =
             Change::from_bytes(given.to_vec()).map_err(|error| DocumentError::Unreadable(error.to_string()))?;
+        if self.apply_directly(&change, given) {
+            return Ok(true);
+        }
         if self.is_empty() && !self.has_waiting() && change.deps() == [genesis(&self.app).hash()] {
             return self.begin(change, given);
         }
@@ -297,7 +308,7 @@ impl Document {
         if matters || self.is_unsound {
             self.read_conflicts(&doc);
         }
-        self.open = Some(doc);
+        self.open = Some(Box::new(doc));
         // A deletion takes effect immediately, because its dependencies may have been garbage-collected.
         self.deleted |= is_end;
         Ok(moved || self.deleted != was_deleted)
@@ -309,15 +320,15 @@ impl Document {
         let is_end = deletes(&change);
         let (doc, applied) = self.opened([change]);
         applied.map_err(|error| DocumentError::Inapplicable(error.to_string()))?;
-        self.held.insert(*blake3::hash(given).as_bytes());
-        self.changes.push(given.into());
+        self.tip = None;
+        self.hold(given);
         self.read_deleted(&doc);
         self.read_spec(&doc);
         self.read_notes(&doc);
         if self.is_unsound {
             self.read_conflicts(&doc);
         }
-        self.open = Some(doc);
+        self.open = Some(Box::new(doc));
         self.deleted |= is_end;
         Ok(true)
     }
@@ -331,7 +342,7 @@ impl Document {
         let hash = Change::from_bytes(change.to_vec()).ok()?.hash();
         let doc = self.take_open();
         let then = doc.fork_at(&[hash]).ok();
-        self.open = Some(doc);
+        self.open = Some(Box::new(doc));
         spec_of(&then?)
     }
 
@@ -351,11 +362,25 @@ impl Document {
 
     /// Frees the loaded Automerge document. It is rebuilt from the changes when it is next needed.
     pub fn close(&mut self) {
-        self.open = None;
+        if let Some(doc) = self.open.take().filter(|_| self.is_plain()) {
+            self.tip = Tip::of(&self.app, &doc).map(Box::new);
+        }
+    }
+
+    /// Whether the Automerge document is loaded.
+    pub(crate) fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
+    /// Records an applied change.
+    fn hold(&mut self, change: &[u8]) {
+        self.held.insert(*blake3::hash(change).as_bytes());
+        self.changes.push(change.into());
     }
 
     fn take_open(&mut self) -> Automerge {
-        self.open.take().unwrap_or_else(|| {
+        self.tip = None;
+        self.open.take().map(|doc| *doc).unwrap_or_else(|| {
             let changes = self.changes.iter().filter_map(|bytes| Change::from_bytes(bytes.to_vec()).ok());
             let (doc, applied) = self.opened(changes);
             debug_assert!(applied.is_ok(), "changes that applied once apply again: {applied:?}");
@@ -385,7 +410,7 @@ impl Document {
     fn earlier(&mut self, service: &str, is_meant: impl Fn(&ServiceSpec) -> bool) -> Option<ServiceSpec> {
         let doc = self.take_open();
         let found = self.states(&doc).find_map(|mut then| then.services.remove(service).filter(&is_meant));
-        self.open = Some(doc);
+        self.open = Some(Box::new(doc));
         found
     }
 
@@ -452,10 +477,14 @@ impl Document {
         let spec = spec_of(doc);
         self.is_unsound = spec.is_none();
         if let Some(spec) = spec.or_else(|| self.states(doc).next()) {
-            let of = |(name, service): (&String, &ServiceSpec)| (name.clone(), service.revision());
-            self.revisions = Arc::new(spec.services.iter().map(of).collect());
-            self.spec = Arc::new(spec);
+            self.set_spec(spec);
         }
+    }
+
+    fn set_spec(&mut self, spec: AppSpec) {
+        let of = |(name, service): (&String, &ServiceSpec)| (name.clone(), service.revision());
+        self.revisions = Arc::new(spec.services.iter().map(of).collect());
+        self.spec = Arc::new(spec);
     }
 
     fn read_conflicts(&mut self, doc: &Automerge) {
@@ -502,6 +531,11 @@ fn add_batch(outcomes: &mut Outcomes, service: &str, batch: Option<&str>) {
             slots.insert(outcome.slot.clone(), outcome);
         }
     }
+}
+
+/// The bytes of a change, as its record stores them.
+fn bytes_of(change: &mut Change) -> Vec<u8> {
+    if change.raw_bytes().len() < DEFLATED_FROM { change.raw_bytes().to_vec() } else { change.bytes().into_owned() }
 }
 
 /// Whether a change deletes its document. This reads the commit message, because the operations cannot be interpreted
@@ -565,11 +599,14 @@ fn is_ready(doc: &Automerge, change: &Change) -> bool {
     change.deps().iter().all(|dep| doc.get_change_meta_by_hash(dep).is_some())
 }
 
+fn genesis_actor(app: &AppId) -> ActorId {
+    ActorId::from(&blake3::hash(format!("rialto genesis 1 {app}").as_bytes()).as_bytes()[..16])
+}
+
 /// The first change of a document, which creates the top-level maps and is identical on every peer.
 ///
 /// It is assembled directly. Producing it through edits would cost several times as much, for each app on each peer.
 fn genesis(app: &AppId) -> Change {
-    let actor = ActorId::from(&blake3::hash(format!("rialto genesis 1 {app}").as_bytes()).as_bytes()[..16]);
     let make = |map: &&str| legacy::Op {
         action: legacy::OpType::Make(ObjType::Map),
         obj: legacy::ObjectId::Root,
@@ -578,8 +615,8 @@ fn genesis(app: &AppId) -> Change {
         insert: false,
     };
     Change::from(ExpandedChange {
-        operations: ["services"].iter().chain(&NOTES).map(make).collect(),
-        actor_id: actor,
+        operations: GENESIS_MAPS.iter().map(make).collect(),
+        actor_id: genesis_actor(app),
         hash: None,
         seq: 1,
         start_op: NonZeroU64::MIN,

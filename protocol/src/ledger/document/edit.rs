@@ -175,7 +175,7 @@ fn put_service<T: Transactable>(
 }
 
 /// A service in the form that documents store.
-fn fields(service: &ServiceSpec) -> Json {
+pub(super) fn fields(service: &ServiceSpec) -> Json {
     let mut fields = serde_json::to_value(service).unwrap_or_default();
     strip_nulls(&mut fields);
     for (within, map) in MAPS {
@@ -312,7 +312,7 @@ fn whole(json: &Json) -> hydrate::Value {
     }
 }
 
-fn to_scalar(json: &Json) -> ScalarValue {
+pub(super) fn to_scalar(json: &Json) -> ScalarValue {
     match json {
         Json::Bool(value) => ScalarValue::Boolean(*value),
         Json::String(text) => ScalarValue::Str(text.as_str().into()),
