@@ -117,6 +117,8 @@ pub struct Bidder {
     /// The time since the last contact with any other machine, in ms. 0 if it has contact or is the only machine.
     pub isolated_ms: u64,
     pub claims: BTreeMap<ClaimId, LocalClaim>,
+    /// The claims that have not ended. The ended ones may be far more numerous.
+    live: BTreeSet<ClaimId>,
     by_bid: BTreeMap<BidId, Vec<(String, ClaimId)>>,
     /// The total resources of active claims and of volumes, without accounting for preemption.
     used: Resources,

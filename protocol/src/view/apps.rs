@@ -8,13 +8,19 @@ use crate::base::ids::{AppId, ChangeId};
 use crate::ledger::Document;
 use crate::membership::State;
 use crate::model::namespace::unqualify;
-use crate::model::{AppSpec, Executor};
+use crate::model::{AppSpec, Executor, ServiceSpec};
 use crate::view::explain::{amount, of};
 
 impl View<'_> {
     /// The existing apps of the view's namespace.
     pub fn apps(&self) -> Vec<App> {
         self.apps_within(Reach::Namespace).map(|(app, document)| self.app_row(app, document)).collect()
+    }
+
+    /// The services of the view's namespace, without those of single runs.
+    pub fn deployed_services(&self) -> impl Iterator<Item = &ServiceSpec> {
+        let specs = self.apps_within(Reach::Namespace).map(|(_, document)| &document.spec);
+        specs.filter(|spec| !spec.single_run).flat_map(|spec| spec.services.values())
     }
 
     /// The existing app with this name.

@@ -218,9 +218,9 @@ impl View<'_> {
     /// The host names of the named apps, or of all apps, that have local tasks without an address of their own. The
     /// keys are those of [`View::network_apps`].
     pub fn app_hosts(&self, only: Option<&BTreeSet<String>>) -> BTreeMap<String, AppHosts> {
-        let (me, mut found) = (self.brain.me(), BTreeMap::<String, AppHosts>::new());
-        let local = self.brain.index().claims_of(&me);
-        for claim in local.filter(|claim| claim.address.is_none() && !claim.state.has_ended()) {
+        let mut found = BTreeMap::<String, AppHosts>::new();
+        let local = self.brain.bidder().live().map(|mine| &mine.claim);
+        for claim in local.filter(|claim| claim.address.is_none()) {
             let app = &claim.task.app;
             // A framework's tasks change too often for a file in each of them.
             if !app.is_framework() && is_selected(only, app) {

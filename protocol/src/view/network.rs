@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::table::Table;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
-use crate::model::namespace::qualify;
+use crate::model::namespace::{qualify, unqualify};
 use crate::model::{ClaimState, PortBinding, Range, Subnet};
 use crate::view::View;
 use crate::view::network_members::INTERNAL;
@@ -93,15 +94,18 @@ impl View<'_> {
     /// in the result come from [`qualify`].
     pub fn network_apps(&self, only: Option<&BTreeSet<String>>) -> BTreeMap<String, AppNet> {
         let mut apps: BTreeMap<String, AppNet> = BTreeMap::new();
-        let wanted = |app: &&AppId| is_selected(only, app);
         let key = |app: &AppId| qualify(&app.namespace, &app.name);
         // A change to a driver's app can change the networks of its framework.
         let has_wanted_driver = |app: &AppId| self.driver_of(app).is_some_and(|driver| is_selected(only, &driver.app));
-        for app in self.brain.index().claims.keys().filter(|app| wanted(app) || has_wanted_driver(app)) {
+        let claims = &self.brain.index().claims;
+        let driven = self.brain.state().journals().keys();
+        let driven = driven.filter(|app| !is_selected(only, app) && has_wanted_driver(app) && claims.contains_key(app));
+        for app in selected(claims, only).map(|(app, _)| app).chain(driven) {
             self.add_members(app, apps.entry(key(app)).or_default());
         }
-        for (app, document) in self.living() {
-            for (name, service) in document.spec.services.iter().filter(|_| wanted(&app)) {
+        for (app, document) in selected(self.brain.documents(), only).filter(|(_, one)| !one.deleted && !one.is_empty())
+        {
+            for (name, service) in &document.spec.services {
                 // Most single runs have no address and no published port.
                 if service.address.is_none() && service.ingress().next().is_none() {
                     continue;
@@ -181,6 +185,19 @@ impl View<'_> {
 /// Whether `only` is absent or has the app's name.
 pub(super) fn is_selected(only: Option<&BTreeSet<String>>, app: &AppId) -> bool {
     only.is_none_or(|only| only.contains(&qualify(&app.namespace, &app.name)))
+}
+
+/// The entries of the named apps, or all entries. Finding a few does not depend on the number of apps.
+pub(super) fn selected<'t, V>(
+    table: &'t Table<AppId, V>,
+    only: Option<&'t BTreeSet<String>>,
+) -> impl Iterator<Item = (&'t AppId, &'t V)> {
+    let named = only.into_iter().flatten().flat_map(move |stored| {
+        let (namespace, name) = unqualify(stored);
+        let id = |generation| AppId { namespace: namespace.into(), name: name.into(), generation };
+        table.range(id(0)..=id(u32::MAX))
+    });
+    named.chain(only.is_none().then(|| table.iter()).into_iter().flatten())
 }
 
 fn runs(entry: &ClaimEntry) -> bool {

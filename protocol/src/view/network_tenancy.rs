@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::View;
-use super::network::is_selected;
+use super::network::selected;
 use crate::base::ids::PeerId;
 use crate::membership::State;
 use crate::model::ClaimState;
@@ -87,7 +87,7 @@ impl View<'_> {
         if !self.separates_namespaces() {
             return found;
         }
-        for (app, services) in self.brain.index().claims.iter().filter(|(app, _)| is_selected(only, app)) {
+        for (app, services) in selected(&self.brain.index().claims, only) {
             for entry in services.values().flat_map(|slots| slots.values()).flatten() {
                 let claim = &entry.claim;
                 if claim.state != ClaimState::Running || self.brain.members().state(&entry.owner) > State::Suspect {

@@ -64,8 +64,7 @@ fn missing_in(view: &View<'_>) -> BTreeSet<String> {
             && registry_of(&service.image).is_none()
             && !view.has_image(&service.image)
     };
-    let apps = view.apps().into_iter().filter(|app| !app.spec.single_run);
-    let services = apps.flat_map(|app| app.spec.services.into_values()).filter(|service| service.replicas > 0);
+    let services = view.deployed_services().filter(|service| service.replicas > 0).cloned();
     let templates = view.framework_templates().flat_map(|(_, spec)| spec.services.values().cloned());
     services.chain(templates).filter(is_missing).map(|service| service.image).collect()
 }

@@ -321,7 +321,7 @@ impl Brain {
         }
         self.agent.permits.review_by(self.cx.now().ms);
         let (mut claims, mut specs, mut once) = (Vec::new(), Vec::new(), Vec::new());
-        for LocalClaim { claim, spec, .. } in self.agent.bidder.claims.values() {
+        for LocalClaim { claim, spec, .. } in self.agent.bidder.live() {
             let Some(service) = self.service_run_by(claim) else { continue };
             once.push((claim.id, service.on_lost == OnLost::Retry(0)));
             if claim.priority != service.priority {
@@ -354,7 +354,6 @@ impl Brain {
 
     /// Returns the current spec of a live claim's service, if the claim runs that revision.
     fn service_run_by(&self, claim: &Claim) -> Option<&ServiceSpec> {
-        // Fast path: most claims have ended, and this runs for every claim whenever any app changes.
         if claim.state >= ClaimState::Stopping {
             return None;
         }

@@ -59,13 +59,12 @@ impl Brain {
             !award.container.mounts.has_per_replica() && service.is_some_and(ServiceSpec::shares_volumes_in_rollouts);
         let is_rival = |claim: &Claim| {
             let TaskId { app, service, slot } = &claim.task;
-            !claim.state.has_ended()
-                && (&app.namespace, &app.name, service) == (&award.app.namespace, &award.app.name, &award.service)
+            (&app.namespace, &app.name, service) == (&award.app.namespace, &award.app.name, &award.service)
                 && app.generation >= award.app.generation
                 && (!starts_first || claim.revision == award.revision)
                 && award.slots.iter().any(|awarded| awarded.slot == *slot)
         };
-        self.agent.bidder.claims.values().any(|mine| is_rival(&mine.claim))
+        self.agent.bidder.live().any(|mine| is_rival(&mine.claim))
     }
 
     /// Fills a task's placeholders, and adds its domain and its stable address.

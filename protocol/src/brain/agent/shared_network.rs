@@ -88,8 +88,7 @@ impl Brain {
 
     /// The live local claims that have joined the network of a claim.
     fn guests_of(&self, owner: ClaimId) -> impl Iterator<Item = &Claim> {
-        let claims = self.agent.bidder.claims.values().map(|mine| &mine.claim);
-        claims.filter(move |claim| claim.network_of == Some(owner) && !claim.state.has_ended())
+        self.agent.bidder.live().map(|mine| &mine.claim).filter(move |claim| claim.network_of == Some(owner))
     }
 
     /// The running claims of a service on one machine.

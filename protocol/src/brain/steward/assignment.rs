@@ -29,6 +29,8 @@ const PLAUSIBLE: usize = 3;
 const FORMER_MAX: usize = 8;
 /// Maximum number of cached assignments.
 const FOUND_MAX: usize = 65_536;
+/// Ranking this many peers costs less than a lookup in the cache.
+const UNCACHED_MAX: usize = 32;
 
 /// The eligible peers with their ring positions.
 type Eligible = Arc<Vec<(PeerId, u64)>>;
@@ -85,6 +87,9 @@ impl Assignment {
     /// Computes and caches the steward of an app.
     fn find(&mut self, app: &AppId) -> Option<PeerId> {
         let ring = app.ring();
+        if self.eligible.len() <= UNCACHED_MAX {
+            return heaviest(&self.eligible, ring);
+        }
         let found = self.found.get(&ring).copied();
         found.or_else(|| {
             let steward = heaviest(&self.eligible, ring)?;

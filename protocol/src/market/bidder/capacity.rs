@@ -65,8 +65,7 @@ impl Bidder {
         let is = |app: &AppId, service: &str| {
             app.namespace == namespace && app.name == other.app && service == other.service
         };
-        let live = self.claims.values().filter(|mine| !mine.claim.state.has_ended());
-        let held = live.filter(|mine| is(&mine.claim.task.app, &mine.claim.task.service)).count() as u32;
+        let held = self.live().filter(|mine| is(&mine.claim.task.app, &mine.claim.task.service)).count() as u32;
         let reserved = self.reservations.values().filter(|one| is(&one.app, &one.service)).map(|one| one.count);
         held.saturating_add(reserved.sum())
     }
@@ -137,9 +136,8 @@ impl Bidder {
     ) -> Option<Reservation> {
         let spoken_for: BTreeSet<ClaimId> =
             self.reservations.values().flat_map(|one| one.victims.iter().flatten()).copied().collect();
-        let successors = self.claims.values().filter(|mine| !mine.claim.state.has_ended());
         let spoken_for: BTreeSet<ClaimId> =
-            successors.flat_map(|mine| mine.claim.takes_over.iter().copied()).chain(spoken_for).collect();
+            self.live().flat_map(|mine| mine.claim.takes_over.iter().copied()).chain(spoken_for).collect();
         let preemptible = |mine: &&LocalClaim| {
             let claim = &mine.claim;
             // A claim that is still waiting for its own victims has no capacity to release yet.
@@ -148,7 +146,7 @@ impl Bidder {
             let is_exempt = mine.once || self.protected.contains(&claim.id);
             claim.state < ClaimState::Stopping && !is_exempt && is_lower && has_room
         };
-        let mut preemptible: Vec<&Claim> = self.claims.values().filter(preemptible).map(|mine| &mine.claim).collect();
+        let mut preemptible: Vec<&Claim> = self.live().filter(preemptible).map(|mine| &mine.claim).collect();
         let mut whole: Option<Reservation> = None;
         let mut left = taken.clone();
         let mut ended: Vec<&Claim> = Vec::new();

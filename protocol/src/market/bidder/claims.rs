@@ -62,7 +62,8 @@ impl Bidder {
         self.recount_reserved();
         let once = award.on_lost == OnLost::Retry(0);
         for (claim, spec) in claims {
-            self.by_bid.entry(claim.bid).or_default().push((claim.task.slot.clone(), claim.id));
+            let of_bid = self.by_bid.entry(claim.bid).or_insert_with(|| Vec::with_capacity(award.slots.len()));
+            of_bid.push((claim.task.slot.clone(), claim.id));
             self.allocate(&claim);
             let id = claim.id;
             if spec.deadline_ms.is_some() {
@@ -103,6 +104,7 @@ impl Bidder {
     }
 
     fn allocate(&mut self, claim: &Claim) {
+        self.live.insert(claim.id);
         self.used.add(&claim.need);
         self.addresses.extend(claim.address);
         if !claim.takes_over.is_empty() {
@@ -114,6 +116,7 @@ impl Bidder {
     pub fn ended(&mut self, claim: &ClaimId) -> Vec<ClaimId> {
         self.holds.remove(claim);
         self.timed.remove(claim);
+        self.live.remove(claim);
         if let Some(mine) = self.claims.get_mut(claim) {
             self.used.sub(&mine.claim.need);
             if let Some(address) = &mine.claim.address {
@@ -150,6 +153,11 @@ impl Bidder {
         let waited = mine.hold_until_ms.take().is_some();
         self.holds.remove(claim);
         waited && self.may_start(claim)
+    }
+
+    /// The claims that have not ended.
+    pub(crate) fn live(&self) -> impl Iterator<Item = &LocalClaim> {
+        self.live.iter().filter_map(|id| self.claims.get(id)).filter(|mine| !mine.claim.state.has_ended())
     }
 
     /// The claims that have a maximum run time.
