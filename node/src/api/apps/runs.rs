@@ -42,13 +42,11 @@ pub async fn run(
     // A registry can be slow, so check that the app name is free only afterwards.
     let (spec, remarks) = api.resolved(&app, spec, false, &mut Default::default()).await?;
     let spec = api.with_architectures(&app, spec).await?;
-    check_placeable(&api, &spec).await.map_err(|problem| remarks.into_iter().fold(problem, Problem::hint))?;
     // Start watching before the deploy, to recognize the claims of an earlier app with the same name.
-    let watcher = api.watch(&app).await?;
-    let named = app.clone();
-    let sent_before = api.read(move |view| view.has_change(&named, &change));
-    let sent_before = sent_before.await?;
-    if watcher.seen.app.is_some() && !sent_before {
+    let (placeable, watcher) = tokio::join!(check_placeable(&api, &spec), api.watch(&app));
+    placeable.map_err(|problem| remarks.into_iter().fold(problem, Problem::hint))?;
+    let (watcher, named) = (watcher?, app.clone());
+    if watcher.seen.app.is_some() && !api.read(move |view| view.has_change(&named, &change)).await? {
         let problem = Problem::new(ErrorCode::Conflict, format!("the app {app} already exists")).at("app");
         return Err(problem.hint(format!("choose another name, or run `rialto rm {app}` first")));
     }

@@ -117,9 +117,9 @@ pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Line
                 }
                 deployed = None;
                 // A snapshot from before the deploy cannot show that the run has finished, so take a new one.
-                match api.watch(target.app()).await {
-                    Ok(fresh) => watcher = fresh,
-                    Err(_) => return,
+                if watcher.seen.app.is_none() {
+                    let Ok(fresh) = api.watch(target.app()).await else { return };
+                    watcher = fresh;
                 }
             }
             () = lines.closed() => return,

@@ -60,8 +60,11 @@ pub async fn read(
     let ReadOptions { follow: following, tail, since, until, states, previous } = options;
     let part = LogRange { tail: tail.map(|tail| tail.min(TAIL_MAX)), since, until };
     // An earlier attempt and a range that ends in the past cannot be followed.
-    let wall = api.handle.read(|_, now| now.wall).await.ok_or_else(Problem::going_down)?;
-    let following = following && !previous && until.is_none_or(|until| until > wall);
+    let is_past = match until {
+        Some(until) => until <= api.handle.read(|_, now| now.wall).await.ok_or_else(Problem::going_down)?,
+        None => false,
+    };
+    let following = following && !previous && !is_past;
     let permit = api.follower()?;
     let (target, scope) = find(&api, &name).await?;
     let watcher = api.watch(&scope).await?;
