@@ -23,7 +23,9 @@ const MAY_HAVE_RUN: &str = "the cluster was restored from a backup; the task may
 impl View<'_> {
     /// The apps, their history and the names of the volumes, as this peer knows them.
     pub fn backup(&self) -> LedgerBackup {
-        let apps = self.brain.documents().iter().map(|(app, document)| self.app_backup(app, document));
+        // The changes of an evicted run do not show that it was removed.
+        let documents = self.brain.documents().iter().filter(|(app, _)| !self.brain.state().is_evicted(app));
+        let apps = documents.map(|(app, document)| self.app_backup(app, document));
         let (apps, volumes) = (apps.filter(|app| !app.changes.is_empty()).collect(), self.volume_backups());
         let protocol = self.brain.state().floor().map_or(0, |floor| floor.protocol);
         LedgerBackup { apps, volumes, protocol, namespaces: self.brain.index().namespaces.records().cloned().collect() }

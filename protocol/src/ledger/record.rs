@@ -63,6 +63,7 @@ impl Kind {
     pub(crate) const NAMESPACE: Kind = Kind(51);
     pub(crate) const JOURNAL: Kind = Kind(64);
     pub const BUNDLE: Kind = Kind(65);
+    pub const EVICTION: Kind = Kind(92);
     pub(crate) const VOLUME_SIZE: Kind = Kind(83);
     pub(crate) const VOLUME_MOVE: Kind = Kind(84);
     /// It sorts after the records of the volumes that it confirms, so one commit gives it a higher sequence number.
@@ -102,6 +103,7 @@ impl Kind {
             Kind::SECRET => "secret",
             Kind::SEAL => "seal",
             Kind::FORGOTTEN => "forgotten",
+            Kind::EVICTION => "eviction",
             Kind::FLOOR => "floor",
             _ => "unknown",
         }
@@ -415,7 +417,8 @@ fn root(leaves: &[Hash]) -> Hash {
 
 /// Each leaf's path to the root.
 fn paths(leaves: &[Hash]) -> Vec<Vec<(bool, Hash)>> {
-    let mut paths = vec![Vec::new(); leaves.len()];
+    let depth = leaves.len().next_power_of_two().ilog2() as usize;
+    let mut paths: Vec<_> = leaves.iter().map(|_| Vec::with_capacity(depth)).collect();
     let mut level = leaves.to_vec();
     let mut width = 1;
     while level.len() > 1 {

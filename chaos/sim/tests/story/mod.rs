@@ -15,6 +15,7 @@ mod gossip;
 mod gpus;
 mod handover;
 mod hard_limits;
+mod history;
 mod invitations;
 mod kinds;
 mod local_paths;

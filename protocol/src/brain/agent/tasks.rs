@@ -36,7 +36,9 @@ const CLEANUP_MS: u64 = 5_000;
 /// delay client requests. Under steady load, claims are dropped as fast as they finish.
 const CLEANUP_BACKLOG_MS: u64 = 100;
 const CLEANUP_SHARE: usize = 50;
-const CLEANUP_MIN: usize = 10;
+const CLEANUP_MIN: usize = 50;
+/// Maximum delay of a cleanup after a task has ended on a machine with more than [`FINISHED_MAX`] claims, in ms.
+const CLEANUP_SURPLUS_MS: u64 = 200;
 /// The reason recorded for an unhealthy task.
 const CHECK_FAILS: &str = "health check failed";
 /// Maximum number of characters of health check output in that reason.
@@ -55,7 +57,8 @@ impl Agent {
         let claim = &mine.claim;
         let Some(document) = state.documents().get(&claim.task.app) else {
             // The document is either in transit or garbage-collected.
-            return cx.now().wall.saturating_sub(claim.ended_at.unwrap_or(0)) > FINISHED_MS;
+            return state.is_evicted(&claim.task.app)
+                || cx.now().wall.saturating_sub(claim.ended_at.unwrap_or(0)) > FINISHED_MS;
         };
         let Some(service) = document.spec.services.get(&claim.task.service) else { return true };
         if let Some(instant) = array::instant(&claim.task.slot) {
@@ -258,6 +261,9 @@ impl Brain {
             self.note_in(&claim.task.app.namespace, claim.state.word(), claim.task.to_string(), text);
         }
         freed.iter().for_each(|successor| self.agent.start_if_due(&mut self.cx, &self.state, successor));
+        if self.agent.bidder.claims.len() > FINISHED_MAX && !claim.task.app.is_framework() {
+            self.agent.cleanup_ms = self.agent.cleanup_ms.min(self.cx.now().ms + CLEANUP_SURPLUS_MS);
+        }
         self.agent.capacity_freed = true;
         let again = self.agent.bidder.look_again();
         self.solicited_again(again);

@@ -84,6 +84,9 @@ impl Brain {
                 let is_ours = others.any(|owner| owner.holds_key(key) && !self.is_admitted_by(&owner.id, peer, last));
                 going.extend((!is_ours).then_some((admission.peer, Some(0))));
             }
+            if key.kind == Kind::EVICTION {
+                self.write_eviction(value.to_vec());
+            }
             if key.kind == Kind::CHANGE
                 && let Some(mut change) = ClassifiedChange::decode(value)
             {

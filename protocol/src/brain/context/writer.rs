@@ -165,7 +165,9 @@ impl Writer {
     }
 
     /// Queues a record. A value of `None` is a tombstone.
-    pub fn write(&mut self, now: Now, key: RecordKey, value: Option<Vec<u8>>, urgency: Urgency) {
+    pub fn write(&mut self, now: Now, key: RecordKey, mut value: Option<Vec<u8>>, urgency: Urgency) {
+        // The ledger keeps this buffer.
+        value.iter_mut().for_each(Vec::shrink_to_fit);
         self.pending.insert(key, (now.wall, value));
         self.hurry(now, urgency);
     }

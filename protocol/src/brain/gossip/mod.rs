@@ -36,6 +36,10 @@ pub(super) const DOUBT_MS: u64 = 3_000;
 
 /// How long a tombstone is kept, in ms.
 const TOMBSTONE_MS: u64 = 3_600_000;
+/// Beyond this many tombstones per member, the oldest are kept for only [`TOMBSTONE_MIN_MS`]. A peer that has missed
+/// them gets a full listing instead, which is about as large.
+const TOMBSTONES_PER_MEMBER: usize = 1_000;
+const TOMBSTONE_MIN_MS: u64 = 5_000;
 
 /// How long each hop batches clock reports before announcing them, in ms, in a cluster of a hundred or more. In smaller
 /// clusters it scales with the square root of the size. The cost of a flush grows with the links, and the content of a
@@ -163,11 +167,18 @@ impl Brain {
             self.flush_announcements(flush);
         }
         self.gossip.graft_overdue(&mut self.cx, &self.state);
+        self.expire_tombstones();
+    }
+
+    fn expire_tombstones(&mut self) {
+        let most = TOMBSTONES_PER_MEMBER * self.state.ledger().owner_count();
+        let kept_ms = |count: usize| if count > most { TOMBSTONE_MIN_MS } else { TOMBSTONE_MS };
         while let Some((seen, ..)) = self.gossip.tombstones.front()
-            && seen + TOMBSTONE_MS <= self.cx.now().ms
+            && seen + kept_ms(self.gossip.tombstones.len()) <= self.cx.now().ms
             && let Some((_, owner, key, seq)) = self.gossip.tombstones.pop_front()
         {
-            if self.state.ledger().is_last(&owner, seq) {
+            let is_beyond_gap = self.state.ledger().owner(&owner).is_some_and(|held| held.lacks(seq));
+            if is_beyond_gap || self.state.ledger().is_last(&owner, seq) {
                 self.gossip.tombstones.push_back((self.cx.now().ms, owner, key, seq));
             } else {
                 let ops = self.state.purge_tombstone(&owner, &key, seq);

@@ -442,7 +442,7 @@ impl Brain {
             return Err(RequestError::Busy);
         }
         // If the app was removed in the meantime, the record of this request may already be garbage-collected.
-        let is_gone = self.state.documents().get(&app).is_some_and(|document| document.deleted);
+        let is_gone = self.state.is_gone(&app) || self.state.is_evicted(&app);
         let is_known = is_gone || self.state.is_made(&app, &change);
         if !is_known {
             self.fits(&app, edit)?;

@@ -140,6 +140,7 @@ impl Brain {
                 own.filter(|one| since(one) > OLD_MS && Some(one.number) != last).for_each(&mut forget);
             } else if is_inherited
                 || self.state.generations_of(namespace, name).next().is_none()
+                    && !self.state.index().evictions.has_name(namespace, name)
                 || own.clone().all(|one| since(one) > GONE_MS)
             {
                 // Drop all events and the counter together. The next app of that name starts from 1, which a reader can

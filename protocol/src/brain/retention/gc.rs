@@ -7,6 +7,7 @@
 //! The change that removed an app outlives the others: while any of them can still be read, it shows that the app is
 //! gone. For a deployed app it is kept forever, at a few hundred bytes, because the next app of that name needs the
 //! next generation number. A single run has a generation that is never reused, so it is collected completely.
+//! An evicted run has no such change, and its changes are collected without delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,6 +32,8 @@ const RUN_MS: u64 = 600_000;
 const LONG_DOWN_MS: u64 = 86_400_000;
 /// Minimum interval between collections, in ms. Apps that become due within it are collected together.
 const GATHER_MS: u64 = 60_000;
+/// How long evicted runs are gathered before their changes are collected, in ms.
+const EVICTED_GATHER_MS: u64 = 250;
 
 /// The state of garbage collection on this peer.
 #[derive(Debug, Default)]
@@ -39,6 +42,10 @@ pub(super) struct Collector {
     timers: Timers,
     /// The earliest monotonic time of the next collection, in ms.
     again_ms: u64,
+    /// Evicted runs for which this peer has records.
+    evicted: BTreeSet<AppId>,
+    /// The monotonic time at which those are collected, in ms.
+    evicted_ms: Option<u64>,
     /// Single runs of which only the removal is left, with the monotonic time since when, in ms.
     bare: BTreeMap<AppId, u64>,
     /// Own changes that are dropped as soon as their collection record is durable.
@@ -49,6 +56,11 @@ pub(super) struct Collector {
 
 impl Collector {
     pub(super) fn deadline(&self) -> Option<u64> {
+        self.removed_ms().into_iter().chain(self.evicted_ms).min()
+    }
+
+    /// The monotonic time at which removed apps are collected next, in ms.
+    fn removed_ms(&self) -> Option<u64> {
         self.timers.next().map(|ms| ms.max(self.again_ms))
     }
 }
@@ -56,26 +68,44 @@ impl Collector {
 impl Brain {
     pub(in crate::brain) fn gc_tick(&mut self) {
         let gone: Vec<AppId> = self.dirty.touched().iter().filter(|app| self.state.is_gone(app)).cloned().collect();
-        for app in gone {
-            let at_ms = self.collect_at(&app);
-            at_ms.into_iter().for_each(|ms| self.retention.gc.timers.schedule(&app, ms));
-        }
         let now = self.cx.now().ms;
-        if self.retention.gc.deadline().is_none_or(|ms| now < ms) {
-            return;
+        for app in gone {
+            let Some(at_ms) = self.collect_at(&app) else { continue };
+            if self.state.is_evicted(&app) {
+                self.retention.gc.evicted.insert(app);
+                self.retention.gc.evicted_ms.get_or_insert(now + EVICTED_GATHER_MS);
+            } else {
+                self.retention.gc.timers.schedule(&app, at_ms);
+            }
         }
-        self.retention.gc.again_ms = now + GATHER_MS.min(self.cx.config().forget_after_ms / 4);
+        if self.retention.gc.removed_ms().is_some_and(|ms| ms <= now) {
+            self.retention.gc.again_ms = now + GATHER_MS.min(self.cx.config().forget_after_ms / 4);
+            if self.may_collect() {
+                let due = self.retention.gc.timers.take_due(now);
+                self.collect(due);
+            }
+        }
+        if self.retention.gc.evicted_ms.take_if(|ms| *ms <= now).is_some() {
+            // No peer may learn of a collection while the eviction that justifies it can still be lost.
+            if self.may_collect() && !self.is_evicting() {
+                let due = std::mem::take(&mut self.retention.gc.evicted);
+                self.collect(due.into_iter().collect());
+            } else {
+                self.retention.gc.evicted_ms = Some(now + EVICTED_GATHER_MS);
+            }
+        }
+    }
+
+    fn may_collect(&self) -> bool {
         // A peer on an older protocol would keep the records and restore them repeatedly.
         let is_old =
-            |peer: &PeerId| self.state.index().machines.get(peer).is_some_and(|one| one.protocol < PROTOCOL_FORGETS);
-        if self.cluster.members().live().any(|peer| is_old(&peer)) || !self.has_enough_witnesses() {
-            return;
-        }
+            |peer: PeerId| self.state.index().machines.get(&peer).is_some_and(|one| one.protocol < PROTOCOL_FORGETS);
         // A clone's marker would also cover the changes that its original wrote under the same numbers.
-        if self.changed_hardware().is_some() {
-            return;
-        }
-        let due = self.retention.gc.timers.take_due(now);
+        self.has_enough_witnesses() && self.changed_hardware().is_none() && !self.cluster.members().live().any(is_old)
+    }
+
+    /// Writes the markers that collect this peer's changes to removed apps.
+    fn collect(&mut self, due: Vec<AppId>) {
         let forgotten: BTreeSet<u64> = due.iter().flat_map(|app| self.forget(app)).collect();
         self.retention.gc.going.extend(&forgotten);
         let words = self
@@ -107,8 +137,12 @@ impl Brain {
 
     /// How long the records of a removed app are kept, in ms.
     fn kept_ms(&self, app: &AppId) -> u64 {
-        let all_ms = self.cx.config().forget_after_ms;
-        if app.is_drawn() { RUN_MS.min(all_ms) } else { all_ms }
+        if app.is_drawn() { self.run_kept_ms() } else { self.cx.config().forget_after_ms }
+    }
+
+    /// How long the records of a removed single run are kept, in ms.
+    pub(super) fn run_kept_ms(&self) -> u64 {
+        RUN_MS.min(self.cx.config().forget_after_ms)
     }
 
     /// The monotonic time at which this peer collects its records of a removed app, in ms. `None` if it has none.
@@ -144,8 +178,10 @@ impl Brain {
             return Vec::new();
         }
         self.delete_stewardship(app);
-        let is_end =
-            |stored: &Arc<Stored>| change_of(stored).is_some_and(|change| Document::is_deletion(&change.bytes));
+        let is_evicted = self.state.is_evicted(app);
+        let is_end = |stored: &Arc<Stored>| {
+            !is_evicted && change_of(stored).is_some_and(|change| Document::is_deletion(&change.bytes))
+        };
         let held = self.state.index().changes_of(app).filter_map(|(owner, key)| self.state.ledger().get(owner, key));
         let (ends, rest): (Vec<_>, Vec<_>) = held.cloned().partition(is_end);
         if ends.is_empty() && !app.is_drawn() {
@@ -199,12 +235,13 @@ impl Brain {
     fn document_collected(&mut self, app: AppId) {
         if self.state.index().changes_of(&app).next().is_some() {
             self.state.truncate_document(&app);
-            if self.collect_at(&app).is_some() {
+            if !self.state.is_evicted(&app) && self.collect_at(&app).is_some() {
                 // A peer that was away may have changed the app since. Collect those changes too.
                 self.retention.gc.timers.schedule(&app, self.cx.now().ms);
             }
         } else {
             self.state.remove_document(&app);
+            self.retention.gc.bare.remove(&app);
             self.delete_stewardship(&app);
             // An unknown app has no steward, so a machine that was away must stop its leftover tasks itself.
             let own =

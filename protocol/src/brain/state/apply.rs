@@ -223,6 +223,7 @@ impl Brain {
                 self.state.floor = self.state.floor.take().max(floor);
             }
             Kind::CHANGE => self.read_change(owner, key, value),
+            Kind::EVICTION => self.read_eviction(owner, &key.id, value.bytes()),
             Kind::STEWARDSHIP => self.read_stewardship(owner, &key.id, value.bytes()),
             Kind::ADMISSION => self.read_admission(owner, value.bytes(), from),
             Kind::DEPARTURE => self.read_departure(owner, value.bytes()),
@@ -296,7 +297,7 @@ impl Brain {
     }
 
     /// Decodes a value. Reports its owner if it cannot be decoded.
-    fn typed<T: DeserializeOwned>(&mut self, owner: PeerId, value: Option<&[u8]>) -> Option<T> {
+    pub(super) fn typed<T: DeserializeOwned>(&mut self, owner: PeerId, value: Option<&[u8]>) -> Option<T> {
         let read = decode(value?);
         if read.is_err() {
             self.cx.report(Some(owner), BadInput::Unreadable);
@@ -333,14 +334,16 @@ impl Brain {
         if !self.state.record_change(&change.app, owner, key.clone()) {
             return;
         }
+        if self.state.is_evicted(&change.app) {
+            return self.evict_document(change.app);
+        }
         let stored = if let Value::Stored(stored) = value { Some(stored) } else { None };
         match self.state.change_document(&change, stored) {
             Ok(true) => {
                 if is_old {
                     self.steward.mark_synced(&change.app);
                 }
-                self.dirty.mark_specs();
-                self.dirty.mark_app(change.app);
+                self.document_changed(change.app);
             }
             Ok(false) => {}
             Err(DocumentError::Unreadable(_) | DocumentError::Inapplicable(_)) => {
@@ -425,9 +428,9 @@ impl Brain {
 
     fn write_edit(&mut self, app: &AppId, edit: &Edit, user: Option<&str>, change: ChangeId, urgency: Urgency) -> bool {
         let hand = EditorId::new(&self.cx.me(), self.cx.config().seed);
-        let document = self.state.document(app);
-        let (before, revisions) = (document.spec.clone(), document.revisions.clone());
-        let Some(bytes) = document.edit(hand, edit) else { return false };
+        let document = self.state.documents.get(app);
+        let (before, revisions) = document.map(|one| (one.spec.clone(), one.revisions.clone())).unwrap_or_default();
+        let Some(bytes) = self.state.edit_document(app, hand, edit) else { return false };
         // Release 0.1.0 classifies changes by these summaries, so their fixed words must not change.
         let summary = match edit {
             Edit::Spec(spec) => plan::summary("deploy", &before, spec),
@@ -460,9 +463,16 @@ impl Brain {
         let value = self.with_secret_versions(app, edit, &revisions, ClassifiedChange { value, class }.encode());
         let value = self.with_incarnation(app, value);
         self.cx.write(Kind::CHANGE, &key.id, Some(value), urgency);
-        self.dirty.mark_specs();
-        self.dirty.mark_app(app.clone());
+        self.document_changed(app.clone());
         true
+    }
+
+    fn document_changed(&mut self, app: AppId) {
+        // A single run usually changes before its tasks start and after they have ended. No claim has to follow that.
+        if !app.is_drawn() || self.state.may_run(&app) {
+            self.dirty.mark_specs();
+        }
+        self.dirty.mark_app(app);
     }
 
     fn read_volume(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {

@@ -5,6 +5,8 @@
 //!
 //! - `apply`: decodes each kind of record, updates the index and the documents, and notifies other components.
 //! - `claims`: applies claims.
+//! - `documents`: changes the documents, and limits the memory that they take.
+//! - `evictions`: applies the records that remove finished single runs.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
 //! - `volumes`: updates the index of the sizes and the moves of volumes.
@@ -12,6 +14,8 @@
 
 mod apply;
 mod claims;
+mod documents;
+mod evictions;
 mod frameworks;
 mod invitations;
 mod queries;
@@ -23,22 +27,18 @@ use std::sync::Arc;
 
 use crate::base::ids::{AppId, KeyId, PeerId};
 use crate::base::table::Table;
-use crate::ledger::document::DocumentError;
 use crate::ledger::floor::ProtocolFloor;
 use crate::ledger::index::{LedgerIndex, Queued, ReceivedClockReport, Stewardship};
-use crate::ledger::record::{Edition, Frame, RecordKey, Stored};
+use crate::ledger::record::{Frame, RecordKey, Stored};
 use crate::ledger::replica::MergeResult;
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::sync::Records;
-use crate::ledger::{ChangeValue, Document, Ledger, Responder};
+use crate::ledger::{Document, Ledger, Responder};
 use crate::model::constraint::Constraint;
 use crate::model::{AppSpec, ServiceSpec};
 use crate::placement::mix::Mix;
 use crate::placement::scarcity::Scarcity;
 pub(super) use apply::{Value, app_of_change};
-
-/// How many documents stay open in memory.
-const OPEN_DOCUMENTS_MAX: usize = 64;
 
 /// This peer's copy of the replicated state.
 #[derive(Debug, Default)]
@@ -51,6 +51,7 @@ pub(crate) struct State {
     floor: Option<ProtocolFloor>,
     /// Documents that are open in memory, least recently used first.
     open: VecDeque<AppId>,
+    recent_specs: documents::RecentSpecs,
     /// The records being applied came by anti-entropy, so related records may still be in transit.
     syncing: bool,
     /// Other brains in this process hold the same records, and data derived from those is shared.
@@ -224,52 +225,6 @@ impl State {
         if self.index.vitals.is_empty() {
             // The clock reports of all machines are about to arrive.
             self.index.vitals = Table::like(&self.index.machines);
-        }
-    }
-
-    /// Opens or creates a document. Closes the least recently used one if too many are open.
-    fn document(&mut self, app: &AppId) -> &mut Document {
-        if let Some(at) = self.open.iter().position(|open| open == app) {
-            self.open.remove(at);
-        }
-        self.open.push_back(app.clone());
-        if self.open.len() > OPEN_DOCUMENTS_MAX
-            && let Some(oldest) = self.open.pop_front()
-            && let Some(document) = self.documents.get_mut(&oldest)
-        {
-            Arc::make_mut(document).close();
-        }
-        Arc::make_mut(self.documents.entry(app, || Arc::new(Document::new(app.clone()))))
-    }
-
-    /// Applies a change to a document. Among brains in one process that share the document, only the first computes the
-    /// result.
-    fn change_document(&mut self, change: &ChangeValue, stored: Option<&Stored>) -> Result<bool, DocumentError> {
-        let Some(stored) = stored.filter(|_| self.shared) else {
-            return self.document(&change.app).apply(&change.bytes);
-        };
-        let before = self.documents.get(&change.app).cloned();
-        let same = |edition: &&Edition| edition.before.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr);
-        if let Some(edition) = stored.edition.known().filter(same) {
-            self.open.retain(|open| *open != change.app);
-            self.documents.insert(change.app.clone(), edition.after.clone());
-            return Ok(true);
-        }
-        let moved = self.document(&change.app).apply(&change.bytes)?;
-        if moved && stored.edition.known().is_none() {
-            self.open.retain(|open| *open != change.app);
-            let document = self.documents.entry(&change.app, || Arc::new(Document::new(change.app.clone())));
-            Arc::make_mut(document).close();
-            let after = document.clone();
-            stored.edition.get(|| Edition { before, after });
-        }
-        Ok(moved)
-    }
-
-    /// Closes all documents. Each is reopened on its next use.
-    fn close_documents(&mut self) {
-        for app in std::mem::take(&mut self.open) {
-            self.documents.get_mut(&app).map(Arc::make_mut).into_iter().for_each(Document::close);
         }
     }
 }

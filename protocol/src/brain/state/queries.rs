@@ -82,7 +82,13 @@ impl State {
     /// Whether a change with this id exists, written by any peer.
     pub(crate) fn is_made(&self, app: &AppId, change: &ChangeId) -> bool {
         let id = change.hex();
-        self.index.changes.get(app).is_some_and(|changes| changes.iter().any(|(_, key)| *key.id == *id))
+        let Some(changes) = self.index.changes.get(app) else { return false };
+        // The changes are sorted by owner, so there is one lookup for each.
+        let key = RecordKey { kind: Kind::CHANGE, id: id.into() };
+        let after = RecordKey { kind: Kind(u8::MAX), id: "".into() };
+        let next_owner = |owner: &PeerId| changes.range((*owner, after.clone())..).next().map(|(owner, _)| *owner);
+        let mut owners = std::iter::successors(changes.first().map(|(owner, _)| *owner), next_owner);
+        owners.any(|owner| changes.contains(&(owner, key.clone())))
     }
 
     /// A service's rollout progress, from the latest report of any steward.

@@ -15,6 +15,7 @@
 //! - `sidecars`: places each sidecar next to its owner.
 //! - `migration`: moves a running task to another machine.
 //! - `status`: records outcomes and pending services in the ledger.
+//! - `runs`: selects the finished single runs to remove.
 //! - `explain`: reports the reasons for placement decisions.
 //! - `timers`: the time at which each app is reconciled next.
 //! - `timings`: the durations of auctions and of waits for placement.
@@ -33,6 +34,7 @@ mod plan;
 mod prepare;
 mod quota;
 mod replicas;
+mod runs;
 mod sidecars;
 mod status;
 mod timers;
@@ -102,6 +104,7 @@ pub(super) struct Steward {
     outstanding: BTreeMap<BidId, Outstanding>,
     assignment: Assignment,
     sweep_ms: u64,
+    runs: runs::FinishedRuns,
     capacity_freed: bool,
     task_ended: bool,
     /// Apps with pending services. It may still contain apps that no longer have any.
@@ -184,6 +187,7 @@ impl Steward {
             outstanding: BTreeMap::new(),
             assignment: Assignment::new(now),
             sweep_ms: now.ms + SWEEP_MS,
+            runs: runs::FinishedRuns::default(),
             capacity_freed: false,
             task_ended: false,
             waits: BTreeSet::new(),
@@ -232,7 +236,7 @@ impl Steward {
         let auctions = self.auctions.values().map(|auction| auction.deadline_ms);
         let awards = self.outstanding.values().filter(|out| out.claims.is_none()).map(|out| out.again_ms);
         let fixed = [self.sweep_ms, self.assignment.deadline()];
-        auctions.chain(awards).chain(self.timers.next()).chain(fixed).min()
+        auctions.chain(awards).chain(self.timers.next()).chain(self.runs.deadline()).chain(fixed).min()
     }
 
     /// Schedules all apps to be reconciled no later than `ms`.
@@ -352,7 +356,10 @@ impl Brain {
             self.steward.sweep_ms = self.cx.now().ms + SWEEP_MS;
             self.steward.schedule_all(self.cx.now().ms);
             self.remove_old_runs();
+            self.expire_evictions();
             self.expire_events();
+        } else if self.steward.runs.deadline().is_some_and(|ms| ms <= self.cx.now().ms) {
+            self.remove_old_runs();
         }
         let mut due = self.steward.timers.take_due(self.cx.now().ms);
         // Apps with a higher priority solicit first.

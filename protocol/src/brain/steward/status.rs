@@ -1,5 +1,4 @@
-//! The records that a steward writes: outcomes of finished work, pending services with their reasons, and the removal
-//! of old single runs.
+//! The records that a steward writes: outcomes of finished work, and pending services with their reasons.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +10,6 @@ use crate::brain::shares::Hold;
 use crate::ledger::Edit;
 use crate::ledger::index::{Pending, Stewardship};
 use crate::ledger::record::Kind;
-use crate::model::pool::sort_for_eviction;
 use crate::model::{AppSpec, Outcome, ServiceSpec};
 use crate::wire::market::Award;
 
@@ -23,10 +21,6 @@ const OUTCOMES_MS: u64 = 1_000;
 const PLACED_MAX: usize = 10;
 /// Minimum interval between writes of a stewardship record, in ms.
 const RECORD_MS: u64 = 1_000;
-/// A single run is removed this long after it has finished, in ms.
-const SINGLE_RUN_MS: u64 = 3_600_000;
-/// Maximum number of finished single runs kept.
-const SINGLE_RUNS_MAX: usize = 1_000;
 
 impl Brain {
     /// Records outcomes and schedule cursors, for all of an app's services in one change.
@@ -72,6 +66,9 @@ impl Brain {
             let change = ChangeId(self.cx.draw16());
             let edit = Edit::Outcomes { batch, by: by.clone(), outcomes, cursors: std::mem::take(&mut cursors) };
             self.edit_as_steward(app, &edit, change, Urgency::Ordinary);
+        }
+        if app.is_drawn() {
+            self.steward.runs.count(now);
         }
     }
 
@@ -149,41 +146,5 @@ impl Brain {
         self.state.record_stewardship(self.cx.me(), app.clone(), record);
         self.dirty.notify_app(app.clone());
         self.cx.write(Kind::STEWARDSHIP, &app.to_string(), Some(value), Urgency::Ordinary);
-    }
-
-    /// Removes the single runs that finished long ago or exceed the limit.
-    pub(super) fn remove_old_runs(&mut self) {
-        let mut finished: Vec<(u64, AppId)> = Vec::new();
-        for app in self.steward.stewarded.keys() {
-            let Some(document) = self.state.documents().get(app).filter(|doc| doc.spec.single_run && !doc.deleted)
-            else {
-                continue;
-            };
-            let ended = |(name, service): (&String, &ServiceSpec)| {
-                let slots = document.outcomes.get(name)?;
-                (slots.len() >= service.replicas as usize)
-                    .then(|| slots.values().filter_map(|outcome| outcome.ended_at).max().unwrap_or(0))
-            };
-            let ends: Option<Vec<u64>> = document.spec.services.iter().map(ended).collect();
-            if let Some(last) = ends.and_then(|ends| ends.into_iter().max()) {
-                finished.push((last, app.clone()));
-            }
-        }
-        finished.sort_unstable();
-        let surplus = finished.len().saturating_sub(SINGLE_RUNS_MAX);
-        let mut finished: Vec<&AppId> = finished.iter().map(|(_, app)| app).collect();
-        if surplus > 0 {
-            sort_for_eviction(&mut finished, |app| &app.namespace);
-        }
-        for (at, app) in finished.into_iter().enumerate() {
-            // Use this peer's own clock, because the machine's may be wrong.
-            let now = self.cx.now().ms;
-            let Some(stewarded) = self.steward.stewarded.get_mut(app) else { continue };
-            let seen = *stewarded.finished_ms.get_or_insert(now);
-            if at < surplus || now.saturating_sub(seen) > SINGLE_RUN_MS.min(self.cx.config().forget_after_ms) {
-                let change = ChangeId(self.cx.draw16());
-                self.edit_as_steward(app, &Edit::Delete, change, Urgency::Ordinary);
-            }
-        }
     }
 }

@@ -4,6 +4,7 @@
 //! and `invitations` index their own records. If a new value cannot be decoded, the last valid one stays in effect.
 
 pub(crate) mod awaited;
+pub(crate) mod evictions;
 pub(crate) mod invitations;
 pub(crate) mod namespaces;
 mod queues;
@@ -251,6 +252,7 @@ pub struct LedgerIndex {
     epoch: u64,
     /// The event log of each app.
     pub(crate) happenings: EventLogs,
+    pub(crate) evictions: Arc<evictions::Evictions>,
     /// The change records of each app.
     pub changes: Table<AppId, Arc<BTreeSet<(PeerId, RecordKey)>>>,
     workload: workload::Workload,

@@ -1,0 +1,123 @@
+//! Tests that the retained state does not grow with the amount of finished work.
+
+use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::effect::Reply;
+use rialto_protocol::event::Request;
+use rialto_protocol::ledger::record::Kind;
+use rialto_protocol::model::{AppSpec, Restart, Schedule, ServiceSpec};
+use rialto_sim::invariants::convergence;
+use rialto_sim::test_cluster::{TestCluster, service};
+
+const MINUTE_MS: u64 = 60_000;
+/// The documented limit of finished runs per steward, and of finished tasks per machine.
+const KEPT: usize = 1_000;
+
+/// A service whose one task exits after a millisecond.
+fn short(restart: Restart) -> ServiceSpec {
+    ServiceSpec { command: vec!["sleep".into(), "1".into()], restart, ..service(1, 1) }
+}
+
+fn run_request(number: usize) -> Request {
+    let spec = AppSpec { services: [("run".to_string(), short(Restart::No))].into(), single_run: true };
+    let change = ChangeId((number as u128).to_be_bytes());
+    Request::Deploy { change, author: "test".into(), app: format!("run-{number}"), spec }
+}
+
+/// Submits runs to the first two machines, at 200 per second.
+fn submit(cluster: &mut TestCluster, numbers: std::ops::Range<usize>) {
+    for number in numbers {
+        cluster.world.ask(number % 2, number as u64, run_request(number));
+        if number % 10 == 9 {
+            cluster.run(50);
+        }
+    }
+}
+
+fn started(cluster: &TestCluster) -> usize {
+    cluster.world.promises.history.all().map(|(_, runs)| runs.len()).sum()
+}
+
+/// Counts the records of one kind on a machine's disk, as (values, tombstones).
+fn stored(cluster: &TestCluster, at: usize, kind: Kind) -> (usize, usize) {
+    let records = cluster.world.machines[at].disk.records.values().filter(|one| one.record.key.kind == kind);
+    let values = records.clone().filter(|one| one.record.value.is_some()).count();
+    (values, records.count() - values)
+}
+
+#[test]
+fn runs_beyond_the_limit_are_evicted_and_never_start_again() {
+    const RUNS: usize = 2_500;
+    let mut cluster = TestCluster::new(1, 3);
+    // The third machine goes down while it holds the first runs, and before their outcomes reach it.
+    submit(&mut cluster, 0..10);
+    cluster.run(100);
+    cluster.world.crash(2, true);
+    cluster.run(MINUTE_MS);
+    submit(&mut cluster, 10..RUNS);
+    cluster.run(3_000);
+    let before = started(&cluster);
+    assert!(before >= RUNS, "{before}");
+    assert_eq!(cluster.view(0).apps().len(), 2 * KEPT);
+    assert!((RUNS - KEPT..RUNS).all(|number| cluster.view(0).app(&format!("run-{number}")).is_some()));
+    // Each kept run has its spec and its outcome. A few first runs wait for the third machine's markers.
+    assert!(stored(&cluster, 0, Kind::CHANGE).0 <= 2 * 2 * KEPT + 10);
+    assert!(stored(&cluster, 0, Kind::CLAIM).0 <= 2 * KEPT + 10);
+
+    cluster.world.start(2);
+    cluster.world.crash(0, false);
+    cluster.world.start(0);
+    cluster.wait("all agree", MINUTE_MS, |cluster| convergence::agree(&cluster.world));
+    for (at, number) in [(0, 0), (1, 20), (2, 21)] {
+        let retried = cluster.world.call(at, run_request(number));
+        assert!(matches!(retried, Some(Ok(Reply::Changed { changed: false, .. }))), "{retried:?}");
+    }
+    cluster.run(19 * MINUTE_MS);
+    assert!(stored(&cluster, 2, Kind::EVICTION).0 > 0, "the last records stay for 20 minutes");
+    cluster.run(4 * MINUTE_MS);
+    for at in 0..3 {
+        assert_eq!(stored(&cluster, at, Kind::EVICTION).0, 0);
+        assert_eq!(stored(&cluster, at, Kind::CHANGE).0, 2 * 2 * KEPT);
+    }
+    assert_eq!(started(&cluster), before, "nothing ran again");
+}
+
+#[test]
+fn tombstones_are_bounded_and_a_peer_that_missed_them_catches_up() {
+    let mut cluster = TestCluster::new(2, 2);
+    let job = |replicas| vec![("work", ServiceSpec { replicas, ..short(Restart::No) })];
+    cluster.deploy("first", job(100));
+    cluster.wait("the first job has run", MINUTE_MS, |cluster| started(cluster) == 100);
+    cluster.run(5_000);
+    cluster.world.crash(1, true);
+    cluster.run(MINUTE_MS);
+    cluster.deploy("second", job(3_300));
+    cluster.wait("the second job has run", 5 * MINUTE_MS, |cluster| started(cluster) == 3_400);
+    cluster.run(30_000);
+    let (claims, tombstones) = stored(&cluster, 0, Kind::CLAIM);
+    assert!(claims <= KEPT + 100 && tombstones <= 2 * KEPT, "{claims} claims and {tombstones} tombstones");
+
+    cluster.world.start(1);
+    cluster.wait("both agree", MINUTE_MS, |cluster| convergence::agree(&cluster.world));
+    assert_eq!(stored(&cluster, 1, Kind::CLAIM).0, claims);
+}
+
+#[test]
+fn crash_loops_and_schedules_reach_a_steady_state() {
+    const APPS: usize = 5;
+    let mut cluster = TestCluster::new(3, 1);
+    for number in 0..APPS {
+        let schedule = Some(Schedule { cron: "* * * * *".into(), ..Schedule::default() });
+        let minutely = ServiceSpec { schedule, ..short(Restart::No) };
+        cluster.deploy(&format!("app-{number}"), vec![("loop", short(Restart::Always)), ("minutely", minutely)]);
+    }
+    let mut measure_after = |minutes: u64| {
+        cluster.run(minutes * MINUTE_MS);
+        let (records, changes) = (cluster.world.machines[0].disk.records.len(), stored(&cluster, 0, Kind::CHANGE).0);
+        (started(&cluster), records - changes, changes)
+    };
+    // Claims stay for an hour, and their tombstones for another.
+    let (before, after) = (measure_after(140), measure_after(60));
+    assert!(after.0 - before.0 > APPS * 60, "{before:?} {after:?}");
+    assert!(after.1 <= before.1 + before.1 / 50, "{before:?} {after:?}");
+    assert!(after.2 - before.2 <= APPS * 2, "a schedule writes its cursor twice an hour: {before:?} {after:?}");
+}

@@ -1,0 +1,84 @@
+//! Removes finished single runs in batches.
+//!
+//! A removal change for each run would have to stay for as long as its other changes could return, and a busy cluster
+//! would hold hundreds of thousands of them. One eviction record names many runs in a few bytes each. It replaces the
+//! removal changes, so all changes of those runs are collected at once. The record itself stays as long as a removal
+//! would, and keeps a retried request from starting its run again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::base::codec::{decode, encode};
+use crate::base::ids::{AppId, ChangeId};
+use crate::brain::Brain;
+use crate::brain::context::Urgency;
+use crate::ledger::Edit;
+use crate::ledger::index::evictions::Eviction;
+use crate::ledger::record::{Kind, RecordKey};
+use crate::wire::PROTOCOL_SAFETY;
+
+/// The maximum number of runs in one record. With the longest names, it still fits into a frame.
+const RUNS_PER_RECORD: usize = 100;
+
+/// The state of this peer's eviction records.
+#[derive(Debug, Default)]
+pub(super) struct OwnEvictions {
+    /// The record that was written last.
+    latest: Option<RecordKey>,
+    /// The records of whose runs nothing else is left, each with the monotonic time since when, in ms.
+    bare: BTreeMap<Arc<str>, u64>,
+}
+
+impl Brain {
+    /// Removes finished single runs. Older peers understand only removal changes. Only `is_busy`, which means that the
+    /// runs exceed their limit, is a reason to keep such peers from joining.
+    pub(in crate::brain) fn remove_runs(&mut self, runs: &[AppId], is_busy: bool) {
+        let has_floor = self.state.floor().is_some_and(|floor| floor.protocol >= PROTOCOL_SAFETY);
+        let may_evict = !runs.is_empty()
+            && (is_busy || has_floor)
+            && self.require_protocol(PROTOCOL_SAFETY, "evicting finished single runs").is_ok();
+        // A deployed app that was turned into a single run keeps its removal, which counts its generations.
+        let (evicted, removed): (Vec<AppId>, Vec<AppId>) =
+            runs.iter().cloned().partition(|app| may_evict && app.is_drawn());
+        for batch in evicted.chunks(RUNS_PER_RECORD) {
+            self.write_eviction(encode(&Eviction::of(batch)));
+        }
+        for app in removed {
+            let change = ChangeId(self.cx.draw16());
+            self.edit_as_steward(&app, &Edit::Delete, change, Urgency::Ordinary);
+        }
+    }
+
+    /// Writes an eviction record under a new key.
+    pub(in crate::brain) fn write_eviction(&mut self, value: Vec<u8>) {
+        let key = RecordKey { kind: Kind::EVICTION, id: format!("{:016x}", self.cx.draw()).into() };
+        self.write_and_read(key.kind, &key.id, Some(value), Urgency::Urgent);
+        self.retention.evictions.latest = Some(key);
+    }
+
+    /// Whether one of this peer's eviction records is not durable yet.
+    pub(super) fn is_evicting(&self) -> bool {
+        self.retention.evictions.latest.as_ref().is_some_and(|key| self.cx.writer().is_writing(key))
+    }
+
+    /// Deletes this peer's eviction records that are no longer needed. Peers learn of collections in any order, so a
+    /// record outlasts the changes and the tasks of its runs by some time.
+    pub(in crate::brain) fn expire_evictions(&mut self) {
+        let (now, kept_ms) = (self.majority_now(), self.run_kept_ms());
+        let is_left = |app: &AppId| self.state.index().changes.contains_key(app) || self.state.may_run(app);
+        let own = self.state.ledger().owner(&self.cx.me()).into_iter().flat_map(|own| own.of_kind(Kind::EVICTION));
+        let (mut bare, mut expired) = (BTreeMap::new(), Vec::new());
+        for record in own.map(|one| &one.record).filter(|one| now.wall.abs_diff(one.stamp) >= kept_ms) {
+            let Some(value) = &record.value else { continue };
+            let is_bare = || !decode(value).map(Eviction::into_runs).unwrap_or_default().iter().any(is_left);
+            match self.retention.evictions.bare.get(&record.key.id) {
+                Some(since) if now.ms < since + kept_ms => drop(bare.insert(record.key.id.clone(), *since)),
+                _ if !is_bare() => {}
+                Some(_) => expired.push(record.key.id.clone()),
+                None => drop(bare.insert(record.key.id.clone(), now.ms)),
+            }
+        }
+        self.retention.evictions.bare = bare;
+        expired.into_iter().for_each(|id| self.write_and_read(Kind::EVICTION, &id, None, Urgency::Ordinary));
+    }
+}

@@ -1,0 +1,110 @@
+//! Changes the documents, and limits the memory that they take.
+//!
+//! Only the most recently used documents stay open. Single runs with equal specs share one decoded copy.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use super::State;
+use crate::base::ids::AppId;
+use crate::ledger::document::{DocumentError, EditorId};
+use crate::ledger::record::{Edition, Stored};
+use crate::ledger::{ChangeValue, Document, Edit};
+use crate::model::AppSpec;
+
+/// How many documents stay open in memory.
+const OPEN_DOCUMENTS_MAX: usize = 64;
+/// How many distinct specs of single runs are remembered for sharing.
+const RECENT_SPECS_MAX: usize = 32;
+
+/// A spec and the revisions of its services.
+type DecodedSpec = (Arc<AppSpec>, Arc<BTreeMap<String, u64>>);
+
+/// The specs of the latest single runs, newest first.
+#[derive(Debug, Default)]
+pub(super) struct RecentSpecs(VecDeque<DecodedSpec>);
+
+impl RecentSpecs {
+    /// Replaces a document's spec with an equal one that other documents hold.
+    fn share(&mut self, document: &mut Document) {
+        let known = self.0.iter().position(|(spec, _)| *spec == document.spec).and_then(|at| self.0.remove(at));
+        if let Some(known) = known {
+            (document.spec, document.revisions) = known;
+        }
+        self.0.push_front((document.spec.clone(), document.revisions.clone()));
+        self.0.truncate(RECENT_SPECS_MAX);
+    }
+}
+
+impl State {
+    /// Returns a document that the caller is about to open. Creates it if necessary.
+    pub(super) fn document(&mut self, app: &AppId) -> &mut Document {
+        self.mark_open(app);
+        Arc::make_mut(self.documents.entry(app, || Arc::new(Document::new(app.clone()))))
+    }
+
+    /// Records the use of an open document. Closes the least recently used one if too many are open.
+    fn mark_open(&mut self, app: &AppId) {
+        self.open.retain(|open| open != app);
+        self.open.push_back(app.clone());
+        if self.open.len() > OPEN_DOCUMENTS_MAX
+            && let Some(oldest) = self.open.pop_front()
+            && let Some(document) = self.documents.get_mut(&oldest)
+        {
+            Arc::make_mut(document).close();
+        }
+    }
+
+    /// Modifies a document, and creates it if necessary. A document that stays closed displaces no open one.
+    fn modify<T>(&mut self, app: &AppId, modify: impl FnOnce(&mut Document) -> T) -> T {
+        let document = Arc::make_mut(self.documents.entry(app, || Arc::new(Document::new(app.clone()))));
+        let is_new_run = app.is_drawn() && document.is_empty();
+        let result = modify(document);
+        if is_new_run {
+            self.recent_specs.share(document);
+        }
+        if document.is_open() {
+            self.mark_open(app);
+        }
+        result
+    }
+
+    /// Edits a document. Returns the change, or `None` if the edit changes nothing.
+    pub(super) fn edit_document(&mut self, app: &AppId, editor: EditorId, edit: &Edit) -> Option<Vec<u8>> {
+        self.modify(app, |document| document.edit(editor, edit))
+    }
+
+    /// Applies a change to a document. Among brains in one process that share the document, only the first computes the
+    /// result.
+    pub(super) fn change_document(
+        &mut self,
+        change: &ChangeValue,
+        stored: Option<&Stored>,
+    ) -> Result<bool, DocumentError> {
+        let apply = |document: &mut Document| document.apply(&change.bytes);
+        let Some(stored) = stored.filter(|_| self.shared) else { return self.modify(&change.app, apply) };
+        let before = self.documents.get(&change.app).cloned();
+        let same = |edition: &&Edition| edition.before.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr);
+        if let Some(edition) = stored.edition.known().filter(same) {
+            self.open.retain(|open| *open != change.app);
+            self.documents.insert(change.app.clone(), edition.after.clone());
+            return Ok(true);
+        }
+        let moved = self.modify(&change.app, apply)?;
+        if moved && stored.edition.known().is_none() {
+            self.open.retain(|open| *open != change.app);
+            let document = self.documents.entry(&change.app, || Arc::new(Document::new(change.app.clone())));
+            Arc::make_mut(document).close();
+            let after = document.clone();
+            stored.edition.get(|| Edition { before, after });
+        }
+        Ok(moved)
+    }
+
+    /// Closes all documents. Each is reopened on its next use.
+    pub(super) fn close_documents(&mut self) {
+        for app in std::mem::take(&mut self.open) {
+            self.documents.get_mut(&app).map(Arc::make_mut).into_iter().for_each(Document::close);
+        }
+    }
+}
