@@ -96,14 +96,15 @@ pub fn measure_memory(results: &mut Results, tasks: usize) -> Result<()> {
     Ok(())
 }
 
-fn cluster() -> Result<Lab> {
+/// Three peers with the null executor and ample capacity.
+pub fn cluster() -> Result<Lab> {
     let mut lab = Lab::new(PEERS)?;
     lab.set_flags(&["--executor", "null", "--cpus", "1000", "--memory", "1024g"]);
     lab.found()?;
     Ok(lab)
 }
 
-fn processor_times(lab: &Lab) -> Vec<Duration> {
+pub fn processor_times(lab: &Lab) -> Vec<Duration> {
     lab.machines().iter().map(|machine| machine.processor_time().unwrap_or_default()).collect()
 }
 

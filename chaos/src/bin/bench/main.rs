@@ -9,6 +9,7 @@ mod exits;
 mod failover;
 mod frameworks;
 mod graph;
+mod history;
 mod idle;
 mod namespaces;
 mod placement;
@@ -34,11 +35,12 @@ use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 19] = [
+const PARTS: [&str; 20] = [
     "run",
     "start",
     "place",
     "stream",
+    "history",
     "graph",
     "ship",
     "move",
@@ -62,13 +64,16 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, start, place, stream, graph, ship, move, rest, crowd, death, exit, revoke, names,
+    /// Run only these parts: run, start, place, stream, history, graph, ship, move, rest, crowd, death, exit, revoke, names,
     /// tenants, namespaces, reclaim, python, framework, framework-memory.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
     #[arg(long, value_name = "N")]
     tasks: Option<NonZeroUsize>,
+    /// The number of single runs in the part history [default: 100,000].
+    #[arg(long, value_name = "N")]
+    runs: Option<NonZeroUsize>,
     /// The number of tasks with one call each in the part framework [default: 20,000].
     #[arg(long, value_name = "N")]
     singles: Option<NonZeroUsize>,
@@ -107,6 +112,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("stream") {
         stream::measure(&mut results, arguments.samples(2_000, 10_000), arguments.samples(500, 3_000))?;
+    }
+    if arguments.wants("history") {
+        history::measure(&mut results, arguments.runs.map_or(arguments.samples(10_000, 100_000), NonZeroUsize::get))?;
     }
     if arguments.wants("graph") {
         graph::measure(&mut results, arguments.samples(3, 10))?;

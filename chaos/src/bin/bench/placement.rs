@@ -74,13 +74,29 @@ async fn deploy(client: &Client, app: &str) -> Result<f64> {
     Ok(rate)
 }
 
-/// Submits single runs round-robin over the peers. Returns one rate for every 100 finished runs.
+/// Returns one rate for every 100 finished single runs.
 async fn runs(clients: &[Arc<Client>], windows: usize) -> Result<Vec<f64>> {
-    let total = windows * WINDOW;
+    let (mut rates, mut mark) = (Vec::new(), Instant::now());
+    let sample = |done: usize, at: Instant| {
+        if done.is_multiple_of(WINDOW) {
+            rates.push(WINDOW as f64 / at.duration_since(mark).as_secs_f64());
+            mark = at;
+        }
+    };
+    submit_runs(clients, windows * WINDOW, sample).await?;
+    Ok(rates)
+}
+
+/// Submits single runs round-robin over the peers, with 32 in flight. After each run, calls `finished` with the number
+/// of finished runs and the time.
+pub async fn submit_runs(
+    clients: &[Arc<Client>],
+    total: usize,
+    mut finished: impl FnMut(usize, Instant),
+) -> Result<()> {
     let next = Arc::new(AtomicUsize::new(0));
     let (ended, mut ends) = tokio::sync::mpsc::channel(IN_FLIGHT);
     let mut workers = tokio::task::JoinSet::new();
-    let mut mark = Instant::now();
     for worker in 0..IN_FLIGHT {
         let (client, next, ended) = (clients[worker % clients.len()].clone(), next.clone(), ended.clone());
         workers.spawn(async move {
@@ -97,16 +113,12 @@ async fn runs(clients: &[Arc<Client>], windows: usize) -> Result<Vec<f64>> {
         });
     }
     drop(ended);
-    let mut rates = Vec::new();
     let mut done = 0;
     loop {
         tokio::select! {
             Some(at) = ends.recv() => {
                 done += 1;
-                if done % WINDOW == 0 {
-                    rates.push(WINDOW as f64 / at.duration_since(mark).as_secs_f64());
-                    mark = at;
-                }
+                finished(done, at);
             }
             // A failed run ends the benchmark, because the rate of the remaining runs would be misleading.
             Some(worker) = workers.join_next() => worker??,
@@ -114,7 +126,7 @@ async fn runs(clients: &[Arc<Client>], windows: usize) -> Result<Vec<f64>> {
         }
     }
     ensure!(done == total, "only {done} of {total} single runs finished");
-    Ok(rates)
+    Ok(())
 }
 
 /// Submits one single run and follows it until it exits.
