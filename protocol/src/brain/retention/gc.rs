@@ -32,8 +32,9 @@ const RUN_MS: u64 = 600_000;
 const LONG_DOWN_MS: u64 = 86_400_000;
 /// Minimum interval between collections, in ms. Apps that become due within it are collected together.
 const GATHER_MS: u64 = 60_000;
-/// How long evicted runs are gathered before their changes are collected, in ms.
-const EVICTED_GATHER_MS: u64 = 250;
+/// How long evicted runs are gathered before their changes are collected, in ms. Each marker makes every peer scan
+/// thousands of records.
+const EVICTED_GATHER_MS: u64 = 750;
 
 /// The state of garbage collection on this peer.
 #[derive(Debug, Default)]
