@@ -17,7 +17,7 @@ use crate::config::LogFormat;
 use crate::executor::process::wall_ms;
 
 /// The log filter unless `RIALTO_LOG` is set. It quiets libraries that are verbose at the info level.
-const FILTER: &str = "info,hickory_proto=warn,libp2p_swarm=warn,netlink_packet_route=error";
+const FILTER: &str = "info,automerge=warn,hickory_proto=warn,libp2p_swarm=warn,netlink_packet_route=error";
 
 /// Installs the process's logger. It must be called only once.
 pub fn start(format: LogFormat) {
