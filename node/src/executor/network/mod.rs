@@ -111,6 +111,8 @@ struct Inner {
     /// The host's network namespace.
     machine: Namespace,
     netlink: Netlink,
+    /// Held while a task's link is removed. Meanwhile, the kernel removes the links of other ended tasks in one batch.
+    detaching: tokio::sync::Mutex<()>,
     local_net: watch::Sender<Option<LocalNetwork>>,
     sources: Sources,
     /// The routes to other machines and the current warnings, for status output.
@@ -199,6 +201,7 @@ impl Network {
             names,
             machine,
             netlink,
+            detaching: Default::default(),
             local_net: watch::Sender::new(None),
             seen: Mutex::default(),
         })))
@@ -247,11 +250,19 @@ impl Network {
     /// Creates a network namespace for a task and connects it to the bridge.
     pub async fn attach(&self, claim: ClaimId, address: Ipv4Addr) -> Result<Namespace, String> {
         let local_net = local_net_for(address, self.0.local_net.subscribe()).await?;
-        let link = link_of(claim);
+        let (link, machine, group) = (link_of(claim), &self.0.machine, self.0.names.group);
+        let create = || Namespace::with_link(machine, &link, address, local_net.subnet.gateway());
         let made = async {
-            self.0.netlink.delete(&link).await?;
-            let made = Namespace::with_link(&self.0.machine, &link, address, local_net.subnet.gateway()).await?;
-            self.0.netlink.port(&link, local_net.bridge, self.0.names.group, !bridge_is_filtered()).await?;
+            let made = match create().await {
+                // An earlier attempt to start the task has left its link.
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                    self.detach(claim).await;
+                    create().await?
+                }
+                made => made?,
+            };
+            let (link, isolated) = (link.clone(), !bridge_is_filtered());
+            machine.configure(async move |host| host.port(&link, local_net.bridge, group, isolated).await).await?;
             Ok(made)
         };
         made.await.map_err(|error: io::Error| format!("cannot set up the task's network: {error}"))
@@ -265,7 +276,8 @@ impl Network {
 
     /// Removes a task's interface. The kernel also removes it with the namespace, but only after a delay.
     pub async fn detach(&self, claim: ClaimId) {
-        if let Err(error) = self.0.netlink.delete(&link_of(claim)).await {
+        let (link, _alone) = (link_of(claim), self.0.detaching.lock().await);
+        if let Err(error) = self.0.machine.configure(async move |host| host.delete(&link).await).await {
             tracing::debug!(%claim, %error, "cannot remove the task's network interface");
         }
     }

@@ -32,16 +32,13 @@ impl Namespace {
 
     /// Creates a namespace with a veth interface whose other end, `outer`, is in `machine`.
     pub async fn with_link(machine: &Namespace, outer: &str, address: Ipv4Addr, gateway: Ipv4Addr) -> io::Result<Self> {
-        let (namespace, inside) = Self::create().await?;
-        inside.task_link(outer, machine.0.as_fd(), address, gateway).await?;
-        Ok(namespace)
+        let (machine, outer) = (machine.0.try_clone()?, outer.to_owned());
+        Self::create(async move |inside| inside.task_link(&outer, machine.as_fd(), address, gateway).await).await
     }
 
     /// Creates a namespace that has only the loopback interface.
     pub(crate) async fn with_loopback() -> io::Result<Self> {
-        let (namespace, inside) = Self::create().await?;
-        inside.loopback_up().await?;
-        Ok(namespace)
+        Self::create(async |inside| inside.loopback_up().await).await
     }
 
     /// Opens the namespace of a process. Returns `None` if the process has exited.
@@ -51,19 +48,30 @@ impl Namespace {
         (Process::of(process.pid) == Some(process)).then(|| Self(file.into()))
     }
 
-    /// Creates an empty namespace and a connection that configures it.
-    async fn create() -> io::Result<(Self, Netlink)> {
-        let runtime = Handle::current();
+    pub(crate) fn into_descriptor(self) -> OwnedFd {
+        self.0
+    }
+
+    /// Creates a namespace and configures it.
+    async fn create(configure: impl AsyncFnOnce(Netlink) -> io::Result<()> + Send + 'static) -> io::Result<Self> {
         thread(move || {
             unshare(CloneFlags::CLONE_NEWNET)?;
             for (name, value) in SETTINGS {
                 // Ignore settings that this kernel lacks.
                 let _ = fs::write(format!("/proc/sys/net/{name}"), value);
             }
-            let _entered = runtime.enter();
-            Ok((Self::own()?, Netlink::open()?))
+            with_netlink(configure)?;
+            Self::own()
         })
         .await
+    }
+
+    /// Runs `work` with a connection to this namespace, on a thread of its own.
+    pub(super) async fn configure<T: Send + 'static>(
+        &self,
+        work: impl AsyncFnOnce(Netlink) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        self.within(move || with_netlink(work)).await
     }
 
     /// Runs `work` in this namespace. Processes that it starts inherit the namespace.
@@ -80,6 +88,15 @@ impl Namespace {
         })
         .await
     }
+}
+
+/// Runs `work` with a connection that the current thread drives.
+///
+/// The kernel executes a request within the call that sends it. Adding or removing a link can take tens of milliseconds,
+/// which would stall one of the peer's few worker threads.
+fn with_netlink<T>(work: impl AsyncFnOnce(Netlink) -> io::Result<T>) -> io::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async { work(Netlink::open()?).await })
 }
 
 /// Runs `work` on a new thread. A thread that has entered a namespace must not be reused.

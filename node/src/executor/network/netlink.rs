@@ -173,10 +173,10 @@ impl Netlink {
 
     /// Deletes an interface, if it exists.
     pub async fn delete(&self, name: &str) -> io::Result<()> {
-        match self.index(name).await? {
-            Some(index) => allowed(self.handle.link().del(index).execute().await, libc::ENODEV),
-            None => Ok(()),
-        }
+        // With the index 0, the kernel finds the interface by its name.
+        let mut request = self.handle.link().del(0);
+        request.message_mut().attributes.push(LinkAttribute::IfName(name.into()));
+        allowed(request.execute().await, libc::ENODEV)
     }
 
     /// Returns Rialto's routes that have a next hop, including those of earlier runs. All other routes disappear with
@@ -256,15 +256,11 @@ impl Netlink {
     /// Adds an interface to a bridge and a group. An isolated port cannot reach other ports directly. A port that is not isolated
     /// also gets hairpin mode.
     pub async fn port(&self, link: &str, bridge: u32, group: u32, isolated: bool) -> io::Result<()> {
-        let index = self
-            .index(link)
-            .await?
-            .ok_or_else(|| io::Error::other(format!("network interface {link} does not exist")))?;
         // The kernel sets the group before the port can carry a frame.
-        let port = LinkUnspec::new_with_index(index).append_extra_attribute(LinkAttribute::Group(group));
+        let port = LinkUnspec::new_with_name(link).append_extra_attribute(LinkAttribute::Group(group));
         let port = port.controller(bridge).up().build();
         self.handle.link().set(port).execute().await.map_err(to_io_error)?;
-        let way = LinkBridgePort::new(index).isolated(isolated).hairpin(!isolated).build();
+        let way = LinkBridgePort::new(0).name(link.into()).isolated(isolated).hairpin(!isolated).build();
         self.handle.link().set_port(way).execute().await.map_err(to_io_error)
     }
 }

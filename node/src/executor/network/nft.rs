@@ -1,11 +1,15 @@
 //! Runs `nft`, the program that loads nftables rules.
 
+mod session;
+
 use std::io;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
+
+pub use session::Session;
 
 /// The timeout for `nft`. Loading normally takes milliseconds.
 const LOADING_MAX: Duration = Duration::from_secs(10);
@@ -39,8 +43,12 @@ pub async fn run(script: &str) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("nft: {}", stderr.lines().take(4).collect::<Vec<_>>().join(" "))))
+    Err(failure(&String::from_utf8_lossy(&output.stderr)))
+}
+
+/// Makes an error from the first lines that `nft` has printed.
+fn failure(output: &str) -> io::Error {
+    io::Error::other(format!("nft: {}", output.lines().take(4).collect::<Vec<_>>().join(" ")))
 }
 
 /// Returns whether the table exists. A firewall reload may have flushed it.

@@ -47,6 +47,8 @@ struct State {
     damaged: bool,
     /// Whether connections may have begun without the rules.
     unchecked: bool,
+    /// Loads the differences between two versions of `main`.
+    session: nft::Session,
 }
 
 /// The desired content of the main table and of the table for bridge ports.
@@ -119,7 +121,10 @@ impl Tables {
         match script.filter(|_| !state.damaged) {
             Some(script) if script.is_empty() => {}
             Some(script) => {
-                if let Err(error) = shared.run(&mut state, &script).await {
+                let mut session = std::mem::take(&mut state.session);
+                let loaded = shared.transact(&mut state, session.run(&script)).await;
+                state.session = session;
+                if let Err(error) = loaded {
                     tracing::warn!(%error, "cannot update the nftables rules; reloading the whole table");
                     state.damaged = true;
                 }
@@ -214,12 +219,17 @@ impl Shared {
         Ok(())
     }
 
-    /// Runs a script as one transaction, and distinguishes its notifications from those of other programs.
+    /// Runs a script as one transaction.
     async fn run(&self, state: &mut State, script: &str) -> io::Result<()> {
-        let Some(monitor) = &self.monitor else { return nft::run(script).await };
+        self.transact(state, nft::run(script)).await
+    }
+
+    /// Performs one transaction, and distinguishes its notifications from those of other programs.
+    async fn transact(&self, state: &mut State, load: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+        let Some(monitor) = &self.monitor else { return load.await };
         let before = monitor.generation();
         self.read_changes(state);
-        let loaded = nft::run(script).await;
+        let loaded = load.await;
         let changes = monitor.take(&self.names);
         let own = u32::from(loaded.is_ok());
         // A large script can overflow the queue by itself. The generation then shows that it was the only transaction.
