@@ -9,7 +9,7 @@ use rialto_protocol::model::listeners::Listeners;
 use rialto_protocol::model::network::Subnet;
 use rialto_protocol::view::network::{AppNet, Machines};
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::dns::Dns;
@@ -21,6 +21,9 @@ use crate::updates::Scope;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay between a change of the host's firewall and the next check. A reload consists of many changes.
 const FIREWALL_DELAY: Duration = Duration::from_millis(300);
+/// After a burst of this many updates, each further update waits for its interval and covers all changes until then.
+const BURST: u32 = 16;
+const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 /// Retry interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,6 +58,7 @@ async fn follow(network: Network, handle: Handle, listeners: Listeners, etcd: Op
     // A failure is retried every second but logged only once.
     let mut last_error: Option<String> = None;
     let mut check_is_near = false;
+    let mut pace = Pace(Instant::now());
     loop {
         let only = match &scope {
             Scope::Everything => None,
@@ -96,9 +100,23 @@ async fn follow(network: Network, handle: Handle, listeners: Listeners, etcd: Op
             Ok(()) = path_changes.changed() => {}
             () = sleep(RETRY_INTERVAL), if failed.is_some() => {}
         }
+        if let Some(turn) = pace.next_turn(Instant::now()) {
+            sleep_until(turn).await;
+        }
         let updates = changes.borrow_and_update();
         scope = updates.since(last_count);
         last_count = updates.count();
+    }
+}
+
+/// A token bucket for updates, represented by the time at which it is full again.
+struct Pace(Instant);
+
+impl Pace {
+    /// Takes a token. Returns the time until which the update must wait, if it must.
+    fn next_turn(&mut self, now: Instant) -> Option<Instant> {
+        self.0 = self.0.max(now) + UPDATE_INTERVAL;
+        self.0.checked_sub(BURST * UPDATE_INTERVAL).filter(|turn| *turn > now)
     }
 }
 
@@ -131,5 +149,21 @@ async fn bind(address: SocketAddr) -> Dns {
             Err(error) => tracing::warn!(%error, %address, "cannot bind the DNS server for tasks; retrying"),
         }
         sleep(CHECK_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_updates_beyond_a_burst_wait() {
+        let start = Instant::now();
+        let mut pace = Pace(start);
+        for now in [start, start + Duration::from_secs(10)] {
+            assert!((0..BURST).all(|_| pace.next_turn(now).is_none()));
+            assert_eq!(pace.next_turn(now), Some(now + UPDATE_INTERVAL));
+            assert_eq!(pace.next_turn(now + UPDATE_INTERVAL), Some(now + 2 * UPDATE_INTERVAL));
+        }
     }
 }
