@@ -18,6 +18,8 @@ use super::nfnetlink::{self, NESTED, attribute, find, kind, request};
 
 /// A live task answers a SYN within this time. A lost SYN is not retransmitted for a second.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(300);
+/// The most flows that are read without a filter.
+const FEW_FLOWS: usize = 2_000;
 
 /// Message types and attributes from `linux/netfilter/nfnetlink_conntrack.h`.
 const GET: u16 = kind(libc::NFNL_SUBSYS_CTNETLINK, 1);
@@ -56,27 +58,41 @@ const UDP: u8 = libc::IPPROTO_UDP as u8;
 pub fn forget_stale(range: Range, is_stale: impl Fn(Ipv4Addr) -> bool) -> io::Result<usize> {
     let socket = nfnetlink::open()?;
     let unanswered = [attribute(STATUS, &[0; 4]), attribute(STATUS_MASK, &ANSWERED.to_be_bytes())].concat();
-    let dump = |protocol, status: &[u8]| -> io::Result<Vec<Vec<u8>>> {
-        let protocol = attribute(PROTOCOL | NESTED, &attribute(NUMBER, &[protocol]));
-        let filter = attribute(FILTER | NESTED, &attribute(FILTER_REPLY, &BY_PROTOCOL.to_ne_bytes()));
-        let wanted = [&attribute(REPLY | NESTED, &protocol)[..], &filter, status].concat();
+    let dump = |protocol: Option<u8>, status: &[u8]| -> io::Result<Vec<Vec<u8>>> {
+        let wanted = [&protocol.map(protocol_filter).unwrap_or_default()[..], status].concat();
         let mut found = Vec::new();
         request(&socket, GET, NLM_F_DUMP, &wanted, |flow| {
             found.extend(flow_to_another(flow, range, &is_stale).map(<[u8]>::to_vec));
         })?;
         Ok(found)
     };
-    let datagrams = dump(UDP, &[])?;
+    let found = match has_few_flows() {
+        true => dump(None, &[])?,
+        false => [dump(Some(UDP), &[])?, dump(Some(TCP), &unanswered)?].concat(),
+    };
+    let (datagrams, mut begun): (Vec<_>, Vec<_>) = found.into_iter().partition(|flow| protocol_of(flow) == Some(UDP));
     forget(&socket, &datagrams)?;
-    let mut begun = dump(TCP, &unanswered)?;
     if !begun.is_empty() {
         // A stopping task may be about to answer. Wait, so that its connection is not broken.
         std::thread::sleep(ANSWERED_WITHIN);
-        let still = dump(TCP, &unanswered)?;
+        let still = dump(Some(TCP), &unanswered)?;
         begun.retain(|flow| still.contains(flow));
         forget(&socket, &begun)?;
     }
     Ok(datagrams.len() + begun.len())
+}
+
+/// Returns the attributes that restrict a dump to one protocol.
+fn protocol_filter(protocol: u8) -> Vec<u8> {
+    let protocol = attribute(PROTOCOL | NESTED, &attribute(NUMBER, &[protocol]));
+    let filter = attribute(FILTER | NESTED, &attribute(FILTER_REPLY, &BY_PROTOCOL.to_ne_bytes()));
+    [attribute(REPLY | NESTED, &protocol), filter].concat()
+}
+
+/// Returns whether one dump of all flows is cheaper than two filtered ones, each of which visits every hash bucket.
+fn has_few_flows() -> bool {
+    let count = std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count").unwrap_or_default();
+    count.trim().parse().is_ok_and(|count: usize| count <= FEW_FLOWS)
 }
 
 /// Deletes the open TCP connections that were translated to a task that `is_gone`. Returns the client's address and the
@@ -138,6 +154,10 @@ fn flow(entry: &[u8]) -> Option<Flow> {
     Some(Flow { from, to: address(reply, SOURCE)?, masqueraded: address(reply, DESTINATION)? != from, mark })
 }
 
+fn protocol_of(tuple: &[u8]) -> Option<u8> {
+    find(find(tuple, PROTOCOL)?, NUMBER)?.first().copied()
+}
+
 /// Returns the source or destination address of a tuple.
 fn address(tuple: &[u8], which: u16) -> Option<Ipv4Addr> {
     let bytes: [u8; 4] = find(find(tuple, ADDRESSES)?, which)?.try_into().ok()?;
@@ -160,9 +180,9 @@ fn forget(socket: &OwnedFd, flows: &[Vec<u8>]) -> io::Result<()> {
 fn flow_to_another(flow: &[u8], range: Range, is_stale: impl Fn(Ipv4Addr) -> bool) -> Option<&[u8]> {
     let (original, reply) = (find(flow, ORIGINAL)?, find(flow, REPLY)?);
     // Filter here too: kernels before 5.8 ignore the filter, and those before 5.15 ignore the status mask.
-    let may_move = match *find(find(reply, PROTOCOL)?, NUMBER)? {
-        [UDP] => true,
-        [TCP] => u32::from_be_bytes(*find(flow, STATUS)?.first_chunk()?) & ANSWERED == 0,
+    let may_move = match protocol_of(reply)? {
+        UDP => true,
+        TCP => u32::from_be_bytes(*find(flow, STATUS)?.first_chunk()?) & ANSWERED == 0,
         _ => false,
     };
     let (asked, answers) = (address(original, DESTINATION)?, address(reply, SOURCE)?);
