@@ -14,31 +14,57 @@ use rialto_storage::state_file;
 
 use super::unknown_calls::Filter;
 
-/// Returns the filter for a profile. It compiles the profile unless the directory `cache` has an intact copy.
-///
-/// Fails if the profile uses a feature that the default profile does not.
-pub fn filter(profile: &LinuxSeccomp, cache: &Path) -> io::Result<Filter> {
-    let library = ScmpVersion::current().map_err(io::Error::other)?.to_string();
-    let path = cache.join(blake3::hash(&serde_json::to_vec(&(library, profile))?).to_hex().as_str());
-    if let Ok(program) = state_file::read(&path) {
-        return Ok(decode(&program));
-    }
-    let program = compile(profile)?;
-    // Other shims may write the same file at the same time. If the disk is full, the next shim compiles again.
-    let draft = path.with_extension(std::process::id().to_string());
-    if fs::write(&draft, state_file::with_checksum(program.clone())).and_then(|()| fs::rename(&draft, &path)).is_err() {
-        let _ = fs::remove_file(&draft);
-    }
-    Ok(decode(&program))
+/// The layout of a cache file: the length of the profile's program in eight bytes, that program, and the one for unknown
+/// calls. The number is part of the file's name.
+const FORMAT: u32 = 2;
+/// The oldest libseccomp that is trusted to arrange a program as a binary tree.
+const TREE_SINCE: (u32, u32, u32) = (2, 5, 4);
+
+/// The filters of a profile, in the order in which they must be loaded.
+pub struct Filters {
+    pub profile: Filter,
+    pub unknown_calls: Filter,
 }
 
-/// Returns the program that libcontainer would load, as an array of `struct sock_filter`.
-fn compile(profile: &LinuxSeccomp) -> io::Result<Vec<u8>> {
+/// Returns the filters for a profile. It compiles the profile unless the directory `cache` has an intact copy.
+///
+/// Fails if the profile uses a feature that the default profile does not.
+pub fn filters(profile: &LinuxSeccomp, cache: &Path) -> io::Result<Filters> {
+    let library = ScmpVersion::current().map_err(io::Error::other)?;
+    let path =
+        cache.join(blake3::hash(&serde_json::to_vec(&(FORMAT, library.to_string(), profile))?).to_hex().as_str());
+    if let Some(filters) = state_file::read(&path).ok().and_then(|content| split(&content)) {
+        return Ok(filters);
+    }
+    let program = compile(profile, (library.major, library.minor, library.micro) >= TREE_SINCE)?;
+    let unknown_calls = encode(&Filter::for_profile(profile).ok_or_else(unsupported)?);
+    let content = [&(program.len() as u64).to_ne_bytes()[..], &program, &unknown_calls].concat();
+    // Other shims may write the same file at the same time. If the disk is full, the next shim compiles again.
+    let draft = path.with_extension(std::process::id().to_string());
+    if fs::write(&draft, state_file::with_checksum(content)).and_then(|()| fs::rename(&draft, &path)).is_err() {
+        let _ = fs::remove_file(&draft);
+    }
+    Ok(Filters { profile: decode(&program), unknown_calls: decode(&unknown_calls) })
+}
+
+fn split(content: &[u8]) -> Option<Filters> {
+    let (length, programs) = content.split_first_chunk()?;
+    let (profile, unknown_calls) = programs.split_at_checked(u64::from_ne_bytes(*length).try_into().ok()?)?;
+    Some(Filters { profile: decode(profile), unknown_calls: decode(unknown_calls) })
+}
+
+/// Returns a program with the same results as libcontainer's, as an array of `struct sock_filter`.
+///
+/// The kernel evaluates a new filter for every call number. For a list of comparisons that takes milliseconds.
+fn compile(profile: &LinuxSeccomp, as_tree: bool) -> io::Result<Vec<u8>> {
     if profile.flags().is_some() {
         return Err(unsupported());
     }
     let default = action(profile.default_action(), profile.default_errno_ret())?;
     let mut context = ScmpFilterContext::new(default).map_err(io::Error::other)?;
+    if as_tree {
+        context.set_ctl_optimize(2).map_err(io::Error::other)?;
+    }
     for architecture in profile.architectures().iter().flatten() {
         let architecture = match architecture {
             Arch::ScmpArchNative => ScmpArch::Native,
@@ -84,6 +110,12 @@ fn unsupported() -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, "only libcontainer can compile this seccomp profile")
 }
 
+fn encode(filter: &Filter) -> Vec<u8> {
+    let instruction =
+        |one: &sock_filter| [&one.code.to_ne_bytes()[..], &[one.jt, one.jf], &one.k.to_ne_bytes()].concat();
+    filter.0.iter().flat_map(instruction).collect()
+}
+
 fn decode(program: &[u8]) -> Filter {
     let instruction = |&[code_0, code_1, jt, jf, k @ ..]: &[u8; 8]| sock_filter {
         code: u16::from_ne_bytes([code_0, code_1]),
@@ -104,6 +136,7 @@ mod tests {
     use nix::libc;
 
     use super::super::seccomp::profile;
+    use super::super::unknown_calls::ARCHITECTURES;
     use super::*;
 
     /// Returns the program that the kernel holds for a process whose filter `load` has installed.
@@ -130,26 +163,69 @@ mod tests {
         Ok(program)
     }
 
+    /// Returns a program's result for a call whose first argument is `argument`.
+    fn evaluate(program: &Filter, architecture: u32, number: u32, argument: u64) -> u32 {
+        const LOAD: u32 = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
+        const AND: u32 = libc::BPF_ALU | libc::BPF_AND;
+        let data = [&number.to_ne_bytes()[..], &architecture.to_ne_bytes(), &[0; 8], &argument.to_ne_bytes()].concat();
+        let (mut at, mut value) = (0, 0);
+        loop {
+            let sock_filter { code, jt, jf, k } = program.0[at];
+            let branch = |holds: bool| usize::from(if holds { jt } else { jf });
+            match u32::from(code) {
+                libc::BPF_RET => return k,
+                LOAD => value = u32::from_ne_bytes(*data[k as usize..].first_chunk().unwrap()),
+                AND => value &= k,
+                jump => match jump ^ libc::BPF_JMP {
+                    libc::BPF_JA => at += k as usize,
+                    libc::BPF_JEQ => at += branch(value == k),
+                    libc::BPF_JGT => at += branch(value > k),
+                    libc::BPF_JGE => at += branch(value >= k),
+                    _ => panic!("unexpected instruction {code:#x}"),
+                },
+            }
+            at += 1;
+        }
+    }
+
+    fn assert_same_results(program: &Filter, expected: &Filter) {
+        let bits = (0..64).map(|bit| 1 << bit);
+        let arguments: Vec<u64> = (0..48).chain(bits).chain([0x2_0008, 0xffff_ffff, 1 << 32 | 38, u64::MAX]).collect();
+        // The private calls of Arm and the calls of x32 have high numbers.
+        let numbers = || (0..600).chain(0xf_0000..0xf_0008).chain(0x4000_0000..0x4000_0008).chain([u32::MAX]);
+        for architecture in ARCHITECTURES.iter().map(|(_, audit)| *audit).chain([0]) {
+            for (number, argument) in numbers().flat_map(|number| arguments.iter().map(move |one| (number, *one))) {
+                let [found, wanted] = [program, expected].map(|one| evaluate(one, architecture, number, argument));
+                assert_eq!(found, wanted, "call {number} of {architecture:#x} with {argument:#x}");
+            }
+        }
+    }
+
     #[test]
-    fn the_kernel_gets_the_same_program_as_from_libcontainer() {
+    fn the_kernel_gets_a_program_with_the_results_of_libcontainers() {
         let cache = tempfile::tempdir().unwrap();
         for capability in [Capability::Chown, Capability::SysAdmin, Capability::SysTime] {
             let profile = profile(&Capabilities::from([capability])).unwrap();
             let expected = loaded_by(|| assert!(libcontainer::seccomp::initialize_seccomp(&profile).is_ok()));
-            if let Err(errno) = expected {
-                return rialto_test_support::skip(format!("cannot read the seccomp filter of a process: {errno}"));
-            }
-            for source in ["compiled", "cached"] {
-                let filter = filter(&profile, cache.path()).unwrap();
-                assert!(loaded_by(|| filter.load().unwrap()) == expected, "{capability:?}, {source}");
-            }
+            let expected = match expected {
+                Ok(expected) => expected,
+                Err(errno) => {
+                    return rialto_test_support::skip(format!("cannot read the seccomp filter of a process: {errno}"));
+                }
+            };
+            assert!(compile(&profile, false).unwrap() == expected, "{capability:?}");
+            let [compiled, cached] = [(); 2].map(|()| filters(&profile, cache.path()).unwrap());
+            let loaded = loaded_by(|| cached.profile.load().unwrap()).unwrap();
+            assert!(loaded == encode(&compiled.profile), "{capability:?}");
+            assert_same_results(&decode(&loaded), &decode(&expected));
+            assert_eq!(encode(&cached.unknown_calls), encode(&Filter::for_profile(&profile).unwrap()));
         }
     }
 
     #[test]
     fn a_profile_is_compiled_again_only_without_an_intact_copy() {
         let (cache, profile) = (tempfile::tempdir().unwrap(), profile(&Capabilities::default()).unwrap());
-        let length = |cache: &Path| filter(&profile, cache).unwrap().0.len();
+        let length = |cache: &Path| filters(&profile, cache).unwrap().profile.0.len();
         let expected = length(cache.path());
         let path = fs::read_dir(cache.path()).unwrap().next().unwrap().unwrap().path();
         let (intact, inode) = (fs::read(&path).unwrap(), path.metadata().unwrap().ino());

@@ -21,6 +21,7 @@ use nix::unistd::execvp;
 use rialto_protocol::model::container::Seccomp;
 use rialto_protocol::model::host_namespace::HostNamespace;
 
+use super::compiled_profile::Filters;
 use super::unknown_calls::Filter;
 use super::{cdi, compiled_profile, device_bpf, init, prepared_mounts, spec};
 use crate::executor::sys::cgroup::Hierarchies;
@@ -72,9 +73,11 @@ impl Created {
 }
 
 /// Creates a container whose root file system is `root`.
+#[expect(clippy::too_many_arguments, reason = "a container combines everything that the shim has prepared")]
 pub fn create(
     dir: &TaskDir,
     plan: &Plan,
+    hierarchies: &Hierarchies,
     root: &Path,
     prepared: &PreparedMounts,
     users: Option<&Users>,
@@ -82,14 +85,16 @@ pub fn create(
     streams: Streams,
 ) -> Result<Created, ContainerError> {
     set_network(plan)?;
-    let mut oci_config = describe(plan, root, prepared, users, process)?;
+    let mut oci_config = describe(plan, hierarchies, root, prepared, users, process)?;
     // Exec sessions read this copy to apply the same restrictions.
     dir.write_oci_config(&oci_config)?;
-    let unknown_calls = oci_config.linux().as_ref().and_then(|linux| Filter::for_profile(linux.seccomp().as_ref()?));
+    let (profile, unknown_calls) = match take_profile(plan, &mut oci_config) {
+        Some(Filters { profile, unknown_calls }) => (Some(profile), Some(unknown_calls)),
+        None => (None, oci_config.linux().as_ref().and_then(|linux| Filter::for_profile(linux.seccomp().as_ref()?))),
+    };
     // Without `no_new_privs`, loading a filter needs a capability.
     let borrows_sys_admin =
         unknown_calls.is_some() && plan.container.gains_privileges && lend_sys_admin(&mut oci_config);
-    let profile = take_profile(plan, &mut oci_config);
     oci_config.save(plan.bench.join("config.json"))?;
     let program = Program {
         shim: Arc::new(Pidfd::of(std::process::id() as i32)?.0),
@@ -116,14 +121,14 @@ pub fn create(
 ///
 /// Returns `None` and leaves the profile to the library in every other case. That includes a task without
 /// `no_new_privs`, whose profile must be loaded before the library drops capabilities.
-fn take_profile(plan: &Plan, config: &mut oci::Spec) -> Option<Filter> {
+fn take_profile(plan: &Plan, config: &mut oci::Spec) -> Option<Filters> {
     if plan.container.seccomp != Seccomp::Default || plan.container.gains_privileges {
         return None;
     }
     let linux = config.linux_mut().as_mut()?;
-    let filter = compiled_profile::filter(linux.seccomp().as_ref()?, plan.seccomp_cache.as_ref()?).ok()?;
+    let filters = compiled_profile::filters(linux.seccomp().as_ref()?, plan.seccomp_cache.as_ref()?).ok()?;
     linux.set_seccomp(None);
-    Some(filter)
+    Some(filters)
 }
 
 /// Adds `CAP_SYS_ADMIN` to the effective and permitted sets of the first process. Returns whether it was missing.
@@ -186,6 +191,7 @@ fn flatten_error(error: libcontainer::error::LibcontainerError) -> ContainerErro
 
 fn describe(
     plan: &Plan,
+    hierarchies: &Hierarchies,
     root: &Path,
     prepared: &PreparedMounts,
     users: Option<&Users>,
@@ -204,7 +210,7 @@ fn describe(
     let mut linux = oci::LinuxBuilder::default()
         .namespaces(of_users.into_iter().chain(own).collect::<Result<Vec<_>, _>>()?)
         .cgroups_path(&plan.cgroup)
-        .resources(resources(plan)?)
+        .resources(resources(plan, hierarchies)?)
         .devices(devices)
         .sysctl(
             plan.container.sysctls.clone().into_iter().filter(|(name, _)| !of_network(name)).collect::<HashMap<_, _>>(),
@@ -238,7 +244,7 @@ fn describe(
         .version("1.0.2")
         .root(oci::RootBuilder::default().path(root).readonly(plan.container.read_only).build()?)
         .hostname(&plan.hostname)
-        .mounts(mounts(plan, prepared, users)?)
+        .mounts(mounts(plan, hierarchies, prepared, users)?)
         .process(first_process(plan, process)?)
         .linux(linux)
         .build()?;
@@ -294,7 +300,7 @@ fn first_process(plan: &Plan, process: Process) -> Result<oci::Process, Containe
     Ok(built)
 }
 
-fn resources(plan: &Plan) -> Result<oci::LinuxResources, ContainerError> {
+fn resources(plan: &Plan, hierarchies: &Hierarchies) -> Result<oci::LinuxResources, ContainerError> {
     let limits = &plan.limits;
     const PERIOD_US: u64 = 100_000;
     // The kernel's minimum quota is 1 ms.
@@ -302,7 +308,6 @@ fn resources(plan: &Plan) -> Result<oci::LinuxResources, ContainerError> {
     let mut resources = oci::LinuxResourcesBuilder::default()
         .devices(spec::device_rules(&plan.container)?)
         .pids(oci::LinuxPidsBuilder::default().limit(limits.pids.min(i64::MAX as u64) as i64).build()?);
-    let hierarchies = Hierarchies::find()?;
     // The cgroup v2 files to write directly.
     let mut files = HashMap::new();
     if let Some(bytes) = limits.memory_bytes {
@@ -350,7 +355,12 @@ fn cpu_shares(millis: u64) -> u64 {
     (millis.saturating_mul(1_024) / 1_000).clamp(2, 262_144)
 }
 
-fn mounts(plan: &Plan, prepared: &PreparedMounts, users: Option<&Users>) -> Result<Vec<oci::Mount>, ContainerError> {
+fn mounts(
+    plan: &Plan,
+    hierarchies: &Hierarchies,
+    prepared: &PreparedMounts,
+    users: Option<&Users>,
+) -> Result<Vec<oci::Mount>, ContainerError> {
     let of = |kind: &str, at: &str, options: &str| {
         oci::MountBuilder::default()
             .typ(kind)
@@ -392,13 +402,12 @@ fn mounts(plan: &Plan, prepared: &PreparedMounts, users: Option<&Users>) -> Resu
             }
         }
     }
-    let hierarchies = Hierarchies::find()?;
     if users.is_none() && hierarchies.is_unified() {
         mounts.push(of("cgroup", "/sys/fs/cgroup", sys)?);
     } else if !plan.container.privileged {
         // The library's cgroup v1 mounts would be writable, and a remapped container cannot mount cgroups. A privileged
         // container mounts its own.
-        let cgroups = prepared_mounts::cgroups(plan, &hierarchies)?;
+        let cgroups = prepared_mounts::cgroups(plan, hierarchies)?;
         mounts.push(bound(&cgroups, Path::new("/sys/fs/cgroup"), &["rbind", "rprivate", "ro"])?);
     }
     for name in &prepared.names {

@@ -15,7 +15,7 @@ use nix::errno::Errno;
 use nix::libc::{self, BPF_ABS, BPF_JA, BPF_JEQ, BPF_JGE, BPF_JGT, BPF_JMP, BPF_LD, BPF_RET, BPF_W, sock_filter};
 
 /// The architectures that this machine runs, with their `AUDIT_ARCH_*` values from `linux/audit.h`.
-const ARCHITECTURES: &[(ScmpArch, u32)] = if cfg!(target_arch = "x86_64") {
+pub(super) const ARCHITECTURES: &[(ScmpArch, u32)] = if cfg!(target_arch = "x86_64") {
     &[(ScmpArch::X8664, 0xc000_003e), (ScmpArch::X86, 0x4000_0003)]
 } else if cfg!(target_arch = "aarch64") {
     &[(ScmpArch::Aarch64, 0xc000_00b7), (ScmpArch::Arm, 0x4000_0028)]

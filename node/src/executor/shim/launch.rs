@@ -98,7 +98,8 @@ impl Launcher<'_> {
         let Staged { root, process, mounts } = staged;
         let (streams, reads, attached) = streams_of(plan, &process.user)?;
         self.hierarchies.hold(&plan.cgroup).map_err(|error| format!("cannot create the task's cgroup: {error}"))?;
-        let made = container::create(own, plan, &root, &mounts, self.users.as_ref(), process, streams);
+        let made =
+            container::create(own, plan, self.hierarchies, &root, &mounts, self.users.as_ref(), process, streams);
         let mut created = made.map_err(|error| format!("cannot create the container: {error}"))?;
         container::restrict_devices(plan, self.hierarchies).map_err(|error| error.to_string())?;
         let outputs = Outputs::new(self.dir, plan.log_bytes_max, reads);
