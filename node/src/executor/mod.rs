@@ -29,7 +29,7 @@
 //! | [`network`] | daemon | Namespaces, routes, firewall rules and published ports |
 //! | `transfer` | daemon | Copies a volume to another machine |
 //! | `oci` | shim | Creates the container; `enter` shares its limits, filters and init loop |
-//! | `shim` | `rialtod shim` | Owns one container; see [`shim_main`] |
+//! | `shim` | `rialtod shim` | Owns one container; see [`shim_main`]. A fork server starts these processes |
 //! | `enter` | `rialtod enter` | Serves one exec or copy session; see [`enter_main`] |
 //! | `daemon` | daemon | Supervises shims; implements [`Executor`] |
 //!

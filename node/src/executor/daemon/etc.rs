@@ -6,7 +6,11 @@
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
+
+use tracing::warn;
 
 /// The files and directories to copy, relative to `/etc`.
 const SHOWN: &[&str] = &[
@@ -51,8 +55,34 @@ const FILE_BYTES_MAX: u64 = 8 << 20;
 const ENTRIES_MAX: usize = 8192;
 const DEPTH_MAX: usize = 8;
 
+/// The copy, and the time at which its last update began.
+pub struct HostEtc {
+    pub path: PathBuf,
+    updated: Mutex<Option<Instant>>,
+}
+
+impl HostEtc {
+    pub fn at(path: PathBuf) -> Self {
+        Self { path, updated: Mutex::default() }
+    }
+
+    /// Updates the copy unless an update began after `since`, so tasks that start together share one. It blocks.
+    ///
+    /// On a full disk the old copy stays in use, so that no task fails for this reason.
+    pub fn update(&self, since: Instant) {
+        let mut updated = self.updated.lock().unwrap_or_else(PoisonError::into_inner);
+        if updated.is_some_and(|updated| updated > since) {
+            return;
+        }
+        *updated = Some(Instant::now());
+        if let Err(error) = refresh(&self.path) {
+            warn!(%error, "cannot update the copy of the host's /etc; tasks see an older copy");
+        }
+    }
+}
+
 /// Updates the copy in `to`. An unchanged entry costs only a metadata check.
-pub fn refresh(to: &Path) -> io::Result<()> {
+fn refresh(to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     fs::set_permissions(to, fs::Permissions::from_mode(0o755))?;
     let mut left = ENTRIES_MAX;
@@ -157,6 +187,18 @@ mod tests {
                 assert!(!dir.path().join(secret).exists(), "{secret}");
             }
         }
+    }
+
+    #[test]
+    fn only_an_update_that_began_after_a_request_serves_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let (etc, passwd, requested) = (HostEtc::at(dir.path().into()), dir.path().join("passwd"), Instant::now());
+        etc.update(requested);
+        fs::remove_file(&passwd).unwrap();
+        etc.update(requested - std::time::Duration::from_nanos(1));
+        assert!(!passwd.exists());
+        etc.update(Instant::now());
+        assert!(passwd.exists());
     }
 
     #[test]

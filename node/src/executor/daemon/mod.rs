@@ -7,6 +7,7 @@
 //! | `prepare` | Obtains a replacement's image, secrets and mounts ahead of its start |
 //! | `task_table` | The phase, last report and stop request of each task |
 //! | `shipped` | Mounts the content that ships with an app |
+//! | `fork_client` | Starts shims through the fork server |
 //! | `shim_client` | The client side of a shim's control socket |
 //! | `adopt` | Takes over the tasks of an earlier run |
 //! | `health`, `port_readiness` | Health checks, and readiness of tasks without a check |
@@ -22,6 +23,7 @@ pub(super) mod config;
 pub mod deadlines;
 mod docker_socket;
 mod etc;
+mod fork_client;
 mod health;
 mod health_tls;
 pub mod logs;

@@ -25,6 +25,8 @@ use tracing::warn;
 use self::images::TaskImages;
 use super::adopt::conclude;
 use super::config::Config;
+use super::etc::HostEtc;
+use super::fork_client::ForkClient;
 use super::health::{self, Check, HealthStatus};
 use super::logs::LogStore;
 use super::messages::{Command, ExecutorEvent, NO_CONTAINER};
@@ -32,6 +34,7 @@ use super::port_readiness;
 use super::shim_client::ShimClient;
 use super::task_table::{Phase, StopRequest, TaskTable};
 use crate::executor::images::{Fetch, Images, Lease};
+use crate::executor::network::namespace::Namespace;
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::task::control::{Request, Response, State};
 use crate::executor::task::dir::{Exit, Lease as TaskLease, TaskDir, VERSION};
@@ -41,8 +44,14 @@ use crate::executor::task::{devices, mounts, userns};
 /// How long a task may outlive its grace period before its shim is considered stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The greatest age of the copy of the host's `/etc` for a task that has waited for its image or its turn.
+const ETC_AGE_MAX: Duration = Duration::from_secs(1);
+
 /// The directory of compiled seccomp profiles, relative to the data directory.
 const SECCOMP_CACHE: &str = "executor/seccomp";
+
+/// The parent of the task directories, relative to the data directory.
+const TASKS: &str = "executor/tasks";
 
 /// The decrypted secrets of a task, keyed by their index in its list of files.
 type SecretFiles = BTreeMap<usize, Vec<u8>>;
@@ -61,6 +70,8 @@ pub(super) struct Supervisor {
     pub sockets: super::workload::SocketQueue,
     pub siblings: super::name_files::Siblings,
     pub hierarchies: Arc<Hierarchies>,
+    etc: HostEtc,
+    shims: ForkClient,
     /// Limits concurrent starts. More would only compete for the same CPUs.
     starts: Semaphore,
     /// Cancelled when the executor is dropped. Jobs end then, but containers keep running.
@@ -97,7 +108,8 @@ impl Supervisor {
         if let Err(error) = cache.remove().and_then(|()| cache.create()) {
             warn!(%error, "cannot reset the cache of seccomp profiles; tasks may start more slowly");
         }
-        launch::refresh_etc(&config.data);
+        let etc = HostEtc::at(config.data.join("executor/etc"));
+        etc.update(std::time::Instant::now());
         let volumes = VolumeStore::open(&config.data)?;
         if let Some(remap) = config.remap {
             let hint = "remove --userns-remap to run tasks with the host's UIDs and GIDs";
@@ -108,7 +120,10 @@ impl Supervisor {
         let (counting, parents) = (hierarchies.clone(), config.prefix.clone());
         Handle::current().spawn_blocking(move || counting.count_disks(&parents));
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let quit = CancellationToken::new();
         Ok(Self {
+            etc,
+            shims: ForkClient::new(config.shim.clone(), &config.data.join(TASKS), quit.clone()),
             config,
             images,
             volumes,
@@ -121,7 +136,7 @@ impl Supervisor {
             siblings: Default::default(),
             hierarchies,
             starts: Semaphore::new((2 * cores).max(4)),
-            quit: CancellationToken::new(),
+            quit,
             _program: program,
             runtime: Handle::current(),
         })
@@ -132,7 +147,7 @@ impl Supervisor {
     }
 
     pub fn tasks(&self) -> PathBuf {
-        self.config.data.join("executor/tasks")
+        self.config.data.join(TASKS)
     }
 
     fn bench(&self) -> PathBuf {
@@ -203,26 +218,23 @@ impl Supervisor {
         spec: Arc<TaskSpec>,
         mut stop_requests: watch::Receiver<StopRequest>,
     ) {
+        let ordered = Instant::now();
         self.emit(ExecutorEvent::Task { claim, report: TaskReport::Starting }).await;
         let ready = tokio::select! {
             ready = async { self.admit(claim, &spec).await?; self.prepare(&spec).await } => ready,
             _ = stop_requests.wait_for(|request| request.stop_by.is_some()) => Err("the task was stopped before it started".into()),
         };
         let launched = match ready {
-            Ok((images, leases, secrets, permit)) => match self.namespace_for(claim, &spec).await {
+            Ok((images, leases, secrets, permit)) => match self.set_up_host(claim, &spec, ordered).await {
                 Ok(namespace) => {
                     let supervisor = self.clone();
                     let launch = move || {
-                        let launched = supervisor.launch(claim, &spec, images, &secrets);
+                        let launched = supervisor.launch(claim, &spec, images, &secrets, namespace);
                         // From here on, the task's plan protects the images from garbage collection.
                         drop(leases);
                         launched
                     };
-                    // The shim and its children inherit the network namespace that it is started in.
-                    let launched = match namespace {
-                        Some(namespace) => namespace.within(launch).await,
-                        None => self.runtime.spawn_blocking(launch).await.map_err(io::Error::other).flatten(),
-                    };
+                    let launched = self.runtime.spawn_blocking(launch).await.map_err(io::Error::other).flatten();
                     let describe = |error| format!("cannot start the task: {error}");
                     launched.map(|client| (client, permit)).map_err(describe)
                 }
@@ -241,6 +253,21 @@ impl Supervisor {
                 self.end(claim, &exit, &stop_requests).await;
             }
         }
+    }
+
+    /// Provides a task's network namespace, and meanwhile updates the copy of the host's `/etc`.
+    async fn set_up_host(
+        self: &Arc<Self>,
+        claim: ClaimId,
+        spec: &TaskSpec,
+        ordered: Instant,
+    ) -> Result<Option<Namespace>, String> {
+        let (supervisor, since) =
+            (self.clone(), if ordered.elapsed() < ETC_AGE_MAX { ordered } else { Instant::now() - ETC_AGE_MAX });
+        let updated = self.runtime.spawn_blocking(move || supervisor.etc.update(since.into_std()));
+        let namespace = self.namespace_for(claim, spec).await?;
+        updated.await.map_err(|error| error.to_string())?;
+        Ok(namespace)
     }
 
     /// Obtains the image, the secrets and a start permit for a task.

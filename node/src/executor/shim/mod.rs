@@ -7,6 +7,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | `fork_server` | Forks the shims |
 //! | `launch` | Creates and starts a container |
 //! | `pre_start` | Runs the steps that precede the task |
 //! | `event_loop` | Waits for all events of a running task |
@@ -18,6 +19,7 @@
 mod attach;
 mod control_server;
 mod event_loop;
+mod fork_server;
 mod launch;
 mod lease;
 mod output;
@@ -27,6 +29,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
 use std::process::exit;
 use std::time::Duration;
 
@@ -47,7 +50,8 @@ use rialto_protocol::model::host_namespace::HostNamespace;
 
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Runs a shim and exits. `args` are the arguments after `shim`: the task's directory.
+/// Runs a shim and exits. `args` are the arguments after `shim`: the task's directory, or the placeholder
+/// that selects the fork server.
 ///
 /// Call it before the process starts a second thread.
 pub fn shim_main(mut args: impl Iterator<Item = OsString>) -> ! {
@@ -55,7 +59,7 @@ pub fn shim_main(mut args: impl Iterator<Item = OsString>) -> ! {
         eprintln!("rialtod shim is an internal command that the daemon starts with a task directory");
         exit(2);
     };
-    match run(&TaskDir::at(dir)) {
+    match run_role(dir.into()) {
         Ok(()) => exit(0),
         Err(error) => {
             eprintln!("{error}");
@@ -64,12 +68,20 @@ pub fn shim_main(mut args: impl Iterator<Item = OsString>) -> ! {
     }
 }
 
-fn run(dir: &TaskDir) -> io::Result<()> {
-    let _ = setsid();
-    // The kernel names the process after the descriptor from which it was executed.
-    let _ = nix::sys::prctl::set_name(c"rialto-shim");
+fn run_role(dir: PathBuf) -> io::Result<()> {
     // SAFETY: nothing in this process has opened a descriptor above 2 yet.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
+    if !fork_server::is_selected(&dir) {
+        return run(&TaskDir::at(dir));
+    }
+    // Signals from the daemon's terminal must not reach the server or a new shim.
+    let _ = setsid();
+    fork_server::serve(&dir)?.map_or(Ok(()), |dir| run(&TaskDir::at(dir)))
+}
+
+fn run(dir: &TaskDir) -> io::Result<()> {
+    let _ = setsid();
+    let _ = nix::sys::prctl::set_name(c"rialto-shim");
     // SAFETY: the call takes only an integer.
     unsafe { libc::umask(0o022) };
     let listener = take_listener()?;

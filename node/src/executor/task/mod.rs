@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `dir` | The task directory and its state files |
 //! | `control` | The protocol of the shim's control socket |
+//! | `fork_request` | The protocol of the fork server |
 //! | `log_file` | The log format |
 //! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
 //! | `host_image` | The host directories that the image `host` shows |
@@ -14,6 +15,7 @@ pub(super) mod cdi;
 pub(super) mod control;
 pub mod devices;
 pub(super) mod dir;
+pub(super) mod fork_request;
 pub(super) mod host_image;
 pub(super) mod log_file;
 pub(super) mod mounts;

@@ -3,6 +3,7 @@
 //! | Module | Subject |
 //! |---|---|
 //! | `containers` | Lifecycle, limits, isolation and adoption |
+//! | `fork_server` | The process from which shims start |
 //! | `sessions` | Exec, attach, copy, health checks and container options |
 //! | `images`, `volumes`, `userns`, `lease` | Tasks with images, mounts, remapped users and leases |
 //! | `null` | The null executor |
@@ -10,6 +11,7 @@
 //! | `support` | The test fixture |
 
 mod containers;
+mod fork_server;
 mod images;
 mod lease;
 mod null;

@@ -4,22 +4,19 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::sync::PoisonError;
 
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use rialto_protocol::model::{Guard, Subnet, TaskSpec};
-use tracing::warn;
 
 use super::{SECCOMP_CACHE, SecretFiles, Supervisor, TaskImages};
 use crate::executor::daemon::docker_socket;
-use crate::executor::daemon::etc;
 use crate::executor::daemon::logs::LOG_BYTES_MAX;
 use crate::executor::daemon::shim_client::ShimClient;
+use crate::executor::network::namespace::Namespace;
 use crate::executor::task::dir::{Image, Lease as TaskLease, Limits, Plan, VERSION};
+use crate::executor::task::fork_request::ForkRequest;
 use crate::executor::task::{devices, mounts, userns};
 
 /// The limit on processes and threads for a task that sets none.
@@ -55,9 +52,9 @@ impl Supervisor {
         spec: &TaskSpec,
         TaskImages { main: image, steps: step_images }: TaskImages,
         secrets: &SecretFiles,
+        namespace: Option<Namespace>,
     ) -> io::Result<ShimClient> {
         let spec = &*docker_socket::without_missing_socket(spec);
-        let etc = refresh_etc(&self.config.data);
         let dir = self.dir(claim);
         dir.create()?;
         let remap = self.config.remap;
@@ -73,7 +70,7 @@ impl Supervisor {
         crate::executor::daemon::shipped::mount(&self.images, spec, &dir, &mut mounted)?;
         let units = self.units_for(claim, spec)?;
         let (files, variables) = devices::files(&self.config.provisions.devices, &units);
-        let mut plan = Plan { mounts: mounted, units, step_images, ..self.plan(claim, spec, image, etc) };
+        let mut plan = Plan { mounts: mounted, units, step_images, ..self.plan(claim, spec, image) };
         plan.container.devices.extend(files);
         plan.environment.extend(variables);
         self.config.provisions.gpus.add_to(&mut plan, &spec.takes, dir.path())?;
@@ -89,22 +86,16 @@ impl Supervisor {
         }
         let listener = dir.listen()?;
         let connection = dir.connect()?;
-        let mut shim = tokio::process::Command::new(&self.config.shim)
-            .arg0("rialto-shim")
-            .arg("shim")
-            .arg(dir.path())
-            .env_clear()
-            .current_dir("/")
-            .stdin(OwnedFd::from(listener))
-            .stdout(if mounts::has_secrets(&plan) {
-                Stdio::from(mounts::secrets_memfd(secrets)?)
-            } else {
-                Stdio::null()
-            })
-            .stderr(File::create(dir.stderr_path())?)
-            .spawn()?;
-        // Reap the shim even if this executor is dropped.
-        self.runtime.spawn(async move { shim.wait().await });
+        let stdout = match mounts::has_secrets(&plan) {
+            true => mounts::secrets_memfd(secrets)?,
+            false => File::options().write(true).open("/dev/null")?.into(),
+        };
+        self.shims.fork(ForkRequest {
+            name: plan.claim.as_bytes().try_into().map_err(io::Error::other)?,
+            streams: [listener.into(), stdout, File::create(dir.stderr_path())?.into()],
+            // The container inherits the shim's network namespace.
+            network: namespace.map(Namespace::into_descriptor),
+        })?;
         self.serve_docker_api(claim, &plan);
         ShimClient::over(connection)
     }
@@ -123,7 +114,7 @@ impl Supervisor {
         Some(etcd)
     }
 
-    fn plan(&self, claim: ClaimId, spec: &TaskSpec, image: Image, etc: PathBuf) -> Plan {
+    fn plan(&self, claim: ClaimId, spec: &TaskSpec, image: Image) -> Plan {
         let limit = |name: &str| Some(spec.limits.get(name)).filter(|amount| *amount > 0);
         Plan {
             version: VERSION,
@@ -144,7 +135,7 @@ impl Supervisor {
             mounts: Vec::new(),
             units: Vec::new(),
             cdi: Default::default(),
-            etc,
+            etc: self.etc.path.clone(),
             names: None,
             host_network: false,
             bench: self.bench(),
@@ -158,14 +149,4 @@ impl Supervisor {
             docker_api: None,
         }
     }
-}
-
-/// Updates the copy of the host's `/etc` and returns its path. On a full disk the old copy stays in use, so that no
-/// task fails for this reason.
-pub(super) fn refresh_etc(data: &Path) -> PathBuf {
-    let etc = data.join("executor/etc");
-    if let Err(error) = etc::refresh(&etc) {
-        warn!(%error, "cannot update the copy of the host's /etc; tasks see an older copy");
-    }
-    etc
 }
