@@ -182,7 +182,7 @@ fn ports_keep_their_host_address_and_reset_connections_to_a_dead_machine() {
     ];
     lab.die(1).unwrap();
     for mut stream in waiting {
-        let ended = stream.read(&mut [0; 1]).map_err(|error| error.kind());
+        let ended = stream.read_exact(&mut [0; 1]).map_err(|error| error.kind());
         assert_eq!(ended, Err(ErrorKind::ConnectionReset), "{stream:?}");
     }
     assert!(is_refused(lab.machine(0), (service, 80)));
