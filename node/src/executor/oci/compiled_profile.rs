@@ -163,18 +163,21 @@ mod tests {
         Ok(program)
     }
 
-    /// Returns a program's result for a call whose first argument is `argument`.
-    fn evaluate(program: &Filter, architecture: u32, number: u32, argument: u64) -> u32 {
+    /// Returns a program's result for a call whose first argument is `argument`, and whether it read that argument.
+    fn evaluate(program: &Filter, architecture: u32, number: u32, argument: u64) -> (u32, bool) {
         const LOAD: u32 = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
         const AND: u32 = libc::BPF_ALU | libc::BPF_AND;
         let data = [&number.to_ne_bytes()[..], &architecture.to_ne_bytes(), &[0; 8], &argument.to_ne_bytes()].concat();
-        let (mut at, mut value) = (0, 0);
+        let (mut at, mut value, mut has_read) = (0, 0, false);
         loop {
             let sock_filter { code, jt, jf, k } = program.0[at];
             let branch = |holds: bool| usize::from(if holds { jt } else { jf });
             match u32::from(code) {
-                libc::BPF_RET => return k,
-                LOAD => value = u32::from_ne_bytes(*data[k as usize..].first_chunk().unwrap()),
+                libc::BPF_RET => return (k, has_read),
+                LOAD => {
+                    value = u32::from_ne_bytes(*data[k as usize..].first_chunk().unwrap());
+                    has_read |= k >= 16;
+                }
                 AND => value &= k,
                 jump => match jump ^ libc::BPF_JMP {
                     libc::BPF_JA => at += k as usize,
@@ -194,9 +197,14 @@ mod tests {
         // The private calls of Arm and the calls of x32 have high numbers.
         let numbers = || (0..600).chain(0xf_0000..0xf_0008).chain(0x4000_0000..0x4000_0008).chain([u32::MAX]);
         for architecture in ARCHITECTURES.iter().map(|(_, audit)| *audit).chain([0]) {
-            for (number, argument) in numbers().flat_map(|number| arguments.iter().map(move |one| (number, *one))) {
-                let [found, wanted] = [program, expected].map(|one| evaluate(one, architecture, number, argument));
-                assert_eq!(found, wanted, "call {number} of {architecture:#x} with {argument:#x}");
+            for number in numbers() {
+                for &argument in &arguments {
+                    let [found, wanted] = [program, expected].map(|one| evaluate(one, architecture, number, argument));
+                    assert_eq!(found.0, wanted.0, "call {number} of {architecture:#x} with {argument:#x}");
+                    if !found.1 && !wanted.1 {
+                        break;
+                    }
+                }
             }
         }
     }
