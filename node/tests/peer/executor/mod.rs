@@ -5,12 +5,14 @@
 //! | `containers` | Lifecycle, limits, isolation and adoption |
 //! | `sessions` | Exec, attach, copy and container options |
 //! | `health` | Health checks |
+//! | `fork_server` | The process from which shims start |
 //! | `images`, `volumes`, `userns`, `lease` | Tasks with images, mounts, remapped users and leases |
 //! | `null` | The null executor |
 //! | `speed` | Benchmarks |
 //! | `support` | The test fixture |
 
 mod containers;
+mod fork_server;
 mod health;
 mod images;
 mod lease;
