@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{CommandFactory, Parser};
 use rialto_protocol::model::app::is_dns_label;
+use rialto_protocol::model::network::OverflowRange;
 use rialto_protocol::model::{Range, Resources};
 
 pub use crate::executor::devices::DeviceClass;
@@ -33,7 +34,9 @@ pub use bootstrap::Bootstrap;
 pub use generate::generate;
 pub use layer::Layer;
 pub use size::Size;
-pub use values::{Address, Advertise, Cpus, ExecutorKind, LogFormat, TaskRange, TimeLimit, UsernsRemap};
+pub use values::{
+    Address, Advertise, Cpus, ExecutorKind, LogFormat, OptionalOverflow, TaskRange, TimeLimit, UsernsRemap,
+};
 
 /// The default port of the mesh.
 pub const LISTEN_PORT: u16 = 7400;
@@ -81,6 +84,8 @@ pub struct Config {
     pub etcd: Option<SocketAddr>,
     /// The address range for tasks and services. With `None`, tasks use the host network.
     pub task_range: Option<Range>,
+    /// The range for further subnets once those of `task_range` are taken.
+    pub overflow_range: Option<OverflowRange>,
     pub overlay: Overlay,
     pub labels: BTreeMap<String, String>,
     /// The GPUs and countable resources on offer, in addition to CPU, memory and disk.
@@ -228,6 +233,14 @@ impl Layer {
                  machine and join the others to it";
             return Err(ConfigError::Invalid(message.into()));
         }
+        let task_range = self.task_range.map_or(Some(Range::DEFAULT), |range| range.0);
+        if let (Some(range), Some(overflow)) = (task_range, self.overflow_range.and_then(|range| range.0))
+            && overflow.block().overlaps(range.into())
+        {
+            return Err(ConfigError::Invalid(format!(
+                "overflow-range: {overflow} overlaps the task range {range}; choose another range"
+            )));
+        }
         let api_tls_files = match (self.api_tls_cert, self.api_tls_key) {
             (None, None) => None,
             (Some(certificate), Some(key)) if self.api_tls.is_some() => {
@@ -252,7 +265,8 @@ impl Layer {
             socket: absolute(socket),
             dns: self.dns.map_or(Some(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT)), |dns| dns.0),
             etcd: self.etcd.and_then(|etcd| etcd.0),
-            task_range: self.task_range.map_or(Some(Range::DEFAULT), |range| range.0),
+            task_range,
+            overflow_range: self.overflow_range.map_or(Some(OverflowRange::DEFAULT), |range| range.0),
             overlay: self.overlay.unwrap_or_default(),
             labels: attributes::all_labels(self.labels, self.gpu.as_ref()).map_err(ConfigError::Invalid)?,
             resources: attributes::all_resources(self.resources, self.gpu.as_ref())

@@ -7,6 +7,7 @@ use crate::model::access::Scope;
 use crate::model::hardware::Host;
 use crate::model::listeners::Listeners;
 use crate::model::namespace::Namespace;
+use crate::model::network::OverflowSetting;
 use crate::model::secret::{Seal, Secret};
 use crate::model::tls::TlsListener;
 use crate::model::token::{Authority, Grant, TokenBody};
@@ -155,6 +156,9 @@ pub enum Request {
     Identify(Host),
     /// States that this machine, whose hardware has changed, replaces the one on record.
     ConfirmHardware,
+    /// Sets this machine's overflow range. It precedes the first [`Request::Describe`], and is repeated whenever the
+    /// setting changes.
+    SetOverflow(OverflowSetting),
     /// Describes this machine. It must precede all other input after startup, and is repeated whenever the description
     /// changes.
     Describe(Description),

@@ -125,6 +125,12 @@ pub const INJECTED_BUGS: &[(&str, InjectedBug, &str, &str)] = &[
         "two machines with the same subnet both keep it",
     ),
     (
+        "ignore-overflow",
+        InjectedBug::Brain(BrainBug::IgnoreOverflow),
+        "addresses-apart",
+        "the rules of a machine omit the overflow range",
+    ),
+    (
         "trust-through",
         InjectedBug::Brain(BrainBug::TrustThrough),
         "settles",

@@ -15,7 +15,7 @@
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `transactions` |
 //! | Simulated parts | [`machine`], [`disk`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
-//! | Inputs | [`workload`], `tenants`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
+//! | Inputs | [`workload`], `tenants`, `ranges`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
 //! | Output | [`trace`], `trace_format` |
 //! | Other uses | [`foresee`] for `rialto foresee`, [`size`] for scale benchmarks, [`test_cluster`] for tests |
@@ -47,6 +47,7 @@ pub mod parallel;
 mod perform;
 pub mod preparation;
 mod queue;
+mod ranges;
 mod restore;
 pub mod rng;
 mod rollouts;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use rialto_protocol::base::ids::{ChangeId, ClusterId, PeerId};
 use rialto_protocol::event::Description;
 use rialto_protocol::ledger::record::Stored;
-use rialto_protocol::model::Resources;
 use rialto_protocol::model::machine::Executor;
+use rialto_protocol::model::network::OverflowSetting;
+use rialto_protocol::model::{Range, Resources};
 use rialto_protocol::{Brain, Config, Event, Now};
 
 use crate::disk::Disk;
@@ -83,6 +84,10 @@ pub struct Machine {
     pub(crate) lock_traffic: bool,
     pub capacity: Resources,
     pub labels: BTreeMap<String, String>,
+    /// The task range in the default description.
+    pub range: Option<Range>,
+    /// The overflow setting that the driver reports, if any.
+    pub overflow: Option<OverflowSetting>,
     /// The description that the driver reports, if it differs from the default.
     pub own: Option<Description>,
     /// The images on the machine.
@@ -134,6 +139,8 @@ impl Machine {
             lock_traffic: true,
             capacity: Resources::of(4_000, 8 * gib),
             labels: BTreeMap::from([("rack".into(), format!("r{}", at % 3))]),
+            range: RANGE.parse().ok(),
+            overflow: None,
             own: None,
             images: Vec::new(),
             chain: Vec::new(),
@@ -219,7 +226,7 @@ impl Machine {
             allows: Vec::new(),
             version: "0.1.0".into(),
             executor: Executor::Null,
-            network: RANGE.parse().ok(),
+            network: self.range,
         })
     }
 }

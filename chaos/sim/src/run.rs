@@ -124,6 +124,9 @@ pub fn run(settings: &Settings) -> Outcome {
     if plan.steps.iter().any(|(_, step)| matches!(step, Step::Clone { .. })) {
         world.identify_hardware();
     }
+    if scenario.is_none() && plan.earlier.is_empty() {
+        world.vary_ranges(*seed);
+    }
     for later in &plan.later {
         world.machines[*later].later = true;
     }

@@ -401,6 +401,9 @@ impl World {
             description.capacity.add(&self.machines[machine].capacity.clone());
         }
         self.identify(machine, &description);
+        if let Some(setting) = self.machines[machine].overflow {
+            self.request(machine, Requester::Driver, Request::SetOverflow(setting));
+        }
         self.request(machine, Requester::Driver, Request::Describe(description));
         let mut at_us = self.now_us;
         for (claim, report) in self.machines[machine].executor.found() {

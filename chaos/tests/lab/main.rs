@@ -63,6 +63,7 @@ mod lab_namespace_network;
 mod lab_namespace_objects;
 mod lab_network;
 mod lab_openapi;
+mod lab_overflow;
 mod lab_overload;
 mod lab_partition;
 mod lab_phases;

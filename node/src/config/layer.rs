@@ -8,7 +8,9 @@ use clap::Parser;
 use serde::Deserialize;
 
 use super::attributes::{self, Gpus};
-use super::values::{Address, Advertise, Cpus, ExecutorKind, LogFormat, TaskRange, TimeLimit, UsernsRemap};
+use super::values::{
+    Address, Advertise, Cpus, ExecutorKind, LogFormat, OptionalOverflow, TaskRange, TimeLimit, UsernsRemap,
+};
 use super::{Bootstrap, ConfigError, Flags, Registries, Size};
 use crate::executor::devices::DeviceClass;
 use crate::executor::network::Overlay;
@@ -65,6 +67,10 @@ pub struct Layer {
     /// 10.208.0.0/12]
     #[arg(long, value_name = "RANGE|none")]
     pub task_range: Option<TaskRange>,
+    /// Address range for the tasks of further machines once the task range is full, identical on every peer [default:
+    /// 246.0.0.0/8]
+    #[arg(long, value_name = "RANGE|none")]
+    pub overflow_range: Option<OptionalOverflow>,
     /// When to use VXLAN between machines: `auto` (if direct routing is impossible or fails) or `always` [default: auto]
     #[arg(long, value_name = "auto|always", hide_possible_values = true)]
     pub overlay: Option<Overlay>,
@@ -149,6 +155,7 @@ const VARIABLES: &[(&str, &str, bool)] = &[
     ("DNS", "dns", false),
     ("ETCD", "etcd", false),
     ("TASK_RANGE", "task-range", false),
+    ("OVERFLOW_RANGE", "overflow-range", false),
     ("OVERLAY", "overlay", false),
     ("LABEL", "label", true),
     ("GPU", "gpu", false),
@@ -214,6 +221,7 @@ impl Layer {
             dns: self.dns.or(lower.dns),
             etcd: self.etcd.or(lower.etcd),
             task_range: self.task_range.or(lower.task_range),
+            overflow_range: self.overflow_range.or(lower.overflow_range),
             overlay: self.overlay.or(lower.overlay),
             labels: if self.labels.is_empty() { lower.labels } else { self.labels },
             gpu: self.gpu.or(lower.gpu),

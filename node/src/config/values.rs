@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 use rialto_protocol::model::Range;
+use rialto_protocol::model::network::OverflowRange;
 use serde::{Deserialize, Deserializer};
 
 use crate::executor::userns::Remap;
@@ -55,6 +56,19 @@ impl FromStr for TaskRange {
             return Ok(Self(None));
         }
         text.parse().map(|range| Self(Some(range)))
+    }
+}
+
+/// An overflow range, or `none`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OptionalOverflow(pub Option<OverflowRange>);
+
+impl FromStr for OptionalOverflow {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        (text != "none").then(|| text.parse()).transpose().map(Self)
     }
 }
 
@@ -147,7 +161,7 @@ macro_rules! read_as_text {
         }
     )*};
 }
-read_as_text!(Address, Advertise, TimeLimit, TaskRange, UsernsRemap);
+read_as_text!(Address, Advertise, TimeLimit, TaskRange, OptionalOverflow, UsernsRemap);
 
 impl<'de> Deserialize<'de> for Cpus {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

@@ -276,6 +276,9 @@ impl Peer {
         let describe =
             Arc::new(Describe::new(&config, listen.port(), described.clone(), network.as_ref().map(Network::range)));
         handle.tell(Request::Identify(describe.host())).await;
+        if let Some(network) = network.clone() {
+            services::overflow::start(network, config.overflow_range, handle.clone(), closing.clone()).await;
+        }
         handle.tell(Request::Describe(describe.now())).await;
         bootstrap::log_changed_hardware(me, &config.name, &handle).await;
         tokio::spawn(bootstrap::warn_on_removal(me, data_dir.path().into(), handle.clone(), warnings.clone()));

@@ -46,6 +46,8 @@ pub enum InjectedBug {
     NeedMajority,
     /// Two machines that chose the same subnet both keep it.
     KeepSubnet,
+    /// The task network of a machine never covers the overflow range.
+    IgnoreOverflow,
     /// Another peer's statement that a range of records is complete is trusted without proof.
     TrustThrough,
     /// Ledgers are compared by sequence numbers only, not by contents.

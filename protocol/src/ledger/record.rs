@@ -55,6 +55,7 @@ impl Kind {
     pub const FORGOTTEN: Kind = Kind(31);
     pub(crate) const FLOOR: Kind = Kind(40);
     pub(crate) const LISTENERS: Kind = Kind(63);
+    pub const OVERFLOW: Kind = Kind(86);
     pub(crate) const INVITATION: Kind = Kind(41);
     pub(crate) const REVOCATION: Kind = Kind(42);
     pub(crate) const CUTOFF: Kind = Kind(43);
@@ -88,6 +89,7 @@ impl Kind {
             Kind::TOKEN => "token",
             Kind::TOKEN_REVOCATION => "token revocation",
             Kind::LISTENERS => "listeners",
+            Kind::OVERFLOW => "overflow",
             Kind::VOLUME => "volume",
             Kind::VOLUME_SIZE => "volume size",
             Kind::VOLUME_MOVE => "volume move",

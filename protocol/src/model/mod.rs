@@ -62,7 +62,7 @@ pub use container::Container;
 pub use health::Health;
 pub use kind::{Batch, Condition, Dependencies, Mode, RequestedRun};
 pub use machine::{ClockReport, Executor, Machine};
-pub use network::{NetworkMode, PortMode, Range, Subnet, TaskNetwork};
+pub use network::{NetworkMode, PortMode, Range, Ranges, Subnet, TaskNetwork};
 pub use placement::{OnHeal, Placement, ServiceRef};
 pub use resources::Resources;
 pub use rollout::{FailureAction, Pace, RolloutCommand, RolloutPolicy, RolloutRequest, Sequence};

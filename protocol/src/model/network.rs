@@ -1,14 +1,19 @@
 //! IPv4 addresses for tasks and services, allocated from one cluster-wide range.
 //!
 //! The lower half of the range is divided into one subnet per machine, for task addresses. The upper half holds the
-//! virtual addresses of services.
+//! virtual addresses of services. Further machines take their subnets from an [`OverflowRange`].
+
+mod overflow;
 
 use std::fmt;
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub use overflow::{Block, OverflowRange, OverflowSetting, Ranges};
 
 /// The prefix length of a machine's subnet. It has 1,022 addresses, including the machine's own.
 pub const SUBNET_BITS: u32 = 22;
@@ -64,7 +69,7 @@ impl Range {
     /// The default range, which fits 512 machines and half a million services.
     pub const DEFAULT: Range = Range { base: u32::from_be_bytes([10, 208, 0, 0]), prefix: 12 };
 
-    /// The number of subnets, which limits the number of machines.
+    /// The number of subnets.
     pub fn subnets(&self) -> u32 {
         1 << (SUBNET_BITS - u32::from(self.prefix) - 1)
     }
@@ -106,6 +111,30 @@ impl Range {
         self.contains(address) && address.to_bits() >= self.services_base()
     }
 
+    /// The first and the last subnet.
+    pub(crate) fn bounds(&self) -> RangeInclusive<Subnet> {
+        self.subnet(0)..=self.subnet(u64::from(self.subnets() - 1))
+    }
+
+    fn parse(text: &str, prefixes: RangeInclusive<u8>) -> Result<Self, String> {
+        let wrong = || format!("{text:?} is not an IPv4 range in CIDR notation, such as {}", Range::DEFAULT);
+        let (base, prefix) = text.split_once('/').ok_or_else(wrong)?;
+        let base: Ipv4Addr = base.parse().map_err(|_| wrong())?;
+        let prefix: u8 = prefix.parse().map_err(|_| wrong())?;
+        if !prefixes.contains(&prefix) {
+            let (min, max) = prefixes.into_inner();
+            return Err(format!("{text:?}: the prefix length must be between {min} and {max}"));
+        }
+        let range = Self { base: base.to_bits(), prefix };
+        if range.base & range.mask() != range.base {
+            return Err(format!(
+                "{text:?} has host bits set: the range must start at {}",
+                Ipv4Addr::from_bits(range.base & range.mask())
+            ));
+        }
+        Ok(range)
+    }
+
     fn mask(&self) -> u32 {
         u32::MAX << (32 - u32::from(self.prefix))
     }
@@ -131,21 +160,7 @@ impl FromStr for Range {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not an IPv4 range in CIDR notation, such as {}", Range::DEFAULT);
-        let (base, prefix) = text.split_once('/').ok_or_else(wrong)?;
-        let base: Ipv4Addr = base.parse().map_err(|_| wrong())?;
-        let prefix: u8 = prefix.parse().map_err(|_| wrong())?;
-        if !(PREFIX_MIN..=PREFIX_MAX).contains(&prefix) {
-            return Err(format!("{text:?}: the prefix length must be between {PREFIX_MIN} and {PREFIX_MAX}"));
-        }
-        let range = Self { base: base.to_bits(), prefix };
-        if range.base & range.mask() != range.base {
-            return Err(format!(
-                "{text:?} has host bits set: the range must start at {}",
-                Ipv4Addr::from_bits(range.base & range.mask())
-            ));
-        }
-        Ok(range)
+        Self::parse(text, PREFIX_MIN..=PREFIX_MAX)
     }
 }
 
@@ -198,6 +213,15 @@ impl FromStr for Subnet {
         let subnet = base.map(Subnet::of).filter(|subnet| Some(subnet.base()) == base);
         subnet.ok_or_else(|| format!("{text:?} is not a valid subnet"))
     }
+}
+
+/// A stable hash of `bytes` under a context string. The search for a free subnet or address starts there.
+pub(crate) fn stable_number(context: &str, bytes: &[u8]) -> u64 {
+    let mut hash = blake3::Hasher::new_derive_key(context);
+    hash.update(bytes);
+    let mut first = [0; 8];
+    first.copy_from_slice(&hash.finalize().as_bytes()[..8]);
+    u64::from_le_bytes(first)
 }
 
 macro_rules! written_as_text {

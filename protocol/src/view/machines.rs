@@ -191,6 +191,7 @@ impl View<'_> {
                 .chain(self.namesakes())
                 .chain(self.floods())
                 .chain(self.floor_warning())
+                .chain(self.subnet_warnings())
                 .collect(),
             refused: BTreeMap::new(),
             subnet: self.network_machines().own.map(|(_, subnet)| subnet.to_string()),

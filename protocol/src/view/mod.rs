@@ -38,6 +38,7 @@ mod roles;
 mod shares;
 mod shipped;
 pub mod snapshot;
+mod subnets;
 mod tasks;
 mod tls;
 mod tokens;
@@ -63,6 +64,7 @@ pub use names::{AppHosts, NameClient};
 use reach::Reach;
 pub use shares::NamespaceShare;
 pub use shipped::{Retention, ShippedVersion};
+pub use subnets::SubnetUsage;
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
 

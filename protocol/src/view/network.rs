@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::injected_bug::InjectedBug;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::namespace::qualify;
-use crate::model::{ClaimState, PortBinding, Range, Subnet};
+use crate::model::network::OverflowRange;
+use crate::model::{ClaimState, PortBinding, Range, Ranges, Subnet};
 use crate::view::View;
 use crate::view::network_members::INTERNAL;
 
@@ -27,10 +29,19 @@ pub struct MachineNet {
 pub struct Machines {
     /// This machine's range and subnet, once it has them.
     pub own: Option<(Range, Subnet)>,
+    /// The overflow range, once a machine has a subnet in it.
+    pub overflow: Option<OverflowRange>,
     /// The other machines that are not down, sorted by id.
     pub others: Vec<MachineNet>,
     /// All IPv4 addresses of each member that has reported them, including this machine.
     pub addresses: BTreeMap<PeerId, Vec<Ipv4Addr>>,
+}
+
+impl Machines {
+    /// The addresses that the task network covers, once this machine has a subnet.
+    pub fn ranges(&self) -> Option<Ranges> {
+        self.own.map(|(range, _)| Ranges::new(range, self.overflow))
+    }
 }
 
 /// The network state of one app.
@@ -86,7 +97,14 @@ impl View<'_> {
         });
         let members = readings.listeners.iter().filter(|(peer, _)| !self.has_departed(peer));
         let addresses = members.map(|(peer, listeners)| (*peer, listeners.addresses.clone())).collect();
-        Machines { own: own.and_then(|own| Some((own.range, own.subnet?))), others: others.collect(), addresses }
+        let overflow = own.and_then(|own| readings.overflow_in_use(&self.brain.me(), own.range));
+        let overflow = overflow.filter(|_| !self.brain.has_bug(InjectedBug::IgnoreOverflow));
+        Machines {
+            own: own.and_then(|own| Some((own.range, own.subnet?))),
+            overflow,
+            others: others.collect(),
+            addresses,
+        }
     }
 
     /// The network state of the named apps, or of all apps. Apps that do not exist are omitted. The names in `only` and

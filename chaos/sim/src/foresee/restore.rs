@@ -9,6 +9,7 @@ use rialto_protocol::base::ids::{AppId, PeerId};
 use rialto_protocol::event::Description;
 use rialto_protocol::ledger::record::{Kind, Proof, RecordKey, Stored};
 use rialto_protocol::ledger::{ChangeValue, Document};
+use rialto_protocol::model::network::OverflowSetting;
 use rialto_protocol::model::{ClaimState, Guard, Machine as Described, ServiceSpec, TaskSpec};
 use rialto_protocol::view::snapshot::{Snapshot, claims_in};
 
@@ -50,6 +51,7 @@ pub fn restore_world(snapshot: &Snapshot, new_machines: &[NewMachines], seed: u6
     }
     for some in new_machines {
         let like = named(&described, &live, &some.like)?;
+        let overflow = overflow_of(snapshot, &like);
         let mut numbers = 1..;
         for _ in 0..some.count {
             let mut machine = Machine::new(seed, machines.len(), &mut rng);
@@ -59,6 +61,7 @@ pub fn restore_world(snapshot: &Snapshot, new_machines: &[NewMachines], seed: u6
             own.name = names.find(free).unwrap_or_default();
             own.addresses = vec![format!("203.0.113.{}:7400", machines.len() % 250 + 1)];
             describe(&mut machine, own);
+            machine.overflow = overflow;
             machines.push(machine);
         }
     }
@@ -185,6 +188,13 @@ fn describe(machine: &mut Machine, own: Described) {
         executor: own.executor,
         network: own.network.map(|network| network.range),
     });
+}
+
+/// Returns the overflow setting of a machine, unless it has the default.
+fn overflow_of(snapshot: &Snapshot, peer: &PeerId) -> Option<OverflowSetting> {
+    let mut records = snapshot.records.iter().map(|stored| &stored.record);
+    let record = records.find(|record| record.owner == *peer && record.key.kind == Kind::OVERFLOW)?;
+    codec::decode(record.value.as_deref()?).ok()
 }
 
 /// Returns the description of each machine that has not been removed.

@@ -1,4 +1,5 @@
-//! After the faults end, no two tasks share an address and no two machines share a subnet.
+//! After the faults end, no two tasks share an address and no two machines share a subnet. The ranges of each
+//! machine cover the subnets of all.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -31,6 +32,10 @@ pub fn shared(world: &World) -> Vec<String> {
             if let Some(other) = tasks.insert(task.address, format!("m{at}'s {}", task.claim)) {
                 found.push(format!("{other} and m{at}'s {} both have the address {}", task.claim, task.address));
             }
+        }
+        let all = network.others.iter().map(|machine| machine.subnet).chain([own]);
+        for subnet in all.filter(|subnet| !network.ranges().is_some_and(|ranges| ranges.has(*subnet))) {
+            found.push(format!("the ranges of m{at} do not cover the subnet {subnet}"));
         }
         // Every peer must also know the subnet that each other peer uses.
         let said: BTreeMap<PeerId, Subnet> =

@@ -90,7 +90,7 @@ pub const RESURRECTION: &str = "no-resurrection";
 pub const FINISHED: &str = "finished-stays-finished";
 /// P4: after the faults end, all peers have the same ledger and view.
 pub const CONVERGENCE: &str = "convergence";
-/// No two tasks share an address, and no two machines share a subnet.
+/// No two tasks share an address, no two machines share a subnet, and each machine's ranges cover all subnets.
 pub const ADDRESSES: &str = "addresses-apart";
 /// P4: only a claim's machine or a steward can end the claim.
 pub const STEWARDS: &str = "stewards-only";

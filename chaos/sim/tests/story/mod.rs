@@ -36,6 +36,7 @@ mod sidecars;
 mod sim;
 mod size;
 mod strict;
+mod subnets;
 mod tokens;
 mod volume_moves;
 mod volumes;

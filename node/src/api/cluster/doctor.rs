@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::Json;
 use rialto_protocol::api::{Check, Doctor, Envelope, listed};
+use rialto_protocol::view::SubnetUsage;
 
 use crate::api::http::error::Problem;
 use crate::api::{Api, Shared};
@@ -42,9 +43,9 @@ pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
         let machines = brain.view(now).machines();
         let row = machines.iter().find(|row| row.id == me).cloned();
         let down: Vec<String> = machines.into_iter().filter(|row| row.state == "down").map(|row| row.name).collect();
-        (now.wall, row, down)
+        (now.wall, row, down, brain.view(now).subnet_usage())
     });
-    let (wall, row, down) = seen.await.ok_or_else(Problem::going_down)?;
+    let (wall, row, down, usage) = seen.await.ok_or_else(Problem::going_down)?;
     checks.push(clock(wall));
     checks.push(match row {
         Some(row) if row.state == "no-executor" => {
@@ -57,6 +58,7 @@ pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
         [] => check("peers", Finding::Ok, format!("listening on {listen}; no machine is down")),
         names => check("peers", Finding::Warning, format!("listening on {listen}; down: {}", names.join(", "))),
     });
+    checks.extend(usage.map(subnets));
     checks.extend(api.network.as_ref().map(routing));
     checks.push(check_dns(&api).await);
     for warning in api.warnings.lock().expect("the lock is not poisoned").iter() {
@@ -158,6 +160,13 @@ fn clock(wall: u64) -> Check {
             check("clock", Finding::Warning, "cannot read the clock's synchronization status from the kernel")
         }
         _ => check("clock", Finding::Ok, "the clock is synchronized"),
+    }
+}
+
+fn subnets(usage: SubnetUsage) -> Check {
+    match usage.warning {
+        Some(warning) => check("subnets", Finding::Warning, format!("{}; {warning}", usage.summary)),
+        None => check("subnets", Finding::Ok, usage.summary),
     }
 }
 

@@ -143,7 +143,7 @@ fn endpoints(cluster: &Cluster, task: &Task) -> Map<String, Value> {
         let endpoint = json!({
             "NetworkID": cluster.id_of("network", name),
             "IPAddress": address,
-            "IPPrefixLen": cluster.prefix_length(name),
+            "IPPrefixLen": cluster.prefix_length(name, task.claim.address),
             "Aliases": [task.claim.task.service],
         });
         (name.clone(), endpoint)

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use rialto_protocol::api::MachineRow;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::metadata::exposed_ports;
+use rialto_protocol::model::network::Block;
 use rialto_protocol::model::ports::numbers;
-use rialto_protocol::model::{Claim, ClaimState, NetworkMode, Range, ServiceSpec};
+use rialto_protocol::model::{Claim, ClaimState, NetworkMode, Ranges, ServiceSpec};
 use rialto_protocol::view::{AppClaims, View};
 use serde::Deserialize;
 
@@ -43,8 +44,8 @@ pub struct Cluster {
     pub id: String,
     pub namespace: String,
     pub machines: Vec<MachineRow>,
-    /// The address range of the task network.
-    pub range: Option<Range>,
+    /// The address ranges of the task network.
+    pub ranges: Option<Ranges>,
 }
 
 pub struct Inventory {
@@ -86,9 +87,9 @@ pub struct Task {
 impl Snapshot {
     pub fn read(view: View<'_>, namespace: String) -> Self {
         let machines = view.machines().into_iter().filter(|machine| machine.state != "left").collect();
-        let range = view.network_machines().own.map(|(range, _)| range);
+        let ranges = view.network_machines().ranges();
         Self {
-            cluster: Cluster { id: view.cluster_id().hex(), namespace, machines, range },
+            cluster: Cluster { id: view.cluster_id().hex(), namespace, machines, ranges },
             apps: view.apps_with_claims(),
         }
     }
@@ -138,10 +139,16 @@ impl Cluster {
         blake3::hash(format!("{} {} {kind} {name}", self.id, self.namespace).as_bytes()).to_hex().to_string()
     }
 
-    /// The prefix length of the addresses in a network.
-    pub fn prefix_length(&self, network: &str) -> u8 {
-        // The task half of the range has a prefix that is one bit longer.
-        self.range.filter(|_| network != HOST_NETWORK).map_or(32, |range| range.tasks().1 - 1)
+    /// The blocks from which a network has its addresses.
+    pub fn blocks(&self, network: &str) -> Vec<Block> {
+        self.ranges.iter().filter(|_| network != HOST_NETWORK).flat_map(Ranges::blocks).collect()
+    }
+
+    /// The prefix length of an address in a network. Without an address, it is that of the task range.
+    pub fn prefix_length(&self, network: &str, address: Option<Ipv4Addr>) -> u8 {
+        let blocks = self.blocks(network);
+        let own = blocks.iter().find(|block| address.is_some_and(|address| block.contains(address)));
+        own.or(blocks.first()).map_or(32, |block| block.prefix)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::inventory::{Cluster, HOST_NETWORK, Inventory, Labels};
+use super::inventory::{Cluster, Inventory, Labels};
 use super::query::Query;
 use crate::api::http::error::Problem;
 
@@ -36,8 +36,7 @@ fn all(inventory: &Inventory) -> Vec<(String, &str)> {
 }
 
 fn network(cluster: &Cluster, name: &str) -> Value {
-    let range = cluster.range.filter(|_| name != HOST_NETWORK);
-    let subnets: Vec<Value> = range.iter().map(|range| json!({"Subnet": range.to_string()})).collect();
+    let subnets: Vec<Value> = cluster.blocks(name).iter().map(|block| json!({"Subnet": block.to_string()})).collect();
     json!({
         "Id": cluster.id_of("network", name),
         "Name": name,

@@ -68,7 +68,7 @@ fn describe_service(cluster: &Cluster, service: &Service) -> Value {
         Mode::Replicated => service.spec.replicas as usize,
     };
     let virtual_ip = |name: &String| {
-        let address = format!("{}/{}", service.spec.address?, cluster.prefix_length(name));
+        let address = format!("{}/{}", service.spec.address?, cluster.prefix_length(name, service.spec.address));
         Some(json!({"NetworkID": cluster.id_of("network", name), "Addr": address}))
     };
     let virtual_ips: Vec<Value> = service.networks.iter().filter_map(virtual_ip).collect();
@@ -125,7 +125,7 @@ fn describe_task(cluster: &Cluster, service: &Service, task: &Task) -> Value {
     let claim = &task.claim;
     let attachment = |name: &String| {
         let network = json!({"ID": cluster.id_of("network", name), "Spec": {"Name": name}});
-        let address = format!("{}/{}", task.address?, cluster.prefix_length(name));
+        let address = format!("{}/{}", task.address?, cluster.prefix_length(name, task.claim.address));
         Some(json!({"Network": network, "Addresses": [address]}))
     };
     let attachments: Vec<Value> = task.networks.iter().filter_map(attachment).collect();

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use rialto_protocol::model::{Range, Subnet};
+use rialto_protocol::model::{Ranges, Subnet};
 
 use super::rules::{self, Desired, PUBLISHED_BITS};
 
@@ -25,7 +25,7 @@ pub struct Flow {
 /// The isolation that the rules of this machine enforce.
 #[derive(Clone, Debug)]
 pub struct Access {
-    range: Range,
+    range: Ranges,
     subnet: Subnet,
     machines: BTreeSet<Ipv4Addr>,
     /// The addresses of the tasks in each network.
@@ -66,6 +66,8 @@ impl Access {
 
 #[cfg(test)]
 mod tests {
+    use rialto_protocol::model::Range;
+
     use super::*;
 
     #[test]
@@ -75,7 +77,7 @@ mod tests {
         let (other, remote_other) = ("10.208.4.9", "10.208.8.9");
         let (gateway, machine, outside, service) = ("10.208.4.1", "192.0.2.2", "198.51.100.7", "10.216.0.9");
         let access = Access {
-            range: Range::DEFAULT,
+            range: Range::DEFAULT.into(),
             subnet: Range::DEFAULT.subnet(1),
             machines: [gateway, machine].map(ip).into(),
             networks: BTreeMap::from([

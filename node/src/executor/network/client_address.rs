@@ -17,11 +17,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use rialto_protocol::model::ports::numbers_text;
-use rialto_protocol::model::{Range, Subnet};
+use rialto_protocol::model::{Ranges, Subnet};
 use rialto_protocol::view::network::{MachineNet, Machines};
 use tokio::sync::watch;
 
 use super::netlink::{Mac, Route};
+use super::overflow::any_of;
 use super::return_probe::{self, PROBE_MARK};
 use super::rules::{self, Desired, PUBLISHED_MARK};
 use super::ruleset::Ruleset;
@@ -131,7 +132,7 @@ impl ClientAddresses {
         // Machines that appear behind one MAC address cannot be told apart.
         let distinct = macs.into_iter().filter(|(_, subnets)| subnets.len() == 1);
         let macs: BTreeMap<Subnet, Mac> = distinct.map(|(mac, subnets)| (subnets[0], mac)).collect();
-        let range = network.range();
+        let range = network.ranges();
         let tables = self.routes.iter().map(|(other, route)| (FORWARDED_MARK | zone(range, *other), *route)).collect();
         netlink.set_return_paths(subnet, (FORWARDED_MARK, FORWARDED_MASK), &tables).await?;
         for link in netlink.links().await?.iter().filter(|link| links.contains(&link.index)) {
@@ -144,7 +145,8 @@ impl ClientAddresses {
     /// Adds the content of the chains and the map that [`table`] declares.
     pub fn add_rules(&self, desired: &Desired<'_>, machines: &Machines, rules: &mut Ruleset) {
         let (mut map, answering) = (BTreeMap::new(), self.answering.borrow());
-        let mut keep = vec![format!("ip saddr {} return", desired.range), "fib saddr type local return".into()];
+        let mut keep: Vec<String> = desired.range.blocks().map(|block| format!("ip saddr {block} return")).collect();
+        keep.push("fib saddr type local return".into());
         for machine in desired.machines {
             let advertised = machine.addresses.iter().filter_map(|address| rules::ip_of(address));
             let advertised = advertised.filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None });
@@ -196,9 +198,9 @@ impl ClientAddresses {
 ///   marks the replies for their routing table.
 /// - `probe_replies` does the same for the machine's own replies to probes.
 /// - `transit` keeps other hosts from using this machine as a router to the tasks of others.
-pub fn table(names: &Names, range: Range, subnet: Subnet) -> String {
+pub fn table(names: &Names, range: Ranges, subnet: Subnet) -> String {
     let Names { table, bridge, .. } = names;
-    let ((tasks, prefix), (probe, _)) = (range.tasks(), range.services());
+    let (tasks, (probe, _), range) = (any_of(range.tasks()), range.services(), any_of(range.blocks()));
     let (base, gateway) = (subnet.base(), subnet.gateway());
     let forwarded = format!("mark and {FORWARDED_MASK:#x} == {FORWARDED_MARK:#x}");
     let is_probe = format!("ip saddr {probe} ip daddr {gateway} icmp type echo-request");
@@ -209,7 +211,7 @@ pub fn table(names: &Names, range: Range, subnet: Subnet) -> String {
   chain ingress_zones {{
     type filter hook prerouting priority -300; policy accept;
     ip daddr {base} accept
-    ip daddr {subnet} ip saddr != {tasks}/{prefix} iifname != "{bridge}" ether saddr vmap @ingress_machines
+    ip daddr {subnet} ip saddr != {tasks} iifname != "{bridge}" ether saddr vmap @ingress_machines
   }}
   chain return_paths {{
     type filter hook prerouting priority -150; policy accept;
@@ -224,10 +226,10 @@ pub fn table(names: &Names, range: Range, subnet: Subnet) -> String {
   chain transit {{
     type filter hook postrouting priority 120; policy accept;
     ct mark and {PUBLISHED_MARK} == {PUBLISHED_MARK} accept
-    ct state new ip daddr {tasks}/{prefix} ip saddr != {range} ip saddr != @machines fib saddr type != local drop
+    ct state new ip daddr {tasks} ip saddr != {range} ip saddr != @machines fib saddr type != local drop
   }}
 }}
-insert rule ip {table} postrouting meta mark {PROBE_MARK:#x} ip daddr {tasks}/{prefix} snat to {probe}
+insert rule ip {table} postrouting meta mark {PROBE_MARK:#x} ip daddr {tasks} snat to {probe}
 insert rule ip {table} input {is_probe} ct {forwarded} accept
 insert rule ip {table} own ip daddr {probe} ct {forwarded} accept
 "#
@@ -250,10 +252,9 @@ fn forwarded_ports(desired: &Desired<'_>) -> Vec<String> {
     rules
 }
 
-/// The conntrack zone of an ingress machine: the position of its subnet in the range, from 1.
-fn zone(range: Range, subnet: Subnet) -> u32 {
-    let offset = subnet.base().to_bits().wrapping_sub(range.tasks().0.to_bits());
-    (offset >> (32 - rialto_protocol::model::network::SUBNET_BITS)) % range.subnets() + 1
+/// The conntrack zone of an ingress machine: the position of its subnet in the ranges, from 1.
+fn zone(range: Ranges, subnet: Subnet) -> u32 {
+    range.position(subnet) + 1
 }
 
 fn set_of(addresses: &BTreeSet<Ipv4Addr>) -> String {

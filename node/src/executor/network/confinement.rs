@@ -231,7 +231,7 @@ mod tests {
             Some(Separation { tenancy, host_ports: &host_ports, listeners: &Listeners::default(), etcd: None });
         let own = [IpAddr::from([192, 0, 2, 1])];
         rules::rules(&Desired {
-            range,
+            range: range.into(),
             subnet: range.subnet(1),
             machines: &[],
             apps,

@@ -11,7 +11,7 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use nix::libc::{self, NLM_F_ACK, NLM_F_DUMP};
-use rialto_protocol::model::Range;
+use rialto_protocol::model::Ranges;
 
 use super::access::{Access, Flow};
 use super::nfnetlink::{self, NESTED, attribute, find, kind, request};
@@ -53,7 +53,7 @@ const UDP: u8 = libc::IPPROTO_UDP as u8;
 
 /// Deletes the UDP flows and unanswered TCP flows that were translated to a task that `is_stale`. Returns their
 /// number.
-pub fn forget_stale(range: Range, is_stale: impl Fn(Ipv4Addr) -> bool) -> io::Result<usize> {
+pub fn forget_stale(range: Ranges, is_stale: impl Fn(Ipv4Addr) -> bool) -> io::Result<usize> {
     let socket = nfnetlink::open()?;
     let unanswered = [attribute(STATUS, &[0; 4]), attribute(STATUS_MASK, &ANSWERED.to_be_bytes())].concat();
     let dump = |protocol, status: &[u8]| -> io::Result<Vec<Vec<u8>>> {
@@ -82,7 +82,7 @@ pub fn forget_stale(range: Range, is_stale: impl Fn(Ipv4Addr) -> bool) -> io::Re
 /// Deletes the open TCP connections that were translated to a task that `is_gone`. Returns the client's address and the
 /// address that it connected to, for each connection that the task has not closed.
 pub fn forget_connections(
-    range: Range,
+    range: Ranges,
     is_gone: impl Fn(Ipv4Addr) -> bool,
 ) -> io::Result<Vec<(SocketAddrV4, SocketAddrV4)>> {
     let socket = nfnetlink::open()?;
@@ -157,7 +157,7 @@ fn forget(socket: &OwnedFd, flows: &[Vec<u8>]) -> io::Result<()> {
 }
 
 /// Returns a flow's original tuple if the flow was translated to a task that `is_stale`.
-fn flow_to_another(flow: &[u8], range: Range, is_stale: impl Fn(Ipv4Addr) -> bool) -> Option<&[u8]> {
+fn flow_to_another(flow: &[u8], range: Ranges, is_stale: impl Fn(Ipv4Addr) -> bool) -> Option<&[u8]> {
     let (original, reply) = (find(flow, ORIGINAL)?, find(flow, REPLY)?);
     // Filter here too: kernels before 5.8 ignore the filter, and those before 5.15 ignore the status mask.
     let may_move = match *find(find(reply, PROTOCOL)?, NUMBER)? {
@@ -172,6 +172,8 @@ fn flow_to_another(flow: &[u8], range: Range, is_stale: impl Fn(Ipv4Addr) -> boo
 
 #[cfg(test)]
 mod tests {
+    use rialto_protocol::model::Range;
+
     use super::*;
 
     fn direction(from: [u8; 4], to: [u8; 4], protocol: u8) -> Vec<u8> {
@@ -197,10 +199,10 @@ mod tests {
             let reply = direction(answers, client, protocol);
             let (began, answered) = (attribute(ORIGINAL | NESTED, &original), attribute(REPLY | NESTED, &reply));
             let flow = [began, answered, attribute(STATUS, &status.to_be_bytes())].concat();
-            let found = flow_to_another(&flow, Range::DEFAULT, is_stale);
+            let found = flow_to_another(&flow, Range::DEFAULT.into(), is_stale);
             assert_eq!(found, is_gone.then_some(&original[..]), "{asked:?} {answers:?} {protocol} {status}");
             for length in 0..flow.len() {
-                flow_to_another(&flow[..length], Range::DEFAULT, is_stale);
+                flow_to_another(&flow[..length], Range::DEFAULT.into(), is_stale);
             }
         }
     }

@@ -15,13 +15,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn, sendto, socket};
-use rialto_protocol::model::Range;
+use rialto_protocol::model::Ranges;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::{conntrack, packets};
+use super::{Network, conntrack, packets};
 
 /// The delay between a departure and the reset. It bounds the rate of conntrack dumps.
 const DELAY: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ impl Departures {
     }
 
     /// Resets connections as tasks go. It never returns.
-    pub async fn reset_connections(self, range: Range) {
+    pub async fn reset_connections(self, network: Network) {
         let first_check = Instant::now() + FIRST_CHECK_AFTER;
         let mut has_checked = false;
         loop {
@@ -83,6 +83,7 @@ impl Departures {
             let is_gone = move |address: Ipv4Addr| {
                 (checks_all || gone.contains(&address)) && !departures.state().live.contains(&address)
             };
+            let range = network.ranges();
             match spawn_blocking(move || reset(range, is_gone)).await.map_err(io::Error::other).flatten() {
                 Ok(0) => {}
                 Ok(count) => tracing::debug!(count, "reset connections to tasks that are gone"),
@@ -105,7 +106,7 @@ impl Departures {
 }
 
 /// Returns the number of clients that were waiting for a task that is gone.
-fn reset(range: Range, is_gone: impl Fn(Ipv4Addr) -> bool) -> io::Result<usize> {
+fn reset(range: Ranges, is_gone: impl Fn(Ipv4Addr) -> bool) -> io::Result<usize> {
     let waiting = conntrack::forget_connections(range, is_gone)?;
     if waiting.is_empty() {
         return Ok(0);

@@ -6,11 +6,12 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use rialto_protocol::model::{Range, Subnet};
+use rialto_protocol::model::{Ranges, Subnet};
 use rialto_protocol::view::network_members::INTERNAL;
 
 use super::namespace::Namespace;
 use super::netlink::{Netlink, Route, TASK_LINK};
+use super::overflow::any_of;
 use super::rules::Desired;
 use super::ruleset::Ruleset;
 
@@ -18,17 +19,20 @@ use super::ruleset::Ruleset;
 const SET: &str = "internal";
 
 /// Replaces a task's default route with routes to the task network.
-pub async fn restrict_routes(namespace: &Namespace, range: Range, address: Ipv4Addr) -> io::Result<()> {
+pub async fn restrict_routes(namespace: &Namespace, range: Ranges, address: Ipv4Addr) -> io::Result<()> {
     let inside = namespace.within(Netlink::open).await?;
     let (via, link) = (Some(Subnet::of(address).gateway()), Some(TASK_LINK));
     let route = |(to, prefix): (Ipv4Addr, u8)| Route { to, prefix, via, link, on_link: true, mtu: None };
-    inside.route(route(range.tasks())).await?;
+    for block in range.tasks() {
+        inside.route(route((block.base, block.prefix))).await?;
+    }
     inside.route(route(range.services())).await?;
     inside.no_route(route((Ipv4Addr::UNSPECIFIED, 0))).await
 }
 
 /// Returns the script that adds the fixed rules to the main table.
-pub fn table(name: &str, range: Range) -> String {
+pub fn table(name: &str, range: Ranges) -> String {
+    let range = any_of(range.blocks());
     let deny =
         format!("ip saddr @{SET} ip daddr != {range} ct direction original reject with icmp type net-unreachable");
     format!(

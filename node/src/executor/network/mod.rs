@@ -20,6 +20,7 @@
 //! | `rules`, `ruleset`, `nft` | Generates, diffs and loads nftables rules |
 //! | `confinement`, `ports` | Generates the rules that separate namespaces: routes to machines, and source addresses |
 //! | `internal` | Keeps tasks on internal networks from the outside |
+//! | `overflow` | Checks the overflow range against the machine's routes, and tracks its use |
 //! | `owners`, `sources` | Tracks the namespace of each address, and provides it to DNS and etcd |
 //! | `tables`, `monitor` | Keeps the rules loaded; reports changes by other programs |
 //! | `netlink` | Links, addresses and routes |
@@ -44,6 +45,7 @@ pub mod namespace;
 mod netlink;
 mod nfnetlink;
 mod nft;
+mod overflow;
 mod owners;
 mod packets;
 pub mod path;
@@ -113,6 +115,7 @@ struct Inner {
     netlink: Netlink,
     local_net: watch::Sender<Option<LocalNetwork>>,
     sources: Sources,
+    overflow: Mutex<overflow::Overflow>,
     /// The routes to other machines and the current warnings, for status output.
     seen: Mutex<Status>,
 }
@@ -200,6 +203,7 @@ impl Network {
             machine,
             netlink,
             local_net: watch::Sender::new(None),
+            overflow: Mutex::default(),
             seen: Mutex::default(),
         })))
     }
@@ -259,7 +263,7 @@ impl Network {
 
     /// Leaves a new task only the routes to other tasks and to services.
     pub(super) async fn make_internal(&self, namespace: &Namespace, address: Ipv4Addr) -> Result<(), String> {
-        let restricted = internal::restrict_routes(namespace, self.range(), address).await;
+        let restricted = internal::restrict_routes(namespace, self.future_ranges(), address).await;
         restricted.map_err(|error| format!("cannot restrict the task's routes: {error}"))
     }
 

@@ -1,5 +1,6 @@
 //! Manages links, addresses and routes through netlink. No other module uses `rtnetlink`.
 
+mod foreign;
 mod policy;
 
 use std::collections::BTreeSet;

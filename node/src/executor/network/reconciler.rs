@@ -9,7 +9,7 @@ use std::sync::PoisonError;
 use nix::sys::socket::{getsockopt, sockopt};
 use rialto_protocol::api::LinkRow;
 use rialto_protocol::model::ports::HostPorts;
-use rialto_protocol::model::{Range, Subnet};
+use rialto_protocol::model::{Ranges, Subnet};
 use rialto_protocol::view::network::{AppNet, MachineNet, Machines};
 use rialto_protocol::view::network_tenancy::Tenancy;
 use tokio::sync::watch;
@@ -64,10 +64,10 @@ pub struct Reconciler {
 impl Reconciler {
     /// Call it within a Tokio runtime.
     pub fn new(network: Network) -> Self {
-        let (departures, stale_flows, range) = (Departures::default(), StaleFlows::default(), network.range());
-        let sweeping = stale_flows.clone().run(move |is_stale| conntrack::forget_stale(range, is_stale));
+        let (departures, stale_flows, swept) = (Departures::default(), StaleFlows::default(), network.clone());
+        let sweeping = stale_flows.clone().run(move |is_stale| conntrack::forget_stale(swept.ranges(), is_stale));
         Self {
-            _resetting: AbortOnDropHandle::new(tokio::spawn(departures.clone().reset_connections(range))),
+            _resetting: AbortOnDropHandle::new(tokio::spawn(departures.clone().reset_connections(network.clone()))),
             _sweeping: AbortOnDropHandle::new(tokio::spawn(sweeping)),
             tables: Tables::new(network.0.names.clone()),
             network,
@@ -99,7 +99,8 @@ impl Reconciler {
         apps: &BTreeMap<String, AppNet>,
         separation: Option<Separation<'_>>,
     ) -> io::Result<()> {
-        let Some((range, subnet)) = machines.own else { return Ok(()) };
+        let Some((range, (_, subnet))) = machines.ranges().zip(machines.own) else { return Ok(()) };
+        self.network.set_ranges(range);
         if self.local_net.is_none_or(|local_net| local_net.subnet != subnet) {
             self.set_up_bridge(range, subnet).await?;
         }
@@ -175,7 +176,7 @@ impl Reconciler {
     }
 
     /// Creates the bridge and gives it the gateway address.
-    async fn set_up_bridge(&mut self, range: Range, subnet: Subnet) -> io::Result<()> {
+    async fn set_up_bridge(&mut self, range: Ranges, subnet: Subnet) -> io::Result<()> {
         let inner = &self.network.0;
         let names = &inner.names;
         (self.local_net, self.tunnel, self.routes, self.machines) = (None, None, None, None);
@@ -204,7 +205,7 @@ impl Reconciler {
     }
 
     /// Installs the routes to the tasks of other machines.
-    async fn reach(&mut self, range: Range, subnet: Subnet, others: &[MachineNet]) -> io::Result<()> {
+    async fn reach(&mut self, range: Ranges, subnet: Subnet, others: &[MachineNet]) -> io::Result<()> {
         let inner = self.network.0.clone();
         let mut addresses = inner.netlink.addresses().await?;
         addresses.retain(|own| !matches!(own.ip, IpAddr::V4(ip) if range.contains(ip)));

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use rialto_protocol::model::ports::HostPorts;
-use rialto_protocol::model::{Range, Subnet};
+use rialto_protocol::model::{Ranges, Subnet};
 use rialto_protocol::view::network::{AppNet, MachineNet};
 
 use super::client_address::{FORWARDED_PORTS, KEEP_CLIENT};
 use super::confinement::{self, Separation};
 use super::ingress::{self, IDLE_PORTS, OTHER_PORTS};
+use super::overflow::any_of;
 use super::path::{VXLAN_NUMBER, VXLAN_PORT};
 use super::ruleset::Ruleset;
 
@@ -23,7 +24,7 @@ pub const PUBLISHED_BITS: u32 = 0x5200_0000;
 
 /// The desired state from which the rules are generated.
 pub struct Desired<'a> {
-    pub range: Range,
+    pub range: Ranges,
     pub subnet: Subnet,
     pub machines: &'a [MachineNet],
     pub apps: &'a BTreeMap<String, AppNet>,
@@ -43,9 +44,9 @@ pub struct Desired<'a> {
 ///
 /// The chain `outward` repeats the destination's check at the source. Tasks on different machines thus stay isolated
 /// while the rules of one machine are missing.
-pub fn table(name: &str, bridge: &str, range: Range, subnet: Subnet) -> String {
+pub fn table(name: &str, bridge: &str, range: Ranges, subnet: Subnet) -> String {
     let slash = |(base, prefix): (Ipv4Addr, u8)| format!("{base}/{prefix}");
-    let (tasks, services) = (slash(range.tasks()), slash(range.services()));
+    let (tasks, services, range) = (any_of(range.tasks()), slash(range.services()), any_of(range.blocks()));
     let names = format!("ip daddr {} meta l4proto {{ tcp, udp }} th dport 53 accept", subnet.gateway());
     format!(
         r#"table ip {name}
@@ -268,7 +269,7 @@ pub fn digest(text: &str) -> String {
 mod tests {
     use super::*;
     use rialto_protocol::base::ids::{ClaimId, PeerId};
-    use rialto_protocol::model::PortBinding;
+    use rialto_protocol::model::{PortBinding, Range};
     use rialto_protocol::view::network::{ServiceNet, TaskNet};
 
     fn ip(text: &str) -> Ipv4Addr {
@@ -314,7 +315,7 @@ mod tests {
         let held = held.iter().map(|port| HostPorts::one(*port, "tcp")).collect();
         let machines = [other(&["192.0.2.2:7400"])];
         rules(&Desired {
-            range,
+            range: range.into(),
             subnet: range.subnet(1),
             machines: &machines,
             apps,
@@ -348,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_published_port_does_not_capture_dns_queries_of_tasks() {
-        let table = table("t", "b", Range::DEFAULT, Range::DEFAULT.subnet(1));
+        let table = table("t", "b", Range::DEFAULT.into(), Range::DEFAULT.subnet(1));
         for published_ports in ["fib daddr type local", "ip daddr != 127.0.0.0/8 fib daddr type local"] {
             let names = "ip daddr 10.208.4.1 meta l4proto { tcp, udp } th dport 53 accept";
             assert!(table.contains(&format!("    {names}\n    {published_ports} ")), "{table}");
@@ -357,7 +358,7 @@ mod tests {
 
     #[test]
     fn the_gateway_address_is_reachable_only_from_tasks() {
-        let table = table("t", "b", Range::DEFAULT, Range::DEFAULT.subnet(1));
+        let table = table("t", "b", Range::DEFAULT.into(), Range::DEFAULT.subnet(1));
         let rule = r#"ip daddr 10.208.4.0/22 iifname != { "lo", "b" } ct state new drop"#;
         assert!(table.contains(rule), "{table}");
     }

@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::{Range, Subnet};
+use rialto_protocol::model::{Range, Ranges, Subnet};
 use tokio::sync::watch;
 
 static DEFAULT: LazyLock<Arc<TaskIdentity>> =
@@ -44,7 +44,7 @@ pub(crate) struct Sources(watch::Sender<Table>);
 #[derive(Default)]
 struct Table {
     own: BTreeSet<IpAddr>,
-    range: Option<Range>,
+    range: Option<Ranges>,
     /// The machine's subnet, once the rules are loaded.
     subnet: Option<Subnet>,
     /// `None` while the cluster does not separate namespaces.
@@ -72,7 +72,7 @@ impl Table {
 
 impl Sources {
     pub(super) fn new(range: Range) -> Self {
-        Self(watch::Sender::new(Table { range: Some(range), ..Table::default() }))
+        Self(watch::Sender::new(Table { range: Some(range.into()), ..Table::default() }))
     }
 
     /// Identifies the sender with this address.
@@ -89,13 +89,18 @@ impl Sources {
     /// Whether the address is in the task network of a cluster that separates namespaces.
     pub fn is_private(&self, address: IpAddr) -> bool {
         let table = self.0.borrow();
-        let is_in = |range: Range| matches!(address, IpAddr::V4(address) if range.contains(address));
+        let is_in = |range: Ranges| matches!(address, IpAddr::V4(address) if range.contains(address));
         table.tasks.is_some() && table.range.is_some_and(is_in)
     }
 
     /// Sets the addresses of the machine's interfaces.
     pub fn set_own(&self, own: BTreeSet<IpAddr>) {
         self.0.send_if_modified(|table| std::mem::replace(&mut table.own, own) != table.own);
+    }
+
+    /// Sets the addresses of the task network.
+    pub(super) fn set_ranges(&self, ranges: Ranges) {
+        self.0.send_if_modified(|table| table.range.replace(ranges) != Some(ranges));
     }
 
     /// Lists the tasks whose rules are loaded.

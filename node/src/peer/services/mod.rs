@@ -6,6 +6,7 @@
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
+//! - `overflow` reports the overflow range, and any network of the machine that overlaps it.
 //! - `sibling_hosts` keeps `/etc/hosts` of the tasks on the host network up to date.
 //! - `volume_moves` copies and deletes the data of volumes that move.
 //! - `secrets` encrypts secrets and distributes their keys.
@@ -28,6 +29,7 @@ mod lease_rpc;
 pub mod leases;
 mod lock_monitor;
 pub mod locks;
+pub mod overflow;
 mod permits;
 mod rights;
 pub mod secrets;

@@ -14,19 +14,19 @@ impl Brain {
     /// Allows a feature that needs `protocol` if every member supports that version, and keeps older peers from joining
     /// afterwards. Call it after all other checks of a request. `feature` is the subject of the error message.
     pub(in crate::brain) fn require_protocol(&mut self, protocol: u32, feature: &str) -> Result<(), RequestError> {
-        let older = self.state.older_than(protocol);
-        if !older.is_empty() {
-            return Err(RequestError::Denied(format!(
-                "{feature} needs protocol {protocol} on every machine; upgrade rialtod on {}, or remove the machine \
-                 with `rialto machine rm`",
-                self.state.machine_names(&older)
-            )));
+        if let Some(refusal) = self.state.older_members_refusal(protocol, feature) {
+            return Err(RequestError::Denied(refusal));
         }
+        self.raise_floor(protocol, feature);
+        Ok(())
+    }
+
+    /// Keeps peers below `protocol` from joining. The caller has checked that every member supports it.
+    pub(in crate::brain) fn raise_floor(&mut self, protocol: u32, feature: &str) {
         if self.state.floor().is_none_or(|floor| floor.protocol < protocol) {
             let floor = ProtocolFloor { protocol, feature: feature.into() };
             self.write_and_read(Kind::FLOOR, "", Some(encode(&floor)), Urgency::Now);
         }
-        Ok(())
     }
 }
 

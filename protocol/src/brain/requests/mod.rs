@@ -193,6 +193,7 @@ impl Brain {
             Request::Identify(host) => self.identify(id, host),
             Request::ConfirmHardware => self.confirm_hardware(id),
             Request::Describe(description) => self.describe(id, description),
+            Request::SetOverflow(setting) => self.set_overflow(id, setting),
             Request::SetListeners(listeners) => self.set_listeners(id, listeners),
             Request::AdvertiseTls(listener) => self.advertise_tls(id, listener),
             Request::RequireProtocol { protocol, feature } => {

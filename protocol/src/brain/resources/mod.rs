@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 
 use crate::base::ids::AppId;
 use crate::model::Range;
+use crate::model::network::OverflowSetting;
 #[cfg(test)]
 pub(super) use volumes::VOLUMES_MAX;
 pub(super) use volumes::volume_limit;
@@ -29,6 +30,8 @@ pub(super) use volumes::volume_limit;
 pub(super) struct ResourceState {
     /// The address range of the task network, from this machine's description.
     range: Option<Range>,
+    /// This machine's overflow range, from the driver.
+    overflow: OverflowSetting,
     /// Apps that wait for another app to create a shared volume, with the monotonic start of the wait in ms.
     awaiting_volume: BTreeMap<AppId, u64>,
 }

@@ -5,47 +5,74 @@
 //! If two machines take the same subnet, the one admitted first keeps it; the lower identity breaks a tie. Every peer
 //! reaches the same result, and a joining machine never displaces one that runs tasks. The loser picks another subnet
 //! and restarts any tasks that it has started.
+//!
+//! A machine that finds the range full takes a subnet of the overflow range in the same way. It keeps that subnet even
+//! if one of the task range becomes free.
 
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
 use super::ResourceState;
+use crate::base::codec::encode;
 use crate::base::ids::{AppId, ClaimId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
-use crate::brain::context::Context;
-use crate::brain::state::State;
+use crate::brain::context::{Context, Urgency};
+use crate::brain::state::{OVERFLOW_FEATURE, State};
+use crate::effect::{Effect, Reply, RequestError};
+use crate::ledger::record::Kind;
 use crate::market::bidder::PORTS;
 use crate::model::app::NAMESPACE;
+use crate::model::network::{OverflowSetting, stable_number};
 use crate::model::ports::{Holders, HostPorts};
-use crate::model::{AppSpec, Executor, NetworkMode, Range, Subnet, TaskNetwork};
-use crate::wire::StopReason;
+use crate::model::{AppSpec, Executor, NetworkMode, Range, Ranges, Subnet, TaskNetwork};
+use crate::wire::{PROTOCOL_SAFETY, StopReason};
 
 impl ResourceState {
-    /// Restores the address range from the machine record until a new description arrives. Otherwise the machine would
+    /// Restores the address ranges from this machine's records until a new description arrives. Otherwise the machine would
     /// release its subnet, might then choose a different one, and would have to restart its tasks.
     pub(in crate::brain) fn restore_range(&mut self, cx: &Context, state: &State) {
         let own = state.index().machines.get(&cx.me());
         self.range = own.and_then(|own| own.network).map(|network| network.range);
+        self.overflow = state.index().overflow_setting(&cx.me());
     }
 }
 
 impl Brain {
+    /// Adopts this machine's overflow range. The subnet step of the same tick publishes it.
+    pub(in crate::brain) fn set_overflow(
+        &mut self,
+        request: u64,
+        setting: OverflowSetting,
+    ) -> Result<(), RequestError> {
+        self.resources.overflow = setting;
+        self.dirty.mark_subnets();
+        self.cx.emit(Effect::Reply { request, reply: Ok(Reply::Done) });
+        Ok(())
+    }
+
     /// Makes sure that this machine owns its subnet, whenever subnet ownership may have changed.
     pub(in crate::brain) fn subnets_tick(&mut self) {
         if !self.dirty.take_subnets() {
             return;
         }
         let Some(mut machine) = self.own_machine() else { return };
-        let network = self.resources.range.map(|range| TaskNetwork { range, subnet: self.subnet_in(range) });
+        if self.state.index().overflow_setting(&self.cx.me()) != self.resources.overflow {
+            self.write_and_read(Kind::OVERFLOW, "", Some(encode(&self.resources.overflow)), Urgency::Now);
+        }
+        let found = self.resources.range.map(|range| (range, self.subnet_in(range)));
+        let network = found.as_ref().map(|(range, found)| TaskNetwork { range: *range, subnet: found.clone().ok() });
         if machine.network != network {
             let name = machine.name.clone();
-            match network {
-                Some(TaskNetwork { subnet: Some(subnet), .. }) => {
+            match found {
+                Some((range, Ok(subnet))) => {
+                    if !range.has(subnet) {
+                        self.raise_floor(PROTOCOL_SAFETY, OVERFLOW_FEATURE);
+                    }
                     self.note("subnet", name.clone(), format!("tasks on {name} use subnet {subnet}"));
                 }
-                Some(TaskNetwork { range, .. }) => {
-                    self.note("subnet", name.clone(), format!("no subnet of {range} is free for {name}"));
+                Some((_, Err(reason))) => {
+                    self.note("subnet", name.clone(), format!("no subnet is free for {name}: {reason}"));
                 }
                 None => {}
             }
@@ -55,18 +82,15 @@ impl Brain {
         self.leave_lost_addresses(network.and_then(|network| network.subnet));
     }
 
-    /// The subnet that this machine has or should take. `None` if all are taken.
-    fn subnet_in(&self, range: Range) -> Option<Subnet> {
+    /// The subnet that this machine has or should take, or the reason why there is none.
+    fn subnet_in(&self, range: Range) -> Result<Subnet, String> {
         let held = self.state.index().machines.get(&self.cx.me()).and_then(|machine| machine.network?.subnet);
         let is_own = |held: &Subnet| {
             self.cx.has(InjectedBug::KeepSubnet) || self.state.index().owner_of(*held) == Some(self.cx.me())
         };
-        if let Some(held) = held.filter(|held| range.has(*held) && is_own(held)) {
-            return Some(held);
-        }
-        let begin = number("rialto subnet 1", &self.cx.me().0);
-        let mut all = (0..u64::from(range.subnets())).map(|n| range.subnet(begin.wrapping_add(n)));
-        all.find(|subnet| self.state.index().owner_of(*subnet).is_none_or(|owner| owner == self.cx.me()))
+        let ranges = Ranges::new(range, self.resources.overflow.range);
+        held.filter(|held| ranges.has(*held) && is_own(held))
+            .map_or_else(|| self.state.subnet_for(&self.cx.me(), range), Ok)
     }
 
     /// Restarts the tasks whose address is outside this machine's subnet, or that have an address while the machine has
@@ -95,7 +119,7 @@ impl Brain {
             }
             let held = before.as_ref().and_then(|before| before.services.get(name)?.address);
             let key = format!("{}/{}/{name}", app.namespace, app.name);
-            let begin = number("rialto service 1", key.as_bytes());
+            let begin = stable_number("rialto service 1", key.as_bytes());
             let step = service.addresses_from(Ipv4Addr::UNSPECIFIED).count() as u64;
             let probes = (0..PROBES_MAX).map(|n| range.service(begin.wrapping_add(n * step)));
             let mut wanted = held.filter(|held| range.is_service(*held)).into_iter().chain(probes);
@@ -241,15 +265,6 @@ fn overlap(one: &RangeInclusive<u32>, other: &RangeInclusive<u32>) -> bool {
     one.start() <= other.end() && other.start() <= one.end()
 }
 
-/// A stable hash of `bytes` under a context string.
-fn number(context: &str, bytes: &[u8]) -> u64 {
-    let mut hash = blake3::Hasher::new_derive_key(context);
-    hash.update(bytes);
-    let mut first = [0; 8];
-    first.copy_from_slice(&hash.finalize().as_bytes()[..8]);
-    u64::from_le_bytes(first)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -257,12 +272,11 @@ mod tests {
 
     use super::*;
     use crate::Restored;
-    use crate::base::codec::encode;
     use crate::base::ids::TaskId;
     use crate::brain::test_support::{app, founder};
     use crate::event::{Description, Event, Request};
     use crate::ledger::document::EditorId;
-    use crate::ledger::record::{Kind, Proof, Record, RecordKey, SCHEMA, Signature, Stored};
+    use crate::ledger::record::{Proof, Record, RecordKey, SCHEMA, Signature, Stored};
     use crate::ledger::{Document, Edit};
     use crate::model::{Claim, ClaimState, PortMode, PortSpec, Resources, ServiceSpec};
 

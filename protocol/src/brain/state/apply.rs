@@ -206,6 +206,7 @@ impl Brain {
             },
             Kind::HARDWARE => self.read_hardware(owner),
             Kind::LISTENERS => self.read_listeners(owner, value.bytes()),
+            Kind::OVERFLOW => self.read_overflow(owner, value.bytes()),
             Kind::CLAIM => self.read_claim(owner, &key.id, value),
             Kind::BUNDLE => self.read_bundle(owner, &key.id, value.bytes()),
             Kind::JOURNAL => self.read_segment(owner, &key.id, value.bytes()),
@@ -321,6 +322,16 @@ impl Brain {
             Some(listeners) => all.insert(owner, listeners.bounded()),
             None => all.remove(&owner),
         };
+        self.dirty.notify_machines();
+    }
+
+    fn read_overflow(&mut self, owner: PeerId, value: Option<&[u8]>) {
+        match self.typed(owner, value) {
+            Some(setting) => Arc::make_mut(&mut self.state.index.overflows).insert(owner, setting),
+            None if value.is_none() => Arc::make_mut(&mut self.state.index.overflows).remove(&owner),
+            None => return,
+        };
+        self.dirty.mark_subnets();
         self.dirty.notify_machines();
     }
 

@@ -7,6 +7,7 @@
 //! - `claims`: applies claims.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
+//! - `subnets`: finds a subnet for a machine, or explains why there is none.
 //! - `volumes`: updates the index of the sizes and the moves of volumes.
 //! - `queries`: lookups that several components and the views share.
 
@@ -15,6 +16,7 @@ mod claims;
 mod frameworks;
 mod invitations;
 mod queries;
+mod subnets;
 mod tokens;
 mod volumes;
 
@@ -36,6 +38,7 @@ use crate::model::{AppSpec, ServiceSpec};
 use crate::placement::mix::Mix;
 use crate::placement::scarcity::Scarcity;
 pub(super) use apply::{Value, app_of_change};
+pub(super) use subnets::OVERFLOW_FEATURE;
 
 /// How many documents stay open in memory.
 const OPEN_DOCUMENTS_MAX: usize = 64;

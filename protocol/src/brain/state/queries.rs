@@ -42,6 +42,18 @@ impl State {
         members.filter(|peer| !self.supports(peer, protocol)).copied().collect()
     }
 
+    /// The error for a feature that needs `protocol`, if any member does not support that version.
+    pub(in crate::brain) fn older_members_refusal(&self, protocol: u32, feature: &str) -> Option<String> {
+        let older = self.older_than(protocol);
+        (!older.is_empty()).then(|| {
+            format!(
+                "{feature} needs protocol {protocol} on every machine; upgrade rialtod on {}, or remove the machine \
+                 with `rialto machine rm`",
+                self.machine_names(&older)
+            )
+        })
+    }
+
     /// The lowest protocol version that a joining peer must support, if a feature has set one.
     pub(crate) fn floor(&self) -> Option<&ProtocolFloor> {
         self.floor.as_ref()

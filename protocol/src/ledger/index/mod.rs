@@ -8,6 +8,7 @@ pub(crate) mod invitations;
 pub(crate) mod namespaces;
 mod queues;
 pub mod secrets;
+pub mod subnets;
 pub(crate) mod token_checker;
 pub(crate) mod tokens;
 pub(crate) mod volume_moves;
@@ -33,6 +34,7 @@ use crate::ledger::purge::PurgeMarker;
 use crate::ledger::record::{Kind, Record, RecordKey};
 use crate::model::event_log::{EventLogs, EventRecord};
 use crate::model::namespace::{qualify, unqualify};
+use crate::model::network::OverflowSetting;
 use crate::model::rank::Rank;
 use crate::model::rollout::Progress;
 use crate::model::{Claim, Machine, Resources, Subnet};
@@ -216,6 +218,8 @@ pub struct LedgerIndex {
     pub machines: Table<PeerId, Arc<Machine>>,
     /// The peers that claim each subnet, excluding departed ones.
     pub(crate) subnets: BTreeMap<Subnet, BTreeSet<PeerId>>,
+    /// The overflow settings that differ from the default.
+    pub(crate) overflows: Arc<BTreeMap<PeerId, OverflowSetting>>,
     /// Members that have an admission but no `machine` record yet.
     pub strangers: BTreeSet<PeerId>,
     pub vitals: Table<PeerId, ReceivedClockReport>,
