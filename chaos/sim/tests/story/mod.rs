@@ -38,6 +38,7 @@ mod sidecars;
 mod sim;
 mod size;
 mod strict;
+mod subnets;
 mod tokens;
 mod volume_moves;
 mod volumes;

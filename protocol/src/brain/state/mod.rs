@@ -9,6 +9,7 @@
 //! - `evictions`: applies the records that remove finished single runs.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
+//! - `subnets`: finds a subnet for a machine, or explains why there is none.
 //! - `volumes`: updates the index of the sizes and the moves of volumes.
 //! - `queries`: lookups that several components and the views share.
 
@@ -19,6 +20,7 @@ mod evictions;
 mod frameworks;
 mod invitations;
 mod queries;
+mod subnets;
 mod tokens;
 mod volumes;
 
@@ -39,6 +41,7 @@ use crate::model::{AppSpec, ServiceSpec};
 use crate::placement::mix::Mix;
 use crate::placement::scarcity::Scarcity;
 pub(super) use apply::{Value, app_of_change};
+pub(super) use subnets::OVERFLOW_FEATURE;
 
 /// This peer's copy of the replicated state.
 #[derive(Debug, Default)]
