@@ -48,7 +48,7 @@ pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
     results.add("machine failure → removed from DNS", "s", gone, Target::AtMost(5.0));
     for (samples, what, limit) in [
         (replaced, "machine failure → replacement responds", 10.0),
-        (stewards, "failure of the steward's machine → replacement responds", 14.0),
+        (stewards, "failure of the steward's machine → replacement responds", 7.5),
     ] {
         if !samples.is_empty() {
             results.add(what, "s", samples, Target::AtMost(limit));

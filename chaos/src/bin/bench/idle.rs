@@ -31,9 +31,9 @@ pub fn measure(results: &mut Results, rest: Duration) -> Result<()> {
         }
         before = now;
     }
-    results.add("idle peer of three: memory (RSS)", "MB", resident, Target::AtMost(40.0));
+    results.add("idle peer of three: memory (RSS)", "MB", resident, Target::AtMost(25.0));
     results.add("idle peer of three: memory (PSS)", "MB", proportional, Target::None);
-    results.add("idle peer of three: CPU", "% of a core", busy, Target::AtMost(1.0));
+    results.add("idle peer of three: CPU", "% of a core", busy, Target::AtMost(0.3));
     Ok(())
 }
 
