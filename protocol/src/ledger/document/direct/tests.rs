@@ -74,6 +74,10 @@ proptest! {
             closed.close();
             prop_assert!(loaded.is_open() && !loaded.has_waiting());
             prop_assert_eq!(contents(&closed), contents(&loaded));
+            // No peer edits an app that it knows to be removed.
+            if loaded.deleted {
+                break;
+            }
         }
     }
 }
