@@ -27,7 +27,7 @@ const RARE_BUG_SEED_FIRST: &[(&str, u64)] = &[
     ("hold-changes", 130),
     ("ignore-failures", 128),
     ("ignore-lost-keys", 131),
-    ("ignore-overflow", 134),
+    ("ignore-overflow", 144),
     ("ignore-permits", 131),
     ("jump-gaps", 129),
     ("jump-the-queue", 128),
