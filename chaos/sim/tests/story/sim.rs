@@ -16,9 +16,9 @@ use rialto_sim::{Outcome, Scenario, Settings, World, run};
 /// Each injected bug must be detected within this many seeds, starting at the next constant.
 const BUG_SEEDS_MAX: u64 = 40;
 const BUG_SEED_FIRST: u64 = 127;
-/// Later first seeds, for the bugs that need a fault which few seeds draw. They shorten the search.
+/// Other first seeds, for the bugs that need a fault which few seeds draw. They shorten the search.
 const RARE_BUG_SEED_FIRST: &[(&str, u64)] = &[
-    ("anyone-stops", 135),
+    ("anyone-stops", 140),
     ("blind-executors", 128),
     ("copy-before-exit", 149),
     ("drop-unknown", 128),
@@ -38,11 +38,11 @@ const RARE_BUG_SEED_FIRST: &[(&str, u64)] = &[
     ("need-a-majority", 129),
     ("never-fall-back", 137),
     ("numbers-alone", 153),
-    ("overlap-writers", 135),
+    ("overlap-writers", 17),
     ("revive-ended", 128),
     ("roll-all-at-once", 130),
     ("shrink-at-once", 132),
-    ("spend-undrawn", 129),
+    ("spend-undrawn", 136),
     ("start-half-gangs", 130),
     ("stop-unprepared", 130),
     ("trust-through", 135),
