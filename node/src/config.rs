@@ -113,6 +113,8 @@ pub struct Config {
     pub userns_remap: Option<Remap>,
     /// How long to keep unused images that can be pulled again. `None` keeps them forever.
     pub keep_images_ms: Option<u64>,
+    /// Images are evicted while fewer bytes than this are free. `None` selects the image store's default.
+    pub evict_images_below_bytes: Option<u64>,
     /// The size limit of one image. `None` selects the image store's default.
     pub image_bytes_max: Option<u64>,
     /// How long a minority partition delays replacing tasks. `None` delays forever.
@@ -287,6 +289,7 @@ impl Layer {
             registries: registries(self.registries.unwrap_or_default(), environment),
             userns_remap,
             keep_images_ms: self.keep_images.map_or(Some(KEEP_IMAGES_MS), |keep| keep.0),
+            evict_images_below_bytes: self.evict_images_below.map(|size| size.0),
             image_bytes_max: self.max_image_size.map(|size| size.0),
             minority_hold_ms: self.minority_hold.map_or(Some(60_000), |hold| hold.0),
             log_format: self.log_format.unwrap_or_default(),

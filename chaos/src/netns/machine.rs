@@ -179,6 +179,9 @@ impl Machine {
         for (name, _) in std::env::vars_os().filter(|(name, _)| ours(&name.to_string_lossy())) {
             command.env_remove(name);
         }
+        // With the default, tests would lose their images on a host whose disk is nearly full. Release 0.1.0 ignores
+        // the variable.
+        command.env("RIALTO_EVICT_IMAGES_BELOW", "1m");
         let (dns, dns_port) = self.dns();
         let dns =
             (!self.flags.iter().any(|flag| flag == "--dns")).then(|| ["--dns".into(), format!("{dns}:{dns_port}")]);

@@ -119,6 +119,10 @@ pub struct Layer {
     /// How long to keep unused images that a registry can supply again: 7d, 12h or `forever` [default: 32d]
     #[arg(long, value_name = "TIME")]
     pub keep_images: Option<TimeLimit>,
+    /// Evict unused registry images early while less disk space than this is free [default: a tenth of the disk, at
+    /// most 10GiB]
+    #[arg(long, value_name = "SIZE")]
+    pub evict_images_below: Option<Size>,
     /// Size limit of one image, compressed or unpacked [default: 32GiB]
     #[arg(long, value_name = "SIZE")]
     pub max_image_size: Option<Size>,
@@ -168,6 +172,7 @@ const VARIABLES: &[(&str, &str, bool)] = &[
     ("ALLOW", "allow", true),
     ("USERNS_REMAP", "userns-remap", false),
     ("KEEP_IMAGES", "keep-images", false),
+    ("EVICT_IMAGES_BELOW", "evict-images-below", false),
     ("MAX_IMAGE_SIZE", "max-image-size", false),
     ("MINORITY_HOLD", "minority-hold", false),
     ("LOG_FORMAT", "log-format", false),
@@ -236,6 +241,7 @@ impl Layer {
             registries: self.registries.or(lower.registries),
             userns_remap: self.userns_remap.or(lower.userns_remap),
             keep_images: self.keep_images.or(lower.keep_images),
+            evict_images_below: self.evict_images_below.or(lower.evict_images_below),
             max_image_size: self.max_image_size.or(lower.max_image_size),
             minority_hold: self.minority_hold.or(lower.minority_hold),
             log_format: self.log_format.or(lower.log_format),

@@ -62,13 +62,14 @@ fn lists_and_addresses() {
     let config = read(
         "--config {file} --minority-hold forever",
         &[],
-        "stop-tasks = true\nkeep-images = \"7d\"\nmax-image-size = \"64g\"",
+        "stop-tasks = true\nkeep-images = \"7d\"\nmax-image-size = \"64g\"\nevict-images-below = \"2g\"",
         true,
     )
     .unwrap();
     assert_eq!((config.minority_hold_ms, config.stop_tasks), (None, true));
     assert_eq!(config.keep_images_ms, Some(7 * 86_400_000));
     assert_eq!(config.image_bytes_max, Some(64 << 30));
+    assert_eq!(config.evict_images_below_bytes, Some(2 << 30));
 }
 
 #[test]

@@ -110,6 +110,7 @@ fn containers(
         registries: config.registries.clone(),
         logins: Some(logins),
         bytes_max: config.image_bytes_max,
+        free_bytes_min: config.evict_images_below_bytes,
         ..Default::default()
     };
     let images =
