@@ -7,24 +7,19 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 
 use super::State;
-use crate::api::plan;
 use crate::base::codec::{decode, encode};
-use crate::base::ids::{AppId, ChangeId, ClusterId, KeyId, PeerId, VolumeId};
+use crate::base::ids::{AppId, ClusterId, KeyId, PeerId, VolumeId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::steward::SETTLE_MS;
-use crate::brain::{Brain, Restored};
+use crate::brain::Brain;
 use crate::effect::BadInput;
-use crate::ledger::change::ClassifiedChange;
-use crate::ledger::document::{DocumentError, EditorId};
+use crate::ledger::document::DocumentError;
 use crate::ledger::index::awaited::AwaitedVolume;
 use crate::ledger::index::namespaces::NamespaceRecord;
 use crate::ledger::index::{Admission, DecodedValue, Departure, Image, Stewardship, SuspicionRecord};
 use crate::ledger::record::{Kind, Record, RecordKey, Stored};
-use crate::ledger::store_op::StoreOp;
-use crate::ledger::{ChangeValue, Document, Edit};
-use crate::model::app::STEWARD;
-use crate::model::change::ChangeClass;
+use crate::ledger::{ChangeValue, Document};
 use crate::model::event_log::{EVENTS_MAX, EventRecord, LogName};
 use crate::model::listeners::Listeners;
 use crate::model::namespace::stored_fault;
@@ -93,75 +88,9 @@ impl State {
 }
 
 impl Brain {
-    /// Restores the stored state: loads all records, applies the admissions, and then applies the rest.
-    pub(in crate::brain) fn restore(&mut self, mut restored: Restored) {
-        // An earlier version may have stored records that are no longer accepted.
-        restored.records.retain(|one| self.preserves_admissions(&one.record));
-        for (owner, complete, floor) in restored.owners {
-            self.state.ledger.restore_owner(owner, complete, floor);
-        }
-        for stored in restored.records {
-            let forgotten = self.state.ledger.restore(stored);
-            self.cx.store_all(forgotten.iter().map(|one| one.deletion()));
-        }
-        let admissions: Vec<Arc<Stored>> = self
-            .state
-            .ledger
-            .owners()
-            .flat_map(|owner| owner.records())
-            .filter(|one| one.record.key.kind == Kind::ADMISSION)
-            .cloned()
-            .collect();
-        let chain = self.cx.take_chain();
-        let mut waiting: Vec<Arc<Stored>> = admissions.into_iter().chain(chain).collect();
-        loop {
-            let before = waiting.len();
-            waiting.retain(|one| !self.admit_restored(one));
-            if waiting.len() == before || waiting.is_empty() {
-                break;
-            }
-        }
-        let admitted = self.state.ledger.owners().filter(|owner| owner.admitted);
-        let records = admitted.flat_map(|owner| owner.records()).cloned().collect();
-        self.read_held(records);
-        self.state.close_documents();
-    }
-
-    /// Applies records that the ledger already holds, except admissions.
-    fn read_held(&mut self, mut records: Vec<Arc<Stored>>) {
-        records.retain(|one| one.record.key.kind != Kind::ADMISSION);
-        // Apply machines before suspicions about them, and changes before claims. Group changes by app, oldest first,
-        // because a change waits for the changes that it depends on.
-        records.sort_by_cached_key(|one| {
-            let (kind, value) = (one.record.key.kind, one.record.value.as_deref());
-            let change = value.filter(|_| kind == Kind::CHANGE).map(|value| (app_of_change(value), one.record.stamp));
-            (kind != Kind::MACHINE, kind != Kind::CHANGE, change)
-        });
-        self.gossip.track_tombstones(&self.cx, &records);
-        for one in records {
-            self.read(one.record.owner, &one.record.key, Value::Stored(&one), None);
-        }
-    }
-
-    /// Applies an admission from the store or from the `hello` handshake. Returns `true` if it is valid now.
-    fn admit_restored(&mut self, one: &Arc<Stored>) -> bool {
-        let Some(value) = one.record.value.as_deref() else { return false };
-        let Ok(admission) = decode::<Admission>(value) else { return false };
-        if !self.counts(one.record.owner, &admission) {
-            return false;
-        }
-        if self.state.ledger.get(&one.record.owner, &one.record.key).is_none() {
-            self.state.ledger.take_alone(one);
-            self.cx.store(StoreOp::Put(one.clone()));
-        }
-        self.state.ledger.admit(admission.peer);
-        self.state.index.admission(one.record.owner, admission);
-        true
-    }
-
     /// Whether an admission makes its peer a member. Either an admitted peer wrote it, or it is the founder's own and
     /// the cluster id proves that.
-    fn counts(&self, owner: PeerId, admission: &Admission) -> bool {
+    pub(super) fn counts(&self, owner: PeerId, admission: &Admission) -> bool {
         self.is_valid_admission(&owner, admission) && (admission.peer == owner || self.state.ledger.is_admitted(&owner))
     }
 
@@ -419,72 +348,6 @@ impl Brain {
             }
         }
         self.dirty.notify_machines();
-    }
-
-    /// Edits a document and writes the change as a record. Returns `false` if the edit changes nothing.
-    pub(in crate::brain) fn edit(
-        &mut self,
-        app: &AppId,
-        edit: &Edit,
-        author: &str,
-        change: ChangeId,
-        urgency: Urgency,
-    ) -> bool {
-        self.write_edit(app, edit, Some(author), change, urgency)
-    }
-
-    /// Like [`Brain::edit`], for a change that the steward makes without a request from a user.
-    pub(in crate::brain) fn edit_as_steward(&mut self, app: &AppId, edit: &Edit, change: ChangeId, urgency: Urgency) {
-        self.write_edit(app, edit, None, change, urgency);
-    }
-
-    fn write_edit(&mut self, app: &AppId, edit: &Edit, user: Option<&str>, change: ChangeId, urgency: Urgency) -> bool {
-        let hand = EditorId::new(&self.cx.me(), self.cx.config().seed);
-        let document = self.state.documents.get(app);
-        let (before, revisions) = document.map(|one| (one.spec.clone(), one.revisions.clone())).unwrap_or_default();
-        let Some(bytes) = self.state.edit_document(app, hand, edit) else { return false };
-        // Release 0.1.0 classifies changes by these summaries, so their fixed words must not change.
-        let summary = match edit {
-            Edit::Spec(spec) => plan::summary("deploy", &before, spec),
-            Edit::Again(spec) => plan::summary("roll back", &before, spec),
-            Edit::Replicas { service: Some(service), replicas, .. } => format!("scale {service} to {replicas}"),
-            Edit::Replicas { service: None, replicas, .. } => format!("scale to {replicas}"),
-            Edit::Autoscale { service, detail, .. } => format!("autoscale {service} {detail}"),
-            Edit::Restart { service: Some(service) } => format!("restart {service}"),
-            Edit::Restart { service: None } => "restart".to_string(),
-            Edit::Delete => "remove".to_string(),
-            Edit::Outcomes { outcomes, cursors, .. } if outcomes.is_empty() => {
-                format!("{} up to date", cursors.keys().cloned().collect::<Vec<_>>().join(", "))
-            }
-            Edit::Outcomes { outcomes, .. } if outcomes.len() > 3 => {
-                let tasks: usize = outcomes.values().map(Vec::len).sum();
-                format!("{tasks} of {} services finished", outcomes.len())
-            }
-            Edit::Outcomes { outcomes, .. } => {
-                let of = |(service, some): (&String, &Vec<_>)| format!("{} of {service}", some.len());
-                format!("{} finished", outcomes.iter().map(of).collect::<Vec<_>>().join(", "))
-            }
-            Edit::Run { service, .. } => format!("run {service}"),
-            Edit::Order { service, order } => format!("{} the rollout of {service}", order.word.name()),
-            Edit::Back { service, .. } => format!("roll {service} back"),
-        };
-        let value = ChangeValue { app: app.clone(), bytes, author: user.unwrap_or(STEWARD).into(), summary };
-        let class = ChangeClass { kind: edit.kind(), by_steward: user.is_none() };
-        let key = RecordKey { kind: Kind::CHANGE, id: change.hex().into() };
-        self.state.record_change(app, self.cx.me(), key.clone());
-        let value = self.with_secret_versions(app, edit, &revisions, ClassifiedChange { value, class }.encode());
-        let value = self.with_incarnation(app, value);
-        self.cx.write(Kind::CHANGE, &key.id, Some(value), urgency);
-        self.document_changed(app.clone());
-        true
-    }
-
-    fn document_changed(&mut self, app: AppId) {
-        // A single run usually changes before its tasks start and after they have ended. No claim has to follow that.
-        if !app.is_drawn() || self.state.may_run(&app) {
-            self.dirty.mark_specs();
-        }
-        self.dirty.mark_app(app);
     }
 
     fn read_volume(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {

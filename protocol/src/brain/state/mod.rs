@@ -6,9 +6,11 @@
 //! - `apply`: decodes each kind of record, updates the index and the documents, and notifies other components.
 //! - `claims`: applies claims.
 //! - `documents`: changes the documents, and limits the memory that they take.
+//! - `edits`: writes edits as change records.
 //! - `evictions`: applies the records that remove finished single runs.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
+//! - `restore`: loads the stored records at startup.
 //! - `subnets`: finds a subnet for a machine, or explains why there is none.
 //! - `volumes`: updates the index of the sizes and the moves of volumes.
 //! - `queries`: lookups that several components and the views share.
@@ -16,10 +18,12 @@
 mod apply;
 mod claims;
 mod documents;
+mod edits;
 mod evictions;
 mod frameworks;
 mod invitations;
 mod queries;
+mod restore;
 mod subnets;
 mod tokens;
 mod volumes;

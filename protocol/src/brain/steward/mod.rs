@@ -1,6 +1,7 @@
 //! The steward: reconciles the apps that are assigned to this peer and places their tasks.
 //!
 //! - `assignment`: computes which peer stewards each app.
+//! - `reconcile`: compares an app's desired state with its claims, and acts on the difference.
 //! - `plan`: computes the plan for one service, and tracks rollouts and schedules.
 //! - `pacing`: limits the time that reconciliation takes.
 //! - `auctions`: solicits bids and decides auctions.
@@ -34,6 +35,7 @@ mod penalties;
 mod plan;
 mod prepare;
 mod quota;
+mod reconcile;
 mod replicas;
 mod runs;
 mod sidecars;
@@ -44,31 +46,29 @@ mod unhealthy;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
 use self::assignment::{Assignment, DOUBT_MS};
 use self::migration::Migration;
-use self::pacing::{Lanes, Place, StopQuota, UNPACED_SIZE_MAX};
+use self::pacing::{Lanes, Place, StopQuota};
 use self::plan::ServiceState;
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
-use crate::base::injected_bug::InjectedBug;
 use crate::base::time::Now;
 use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::shares::Hold;
 use crate::brain::state::State;
 use crate::effect::Effect;
-use crate::ledger::index::{Slots, Stewardship};
+use crate::ledger::index::Stewardship;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::market::auction::{Auction, Outstanding};
 use crate::market::reasons::AuctionResponses;
 use crate::membership::Loss;
 use crate::model::rank::Rank;
-use crate::model::{AppSpec, Claim};
-use crate::steward::reconcile::{ClusterState, Plan};
+use crate::model::Claim;
+use crate::steward::reconcile::ClusterState;
 use crate::wire::market::Release;
-use crate::wire::{Message, StopReason};
+use crate::wire::Message;
 pub(super) use assignment::{CLOCK_TOLERANCE_MS, maturity_ms};
 pub(crate) use autoscale::Hold as AutoscaleHold;
 pub(crate) use explain::PlacementAttempts;
@@ -82,16 +82,10 @@ pub(super) const SETTLE_MS: u64 = 4_000;
 const SWEEP_MS: u64 = 30_000;
 /// Delay before a stop or start command is repeated, in ms.
 const RESEND_MS: u64 = 2_000;
-/// Interval at which an app is retried while this daemon is unsure of its identity, in ms.
-const HELD_MS: u64 = 100;
 /// Delay before the stop commands that exceeded the quota are sent, in ms.
 const STOP_MORE_MS: u64 = 250;
 /// Maximum number of slots in one auction.
 const SLOTS_MAX: usize = 2_048;
-/// An app with more claims and services than this is reconciled at most every [`RECONCILE_MS`]. Each task reports
-/// several times, and each reconciliation examines all of them.
-const LARGE: usize = 20;
-const RECONCILE_MS: u64 = 25;
 
 /// This peer's state as a steward.
 #[derive(Debug)]
@@ -462,136 +456,6 @@ impl Brain {
             }
         }
         self.steward.outstanding.retain(|_, out| out.app != *app);
-    }
-
-    /// Reconciles one app: compares its desired state with its claims and acts on the difference.
-    fn reconcile_app(&mut self, app: &AppId) {
-        let now = self.cx.now();
-        if self.cx.has(InjectedBug::NeedMajority)
-            && self.cluster.members().live_count() * 2 <= self.cluster.members().known_count()
-        {
-            return;
-        }
-        if self.identity.is_held() {
-            // The daemon may retire without writing its changes, and their tasks would then belong to no app.
-            return self.steward.timers.schedule(app, now.ms + HELD_MS);
-        }
-        let size = self.size_of(app);
-        let Some(document) = self.state.documents().get(app) else { return };
-        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
-        if let Some(until) = stewarded.settle_until {
-            if now.ms < until {
-                self.steward.timers.schedule(app, until);
-                return;
-            }
-            stewarded.settle_until = None;
-        }
-        if app.is_framework() {
-            return self.place_framework_tasks(app);
-        }
-        let claims: usize = self.state.index().claims.get(app).map_or(0, |held| held.values().map(Slots::len).sum());
-        if claims + document.spec.services.len() > LARGE && now.ms < stewarded.reconciled_ms + RECONCILE_MS {
-            self.steward.timers.schedule(app, stewarded.reconciled_ms + RECONCILE_MS);
-            return;
-        }
-        if let Err(turn_ms) = self.steward.lanes.admit(now.ms, size, &mut stewarded.place) {
-            return self.steward.timers.schedule(app, turn_ms);
-        }
-        stewarded.stops = StopQuota::default();
-        stewarded.reconciled_ms = now.ms;
-        stewarded.sent.retain(|_, again| *again > now.ms);
-        let spec = if document.deleted { Arc::default() } else { document.spec.clone() };
-        self.drop_settled_awards(app);
-        self.evaluate_conditions(app, &spec, size > UNPACED_SIZE_MAX);
-        let mut services: BTreeSet<String> = spec.services.keys().cloned().collect();
-        services.extend(self.state.index().claims.get(app).into_iter().flat_map(|held| held.keys().cloned()));
-        let mut overlaps = 0;
-        let given = self.steward.given(app);
-        let mut outcomes = BTreeMap::new();
-        for name in services {
-            self.merge_rollout_progress(app, &name);
-            self.review_preparations(app, &spec, &name);
-            let mut plan = self.plan_among(app, &spec, &name, given.get(&name).unwrap_or(&BTreeSet::new()));
-            overlaps += plan.overlaps;
-            self.update_service_state(app, &name, &mut plan);
-            if let Some(revision) = plan.revert {
-                self.revert(app, &name, revision);
-                // The missing slots are placed in the next pass, with the reverted spec.
-                plan.missing.clear();
-                self.steward.timers.schedule(app, self.cx.now().ms);
-            } else {
-                self.advance_preparations(app, &spec, &name, &plan);
-                self.place_prepared(app, &spec, &name, &mut plan);
-                self.replace_unhealthy(app, &spec, &name, &mut plan);
-            }
-            let finished = std::mem::take(&mut plan.outcomes);
-            if !finished.is_empty() {
-                outcomes.insert(name.clone(), finished);
-            }
-            self.execute_plan(app, &spec, &name, plan, given.contains_key(&name));
-        }
-        self.settle(app, outcomes);
-        self.advance_migration(app, &spec);
-        self.log_overlap(app, overlaps);
-        if let Some(stewarded) = self.steward.stewarded.get_mut(app) {
-            stewarded.answers.retain(|service, _| stewarded.waiting.contains_key(service));
-            stewarded.preparations.retain(|service, _| spec.services.contains_key(service));
-            stewarded.replaced.retain(|service, _| spec.services.contains_key(service));
-            stewarded.autoscalers.retain(|name, _| spec.services.get(name).is_some_and(|one| one.autoscale.is_some()));
-        }
-        self.write_stewardship(app, &spec);
-    }
-
-    fn execute_plan(&mut self, app: &AppId, spec: &AppSpec, service: &str, plan: Plan, in_auction: bool) {
-        let now = self.cx.now().ms;
-        for (owner, claim, why) in plan.stop {
-            if why == StopReason::Duplicate && self.cx.has(InjectedBug::KeepDuplicates) {
-                continue;
-            }
-            self.steward.send_command(&mut self.cx, app, owner, claim, Message::Stop { claim, app: app.clone(), why });
-        }
-        self.steward.send_gang_start(&mut self.cx, &self.state, app, &plan.go);
-        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
-        let timers = &mut self.steward.timers;
-        plan.look_ms.into_iter().for_each(|ms| timers.schedule(app, ms));
-        let mut missing = plan.missing;
-        let (revision, mut lost) = plan.former;
-        match stewarded.waiting.get(service) {
-            _ if missing.is_empty() && lost.is_empty() && !in_auction => {
-                stewarded.waiting.remove(service);
-                stewarded.waited.remove(service);
-            }
-            Some(waiting) if now < waiting.again_ms => {
-                timers.schedule(app, waiting.again_ms);
-                missing.clear();
-                lost.clear();
-            }
-            _ => {}
-        }
-        if !lost.is_empty() {
-            lost.truncate(SLOTS_MAX);
-            // The slots of a global service do not carry over to a replicated one, or the reverse.
-            let mode = spec.services.get(service).map(|wanted| wanted.mode);
-            match self.former(app, service, revision).filter(|former| Some(former.mode) == mode) {
-                // Batch work of the previous revision is not replaced while the new revision waits.
-                Some(former) if plan.gated && former.is_batch() => {}
-                Some(former) => self.call_for_bids(app, service, &former, lost, false, false),
-                // The previous spec is no longer known.
-                None if plan.gated => {}
-                None => missing.append(&mut lost),
-            }
-        }
-        if let Some(wanted) = spec.services.get(service)
-            && !missing.is_empty()
-        {
-            missing.truncate(SLOTS_MAX);
-            self.with_volumes(app, spec, service, &mut missing);
-            if missing.is_empty() {
-                // The app is reconciled again when its volume has been created.
-                return;
-            }
-            self.call_for_bids(app, service, wanted, missing, plan.together, spec.single_run);
-        }
     }
 }
 
