@@ -1,19 +1,22 @@
-//! The ledger on disk: one redb file, read completely at startup and written by one thread.
+//! The ledger on disk: one redb file and its write-ahead log, read completely at startup and written by one thread.
 //!
-//! The writer takes jobs in the brain's order and batches all queued jobs into one transaction. A job that needs an
+//! The writer takes jobs in the brain's order and writes all queued jobs as one batch. A job that needs an
 //! acknowledgement (own records, or one with a token) is written immediately. Other peers' records wait briefly for a
-//! batch, because they can be fetched again if lost. Every transaction is durable, so the file always holds a prefix of
-//! the jobs.
+//! batch, because they can be fetched again if lost. Every batch is atomic and durable, so the files always hold a prefix
+//! of the jobs.
 //!
 //! If the disk is full, jobs stay queued and unacknowledged until there is space. If the queue fills too, the peer
 //! exits; other peers still have the records that it had received from them.
 //!
 //! Opening verifies the whole file, and any later read is verified too; see [`rialto_storage::database`].
 //!
-//! `tables` defines the row formats and `writer` is the thread. No redb type leaves this module.
+//! `tables` defines the row formats, `batch` encodes writes, `log` chooses between the log and the database, and
+//! `writer` is the thread. No redb type leaves this module.
 
+mod batch;
 #[cfg(test)]
 mod faults;
+mod log;
 mod tables;
 mod writer;
 
@@ -29,10 +32,11 @@ use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use rialto_storage::database::{Database, OpenError};
 use tokio::sync::mpsc;
 
+use log::Log;
 pub use writer::Writer;
 
 /// The size of redb's page cache. It can be small, because the brain keeps everything in memory.
-const CACHE_BYTES: usize = 8 << 20;
+const CACHE_BYTES: usize = 2 << 20;
 
 /// The file's mode. It is private because it contains the environment variables of apps.
 const MODE: u32 = 0o600;
@@ -105,10 +109,13 @@ fn make(path: &Path, contents: &Restored) -> Result<(), Box<dyn std::error::Erro
     drop(database);
     File::open(&making)?.sync_all()?;
     fs::rename(&making, path)?;
-    if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-        File::open(dir)?.sync_all()?;
-    }
-    Ok(())
+    Ok(sync_directory(path)?)
+}
+
+/// Makes the name of a file durable.
+fn sync_directory(file: &Path) -> std::io::Result<()> {
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
+    dir.map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }
 
 fn reopen(path: &Path) -> Result<Database, OpenError> {
@@ -119,6 +126,7 @@ fn reopen(path: &Path) -> Result<Database, OpenError> {
 #[derive(Debug)]
 pub struct Store {
     database: Database,
+    log: Log,
     /// The path for reopening the file.
     path: Option<PathBuf>,
 }
@@ -146,8 +154,8 @@ impl Store {
         if let Err(error) = fs::set_permissions(path, Permissions::from_mode(MODE)) {
             tracing::warn!(path = %path.display(), %error, "cannot restrict the ledger's permissions; other users of this machine may be able to read it");
         }
-        let (store, restored) = Self::of(database).map_err(OpenFailure::Other)?;
-        Ok((Store { path: Some(path.to_owned()), ..store }, restored))
+        let restored = Self::read(&database, || log::read_beside(path))?;
+        Ok((Store { database, log: Log::beside(path), path: Some(path.to_owned()) }, restored))
     }
 
     /// Atomically creates or replaces a ledger file that is not open.
@@ -160,15 +168,19 @@ impl Store {
         self.database.is_legacy()
     }
 
-    fn of(database: Database) -> Result<(Store, Restored), StoreError> {
-        tables::prepare(&database)?;
-        let restored = tables::read(&database)?;
-        Ok((Store { database, path: None }, restored))
+    /// Reads the contents, after recovering the writes that are only in the log.
+    fn read(
+        database: &Database,
+        read_log: impl FnOnce() -> Result<Vec<u8>, OpenError>,
+    ) -> Result<Restored, OpenFailure> {
+        tables::prepare(database).map_err(OpenFailure::Other)?;
+        log::recover(database, read_log)?;
+        tables::read(database).map_err(OpenFailure::Other)
     }
 
     /// Starts the writer thread, which reports durable jobs on `done`. The channel can be unbounded, because each job
     /// yields at most one report and the job queue is bounded.
     pub fn start(self, sign: Sign, done: mpsc::UnboundedSender<Done>) -> Writer {
-        Writer::start(self.database, self.path, sign, done)
+        Writer::start(self, sign, done)
     }
 }

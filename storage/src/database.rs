@@ -58,6 +58,12 @@ impl OpenError {
     }
 }
 
+impl From<io::Error> for OpenError {
+    fn from(error: io::Error) -> Self {
+        Self::of(error)
+    }
+}
+
 impl From<OpenError> for redb::Error {
     fn from(error: OpenError) -> Self {
         match error {

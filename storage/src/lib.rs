@@ -2,8 +2,10 @@
 //!
 //! - [`database`]: a redb file that detects damaged pages and lost commits.
 //! - [`state_file`]: a small file with a checksum.
+//! - [`write_ahead_log`]: a log that makes small writes durable before they reach a database.
 //!
-//! Release 0.1.0 can read both kinds of file, and both modules read the files of that release.
+//! Release 0.1.0 can read the first two kinds of file, and their modules read the files of that release.
 
 pub mod database;
 pub mod state_file;
+pub mod write_ahead_log;

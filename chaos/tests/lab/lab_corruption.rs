@@ -74,7 +74,7 @@ fn small_files(data: &Path) -> Vec<PathBuf> {
     let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let of_tasks = list(&data.join("executor/tasks")).flat_map(|task| list(&task).collect::<Vec<_>>());
     let has_extension = |path: &PathBuf, wanted: &str| path.extension().is_some_and(|found| found == wanted);
-    let is_state = |path: &PathBuf| !["redb", "damaged", "new"].iter().any(|other| has_extension(path, other));
+    let is_state = |path: &PathBuf| !["redb", "wal", "damaged", "new"].iter().any(|other| has_extension(path, other));
     let mut files: Vec<PathBuf> = list(data).filter(is_state).collect();
     files.extend(of_tasks.filter(|path| has_extension(path, "json")));
     files.retain(|path| fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() > 0));

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use redb::{Builder, StorageBackend};
@@ -10,16 +11,19 @@ use rialto_protocol::Restored;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Signature, Stored};
 use rialto_protocol::ledger::store_op::{Local, StoreOp};
+use rialto_storage::write_ahead_log::WriteAheadLog;
 use tokio::sync::mpsc;
 
-use super::{CACHE_BYTES, Done, Job, Store, StoreError};
+use super::{CACHE_BYTES, Done, Job, Log, OpenFailure, Store, StoreError};
 
 const ME: PeerId = PeerId([7; 32]);
 const OTHER: PeerId = PeerId([8; 32]);
 /// The disk's atomic write size. A torn write breaks at a sector boundary.
 const SECTOR: usize = 512;
+/// The size of the write-ahead log. It holds a few jobs, so that the tests include checkpoints.
+const LOG_BYTES: u64 = 24 << 10;
 
-/// An in-memory disk that loses unsynced writes.
+/// An in-memory file that loses unsynced writes.
 #[derive(Clone, Debug, Default)]
 struct Disk(Arc<Mutex<Platter>>);
 
@@ -30,8 +34,8 @@ struct Platter {
     /// The contents at the last sync, and the changes since.
     synced: Vec<u8>,
     waiting: Vec<Change>,
-    /// The number of changes and syncs so far, and the step at which power fails.
-    steps: usize,
+    /// The number of changes and syncs of both files so far, and the step at which power fails.
+    steps: Arc<AtomicUsize>,
     dies_at: Option<usize>,
     /// The capacity in bytes.
     capacity: Option<usize>,
@@ -57,8 +61,8 @@ fn apply(change: &Change, to: &mut Vec<u8>) {
 
 impl Platter {
     fn step(&mut self) -> io::Result<()> {
-        self.steps += 1;
-        if self.dies_at.is_some_and(|at| self.steps >= at) {
+        let step = self.steps.fetch_add(1, Relaxed) + 1;
+        if self.dies_at.is_some_and(|at| step >= at) {
             return Err(io::Error::other("power failure"));
         }
         Ok(())
@@ -81,17 +85,12 @@ impl Platter {
 }
 
 impl Disk {
-    fn of(bytes: Vec<u8>) -> Self {
-        Self(Arc::new(Mutex::new(Platter { seen: bytes.clone(), synced: bytes, ..Platter::default() })))
+    fn of(bytes: Vec<u8>, steps: Arc<AtomicUsize>) -> Self {
+        Self(Arc::new(Mutex::new(Platter { seen: bytes.clone(), synced: bytes, steps, ..Platter::default() })))
     }
 
     fn platter(&self) -> MutexGuard<'_, Platter> {
         self.0.lock().unwrap()
-    }
-
-    fn dying_at(self, step: usize) -> Self {
-        self.platter().dies_at = Some(step);
-        self
     }
 
     /// Returns the contents after a crash. `seed` decides which unsynced changes persist, whole or torn, and in which
@@ -165,17 +164,53 @@ impl StorageBackend for Disk {
     }
 }
 
-fn open(disk: &Disk) -> Result<(Store, Restored), StoreError> {
-    let opened = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(disk.clone());
-    Store::of(opened.map_err(|error| StoreError::Open { path: "memory".into(), reason: error.to_string() })?.into())
+/// The two files of a ledger.
+struct Files {
+    database: Disk,
+    log: Disk,
 }
 
-/// Returns a disk with an empty ledger. Creation uses a temporary name, so crashes during it need no test.
-fn prepared() -> Disk {
-    let disk = Disk::default();
-    drop(open(&disk).expect("nothing fails here"));
-    let bytes = disk.platter().synced.clone();
-    Disk::of(bytes)
+/// The contents of the database and of the log.
+type Contents = [Vec<u8>; 2];
+
+impl Files {
+    fn of(contents: Contents) -> Self {
+        let steps = Arc::<AtomicUsize>::default();
+        let [database, log] = contents.map(|bytes| Disk::of(bytes, steps.clone()));
+        Self { database, log }
+    }
+
+    fn steps(&self) -> usize {
+        self.database.platter().steps.load(Relaxed)
+    }
+
+    fn dying_at(self, step: usize) -> Self {
+        [&self.database, &self.log].into_iter().for_each(|disk| disk.platter().dies_at = Some(step));
+        self
+    }
+
+    fn after_the_crash(&self, seed: u64) -> Contents {
+        [&self.database, &self.log].map(|disk| disk.after_the_crash(seed))
+    }
+}
+
+fn open(files: &Files) -> Result<(Store, Restored), StoreError> {
+    let failed = |reason: String| StoreError::Open { path: "memory".into(), reason };
+    let opened = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(files.database.clone());
+    let database = opened.map_err(|error| failed(error.to_string()))?.into();
+    let restored = Store::read(&database, || Ok(files.log.platter().seen.clone())).map_err(|failure| match failure {
+        OpenFailure::Damaged(cause) => failed(cause),
+        OpenFailure::Other(error) => error,
+    })?;
+    let log = WriteAheadLog::create(Box::new(files.log.clone()), LOG_BYTES).map_err(|error| failed(error.to_string()))?;
+    Ok((Store { database, log: Log::with_file(log), path: None }, restored))
+}
+
+/// Returns the files of an empty ledger. Creation uses a temporary name, so crashes during it need no test.
+fn prepared() -> Files {
+    let files = Files::of(Contents::default());
+    drop(open(&files).expect("nothing fails here"));
+    Files::of(files.after_the_crash(0))
 }
 
 /// A ledger's contents: sequence numbers by owner and key, each owner's progress, and local state.
@@ -236,13 +271,13 @@ fn jobs_of(rounds: u64) -> Vec<(Job, Holding)> {
 }
 
 /// Runs the jobs until the disk fails. Returns the number acknowledged and whether a failure was reported.
-fn run_jobs(disk: &Disk, rounds: u64) -> (usize, bool) {
+fn run_jobs(disk: &Files, rounds: u64) -> (usize, bool) {
     let Ok((store, _)) = open(disk) else { return (0, true) };
     let (done, mut reports) = mpsc::unbounded_channel();
     let mut writer = store.start(Arc::new(|_: &[u8; 32]| Signature([2; 64])), done);
     let mut acknowledged = 0;
     for (job, _) in jobs_of(rounds) {
-        // Send one at a time, so that each job is its own transaction.
+        // Send one at a time, so that each job is its own batch.
         writer.write(job);
         match reports.blocking_recv() {
             Some(Done::Failed(_)) | None => return (acknowledged, true),
@@ -253,8 +288,8 @@ fn run_jobs(disk: &Disk, rounds: u64) -> (usize, bool) {
 }
 
 /// Asserts that the ledger opens after a crash with all acknowledged jobs, and at most the one in progress.
-fn survives(found: Vec<u8>, acknowledged: usize, rounds: u64, when: &str) -> Disk {
-    let disk = Disk::of(found);
+fn survives(found: Contents, acknowledged: usize, rounds: u64, when: &str) -> Files {
+    let disk = Files::of(found);
     let restored = match open(&disk) {
         Ok((_, restored)) => Holding::of(restored),
         Err(error) => panic!("{when}: {error}"),
@@ -274,7 +309,7 @@ const SEEDS: std::ops::Range<u64> = 0..5;
 fn ledger_survives_power_loss_at_every_write() {
     let whole = prepared();
     assert_eq!(run_jobs(&whole, ROUNDS), (2 * ROUNDS as usize, false));
-    let steps = whole.platter().steps;
+    let steps = whole.steps();
     assert!(steps > 50, "{steps}");
     let mut reached = BTreeSet::new();
     for step in 1..=steps {
@@ -292,14 +327,14 @@ fn ledger_survives_power_loss_at_every_write() {
 fn ledger_survives_power_loss_during_recovery() {
     let disk = prepared();
     run_jobs(&disk, ROUNDS);
-    let late = disk.platter().steps - 3;
+    let late = disk.steps() * 2 / 3;
     let disk = prepared().dying_at(late);
     let (acknowledged, _) = run_jobs(&disk, ROUNDS);
     for seed in SEEDS {
         let found = disk.after_the_crash(seed);
-        let steps = survives(found.clone(), acknowledged, ROUNDS, "mended").platter().steps;
+        let steps = survives(found.clone(), acknowledged, ROUNDS, "mended").steps();
         for step in 1..=steps {
-            let again = Disk::of(found.clone()).dying_at(step);
+            let again = Files::of(found.clone()).dying_at(step);
             drop(open(&again));
             for seed in SEEDS {
                 survives(again.after_the_crash(seed), acknowledged, ROUNDS, &format!("recovery, step {step}"));
@@ -312,13 +347,13 @@ fn ledger_survives_power_loss_during_recovery() {
 fn full_disk_is_reported_and_loses_no_acknowledged_job() {
     const LONG: u64 = 400;
     let whole = prepared();
-    let at_first = whole.platter().seen.len();
+    let at_first = whole.database.platter().seen.len();
     run_jobs(&whole, LONG);
-    let needed = whole.platter().seen.len();
+    let needed = whole.database.platter().seen.len();
     assert!(needed > at_first, "the jobs must outgrow an empty ledger: {needed} bytes against {at_first}");
     for capacity in [at_first, (at_first + needed) / 2, needed - 1] {
         let disk = prepared();
-        disk.platter().capacity = Some(capacity);
+        disk.database.platter().capacity = Some(capacity);
         let (acknowledged, reported) = run_jobs(&disk, LONG);
         assert!(reported && acknowledged < 2 * LONG as usize, "capacity of {capacity} bytes");
         for seed in SEEDS {
@@ -329,7 +364,7 @@ fn full_disk_is_reported_and_loses_no_acknowledged_job() {
 
 #[test]
 fn disk_too_small_for_an_empty_ledger_is_an_error() {
-    let disk = Disk::default();
-    disk.platter().capacity = Some(1_000);
+    let disk = Files::of(Contents::default());
+    disk.database.platter().capacity = Some(1_000);
     assert!(matches!(open(&disk), Err(StoreError::Open { .. })));
 }

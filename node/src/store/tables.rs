@@ -10,6 +10,7 @@ use rialto_protocol::{Restored, wire};
 use rialto_storage::database::Database;
 
 use super::StoreError;
+use super::batch::{Batch, Rows};
 
 /// owner ‖ kind ‖ id -> envelope ‖ CBOR of [`Stored`].
 const RECORDS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("records");
@@ -22,8 +23,12 @@ const META: TableDefinition<&str, u64> = TableDefinition::new("meta");
 
 /// The schema version of these tables.
 const SCHEMA: u64 = 1;
+/// The schema version while the write-ahead log is active. A version that would miss the logged writes refuses it.
+const SCHEMA_WITH_LOG: u64 = 2;
+/// The key in [`META`] that exists while the log is active.
+const LOG_SERIES: &str = "log series";
 /// The first byte of each record row, which identifies its encoding.
-const ENVELOPE: u8 = 1;
+pub const ENVELOPE: u8 = 1;
 
 /// Creates missing tables, and rejects a ledger with another schema version.
 pub fn prepare(database: &Database) -> Result<(), StoreError> {
@@ -41,8 +46,8 @@ pub fn prepare(database: &Database) -> Result<(), StoreError> {
         found
     };
     match found {
-        Some(SCHEMA) => transaction.abort().map_err(|e| write(e.to_string())),
-        Some(found) => Err(StoreError::Schema { found, known: SCHEMA }),
+        Some(SCHEMA | SCHEMA_WITH_LOG) => transaction.abort().map_err(|e| write(e.to_string())),
+        Some(found) => Err(StoreError::Schema { found, known: SCHEMA_WITH_LOG }),
         None => transaction.commit().map_err(|e| write(e.to_string())),
     }
 }
@@ -72,78 +77,75 @@ pub fn read(database: &Database) -> Result<Restored, StoreError> {
     Ok(restored)
 }
 
+/// The series of the write-ahead log, if the log is active.
+pub fn log_series(database: &Database) -> Result<Option<u64>, StoreError> {
+    let read = || -> Result<_, redb::Error> {
+        Ok(database.begin_read()?.open_table(META)?.get(LOG_SERIES)?.map(|row| row.value()))
+    };
+    read().map_err(|error| StoreError::Read(error.to_string()))
+}
+
 /// Writes the contents of a new ledger.
 pub fn fill(database: &Database, contents: &Restored) -> Result<(), redb::Error> {
+    let mut batch = Batch::default();
+    contents.records.iter().for_each(|stored| batch.put(stored));
+    for &(owner, complete, floor) in &contents.owners {
+        batch.apply(&StoreOp::Owner { owner, complete, floor });
+    }
+    for (key, value) in &contents.local {
+        batch.local(&Local { key: key.clone(), value: Some(value.clone()) });
+    }
+    write(database, [&batch], None)
+}
+
+/// Writes batches in one durable transaction. It also records the series of the log that takes the next batches.
+pub fn write<'a>(
+    database: &Database,
+    batches: impl IntoIterator<Item = &'a Batch>,
+    log_series: Option<u64>,
+) -> Result<(), redb::Error> {
+    let mut rows = Rows::default();
+    let added = batches.into_iter().try_for_each(|batch| rows.add(batch));
+    added.ok_or_else(|| redb::Error::Corrupted("a logged batch is malformed".into()))?;
     let transaction = database.begin_write()?;
+    write_rows(&transaction, rows)?;
     {
-        let mut tables = Tables::open(&transaction)?;
-        contents.records.iter().try_for_each(|stored| tables.put(stored))?;
-        for &(owner, complete, floor) in &contents.owners {
-            tables.apply(&StoreOp::Owner { owner, complete, floor })?;
-        }
-        for (key, value) in &contents.local {
-            tables.local(&Local { key: key.clone(), value: Some(value.clone()) })?;
+        let mut meta = transaction.open_table(META)?;
+        let was_active = match log_series {
+            Some(series) => meta.insert(LOG_SERIES, series)?.is_some(),
+            None => meta.remove(LOG_SERIES)?.is_some(),
+        };
+        if was_active != log_series.is_some() {
+            meta.insert("schema", if was_active { SCHEMA } else { SCHEMA_WITH_LOG })?;
         }
     }
     database.commit(transaction)
 }
 
-/// The tables of one open transaction.
-pub struct Tables<'t> {
-    records: redb::Table<'t, &'static [u8], &'static [u8]>,
-    owners: redb::Table<'t, &'static [u8; 32], (u64, u64)>,
-    local: redb::Table<'t, &'static str, &'static [u8]>,
+fn write_rows(transaction: &WriteTransaction, rows: Rows<'_>) -> Result<(), redb::Error> {
+    let mut records = transaction.open_table(RECORDS)?;
+    for (key, value) in rows.records {
+        match value {
+            Some(value) => records.insert(key, value)?,
+            None => records.remove(key)?,
+        };
+    }
+    let mut owners = transaction.open_table(OWNERS)?;
+    for (owner, (complete, floor)) in rows.owners {
+        let stored_floor = owners.get(owner)?.map_or(0, |row| row.value().1);
+        owners.insert(owner, (complete, floor.unwrap_or(stored_floor)))?;
+    }
+    let mut local = transaction.open_table(LOCAL)?;
+    for (key, value) in rows.local {
+        match value {
+            Some(value) => local.insert(key, value)?,
+            None => local.remove(key)?,
+        };
+    }
+    Ok(())
 }
 
-impl<'t> Tables<'t> {
-    pub fn open(transaction: &'t WriteTransaction) -> Result<Self, redb::Error> {
-        Ok(Self {
-            records: transaction.open_table(RECORDS)?,
-            owners: transaction.open_table(OWNERS)?,
-            local: transaction.open_table(LOCAL)?,
-        })
-    }
-
-    pub fn apply(&mut self, op: &StoreOp) -> Result<(), redb::Error> {
-        match op {
-            StoreOp::Put(stored) => self.put(stored),
-            StoreOp::Delete { owner, key } => {
-                self.records.remove(row_key(owner, key).as_slice())?;
-                Ok(())
-            }
-            StoreOp::Owner { owner, complete, floor } => {
-                self.owners.insert(&owner.0, (*complete, *floor))?;
-                Ok(())
-            }
-            StoreOp::Local(local) => self.local(local),
-        }
-    }
-
-    pub fn put(&mut self, stored: &Stored) -> Result<(), redb::Error> {
-        let key = row_key(&stored.record.owner, &stored.record.key);
-        let mut value = vec![ENVELOPE];
-        value.extend(wire::encode(stored));
-        self.records.insert(key.as_slice(), value.as_slice())?;
-        Ok(())
-    }
-
-    pub fn local(&mut self, local: &Local) -> Result<(), redb::Error> {
-        match &local.value {
-            Some(value) => drop(self.local.insert(local.key.as_str(), value.as_slice())?),
-            None => drop(self.local.remove(local.key.as_str())?),
-        }
-        Ok(())
-    }
-
-    /// Advances an owner's `complete` mark and keeps its floor.
-    pub fn reach(&mut self, owner: &PeerId, complete: u64) -> Result<(), redb::Error> {
-        let floor = self.owners.get(&owner.0)?.map_or(0, |row| row.value().1);
-        self.owners.insert(&owner.0, (complete, floor))?;
-        Ok(())
-    }
-}
-
-fn row_key(owner: &PeerId, key: &RecordKey) -> Vec<u8> {
+pub fn row_key(owner: &PeerId, key: &RecordKey) -> Vec<u8> {
     let mut row = Vec::with_capacity(33 + key.id.len());
     row.extend_from_slice(&owner.0);
     row.push(key.kind.0);

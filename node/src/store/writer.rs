@@ -1,6 +1,6 @@
-//! The store's writer thread, which batches jobs into durable transactions.
+//! The store's writer thread, which makes batches of jobs durable.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
@@ -9,24 +9,22 @@ use std::time::{Duration, Instant};
 
 use redb::Builder;
 use redb::backends::InMemoryBackend;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::ledger::record::{Signature, Stored};
-use rialto_protocol::ledger::store_op::{Local, StoreOp};
-use rialto_storage::database::Database;
 use tokio::sync::mpsc;
 
-use super::tables::Tables;
-use super::{Done, Job, Sign, StoreError};
+use super::batch::Batch;
+use super::{Done, Job, Sign, Store, StoreError};
 use crate::instruments::COMMITS;
 
 /// Maximum number of queued jobs. When the queue is full, the brain blocks, and so do its callers.
 const QUEUE_JOBS_MAX: usize = 4_096;
 /// Maximum time that the brain blocks on a full queue. Exiting is better than being unresponsive and unstoppable.
 const QUEUE_FULL_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of jobs per transaction.
+/// Maximum number of jobs per batch.
 const GROUP_JOBS_MAX: usize = 1_024;
 /// How long a job that needs no acknowledgement waits to be batched with others.
 const LINGER: Duration = Duration::from_millis(250);
+/// The log stops being active after this long without a job.
+const LOG_IDLE: Duration = Duration::from_secs(5);
 
 /// Retry interval while the disk is full.
 const FULL_DISK_RETRY: Duration = Duration::from_millis(500);
@@ -43,16 +41,11 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub(super) fn start(
-        database: Database,
-        path: Option<PathBuf>,
-        sign: Sign,
-        done: mpsc::UnboundedSender<Done>,
-    ) -> Self {
+    pub(super) fn start(store: Store, sign: Sign, done: mpsc::UnboundedSender<Done>) -> Self {
         let (jobs, queue) = sync_channel(QUEUE_JOBS_MAX);
         let quit = Arc::new(AtomicBool::new(false));
         let weak = done.downgrade();
-        let work = Work { database, path, sign, done, quit: quit.clone() };
+        let work = Work { store, sign, done, quit: quit.clone() };
         let thread = std::thread::Builder::new()
             .name("store".into())
             .stack_size(512 << 10)
@@ -94,63 +87,70 @@ impl Drop for Writer {
 }
 
 struct Work {
-    database: Database,
-    path: Option<PathBuf>,
+    store: Store,
     sign: Sign,
     done: mpsc::UnboundedSender<Done>,
     quit: Arc<AtomicBool>,
 }
 
-/// A signed job, which can be written repeatedly until it succeeds.
-enum Ready {
-    Commit { commit: u64, frames: Vec<Sealed>, local: Vec<Local> },
-    Store { ops: Vec<StoreOp>, token: Option<u64> },
-}
-
-/// A signed frame of own records. The owner is complete through `last`.
-struct Sealed {
-    owner: PeerId,
-    last: u64,
-    signature: Signature,
-    records: Vec<Arc<Stored>>,
-}
-
 impl Work {
     fn run(mut self, queue: &Receiver<Job>) {
-        while let Some(group) = gather(queue) {
-            let group: Vec<Ready> = group.into_iter().map(|job| self.ready(job)).collect();
-            match COMMITS.record(Instant::now(), self.write(&group)) {
-                Ok(()) => group.into_iter().filter_map(Ready::report).for_each(|report| drop(self.done.send(report))),
+        while let Some(group) = gather(queue, self.store.log.is_active()) {
+            let (mut batch, is_idle) = (Batch::default(), group.is_empty());
+            let reports: Vec<Done> = group.into_iter().filter_map(|job| self.encode(job, &mut batch)).collect();
+            let activate = !reports.is_empty() || self.store.log.is_active() && !is_idle;
+            match COMMITS.record(Instant::now(), self.write(&batch, activate)) {
+                Ok(()) => reports.into_iter().for_each(|report| drop(self.done.send(report))),
                 Err(error) => return drop(self.done.send(Done::Failed(StoreError::Write(error)))),
             }
         }
+        let Store { database, mut log, .. } = self.store;
+        if log.is_active()
+            && let Err(error) = log.checkpoint(&database, &Batch::default(), false)
+        {
+            tracing::warn!(%error, "cannot empty the ledger's write-ahead log; the next start does that");
+        }
+        log.remove();
     }
 
-    fn ready(&self, job: Job) -> Ready {
+    /// Signs a job and adds it to a batch. Returns the report to send once the batch is durable.
+    fn encode(&self, job: Job, batch: &mut Batch) -> Option<Done> {
         match job {
             Job::Commit { commit, drafts, local } => {
-                let frames = drafts.into_iter().map(|draft| {
-                    let (owner, last) = (draft.owner, draft.prev + draft.records.len() as u64);
-                    let signature = (self.sign)(&draft.to_sign());
-                    Sealed { owner, last, signature, records: draft.seal(signature).1 }
-                });
-                Ready::Commit { commit, frames: frames.collect(), local }
+                let mut signatures = Vec::with_capacity(drafts.len());
+                for draft in drafts {
+                    let (frame, records) = draft.sign(&*self.sign);
+                    records.iter().for_each(|stored| batch.put(stored));
+                    batch.reach(&frame.owner, frame.last());
+                    signatures.push(frame.signature);
+                }
+                local.iter().for_each(|local| batch.local(local));
+                Some(Done::Committed { commit, signatures })
             }
-            Job::Store { ops, token } => Ready::Store { ops, token },
+            Job::Store { ops, token } => {
+                ops.iter().for_each(|op| batch.apply(op));
+                token.map(|token| Done::Stored { token })
+            }
         }
     }
 
-    /// Writes a batch of jobs in one durable transaction, waiting for disk space if necessary.
-    fn write(&mut self, group: &[Ready]) -> Result<(), String> {
-        let mut error = match transact(&self.database, group) {
+    /// Makes a batch durable, waiting for disk space if necessary. With `activate`, the log is active afterwards.
+    fn write(&mut self, batch: &Batch, activate: bool) -> Result<(), String> {
+        let Store { database, log, .. } = &mut self.store;
+        let written = match activate.then(|| log.append(batch)) {
+            Some(Ok(true)) => Ok(()),
+            Some(Err(error)) => Err(error.into()),
+            _ => log.checkpoint(database, batch, activate),
+        };
+        let mut error = match written {
             Err(error) if is_full(&error) => error.to_string(),
             other => return other.map_err(|error| error.to_string()),
         };
-        let Some(path) = self.path.clone() else { return Err(error) };
+        let Some(path) = self.store.path.clone() else { return Err(error) };
         tracing::error!(%error, "the ledger's disk is full; no write is acknowledged until space is freed");
         while !self.quit.load(Ordering::Relaxed) {
             std::thread::sleep(FULL_DISK_RETRY);
-            match self.again(&path, group) {
+            match self.again(&path, batch) {
                 Ok(()) => {
                     tracing::info!("the ledger's disk has free space again");
                     return Ok(());
@@ -163,11 +163,11 @@ impl Work {
     }
 
     /// Reopens the database, as redb requires after a failed write, and retries the batch. Retrying is idempotent.
-    fn again(&mut self, path: &Path, group: &[Ready]) -> Result<(), redb::Error> {
+    fn again(&mut self, path: &Path, batch: &Batch) -> Result<(), redb::Error> {
         // Close the file first, because it is locked while open.
-        self.database = Builder::new().create_with_backend(InMemoryBackend::new())?.into();
-        self.database = super::reopen(path)?;
-        transact(&self.database, group)
+        self.store.database = Builder::new().create_with_backend(InMemoryBackend::new())?.into();
+        self.store.database = super::reopen(path)?;
+        self.store.log.checkpoint(&self.store.database, batch, false)
     }
 }
 
@@ -176,42 +176,13 @@ fn is_full(error: &redb::Error) -> bool {
     matches!(error, redb::Error::Io(error) if matches!(error.kind(), StorageFull | QuotaExceeded))
 }
 
-fn transact(database: &Database, group: &[Ready]) -> Result<(), redb::Error> {
-    let transaction = database.begin_write()?;
-    {
-        let mut tables = Tables::open(&transaction)?;
-        for job in group {
-            match job {
-                Ready::Commit { frames, local, .. } => {
-                    for Sealed { owner, last, records, .. } in frames {
-                        records.iter().try_for_each(|stored| tables.put(stored))?;
-                        tables.reach(owner, *last)?;
-                    }
-                    local.iter().try_for_each(|local| tables.local(local))?;
-                }
-                Ready::Store { ops, .. } => ops.iter().try_for_each(|op| tables.apply(op))?,
-            }
-        }
-    }
-    database.commit(transaction)
-}
-
-impl Ready {
-    /// Returns the report to send once the job is durable.
-    fn report(self) -> Option<Done> {
-        match self {
-            Ready::Commit { commit, frames, .. } => {
-                let signatures = frames.into_iter().map(|frame| frame.signature).collect();
-                Some(Done::Committed { commit, signatures })
-            }
-            Ready::Store { token, .. } => token.map(|token| Done::Stored { token }),
-        }
-    }
-}
-
-/// Collects the next batch of jobs. Returns `None` when the queue is closed.
-fn gather(queue: &Receiver<Job>) -> Option<Vec<Job>> {
-    let first = queue.recv().ok()?;
+/// Collects the next group of jobs. Returns `None` when the queue is closed, and no jobs if an active log has become idle.
+fn gather(queue: &Receiver<Job>, is_log_active: bool) -> Option<Vec<Job>> {
+    let first = match is_log_active.then(|| queue.recv_timeout(LOG_IDLE)) {
+        Some(Err(RecvTimeoutError::Timeout)) => return Some(Vec::new()),
+        Some(received) => received.ok()?,
+        None => queue.recv().ok()?,
+    };
     let mut awaited = is_awaited(&first);
     let mut group = vec![first];
     let until = Instant::now() + LINGER;

@@ -73,6 +73,40 @@ fn written_jobs_are_read_back() {
     assert_eq!(mine.proof.signature.0[..32], mine.signed());
 }
 
+#[test]
+fn logged_writes_are_recovered_and_a_damaged_or_missing_log_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = ["ledger.redb", "ledger.wal"].map(|name| dir.path().join(name));
+    let (mut writer, mut reports) = start(Store::open(&files[0]).unwrap().0);
+    let is_in = |file: &[u8], id: &str| file.windows(id.len()).position(|bytes| bytes == id.as_bytes());
+    // The files as a crash would leave them. Repeat if the log became idle before they were read.
+    let (seq, id, [database, log]) = (1..100)
+        .find_map(|seq| {
+            let id = format!("task-{seq}");
+            writer.write(Job::Store { ops: vec![StoreOp::Put(stored(OTHER, seq, &id))], token: Some(seq) });
+            assert!(matches!(reports.blocking_recv(), Some(Done::Stored { .. })));
+            let contents = files.each_ref().map(|file| std::fs::read(file).unwrap());
+            is_in(&contents[0], &id).is_none().then_some((seq, id, contents))
+        })
+        .expect("the log takes the writes after the first");
+    assert_eq!(std::fs::metadata(&files[1]).unwrap().permissions().mode() & 0o777, 0o600);
+    drop(writer);
+    assert!(!files[1].exists(), "a clean stop leaves only the database");
+
+    let open_with = |log: Option<&[u8]>| {
+        std::fs::write(&files[0], &database).unwrap();
+        log.inspect(|log| std::fs::write(&files[1], log).unwrap());
+        Store::open(&files[0]).map(|(_, restored)| restored.records.len()).map_err(|error| error.to_string())
+    };
+    assert!(open_with(None).unwrap_err().contains("write-ahead log is unusable (it is missing)"));
+    let mut damaged = log.clone();
+    damaged[is_in(&log, &id).unwrap()] ^= 1;
+    assert!(open_with(Some(&damaged)).unwrap_err().contains("write-ahead log is unusable"));
+    assert_eq!(open_with(Some(&log)), Ok(seq as usize));
+    std::fs::remove_file(&files[1]).unwrap();
+    assert_eq!(Store::open(&files[0]).unwrap().1.records.len(), seq as usize, "opening has emptied the log");
+}
+
 /// A small tmpfs.
 struct Disk(tempfile::TempDir);
 
@@ -103,7 +137,7 @@ impl Drop for Disk {
 
 #[test]
 fn full_disk_delays_acknowledgements_until_space_is_freed() {
-    let Some(disk) = Disk::of(8 << 20) else {
+    let Some(disk) = Disk::of(10 << 20) else {
         return rialto_test_support::skip("this process cannot mount a small disk");
     };
     let path = disk.0.path().join("ledger.redb");
@@ -186,8 +220,8 @@ fn corruption_is_an_error_that_names_the_row() {
         assert!(matches!(error, StoreError::Corrupt { .. }), "{error}");
         assert!(error.to_string().contains("080808080808/claim/web.1"), "{error}");
     }
-    damage(b"", 2);
-    assert!(matches!(Store::open(&path).unwrap_err(), StoreError::Schema { found: 2, known: 1 }));
+    damage(b"", 3);
+    assert!(matches!(Store::open(&path).unwrap_err(), StoreError::Schema { found: 3, known: 2 }));
 
     std::fs::write(&path, b"this was never a ledger").unwrap();
     assert!(matches!(Store::open(&path).unwrap_err(), StoreError::Open { .. }));

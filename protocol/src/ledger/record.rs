@@ -374,6 +374,17 @@ impl Draft {
     /// Attaches the signature. Returns the frame to send and every record with its proof, including oversized ones.
     pub fn seal(self, signature: Signature) -> (Frame, Vec<Arc<Stored>>) {
         let leaves = self.leaves();
+        self.seal_with(leaves, signature)
+    }
+
+    /// Signs and seals the draft. Unlike [`Draft::to_sign`] followed by [`Draft::seal`], it hashes each record once.
+    pub fn sign(self, sign: impl FnOnce(&[u8; 32]) -> Signature) -> (Frame, Vec<Arc<Stored>>) {
+        let leaves = self.leaves();
+        let signature = sign(&to_sign(&self.owner, self.prev, &root(&leaves)));
+        self.seal_with(leaves, signature)
+    }
+
+    fn seal_with(self, leaves: Vec<Hash>, signature: Signature) -> (Frame, Vec<Arc<Stored>>) {
         let paths = paths(&leaves);
         let stored = self.records.iter().zip(paths).map(|(record, path)| {
             let proof = Proof { prev: self.prev, path, signature };

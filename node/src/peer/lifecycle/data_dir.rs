@@ -16,11 +16,12 @@ const RETIRED_FILE: &str = "retired";
 /// Exists while a cluster's files are being archived. Contains the archive's name.
 const ARCHIVING_FILE: &str = "giving-up";
 /// The files that belong to one cluster membership. They are archived together.
-const MEMBERSHIP_FILES: [&str; 7] = [
+const MEMBERSHIP_FILES: [&str; 8] = [
     FORMAT_FILE,
     "identity.key",
     "cluster.cbor",
     "ledger.redb",
+    "ledger.wal",
     rialto_locks_service::FILE,
     "peers.json",
     "peers.cbor",
