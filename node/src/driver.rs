@@ -4,6 +4,7 @@
 //! the API, and the brain's own deadline. The driver drains the queued input, performs the effects in order, and only
 //! then waits again. It checks the deadline after draining, so a peer that was paused reads its neighbours' heartbeats
 //! before it suspects them. It also starts a flush only then, so that one commit serves all the drained input.
+//! The effects of that input are performed together too, so the threads that receive them wake once.
 //!
 //! The driver verifies signatures only for messages that the brain reports as new, so duplicates cost no cryptography.
 //!
@@ -17,7 +18,7 @@ mod pending;
 mod perform;
 pub mod ports;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rialto_protocol::{Brain, Config, Effect, Event, Restored};
 use tokio::sync::{mpsc, watch};
@@ -37,6 +38,10 @@ pub const EVENTS_QUEUED_MAX: usize = 1_024;
 const CALLS_QUEUED_MAX: usize = 1_024;
 /// Maximum number of inputs taken from each queue before the deadline is checked.
 const BATCH_MAX: usize = 512;
+/// Maximum number of inputs taken from one queue in a row. Similar inputs run the same code, which is then cached.
+const TURN_MAX: usize = 32;
+/// How long effects wait for further input to be drained. The time is checked after each round of turns.
+const EFFECTS_WAIT: Duration = Duration::from_millis(4);
 
 /// The reason why the brain's thread ended.
 #[derive(Debug)]
@@ -102,10 +107,11 @@ impl Channels {
                     ports,
                     writer,
                     events,
+                    effects: first,
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
                 };
-                let why = runtime.block_on(driver.run(first, receivers.events, receivers.calls, done_in, stop));
+                let why = runtime.block_on(driver.run(receivers.events, receivers.calls, done_in, stop));
                 // Flush the store before reporting the end.
                 drop(driver);
                 let _ = ended.send(why);
@@ -128,6 +134,8 @@ struct Driver {
     writer: crate::store::Writer,
     /// The brain's own queue, for results that arrive later.
     events: mpsc::WeakSender<Event>,
+    /// The effects that have not been performed yet, in order.
+    effects: Vec<Effect>,
     pending: Pending,
     changes: Changes,
 }
@@ -135,13 +143,12 @@ struct Driver {
 impl Driver {
     async fn run(
         &mut self,
-        first: Vec<Effect>,
         mut events: mpsc::Receiver<Event>,
         mut calls: mpsc::Receiver<Call>,
         mut done: mpsc::UnboundedReceiver<Done>,
         stop: CancellationToken,
     ) -> Ended {
-        if let Err(end) = self.perform(first) {
+        if let Err(end) = self.perform() {
             return end;
         }
         loop {
@@ -149,17 +156,22 @@ impl Driver {
                 biased;
                 () = stop.cancelled() => return Ended::Stopped,
                 report = done.recv() => self.on_durable(report.unwrap_or_else(writer_is_gone)),
-                Some(event) = events.recv() => self.on_event(event),
-                Some(call) = calls.recv() => self.on_call(call),
+                Some(event) = events.recv() => {
+                    self.on_event(event);
+                    Ok(())
+                }
+                Some(call) = calls.recv() => {
+                    self.on_call(call);
+                    Ok(())
+                }
                 () = clock::sleep_until(self.brain.next_deadline()) => Ok(()),
                 () = clock::sleep_until_instant(self.changes.due()) => Ok(()),
             };
-            if let Err(end) = taken.and_then(|()| self.drain(&mut events, &mut calls, &mut done)) {
-                return end;
+            let drained = taken.and_then(|()| self.drain(&mut events, &mut calls, &mut done));
+            if drained.is_ok() && self.brain.next_deadline().is_some_and(|at| at <= clock::now().ms) {
+                self.wake();
             }
-            if self.brain.next_deadline().is_some_and(|at| at <= clock::now().ms)
-                && let Err(end) = self.wake()
-            {
+            if let Err(end) = self.perform().and(drained) {
                 return end;
             }
             self.changes.publish();
@@ -173,22 +185,19 @@ impl Driver {
         calls: &mut mpsc::Receiver<Call>,
         done: &mut mpsc::UnboundedReceiver<Done>,
     ) -> Result<(), Ended> {
-        for _ in 0..BATCH_MAX {
-            let mut idle = true;
-            if let Ok(report) = done.try_recv() {
-                idle = false;
+        let mut performed_at = Instant::now();
+        for _ in 0..BATCH_MAX / TURN_MAX {
+            for report in turn(|| done.try_recv().ok()) {
                 self.on_durable(report)?;
             }
-            if let Ok(event) = events.try_recv() {
-                idle = false;
-                self.on_event(event)?;
-            }
-            if let Ok(call) = calls.try_recv() {
-                idle = false;
-                self.on_call(call)?;
-            }
-            if idle {
+            turn(|| events.try_recv().ok()).for_each(|event| self.on_event(event));
+            turn(|| calls.try_recv().ok()).for_each(|call| self.on_call(call));
+            if done.is_empty() && events.is_empty() && calls.is_empty() {
                 break;
+            }
+            if performed_at.elapsed() >= EFFECTS_WAIT {
+                self.perform()?;
+                performed_at = Instant::now();
             }
         }
         Ok(())
@@ -198,13 +207,14 @@ impl Driver {
         match report {
             Done::Committed { commit, signatures } => self.take(Event::Committed { commit, signatures }),
             Done::Stored { token } => self.take(Event::Stored { token }),
-            Done::Failed(error) => Err(Ended::StoreFailed(error)),
+            Done::Failed(error) => return Err(Ended::StoreFailed(error)),
         }
+        Ok(())
     }
 
     /// Handles an event. A duplicate message is not verified but is still delivered, because it shows which links are
     /// redundant.
-    fn on_event(&mut self, event: Event) -> Result<(), Ended> {
+    fn on_event(&mut self, event: Event) {
         let event = match event {
             Event::Received { from, message, .. } => {
                 let verified =
@@ -213,38 +223,38 @@ impl Driver {
             }
             other => other,
         };
-        self.take(event)
+        self.take(event);
     }
 
-    fn on_call(&mut self, call: Call) -> Result<(), Ended> {
+    fn on_call(&mut self, call: Call) {
         match call {
-            Call::Read(reader) => {
-                reader(&self.brain, clock::now());
-                Ok(())
-            }
+            Call::Read(reader) => reader(&self.brain, clock::now()),
             Call::Watch(reader) => {
                 let begun = Instant::now();
                 reader(&self.brain, clock::now());
                 self.changes.record_read(begun.elapsed());
-                Ok(())
             }
-            Call::Request(request, answer) => match self.pending.add(answer) {
-                Some(id) => self.take(Event::Request { id, request }),
-                None => Ok(()),
-            },
+            Call::Request(request, answer) => {
+                if let Some(id) = self.pending.add(answer) {
+                    self.take(Event::Request { id, request });
+                }
+            }
         }
     }
 
-    fn take(&mut self, event: Event) -> Result<(), Ended> {
-        let effects = self.brain.handle_queued(clock::now(), event);
-        self.perform(effects)
+    fn take(&mut self, event: Event) {
+        self.effects.append(&mut self.brain.handle_queued(clock::now(), event));
     }
 
-    /// Performs the work that is due, which includes the flush of what the drained input has written.
-    fn wake(&mut self) -> Result<(), Ended> {
-        let effects = self.brain.handle(clock::now(), Event::Woke);
-        self.perform(effects)
+    /// Does the work that is due, which includes the flush of what the drained input has written.
+    fn wake(&mut self) {
+        self.effects.append(&mut self.brain.handle(clock::now(), Event::Woke));
     }
+}
+
+/// The inputs of one queue's turn.
+fn turn<T>(next: impl FnMut() -> Option<T>) -> impl Iterator<Item = T> {
+    std::iter::from_fn(next).take(TURN_MAX)
 }
 
 /// The writer outlives the driver, unless it has panicked.

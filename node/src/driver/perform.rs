@@ -21,18 +21,21 @@ fn scope(apps: Vec<AppId>, machines: bool) -> Scope {
 }
 
 impl Driver {
-    /// Performs effects in order. An immediate result (a signed clock report) goes straight back to the brain, and the
-    /// effects from that are queued last.
-    pub(super) fn perform(&mut self, effects: Vec<Effect>) -> Result<(), Ended> {
-        let mut effects = VecDeque::from(effects);
+    /// Performs the queued effects in order. An immediate result (a signed clock report) goes straight back to the
+    /// brain, and the effects from that are queued last.
+    ///
+    /// The store gets its jobs last and together, so that it writes them as one batch.
+    pub(super) fn perform(&mut self) -> Result<(), Ended> {
+        let (mut effects, mut jobs) = (VecDeque::from(std::mem::take(&mut self.effects)), Vec::new());
+        let mut result = Ok(());
         while let Some(effect) = effects.pop_front() {
             match effect {
                 Effect::Send { to, message: Message::Frame(frame) } if self.brain.reads_packed_frames(&to) => {
                     self.ports.network.send_packed(to, frame);
                 }
                 Effect::Send { to, message } => self.ports.network.send(to, message),
-                Effect::Commit { commit, drafts, local } => self.writer.write(Job::Commit { commit, drafts, local }),
-                Effect::Store { ops, token } => self.writer.write(Job::Store { ops, token }),
+                Effect::Commit { commit, drafts, local } => jobs.push(Job::Commit { commit, drafts, local }),
+                Effect::Store { ops, token } => jobs.push(Job::Store { ops, token }),
                 Effect::SignVitals { vitals } => {
                     let signature = (self.ports.sign)(&clock_report_to_sign(&self.ports.me, &vitals));
                     let signed = Event::VitalsSigned { counter: vitals.counter, signature };
@@ -70,9 +73,13 @@ impl Driver {
                     tracing::debug!(kind = note.what, subject = %note.subject, "{}", note.text);
                     self.ports.events.push(note, clock::now().wall);
                 }
-                Effect::Retire { reason } => return Err(Ended::Retired(reason)),
+                Effect::Retire { reason } => {
+                    result = Err(Ended::Retired(reason));
+                    break;
+                }
             }
         }
-        Ok(())
+        self.writer.write_together(jobs);
+        result
     }
 }

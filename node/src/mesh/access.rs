@@ -176,7 +176,8 @@ impl PeerAccess {
     /// Returns the protocols that this peer may open now. It is evaluated per stream, so an admission also applies to
     /// existing connections.
     pub(super) fn offers(&self) -> [Option<StreamProtocol>; 4] {
-        StreamKind::ALL.map(|kind| (kind == StreamKind::Hello || self.is_member()).then(|| kind.protocol()))
+        let is_member = self.is_member();
+        StreamKind::ALL.map(|kind| (kind == StreamKind::Hello || is_member).then(|| kind.protocol()))
     }
 
     /// Admits an inbound stream, if it is permitted and within the limit.

@@ -15,11 +15,11 @@ use super::batch::Batch;
 use super::{Done, Job, Sign, Store, StoreError};
 use crate::instruments::COMMITS;
 
-/// Maximum number of queued jobs. When the queue is full, the brain blocks, and so do its callers.
-const QUEUE_JOBS_MAX: usize = 4_096;
+/// Maximum number of queued groups of jobs. When the queue is full, the brain blocks, and so do its callers.
+const QUEUE_MAX: usize = 4_096;
 /// Maximum time that the brain blocks on a full queue. Exiting is better than being unresponsive and unstoppable.
 const QUEUE_FULL_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of jobs per batch.
+/// A batch with this many jobs takes no further ones.
 const GROUP_JOBS_MAX: usize = 1_024;
 /// How long a job that needs no acknowledgement waits to be batched with others.
 const LINGER: Duration = Duration::from_millis(250);
@@ -32,7 +32,7 @@ const FULL_DISK_RETRY: Duration = Duration::from_millis(500);
 /// The handle to the writer thread. Dropping it writes the remaining jobs, if there is disk space, and joins the
 /// thread.
 pub struct Writer {
-    jobs: Option<SyncSender<Job>>,
+    jobs: Option<SyncSender<Vec<Job>>>,
     thread: Option<JoinHandle<()>>,
     /// Makes the thread stop waiting for disk space.
     quit: Arc<AtomicBool>,
@@ -42,7 +42,7 @@ pub struct Writer {
 
 impl Writer {
     pub(super) fn start(store: Store, sign: Sign, done: mpsc::UnboundedSender<Done>) -> Self {
-        let (jobs, queue) = sync_channel(QUEUE_JOBS_MAX);
+        let (jobs, queue) = sync_channel(QUEUE_MAX);
         let quit = Arc::new(AtomicBool::new(false));
         let weak = done.downgrade();
         let work = Work { store, sign, done, quit: quit.clone() };
@@ -55,12 +55,20 @@ impl Writer {
     }
 
     /// Queues a job, blocking for a limited time if the queue is full. After a reported failure it does nothing.
-    pub fn write(&mut self, mut job: Job) {
+    pub fn write(&mut self, job: Job) {
+        self.write_together(vec![job]);
+    }
+
+    /// Like [`Writer::write`], for jobs that belong in one batch.
+    pub(crate) fn write_together(&mut self, mut group: Vec<Job>) {
+        if group.is_empty() {
+            return;
+        }
         let until = Instant::now() + QUEUE_FULL_MAX;
         while let Some(jobs) = &self.jobs {
-            match jobs.try_send(job) {
+            match jobs.try_send(group) {
                 Ok(()) | Err(TrySendError::Disconnected(_)) => return,
-                Err(TrySendError::Full(back)) if Instant::now() < until => job = back,
+                Err(TrySendError::Full(back)) if Instant::now() < until => group = back,
                 Err(TrySendError::Full(_)) => {
                     // Other peers' records are fetched again after a restart.
                     self.jobs = None;
@@ -94,7 +102,7 @@ struct Work {
 }
 
 impl Work {
-    fn run(mut self, queue: &Receiver<Job>) {
+    fn run(mut self, queue: &Receiver<Vec<Job>>) {
         while let Some(group) = gather(queue, self.store.log.is_active()) {
             let (mut batch, is_idle) = (Batch::default(), group.is_empty());
             let reports: Vec<Done> = group.into_iter().filter_map(|job| self.encode(job, &mut batch)).collect();
@@ -177,21 +185,20 @@ fn is_full(error: &redb::Error) -> bool {
 }
 
 /// Collects the next group of jobs. Returns `None` when the queue is closed, and no jobs if an active log has become idle.
-fn gather(queue: &Receiver<Job>, is_log_active: bool) -> Option<Vec<Job>> {
-    let first = match is_log_active.then(|| queue.recv_timeout(LOG_IDLE)) {
+fn gather(queue: &Receiver<Vec<Job>>, is_log_active: bool) -> Option<Vec<Job>> {
+    let mut group = match is_log_active.then(|| queue.recv_timeout(LOG_IDLE)) {
         Some(Err(RecvTimeoutError::Timeout)) => return Some(Vec::new()),
         Some(received) => received.ok()?,
         None => queue.recv().ok()?,
     };
-    let mut awaited = is_awaited(&first);
-    let mut group = vec![first];
+    let mut awaited = group.iter().any(is_awaited);
     let until = Instant::now() + LINGER;
     while group.len() < GROUP_JOBS_MAX {
         let wait = if awaited { Duration::ZERO } else { until.saturating_duration_since(Instant::now()) };
         match queue.recv_timeout(wait) {
-            Ok(job) => {
-                awaited |= is_awaited(&job);
-                group.push(job);
+            Ok(jobs) => {
+                awaited |= jobs.iter().any(is_awaited);
+                group.extend(jobs);
             }
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
         }

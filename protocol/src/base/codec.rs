@@ -5,10 +5,12 @@ use serde::de::DeserializeOwned;
 
 /// The maximum size of a message, in bytes. [`decode`] rejects longer input without parsing it.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// The initial size of an encoding's buffer. Most values fit, so the buffer does not have to grow.
+const INITIAL_BYTES: usize = 512;
 
 /// Encodes a value as CBOR.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    cbor4ii::serde::to_vec(Vec::new(), value).expect("protocol types are always representable in CBOR")
+    cbor4ii::serde::to_vec(Vec::with_capacity(INITIAL_BYTES), value).expect("protocol types are always representable in CBOR")
 }
 
 /// Like [`encode`], but writes to `writer`, which must not fail.

@@ -188,12 +188,12 @@ impl Brain {
         (brain, first)
     }
 
-    /// Like [`Brain::handle`], but starts no flush, so that the events queued behind this one can share it. A flush that
-    /// is due shows in [`Brain::next_deadline`].
+    /// Like [`Brain::handle`], but starts no flush and reconciles no app, so that the events queued behind this one can
+    /// share that work. Work that is due shows in [`Brain::next_deadline`].
     pub fn handle_queued(&mut self, now: Now, event: Event) -> Vec<Effect> {
-        self.cx.defer_flush(true);
+        self.cx.set_deferring(true);
         let effects = self.handle(now, event);
-        self.cx.defer_flush(false);
+        self.cx.set_deferring(false);
         effects
     }
 

@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The shortest time between the starts of two sweeps. For each dump, the kernel visits every bucket of a hash table
 /// that all network namespaces share. That takes milliseconds, even with a filter or without any flows.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(300);
+/// The delay of a sweep. It usually follows a task's exit, and would compete with the report of that exit.
+const SWEEP_DELAY: Duration = Duration::from_millis(20);
 
 /// Tells whether the flows to a task's address are stale.
 pub type IsStale<'a> = &'a dyn Fn(Ipv4Addr) -> bool;
@@ -65,6 +67,7 @@ impl StaleFlows {
     pub async fn run(self, sweep: impl Fn(IsStale<'_>) -> io::Result<usize> + Clone + Send + 'static) {
         loop {
             self.0.due.notified().await;
+            sleep(SWEEP_DELAY).await;
             let next = Instant::now() + SWEEP_INTERVAL;
             let (flows, sweep, ended) = (self.clone(), sweep.clone(), self.take_ended());
             let is_stale = move |address| ended.contains(&address) || !flows.state().backends.contains(&address);

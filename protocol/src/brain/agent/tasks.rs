@@ -3,6 +3,7 @@
 //! `claims` creates the claims, and `stop` stops them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::{Agent, GANG_HOLD_MS};
 use crate::base::codec::{decode, encode};
@@ -113,9 +114,8 @@ impl Brain {
         if claim.task.app.is_framework() {
             return self.write_bundled_claim(claim, urgency);
         }
-        let value = encode(claim);
-        self.read_own(Kind::CLAIM, &claim.id.hex(), Some(&value));
-        self.cx.write(Kind::CLAIM, &claim.id.hex(), Some(value), urgency);
+        self.apply_claim(self.cx.me(), claim.id, Some(Arc::new(claim.clone())), None);
+        self.cx.write(Kind::CLAIM, &claim.id.hex(), Some(encode(claim)), urgency);
     }
 
     /// Applies the executor's report about a task.

@@ -35,8 +35,8 @@ pub(super) struct Context {
     /// Other peers' records to store at the end of this tick.
     store: Vec<StoreOp>,
     writer: Writer,
-    /// Whether the current event must not start a flush.
-    is_flush_deferred: bool,
+    /// Whether further events are queued behind the current one. It then starts no flush and no reconciliation.
+    is_deferring: bool,
     /// Another process has written under this identity, so this one must stop writing.
     retired: bool,
     /// Bugs that the simulator injected.
@@ -52,7 +52,7 @@ impl Context {
             out: Vec::new(),
             store: Vec::new(),
             writer: Writer::new(config.me, last, now),
-            is_flush_deferred: false,
+            is_deferring: false,
             retired: false,
             planted: BTreeSet::new(),
             config,
@@ -147,11 +147,15 @@ impl Context {
 
     /// Whether this tick ends with a flush of own writes.
     pub(super) fn is_flush_due(&self) -> bool {
-        !self.is_flush_deferred && self.writer.deadline().is_some_and(|due_ms| due_ms <= self.now.ms)
+        !self.is_deferring && self.writer.deadline().is_some_and(|due_ms| due_ms <= self.now.ms)
     }
 
-    pub(super) fn defer_flush(&mut self, is_deferred: bool) {
-        self.is_flush_deferred = is_deferred;
+    pub(super) fn set_deferring(&mut self, is_deferring: bool) {
+        self.is_deferring = is_deferring;
+    }
+
+    pub(super) fn is_deferring(&self) -> bool {
+        self.is_deferring
     }
 
     /// Queues an operation on the stored records.
@@ -176,7 +180,7 @@ impl Context {
             self.flush_store(None);
         }
         self.writer.refill(self.now, live_members);
-        if !self.is_flush_deferred {
+        if !self.is_deferring {
             self.out.extend(self.writer.flush(self.now));
         }
     }

@@ -15,6 +15,7 @@ use crate::brain::context::Context;
 use crate::brain::state::{State, Value, app_of_change};
 use crate::effect::{BadInput, Effect};
 use crate::ledger::Responder;
+use crate::ledger::budget::HELD_BYTES_MAX;
 use crate::ledger::change::ClassifiedChange;
 use crate::ledger::record::{Entry, Frame, Hash, Kind, Record, RecordKey, Stored, VALUE_BYTES_MAX};
 use crate::ledger::replica::MergeResult;
@@ -120,14 +121,17 @@ impl Gossip {
         frame: Option<&Frame>,
     ) -> bool {
         let held = state.ledger().owner(owner);
-        let new = records.iter().filter(|one| held.is_none_or(|held| held.wants(one, false)));
-        let (bytes, count) = new.fold((0, 0), |(bytes, count), one| (bytes + one.record.size(), count + 1));
-        let new = records.iter().filter(|one| held.is_none_or(|held| held.wants(one, false)));
-        let replaced = |one: &Arc<Stored>| held.map_or(0, |held| held.frees(one));
-        let more: u64 = new.map(|one| (one.record.size() as u64).saturating_sub(replaced(one))).sum();
+        let new = || records.iter().filter(|one| held.is_none_or(|held| held.wants(one, false)));
+        let (bytes, count) = new().fold((0, 0), |(bytes, count), one| (bytes + one.record.size(), count + 1));
+        let held_bytes = held.map_or(0, |held| held.bytes);
+        // Finding out what a record replaces is slow, and matters only near the size limit.
+        let more: u64 = match held.filter(|_| held_bytes + bytes as u64 > HELD_BYTES_MAX) {
+            Some(held) => new().map(|one| (one.record.size() as u64).saturating_sub(held.frees(one))).sum(),
+            None => bytes as u64,
+        };
         // Records that do not increase the owner's size are exempt from the size limit. An owner must always be able to
         // shrink and to refute a suspicion.
-        let in_all = if more == 0 { 0 } else { held.map_or(0, |held| held.bytes) + more };
+        let in_all = if more == 0 { 0 } else { held_bytes + more };
         // An out-of-band record is charged on arrival. It may never arrive, but its hash is forwarded with the frame,
         // so the hash is charged now.
         let hashes = frame.filter(|frame| count > 0 || self.is_first_reference(frame)).map_or(0, Frame::apart);

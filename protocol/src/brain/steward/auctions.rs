@@ -143,7 +143,7 @@ impl Brain {
         let crowd = self.spread_counts(app, name, service, &has);
         let rank = self.rank_of(app, name, service.priority, &slots);
         let stale_ms = STALE_MS.max(3 * every_ms(self.cluster.members().live_count()));
-        let revision = service.revision();
+        let revision = self.revision_of_any(app, name, service);
         let penalties = self.penalties(app, name, revision, &slots);
         let fails_on = |peer: &PeerId| {
             penalties.len() == slots.len() && penalties.values().all(|of| of.get(peer).is_some_and(|count| *count > 0))
@@ -440,7 +440,8 @@ impl Brain {
         let Auction { app, service, revision, former, slots, asked, bids, declines, solicit, moves, .. } = auction;
         let wanted = self.state.documents().get(&app).filter(|doc| !doc.deleted).map(|doc| doc.spec.clone());
         let now = wanted.as_ref().and_then(|spec| spec.services.get(&service));
-        let spec = now.and_then(|now| former.as_deref().or(Some(now).filter(|now| now.revision() == revision)));
+        let is_auctioned = |now: &&ServiceSpec| self.revision_of_any(&app, &service, now) == revision;
+        let spec = now.and_then(|now| former.as_deref().or(Some(now).filter(is_auctioned)));
         let has = self.tasks_by_machine(&app, &service);
         let mut awards = match spec {
             Some(spec) => {

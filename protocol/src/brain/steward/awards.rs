@@ -67,7 +67,7 @@ impl Brain {
             bid,
             app: app.clone(),
             service: service.to_string(),
-            revision: spec.revision(),
+            revision: self.revision_of_any(app, service, spec),
             slots,
             launches: Vec::new(),
             image: stored.map_or(&*spec.image, |stored| unqualify(stored).1).to_string(),

@@ -342,7 +342,9 @@ impl Brain {
                 self.steward.timers.schedule(&app, self.cx.now().ms);
             }
         }
-        self.decide_auctions();
+        if !self.cx.is_deferring() {
+            self.decide_auctions();
+        }
         self.resend_awards();
         let (capacity_freed, task_ended) =
             (std::mem::take(&mut self.steward.capacity_freed), std::mem::take(&mut self.steward.task_ended));
@@ -358,9 +360,12 @@ impl Brain {
         } else if self.steward.runs.deadline().is_some_and(|ms| ms <= self.cx.now().ms) {
             self.remove_old_runs();
         }
+        if self.cx.is_deferring() {
+            return;
+        }
         let mut due = self.steward.timers.take_due(self.cx.now().ms);
         // Apps with a higher priority solicit first.
-        due.sort_by_key(|app| Reverse(self.highest_priority(app)));
+        due.sort_by_cached_key(|app| Reverse(self.highest_priority(app)));
         due.iter().for_each(|app| self.reconcile_app(app));
     }
 

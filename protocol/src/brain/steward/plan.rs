@@ -365,6 +365,13 @@ impl Brain {
         Some(former)
     }
 
+    /// Returns [`ServiceSpec::revision`]. It is not computed again if `service` is part of the app's document.
+    pub(super) fn revision_of_any(&self, app: &AppId, name: &str, service: &ServiceSpec) -> u64 {
+        let is_current = |spec: &AppSpec| spec.services.get(name).is_some_and(|held| std::ptr::eq(held, service));
+        let document = self.state.documents().get(app).filter(|document| is_current(&document.spec));
+        document.map_or_else(|| service.revision(), |document| revision_of(document, name, service))
+    }
+
     /// The spec to keep with an auction, if `revision` is not the service's current revision.
     pub(super) fn former_of(
         &self,

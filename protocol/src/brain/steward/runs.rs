@@ -11,6 +11,8 @@ const SINGLE_RUN_MS: u64 = 3_600_000;
 const SINGLE_RUNS_MAX: usize = 1_000;
 /// How long runs may exceed that number, so that they are removed in batches, in ms.
 const GATHER_MS: u64 = 500;
+/// The outcomes of single runs are recorded together, at most this often, in ms. Nobody waits for them.
+const OUTCOMES_MS: u64 = 100;
 
 /// Tracks when the finished runs of this steward exceed their limit.
 #[derive(Debug, Default)]
@@ -19,15 +21,23 @@ pub(super) struct FinishedRuns {
     count: usize,
     /// The monotonic time of the next removal, in ms.
     due_ms: Option<u64>,
+    /// The monotonic time at which outcomes were last recorded, in ms.
+    recorded_ms: u64,
 }
 
 impl FinishedRuns {
     /// Counts a run that may have finished.
     pub(super) fn count(&mut self, now_ms: u64) {
         self.count += 1;
+        self.recorded_ms = now_ms;
         if self.count > SINGLE_RUNS_MAX {
             self.due_ms.get_or_insert(now_ms + GATHER_MS);
         }
+    }
+
+    /// The earliest monotonic time at which a run's outcomes may be recorded, in ms.
+    pub(super) fn outcomes_due_ms(&self, now_ms: u64) -> u64 {
+        if now_ms == self.recorded_ms { now_ms } else { self.recorded_ms + OUTCOMES_MS }
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
@@ -63,7 +73,7 @@ impl Brain {
         }
         let due = finished.iter().enumerate().filter(|(at, (.., is_old))| *at < surplus || *is_old);
         let due: Vec<AppId> = due.map(|(_, (_, app, _))| AppId::clone(app)).collect();
-        self.steward.runs = FinishedRuns { count: finished.len() - due.len(), due_ms: None };
+        self.steward.runs = FinishedRuns { count: finished.len() - due.len(), due_ms: None, ..self.steward.runs };
         self.remove_runs(&due, surplus > 0);
     }
 }

@@ -33,8 +33,10 @@ impl Brain {
         if outcomes.is_empty() && cursors.is_empty() {
             return;
         }
-        if now < stewarded.outcomes_ms + OUTCOMES_MS {
-            return self.steward.timers.schedule(app, stewarded.outcomes_ms + OUTCOMES_MS);
+        let together_ms = if app.is_drawn() { self.steward.runs.outcomes_due_ms(now) } else { 0 };
+        let due_ms = together_ms.max(stewarded.outcomes_ms + OUTCOMES_MS);
+        if now < due_ms {
+            return self.steward.timers.schedule(app, due_ms);
         }
         stewarded.outcomes_ms = now;
         stewarded.service_states.values_mut().for_each(|service_state| service_state.settled = 0);
