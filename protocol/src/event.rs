@@ -37,6 +37,8 @@ pub enum Event {
     /// A task's status changed after [`crate::Effect::Start`] or [`crate::Effect::Stop`], or a task was found running
     /// at startup.
     Task { claim: ClaimId, report: TaskReport },
+    /// A task has exited, and its log is empty. This precedes the [`Event::Task`] that reports the exit.
+    Silent { claim: ClaimId },
     /// The executor has reported every task from earlier runs of the daemon as an [`Event::Task`]. Claims that it did
     /// not report have no container.
     TasksFound,

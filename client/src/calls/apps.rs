@@ -158,7 +158,7 @@ impl Client {
     /// Starts a one-off run and streams its output until it ends (`POST /v1/runs?follow=true`).
     pub async fn run(&self, body: &RunBody) -> Result<Lines<LogLine>, Error> {
         // The response starts once the run is stored on as many peers as are available.
-        self.follow(Call::with(Method::POST, "/v1/runs?follow=true", body)).await
+        self.follow(Call { reuses_connections: true, ..Call::with(Method::POST, "/v1/runs?follow=true", body) }).await
     }
 
     /// Starts a one-off run and returns once it is accepted (`POST /v1/runs`).

@@ -289,7 +289,7 @@ impl Peer {
             let (ports, etcd) = (listeners.ports(), etcd.map(|etcd| etcd.port()));
             task_network::keep(network, handle.clone(), closing.clone(), &config.name, ports, etcd)
         });
-        tokio::spawn(executor::carry(reports, brain_events.clone()));
+        tokio::spawn(executor::carry(reports, logs.clone(), brain_events.clone()));
 
         let locks =
             Locks::start((me, membership.cluster), data_dir.path(), mesh.clone(), handle.clone(), closing.clone());

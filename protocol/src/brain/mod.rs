@@ -217,6 +217,10 @@ impl Brain {
             Event::Stored { token } => self.gossip.stored(&mut self.cx, token),
             Event::VitalsSigned { counter, signature } => self.report_signed(counter, signature),
             Event::Task { claim, report } => self.reported(claim, report),
+            Event::Silent { claim } => {
+                self.agent.mark_silent(&claim);
+                return self.cx.take_effects();
+            }
             Event::Prepared { job, result } => self.job_finished(job, result),
             Event::TasksFound => self.tasks_found(),
             Event::Lease { claim, word } => self.handle_lease(claim, word),

@@ -134,6 +134,9 @@ pub struct Claim {
     /// A message for users that explains why the task failed or was stopped.
     #[serde(default)]
     pub reason: Option<String>,
+    /// Whether a single run's task has ended without any output, so that no peer has to fetch its log.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub silent: bool,
 }
 
 /// The specification from which an executor runs a task. It stays on the machine and is not part of claims or gossip.

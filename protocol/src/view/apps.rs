@@ -1,6 +1,7 @@
 //! Queries about apps and their images.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::{Reach, View};
 use crate::api::{App, ImageRow, OutdatedSecrets, conflict_remark};
@@ -27,6 +28,11 @@ impl View<'_> {
     pub fn app(&self, name: &str) -> Option<App> {
         let app = self.brain.state().app_named(self.namespace, name)?;
         Some(self.app_row(app, self.brain.documents().get(app)?))
+    }
+
+    /// The spec of the existing app with this name. Unlike [`View::app`], it copies nothing.
+    pub fn app_spec(&self, name: &str) -> Option<Arc<AppSpec>> {
+        self.living_of(Some(name)).next().map(|(_, document)| document.spec.clone())
     }
 
     /// The secrets that changed after an app's services were rolled out. `None` if the app does not exist.

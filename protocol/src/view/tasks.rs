@@ -265,6 +265,12 @@ impl View<'_> {
         named.chain(app.is_none().then(|| self.claims_within(Reach::Namespace)).into_iter().flatten())
     }
 
+    /// Whether a claim is known to have ended without any output.
+    pub fn is_silent(&self, claim: &ClaimAt) -> bool {
+        let claim = self.brain.index().claim_of(&claim.owner, &claim.claim);
+        claim.is_some_and(|claim| claim.silent && claim.state.has_ended())
+    }
+
     pub(crate) fn is_outdated(&self, entry: &ClaimEntry) -> bool {
         let task = &entry.claim.task;
         // A new template does not replace the tasks of a framework.

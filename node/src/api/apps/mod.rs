@@ -206,8 +206,8 @@ pub async fn wait(
     }
     let target = Target::Tasks { app: app.clone(), service: service.clone(), slot: None };
     let found = wait_for(&api, &app, timeout_ms, |seen| {
-        let has = |app: &&App| service.as_ref().is_none_or(|service| app.spec.services.contains_key(service));
-        let Some(app) = seen.app.as_ref().filter(has) else { return Some(None) };
+        let has = |app: &&AppSpec| service.as_ref().is_none_or(|service| app.services.contains_key(service));
+        let Some(app) = seen.app.as_deref().filter(has) else { return Some(None) };
         let done = match until {
             Until::Running => is_running(&target, app, &seen.rows),
             Until::Finished => is_finished(&target, Some(app), &seen.rows),

@@ -77,7 +77,7 @@ impl Shared {
         refresh: bool,
         lookups: &mut Lookups,
     ) -> Result<(AppSpec, Vec<String>), Problem> {
-        self.check_policy(&spec).await?;
+        let spec = self.read(move |view| view.check_policy(&spec).map(|()| spec)).await??;
         let (spec, mut remarks) = self.with_whole_names(app, spec, refresh, lookups).await?;
         // Host programs and images that have a digest need no resolution.
         if spec.services.values().all(|service| service.image == HOST || service.image_digest.is_some()) {

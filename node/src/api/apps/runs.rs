@@ -43,8 +43,8 @@ pub async fn run(
     let (spec, remarks) = api.resolved(&app, spec, false, &mut Default::default()).await?;
     let spec = api.with_architectures(&app, spec).await?;
     // Start watching before the deploy, to recognize the claims of an earlier app with the same name.
-    let (placeable, watcher) = tokio::join!(check_placeable(&api, &spec), api.watch(&app));
-    placeable.map_err(|problem| remarks.into_iter().fold(problem, Problem::hint))?;
+    let (placeable, watcher) = tokio::join!(check_placeable(&api, spec), api.watch(&app));
+    let spec = placeable.map_err(|problem| remarks.into_iter().fold(problem, Problem::hint))?;
     let (watcher, named) = (watcher?, app.clone());
     if watcher.seen.app.is_some() && !api.read(move |view| view.has_change(&named, &change)).await? {
         let problem = Problem::new(ErrorCode::Conflict, format!("the app {app} already exists")).at("app");
@@ -61,15 +61,13 @@ pub async fn run(
     let what =
         Follow { target: Target::of(&app), part: LogRange::default(), states: true, deployed: Some(on_deployed) };
     tokio::spawn(follow(api.clone(), what, watcher, lines, permit));
-    let _accepted = api.change(request).await?;
+    api.request(request).await?;
     // The follower may have ended because of a shutdown. Its last line reports that.
     let _ = deployed.send(());
     Ok(stream_of(body))
 }
 
 /// Rejects a spec that no known machine could ever run.
-async fn check_placeable(api: &Shared, spec: &AppSpec) -> Result<(), Problem> {
-    let wanted = spec.clone();
-    let placement_error = api.read(move |view| placement_error(view, &wanted)).await;
-    placement_error?.map_or(Ok(()), Err)
+async fn check_placeable(api: &Shared, spec: AppSpec) -> Result<AppSpec, Problem> {
+    api.read(move |view| placement_error(view, &spec).map_or(Ok(spec), Err)).await?
 }

@@ -98,7 +98,7 @@ pub async fn one(
             wait(&api, &scope, options.timeout_ms, |seen| match row_of(seen) {
                 None => Some(None),
                 Some(row) => {
-                    let done = is_final(&row, seen.app.as_ref()) || until == Until::Running && is_up(&row);
+                    let done = is_final(&row, seen.app.as_deref()) || until == Until::Running && is_up(&row);
                     done.then_some(Some(row))
                 }
             })

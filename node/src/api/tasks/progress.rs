@@ -1,8 +1,8 @@
 //! Derives from an app's task rows whether the app is running or has finished.
 
-use rialto_protocol::api::{App, TaskRow};
+use rialto_protocol::api::TaskRow;
 pub use rialto_protocol::api::{has_ended, present};
-use rialto_protocol::model::{Mode, Restart, ServiceSpec};
+use rialto_protocol::model::{AppSpec, Mode, Restart, ServiceSpec};
 
 /// The tasks that a request refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,16 +42,16 @@ impl Target {
 
 /// Whether the document still specifies the row's slot. A non-numeric slot, such as an array index or a scheduled time,
 /// counts while its service has replicas.
-pub fn is_wanted(row: &TaskRow, app: Option<&App>) -> bool {
-    let service = app.and_then(|app| app.spec.services.get(&row.service));
+pub fn is_wanted(row: &TaskRow, app: Option<&AppSpec>) -> bool {
+    let service = app.and_then(|app| app.services.get(&row.service));
     service.is_some_and(|service| {
         service.replicas > 0 && row.slot.parse::<u32>().map_or(true, |slot| slot <= service.replicas)
     })
 }
 
 /// Whether the row's slot has reached its final state.
-pub fn is_final(row: &TaskRow, app: Option<&App>) -> bool {
-    let service = app.and_then(|app| app.spec.services.get(&row.service));
+pub fn is_final(row: &TaskRow, app: Option<&AppSpec>) -> bool {
+    let service = app.and_then(|app| app.services.get(&row.service));
     let Some(service) = service.filter(|_| is_wanted(row, app)) else {
         return row.lost || has_ended(row);
     };
@@ -67,7 +67,7 @@ pub fn is_final(row: &TaskRow, app: Option<&App>) -> bool {
 }
 
 /// Whether all tasks of the target have finished, so that following them would show nothing more.
-pub fn is_finished(target: &Target, app: Option<&App>, rows: &[TaskRow]) -> bool {
+pub fn is_finished(target: &Target, app: Option<&AppSpec>, rows: &[TaskRow]) -> bool {
     let slots = present(rows.iter().filter(|row| target.means(row)));
     if !slots.values().all(|row| is_final(row, app)) {
         return false;
@@ -78,7 +78,7 @@ pub fn is_finished(target: &Target, app: Option<&App>, rows: &[TaskRow]) -> bool
 
 /// Whether every service of the target runs all its replicas, and they pass any health check. A batch task counts once
 /// it has started or finished.
-pub fn is_running(target: &Target, app: &App, rows: &[TaskRow]) -> bool {
+pub fn is_running(target: &Target, app: &AppSpec, rows: &[TaskRow]) -> bool {
     let slots = present(rows.iter().filter(|row| target.means(row)));
     // A scheduled service need not be running now.
     wanted(target, app).filter(|(_, service)| service.schedule.is_none()).all(|(name, service)| {
@@ -112,8 +112,8 @@ pub fn is_up(row: &TaskRow) -> bool {
     row.state == "running" && row.reason.is_none() && !row.outdated && is_fit
 }
 
-fn wanted<'a>(target: &'a Target, app: &'a App) -> impl Iterator<Item = (&'a String, &'a ServiceSpec)> {
-    app.spec.services.iter().filter(move |(name, _)| match target {
+fn wanted<'a>(target: &'a Target, app: &'a AppSpec) -> impl Iterator<Item = (&'a String, &'a ServiceSpec)> {
+    app.services.iter().filter(move |(name, _)| match target {
         Target::Tasks { service, .. } => service.as_ref().is_none_or(|service| service == *name),
         Target::Claim { .. } => false,
     })
@@ -123,8 +123,6 @@ fn wanted<'a>(target: &'a Target, app: &'a App) -> impl Iterator<Item = (&'a Str
 pub mod tests {
     use super::*;
     use std::collections::BTreeMap;
-
-    use rialto_protocol::model::AppSpec;
 
     pub fn row(slot: &str, state: &str, attempt: u32) -> TaskRow {
         TaskRow {
@@ -151,10 +149,9 @@ pub mod tests {
         }
     }
 
-    fn app(replicas: u32, restart: Restart) -> App {
+    fn app(replicas: u32, restart: Restart) -> AppSpec {
         let service = ServiceSpec { image: "host".into(), replicas, restart, ..Default::default() };
-        let spec = AppSpec { services: BTreeMap::from([("web".into(), service)]), single_run: false };
-        App { app: "shop".into(), generation: 1, spec, steward: None, conflicts: Vec::new() }
+        AppSpec { services: BTreeMap::from([("web".into(), service)]), single_run: false }
     }
 
     #[test]

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use rialto_protocol::api::{App, TaskRow};
+use rialto_protocol::api::TaskRow;
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::namespace::{qualify, unqualify};
 use rialto_protocol::view::explain::Subject;
 use rialto_protocol::view::{ClaimAt, TaskFilter, View};
@@ -23,12 +25,14 @@ use crate::updates::Scope;
 /// A snapshot of one app.
 #[derive(Clone, Debug, Default)]
 pub struct AppSnapshot {
-    /// `None` if the app does not exist.
-    pub app: Option<App>,
+    /// The app's spec. `None` if the app does not exist.
+    pub app: Option<Arc<AppSpec>>,
     /// The task rows, including those of earlier generations, newest first.
     pub rows: Vec<TaskRow>,
     /// The claims, newest generation and newest attempt first.
     pub claims: Vec<ClaimAt>,
+    /// The claims of a single run that have ended without any output.
+    pub silent: Vec<ClaimId>,
     /// Whether the name is that of an open framework, which may add tasks at any time.
     pub is_framework: bool,
     /// The snapshot's sequence number.
@@ -52,18 +56,21 @@ impl AppSnapshot {
         let filter = TaskFilter { app: Some(app), service, slot, all: true };
         let claims = view.claims(name);
         let mut rows = view.tasks(&filter);
-        // Attempt numbers restart in each generation, so sort the rows by the order of the claims.
-        let places: HashMap<String, usize> =
-            claims.iter().enumerate().map(|(place, claim)| (claim.claim.hex(), place)).collect();
-        let app = view.app(app_of(name));
+        let app = view.app_spec(app_of(name));
+        let of_run = claims.iter().filter(|_| app.as_ref().is_some_and(|spec| spec.single_run));
+        let silent = of_run.filter(|claim| view.is_silent(claim)).map(|claim| claim.claim).collect();
         let absent: HashSet<String> =
             claims.iter().filter(|claim| !claim.reachable).map(|claim| claim.claim.hex()).collect();
         for row in rows.iter_mut().filter(|row| row.claim.as_ref().is_some_and(|claim| absent.contains(claim))) {
             // Do not wait for a task that is no longer desired and whose machine is unreachable.
-            row.lost |= !is_framework && !has_ended(row) && !is_wanted(row, app.as_ref());
+            row.lost |= !is_framework && !has_ended(row) && !is_wanted(row, app.as_deref());
         }
-        rows.sort_by_key(|row| row.claim.as_ref().and_then(|claim| places.get(claim)).copied().unwrap_or(usize::MAX));
-        Self { app, rows, claims, is_framework, at }
+        if rows.len() > 1 {
+            // Attempt numbers restart in each generation, so sort the rows by the order of the claims.
+            let places: HashMap<&Option<String>, usize> = claims.iter().map(|claim| &claim.row.claim).zip(0..).collect();
+            rows.sort_by_cached_key(|row| places.get(&row.claim).copied().unwrap_or(usize::MAX));
+        }
+        Self { app, rows, claims, silent, is_framework, at }
     }
 }
 

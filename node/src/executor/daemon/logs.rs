@@ -15,7 +15,7 @@ use super::task_table::{Phase, TaskTable};
 use crate::executor::task::control::{Request, Response};
 use crate::executor::task::dir::TaskDir;
 pub use crate::executor::task::log_file::{Output, Stream};
-use crate::executor::task::log_file::{read, tail};
+use crate::executor::task::log_file::{is_empty, read, tail};
 
 /// The size limit of one task's log. When it is reached, the older half is dropped.
 pub const LOG_BYTES_MAX: u64 = 8 << 20;
@@ -40,6 +40,11 @@ impl LogStore {
     /// Returns whether this machine has, or is about to have, a log for the task.
     pub fn has(&self, claim: ClaimId) -> bool {
         self.table.phase(claim).is_some() || self.path(claim).is_dir()
+    }
+
+    /// Returns whether a task has a log without any output.
+    pub(crate) fn is_empty(&self, claim: ClaimId) -> bool {
+        is_empty(&self.path(claim))
     }
 
     /// Returns the output written within `times` (wall-clock milliseconds), or only its last `lines` lines.

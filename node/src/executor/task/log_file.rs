@@ -118,6 +118,11 @@ fn prepare(dir: &Path, base: u64) -> io::Result<File> {
     Ok(file)
 }
 
+/// Returns whether the log exists and has never had a frame.
+pub(crate) fn is_empty(dir: &Path) -> bool {
+    fs::metadata(dir.join("log")).is_ok_and(|file| file.len() == HEAD) && !dir.join("log.1").exists()
+}
+
 /// Reads about `bytes_max` bytes from `position` on. Returns the output and the next position.
 ///
 /// A missing log is empty. Output that was already dropped is skipped.

@@ -151,9 +151,15 @@ fn network(config: &Config, me: PeerId, warnings: &Warnings) -> Option<Network> 
     }
 }
 
-/// Forwards the executor's reports to the brain.
-pub async fn carry(mut reports: mpsc::Receiver<ExecutorEvent>, events: mpsc::Sender<Event>) {
+/// Forwards the executor's reports to the brain. `logs` is `None` if the machine keeps none.
+pub async fn carry(mut reports: mpsc::Receiver<ExecutorEvent>, logs: Option<LogStore>, events: mpsc::Sender<Event>) {
     while let Some(report) = reports.recv().await {
+        if let ExecutorEvent::Task { claim, report: TaskReport::Exited { .. } } = report
+            && logs.as_ref().is_none_or(|logs| logs.is_empty(claim))
+        {
+            // If this fails, so does the send below.
+            let _ = events.send(Event::Silent { claim }).await;
+        }
         let event = match report {
             ExecutorEvent::Task { claim, report } => Event::Task { claim, report },
             ExecutorEvent::Found => Event::TasksFound,

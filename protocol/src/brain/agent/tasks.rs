@@ -18,6 +18,7 @@ use crate::event::TaskReport;
 use crate::ledger::index::ClaimEntry;
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
+use crate::market::bidder::LocalClaim;
 use crate::model::pool::sort_for_eviction;
 use crate::model::{Claim, ClaimState, Executor, Health, Machine, TaskSpec};
 use crate::steward::array;
@@ -50,6 +51,13 @@ impl Agent {
     /// reported.
     pub(in crate::brain) fn knows_its_tasks(&self) -> bool {
         self.found || self.bidder.claims.values().all(|mine| mine.claim.state.has_ended())
+    }
+
+    /// Notes that a task has no output. The record of its end carries that.
+    pub(in crate::brain) fn mark_silent(&mut self, id: &ClaimId) {
+        if let Some(LocalClaim { claim, .. }) = self.bidder.claims.get_mut(id).filter(|mine| mine.spec.is_some()) {
+            claim.silent = claim.task.app.is_drawn() && !claim.task.app.is_framework();
+        }
     }
 
     /// Whether the claim can be dropped without losing an outcome.

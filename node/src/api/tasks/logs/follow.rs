@@ -12,7 +12,7 @@ use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::view::ClaimAt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::cursor::LogCursor;
 use super::earlier::{EarlierAttempts, print_earlier};
@@ -28,6 +28,8 @@ use crate::api::tasks::watch::{AppSnapshot, Watcher};
 const ENDED_READS_MAX: usize = 8;
 /// The number of a framework's logs in progress above which no further ones are begun.
 const FRAMEWORK_READS_MAX: usize = 1_024;
+/// How long a new run's log is not opened while its task has not started. A `pre_start` step may write output earlier.
+const START_WAIT: Duration = Duration::from_millis(100);
 
 /// The parameters of a follow request.
 pub struct Follow {
@@ -44,7 +46,8 @@ pub struct Follow {
 pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Lines, _permit: OwnedSemaphorePermit) {
     let Follow { target, part, states, mut deployed } = what;
     let mut selector = ClaimSelector::new(target.clone(), part);
-    if deployed.is_some() && watcher.seen.app.is_none() {
+    let is_run = deployed.is_some();
+    if is_run && watcher.seen.app.is_none() {
         // Claims of an earlier app with the same name do not belong to this run.
         selector.skip_existing(&watcher.seen);
     }
@@ -67,17 +70,21 @@ pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Line
             false => selector.fresh(&watcher.seen),
         };
         let earlier = earlier.get_or_insert_with(|| EarlierAttempts::select(&target, &watcher.seen, part, &fresh));
-        let fresh = fresh.into_iter().map(|(claim, part)| (claim, LogCursor::start_of(part)));
+        let fresh = fresh.into_iter().filter(|(claim, _)| !is_run || !watcher.seen.silent.contains(&claim.claim));
+        let fresh = fresh.map(|(claim, part)| (claim, LogCursor::start_of(part)));
         for (claim, cursor) in fresh.chain(take_resumable(&mut suspended, &watcher.seen)) {
             let name = claim.claim.hex();
             unfinished.insert(name.clone());
-            let (api, watcher, lines) = (api.clone(), watcher.clone(), lines.clone());
+            let (api, mut watcher, lines) = (api.clone(), watcher.clone(), lines.clone());
             // There may be a thousand ended logs. Reading all at once would exhaust follower slots and memory.
             let (slots, earlier) = (slots.clone(), earlier.take(&claim));
             printing.spawn(async move {
                 if !earlier.is_empty() {
                     let _slot = slots.acquire().await;
                     print_earlier(&api, &earlier, &claim, part, &lines).await;
+                }
+                if is_run && ends_silently(&mut watcher, claim.claim).await {
+                    return (name, None);
                 }
                 let _slot = OptionFuture::from(has_ended(&claim.row).then(|| slots.acquire())).await;
                 let suspended = print(&api, &claim, cursor, Some(watcher), &lines).await;
@@ -132,6 +139,15 @@ pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Line
     }
 }
 
+/// Waits briefly for a task to start, and returns whether it has ended without any output by then. Opening its log would
+/// cost more than everything else that such a task needs.
+async fn ends_silently(watcher: &mut Watcher, id: ClaimId) -> bool {
+    let is_unstarted = |claim: &ClaimAt| claim.claim == id && claim.row.started_at.is_none() && !has_ended(&claim.row);
+    let started = async { while watcher.seen.claims.iter().any(is_unstarted) && watcher.changed().await {} };
+    let _ = timeout(START_WAIT, started).await;
+    watcher.seen.silent.contains(&id)
+}
+
 /// Removes and returns the suspended logs whose machines are reachable again.
 fn take_resumable(suspended: &mut Vec<SuspendedLog>, seen: &AppSnapshot) -> Vec<(ClaimAt, LogCursor)> {
     let is_back = |suspended: &SuspendedLog, claim: &ClaimAt| {
@@ -157,7 +173,7 @@ async fn sleep_until_wall(api: &Shared, until: Option<u64>) {
 fn is_complete(target: &Target, seen: &AppSnapshot) -> bool {
     match target {
         Target::Tasks { slot: None, .. } if seen.is_framework => false,
-        Target::Tasks { .. } => is_finished(target, seen.app.as_ref(), &seen.rows),
+        Target::Tasks { .. } => is_finished(target, seen.app.as_deref(), &seen.rows),
         Target::Claim { claim, .. } => {
             let claim = seen.claims.iter().find(|other| other.claim.hex() == *claim);
             claim.is_none_or(|claim| has_ended(&claim.row))
