@@ -101,7 +101,7 @@ impl View<'_> {
         let schedule = service.schedule.as_ref()?;
         let now = Now { wall: self.cluster_time(), ..self.now };
         let recorded = document.cursors.get(name).copied().unwrap_or(0);
-        let due = cron::due(now, service, schedule, recorded, claims, |_| false);
+        let due = cron::due(now, service, schedule, self.brain.state().cursor(document, name), claims, |_| false);
         // A run can finish while an earlier one is still active. The earlier one is then not started again.
         let ended = claims.iter().filter(|(_, entries)| array::last(service, entries.iter()).is_some());
         let latest = ended.filter_map(|(slot, _)| array::instant(slot)).filter(|at| *at <= now.wall).max();

@@ -1,7 +1,7 @@
 //! Cron schedules: decides which scheduled times to run, which to skip, and up to when all are settled.
 //!
 //! A run's slots are named after its scheduled time, so every steward starts the same tasks. Claims show which runs
-//! have started. A cursor in the document covers older runs; it passes a scheduled time only once that run has finished
+//! have started. A cursor in the ledger covers older runs; it passes a scheduled time only once that run has finished
 //! or a policy has skipped it. A new steward therefore needs nothing but the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,7 +66,7 @@ pub struct Due {
     pub passed: Vec<(u64, &'static str)>,
     /// The time up to which everything is settled, in ms since the Unix epoch.
     pub settled: u64,
-    /// Whether to write `settled` to the document as the new cursor.
+    /// Whether to write `settled` to the ledger as the new cursor.
     pub write: bool,
     /// The next scheduled time, in ms since the Unix epoch.
     pub next: Option<u64>,

@@ -4,7 +4,8 @@ use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::ledger::record::Kind;
-use rialto_protocol::model::{AppSpec, Restart, Schedule, ServiceSpec};
+use rialto_protocol::model::{AppSpec, CatchUp, Restart, Schedule, ServiceSpec};
+use rialto_protocol::wire::PROTOCOL;
 use rialto_sim::invariants::convergence;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -101,23 +102,68 @@ fn tombstones_are_bounded_and_a_peer_that_missed_them_catches_up() {
     assert_eq!(stored(&cluster, 1, Kind::CLAIM).0, claims);
 }
 
-#[test]
-fn crash_loops_and_schedules_reach_a_steady_state() {
-    const APPS: usize = 5;
+fn minutely() -> ServiceSpec {
+    let schedule = Schedule { cron: "* * * * *".into(), catch_up: CatchUp::All, ..Schedule::default() };
+    ServiceSpec { schedule: Some(schedule), ..short(Restart::No) }
+}
+
+fn use_current_protocol(cluster: &mut TestCluster) {
+    let reply = cluster.world.call(0, Request::RequireProtocol { protocol: PROTOCOL, feature: "a test".into() });
+    assert_eq!(reply, Some(Ok(Reply::Done)));
+}
+
+/// Runs apps that each have a crash loop and a schedule, and compares the records before and after the last hour.
+fn check_steady_state(apps: usize, hours: u64) {
     let mut cluster = TestCluster::new(3, 1);
-    for number in 0..APPS {
-        let schedule = Some(Schedule { cron: "* * * * *".into(), ..Schedule::default() });
-        let minutely = ServiceSpec { schedule, ..short(Restart::No) };
-        cluster.deploy(&format!("app-{number}"), vec![("loop", short(Restart::Always)), ("minutely", minutely)]);
+    use_current_protocol(&mut cluster);
+    for number in 0..apps {
+        cluster.deploy(&format!("app-{number}"), vec![("loop", short(Restart::Always)), ("minutely", minutely())]);
     }
     let mut measure_after = |minutes: u64| {
         cluster.run(minutes * MINUTE_MS);
-        let (records, changes) = (cluster.world.machines[0].disk.records.len(), stored(&cluster, 0, Kind::CHANGE).0);
-        (started(&cluster), records - changes, changes)
+        (started(&cluster), cluster.world.machines[0].disk.records.len(), stored(&cluster, 0, Kind::CHANGE).0)
     };
     // Claims stay for an hour, and their tombstones for another.
-    let (before, after) = (measure_after(140), measure_after(60));
-    assert!(after.0 - before.0 > APPS * 60, "{before:?} {after:?}");
+    let (before, after) = (measure_after(hours * 60 - 40), measure_after(60));
+    println!("{apps} apps, as (tasks started, records, changes): {before:?}, and an hour later {after:?}");
+    assert!(after.0 - before.0 > apps * 60, "{before:?} {after:?}");
     assert!(after.1 <= before.1 + before.1 / 50, "{before:?} {after:?}");
-    assert!(after.2 - before.2 <= APPS * 2, "a schedule writes its cursor twice an hour: {before:?} {after:?}");
+    assert_eq!(after.2, apps, "each app has only the change that deployed it");
+}
+
+#[test]
+fn crash_loops_and_schedules_reach_a_steady_state() {
+    check_steady_state(5, 3);
+}
+
+#[test]
+#[ignore = "run by make soak"]
+fn fifty_crash_loops_and_schedules_stay_level_for_a_day() {
+    check_steady_state(50, 24);
+}
+
+#[test]
+fn a_long_history_stops_growing_and_the_next_steward_repeats_no_run() {
+    let mut cluster = TestCluster::new(4, 3);
+    let changes = |cluster: &TestCluster, at| stored(cluster, at, Kind::CHANGE).0;
+    let stopped = |priority| ServiceSpec { priority, replicas: 0, ..short(Restart::Always) };
+    for number in 0..999 {
+        cluster.deploy("app", vec![("minutely", minutely()), ("other", stopped(number % 2))]);
+    }
+    cluster.run(45 * MINUTE_MS);
+    assert_eq!(changes(&cluster, 0), 1_000, "the first cursor is in the document");
+    assert_eq!(cluster.view(0).protocol_refusal(PROTOCOL - 1), None);
+    // The claims of the first runs that the document does not cover are gone by now.
+    cluster.run(90 * MINUTE_MS);
+    assert!(cluster.view(0).protocol_refusal(PROTOCOL - 1).unwrap().contains("a long history"));
+    let backup = cluster.view(0).backup();
+    assert!(backup.apps[0].cursors["minutely"] + 2 * MINUTE_MS > cluster.view(0).cluster_time());
+
+    let name = cluster.view(0).app("app").unwrap().steward.unwrap();
+    let steward = (0..3).find(|at| cluster.world.machines[*at].name == name).unwrap();
+    let before = started(&cluster);
+    cluster.world.crash(steward, true);
+    cluster.run(10 * MINUTE_MS);
+    assert!((9..=11).contains(&(started(&cluster) - before)), "{before} and then {}", started(&cluster));
+    assert_eq!(changes(&cluster, (steward + 1) % 3), 1_000);
 }

@@ -71,7 +71,7 @@ impl Agent {
         };
         let Some(service) = document.spec.services.get(&claim.task.service) else { return true };
         if let Some(instant) = array::instant(&claim.task.slot) {
-            let cursor = document.cursors.get(&claim.task.service).copied().unwrap_or(0);
+            let cursor = state.cursor(document, &claim.task.service);
             let since = service.schedule.as_ref().map_or(u64::MAX, |schedule| schedule.since);
             return document.deleted || instant <= cursor.max(since);
         }

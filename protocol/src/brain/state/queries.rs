@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::State;
 use crate::base::ids::{AppId, ChangeId, KeyId, PeerId, TaskId};
+use crate::ledger::Document;
 use crate::ledger::floor::ProtocolFloor;
 use crate::ledger::index::Slots;
 use crate::ledger::record::{Kind, RecordKey, Stored};
@@ -108,6 +109,13 @@ impl State {
         let records = self.index.stewardships.get(app)?.values();
         let held = records.filter_map(|record| record.rollouts.get(service));
         held.max_by_key(|progress| progress.turn).cloned()
+    }
+
+    /// The time up to which every scheduled run of a service is settled, in ms since the Unix epoch.
+    pub(crate) fn cursor(&self, document: &Document, service: &str) -> u64 {
+        let records = self.index.stewardships.get(&document.app).into_iter().flat_map(|all| all.values());
+        let all = records.map(|record| &record.cursors).chain([&document.cursors]);
+        all.filter_map(|cursors| cursors.get(service)).copied().max().unwrap_or(0)
     }
 
     /// The chain of admissions from the founder's to a peer's. `None` until all of them are durable here.

@@ -143,6 +143,8 @@ struct StewardedApp {
     /// `false` a stop command.
     sent: BTreeMap<(ClaimId, bool), u64>,
     outcomes_ms: u64,
+    /// The schedule cursors that this peer keeps in its stewardship record, by service.
+    cursors: BTreeMap<String, u64>,
     record: Option<Stewardship>,
     record_ms: u64,
     overlaps: u32,
@@ -407,6 +409,7 @@ impl Brain {
         let records = self.state.index().stewardships.get(app);
         stewarded.service_states = service_states;
         stewarded.record = records.and_then(|all| all.get(&self.cx.me())).cloned();
+        stewarded.cursors = stewarded.record.as_ref().map(|record| record.cursors.clone()).unwrap_or_default();
         for pending in records.into_iter().flat_map(|all| all.values()).flat_map(|record| &record.pending) {
             let since = stewarded.waited.entry(pending.service.clone()).or_insert(pending.rank.since);
             *since = pending.rank.since.min(*since);

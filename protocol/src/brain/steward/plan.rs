@@ -78,7 +78,7 @@ impl Brain {
         let machines = (service.mode == Mode::Global).then(|| self.machine_slots(app, name, service));
         let gate = self.gate(app, spec, service, revision, claims, outcomes);
         let service_state = self.steward.stewarded.get(app).and_then(|stewarded| stewarded.service_states.get(name));
-        let cursor = document.cursors.get(name).copied().unwrap_or(0);
+        let cursor = self.state.cursor(document, name);
         let planted = self.inject_rollout_bug(service);
         let work = Work {
             spec: planted.as_ref().unwrap_or(service),
@@ -193,7 +193,7 @@ impl Brain {
         let runs = document.runs.get(name).into_iter().flatten();
         slots.extend(runs.flat_map(|(run, asked)| array::slots(Some(run), asked.size)));
         if let Some(schedule) = &service.schedule {
-            let cursor = document.cursors.get(name).copied().unwrap_or(0);
+            let cursor = self.state.cursor(document, name);
             let claims = self.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
             let now = self.majority_now();
             let due = cron::due(now, service, schedule, cursor, claims, |machine| {

@@ -11,6 +11,7 @@ use crate::ledger::Edit;
 use crate::ledger::index::{Pending, Stewardship};
 use crate::ledger::record::Kind;
 use crate::model::{AppSpec, Outcome, ServiceSpec};
+use crate::wire::PROTOCOL_SAFETY;
 use crate::wire::market::Award;
 
 /// Maximum number of outcomes in one change.
@@ -21,15 +22,22 @@ const OUTCOMES_MS: u64 = 1_000;
 const PLACED_MAX: usize = 10;
 /// Minimum interval between writes of a stewardship record, in ms.
 const RECORD_MS: u64 = 1_000;
+/// The number of changes that the cursors of a frequent schedule add to its document in three weeks.
+const LONG_HISTORY: usize = 1_000;
 
 impl Brain {
     /// Records outcomes and schedule cursors, for all of an app's services in one change.
     pub(super) fn settle(&mut self, app: &AppId, outcomes: BTreeMap<String, Vec<Outcome>>) {
         let now = self.cx.now().ms;
-        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+        let Some(stewarded) = self.steward.stewarded.get(app) else { return };
         let settled = stewarded.service_states.iter().filter(|(_, service_state)| service_state.settled > 0);
-        let cursors: BTreeMap<String, u64> =
+        let mut cursors: BTreeMap<String, u64> =
             settled.map(|(service, service_state)| (service.clone(), service_state.settled)).collect();
+        let are_apart = !cursors.is_empty() && self.keeps_cursors_apart(app);
+        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+        if are_apart {
+            stewarded.cursors.append(&mut cursors);
+        }
         if outcomes.is_empty() && cursors.is_empty() {
             return;
         }
@@ -58,7 +66,6 @@ impl Brain {
         if batches.is_empty() {
             batches.push(&[]);
         }
-        let mut cursors = cursors;
         for some in batches {
             let mut outcomes: BTreeMap<String, Vec<Outcome>> = BTreeMap::new();
             for (service, outcome) in some {
@@ -72,6 +79,14 @@ impl Brain {
         if app.is_drawn() {
             self.steward.runs.count(now);
         }
+    }
+
+    /// Whether an app's cursors go into the stewardship record, where each replaces the last. Older peers read only the
+    /// document, which keeps every change. Only a long history is a reason to keep such peers from joining.
+    fn keeps_cursors_apart(&mut self, app: &AppId) -> bool {
+        let has_floor = self.state.floor().is_some_and(|floor| floor.protocol >= PROTOCOL_SAFETY);
+        let is_long = self.state.index().changes.get(app).is_some_and(|changes| changes.len() >= LONG_HISTORY);
+        (has_floor || is_long) && self.require_protocol(PROTOCOL_SAFETY, "a schedule with a long history").is_ok()
     }
 
     /// Logs the placement of tasks. Batch tasks are skipped: their exit is logged anyway, and thousands of short runs
@@ -105,7 +120,7 @@ impl Brain {
         }
     }
 
-    /// Writes this peer's stewardship record for an app: revisions, rollouts, and pending services with their reasons.
+    /// Writes this peer's stewardship record for an app: revisions, rollouts, cursors and pending services.
     pub(super) fn write_stewardship(&mut self, app: &AppId, spec: &AppSpec) {
         let now = self.cx.now().ms;
         let revisions = self.state.documents().get(app).filter(|document| !document.deleted && !app.is_framework());
@@ -132,9 +147,10 @@ impl Brain {
                 })
             })
             .collect();
-        let record = Stewardship { revisions, restarts: BTreeMap::new(), rollouts, pending };
+        let cursors = stewarded.cursors.clone();
+        let record = Stewardship { revisions, restarts: BTreeMap::new(), rollouts, pending, cursors };
         // A single run with nothing pending needs no stewardship record.
-        let worth_it = !record.pending.is_empty() || !spec.single_run;
+        let worth_it = !record.pending.is_empty() || !record.cursors.is_empty() || !spec.single_run;
         if stewarded.record.as_ref() == Some(&record) || (stewarded.record.is_none() && !worth_it) {
             return;
         }

@@ -136,6 +136,10 @@ pub struct Stewardship {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rollouts: BTreeMap<String, Progress>,
     pub pending: Vec<Pending>,
+    /// By service, the time up to which every scheduled run is settled, in ms since the Unix epoch. The latest time in
+    /// the document or in any steward's record applies.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cursors: BTreeMap<String, u64>,
 }
 
 /// The tasks of one service that are waiting for capacity.
