@@ -24,6 +24,22 @@ fn run_returns_the_tasks_exit_code() {
 }
 
 #[test]
+fn short_runs_show_their_output_and_silent_ones_their_exit_code() {
+    let Some((_permit, lab)) = three() else { return };
+    // Every peer follows a task on the first machine.
+    for machine in lab.machines() {
+        for (script, code, text) in [("exit 3", 3, ""), ("echo x", 0, "x\n"), ("sleep 0.3; echo late", 0, "late\n")] {
+            let arguments = ["run", "--constraint", "node.hostname==m1", "host", "--", "sh", "-c", script];
+            let output = machine.cli(&arguments).unwrap();
+            assert_eq!((output.code, output.stdout.as_str()), (code, text), "{output:?}");
+        }
+    }
+    // The peer disables transparent huge pages for itself only.
+    let output = lab.machine(0).done(&["run", "host", "--", "grep", "THP_enabled", "/proc/self/status"]).unwrap();
+    assert!(std::fs::read_to_string("/proc/self/status").unwrap().contains(&output.stdout), "{output:?}");
+}
+
+#[test]
 fn limits_are_enforced_and_host_data_is_hidden() {
     let Some((_permit, lab)) = three() else { return };
     let run = |arguments: &[&str]| lab.machine(0).cli(&[&["run"], arguments].concat()).unwrap();

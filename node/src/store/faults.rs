@@ -198,11 +198,13 @@ fn open(files: &Files) -> Result<(Store, Restored), StoreError> {
     let failed = |reason: String| StoreError::Open { path: "memory".into(), reason };
     let opened = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(files.database.clone());
     let database = opened.map_err(|error| failed(error.to_string()))?.into();
-    let restored = Store::read(&database, || Ok(files.log.platter().seen.clone())).map_err(|failure| match failure {
-        OpenFailure::Damaged(cause) => failed(cause),
-        OpenFailure::Other(error) => error,
-    })?;
-    let log = WriteAheadLog::create(Box::new(files.log.clone()), LOG_BYTES).map_err(|error| failed(error.to_string()))?;
+    let restored =
+        Store::read(&database, || Ok(files.log.platter().seen.clone())).map_err(|failure| match failure {
+            OpenFailure::Damaged(cause) => failed(cause),
+            OpenFailure::Other(error) => error,
+        })?;
+    let log =
+        WriteAheadLog::create(Box::new(files.log.clone()), LOG_BYTES).map_err(|error| failed(error.to_string()))?;
     Ok((Store { database, log: Log::with_file(log), path: None }, restored))
 }
 

@@ -10,7 +10,8 @@ const INITIAL_BYTES: usize = 512;
 
 /// Encodes a value as CBOR.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    cbor4ii::serde::to_vec(Vec::with_capacity(INITIAL_BYTES), value).expect("protocol types are always representable in CBOR")
+    cbor4ii::serde::to_vec(Vec::with_capacity(INITIAL_BYTES), value)
+        .expect("protocol types are always representable in CBOR")
 }
 
 /// Like [`encode`], but writes to `writer`, which must not fail.

@@ -147,8 +147,11 @@ fn a_long_history_stops_growing_and_the_next_steward_repeats_no_run() {
     let mut cluster = TestCluster::new(4, 3);
     let changes = |cluster: &TestCluster, at| stored(cluster, at, Kind::CHANGE).0;
     let stopped = |priority| ServiceSpec { priority, replicas: 0, ..short(Restart::Always) };
-    for number in 0..999 {
-        cluster.deploy("app", vec![("minutely", minutely()), ("other", stopped(number % 2))]);
+    for number in 0..999_u16 {
+        let services = [("minutely".into(), minutely()), ("other".into(), stopped(i32::from(number % 2)))].into();
+        let (change, spec) = (ChangeId(u128::from(number).to_be_bytes()), AppSpec { services, single_run: false });
+        let reply = cluster.world.call(0, Request::Deploy { change, author: "test".into(), app: "app".into(), spec });
+        assert!(matches!(reply, Some(Ok(Reply::Changed { changed: true, .. }))), "{reply:?}");
     }
     cluster.run(45 * MINUTE_MS);
     assert_eq!(changes(&cluster, 0), 1_000, "the first cursor is in the document");
@@ -156,8 +159,9 @@ fn a_long_history_stops_growing_and_the_next_steward_repeats_no_run() {
     // The claims of the first runs that the document does not cover are gone by now.
     cluster.run(90 * MINUTE_MS);
     assert!(cluster.view(0).protocol_refusal(PROTOCOL - 1).unwrap().contains("a long history"));
-    let backup = cluster.view(0).backup();
-    assert!(backup.apps[0].cursors["minutely"] + 2 * MINUTE_MS > cluster.view(0).cluster_time());
+    let backup = serde_json::to_value(cluster.view(0).backup()).unwrap();
+    let cursor = backup["apps"][0]["cursors"]["minutely"].as_u64().unwrap();
+    assert!(cursor + 2 * MINUTE_MS > cluster.view(0).cluster_time(), "a backup has the latest cursor");
 
     let name = cluster.view(0).app("app").unwrap().steward.unwrap();
     let steward = (0..3).find(|at| cluster.world.machines[*at].name == name).unwrap();

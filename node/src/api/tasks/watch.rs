@@ -67,7 +67,8 @@ impl AppSnapshot {
         }
         if rows.len() > 1 {
             // Attempt numbers restart in each generation, so sort the rows by the order of the claims.
-            let places: HashMap<&Option<String>, usize> = claims.iter().map(|claim| &claim.row.claim).zip(0..).collect();
+            let places: HashMap<&Option<String>, usize> =
+                claims.iter().map(|claim| &claim.row.claim).zip(0..).collect();
             rows.sort_by_cached_key(|row| places.get(&row.claim).copied().unwrap_or(usize::MAX));
         }
         Self { app, rows, claims, silent, is_framework, at }

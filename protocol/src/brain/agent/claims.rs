@@ -462,6 +462,7 @@ mod tests {
     use super::*;
     use crate::base::ids::ChangeId;
     use crate::brain::test_support::{app, founder};
+    use crate::event::{Event, TaskReport};
     use crate::ledger::Edit;
     use crate::model::{AppSpec, Container, Volume};
 
@@ -518,6 +519,21 @@ mod tests {
                 panic!("the claim has no spec")
             };
             assert_eq!((claim.priority, spec.stop_when_isolated_ms, spec.drain_ms), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_single_run_records_that_it_had_no_output() {
+        let run = AppId { generation: AppId::draw_generation(&ChangeId([1; 16])), ..app("run") };
+        for (app, is_empty, expected) in [(run.clone(), true, true), (run, false, false), (app("shop"), true, false)] {
+            let (mut brain, id) = (founder(), ClaimId([1; 16]));
+            let claim = Claim { id, task: TaskId { app, ..TaskId::default() }, ..Claim::default() };
+            brain.agent.bidder.restore(claim, Some(TaskSpec::default()));
+            if is_empty {
+                brain.handle(brain.now(), Event::Silent { claim: id });
+            }
+            brain.reported(id, TaskReport::Exited { exit_code: 0, oom_killed: false, ended_at: 1 });
+            assert_eq!(brain.state.index().claim_of(&brain.cx.me(), &id).unwrap().silent, expected);
         }
     }
 

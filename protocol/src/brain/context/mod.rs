@@ -272,10 +272,14 @@ impl Context {
 #[cfg(test)]
 mod tests {
     use super::Urgency;
-    use crate::brain::test_support::founder;
+    use crate::base::codec::encode;
+    use crate::base::ids::ChangeId;
+    use crate::brain::Brain;
+    use crate::brain::test_support::{app, founder, machine};
     use crate::effect::Effect;
-    use crate::event::Event;
+    use crate::event::{Event, Request};
     use crate::ledger::record::{Kind, Signature};
+    use crate::model::{AppSpec, ServiceSpec};
 
     #[test]
     fn queued_events_leave_their_flush_to_the_next_wake() {
@@ -291,5 +295,25 @@ mod tests {
         }
         assert!(brain.next_deadline().is_some_and(|due_ms| due_ms <= now.ms));
         assert!(brain.handle(now, Event::Woke).iter().any(is_commit));
+    }
+
+    #[test]
+    fn queued_events_leave_their_reconciliation_to_the_next_wake() {
+        let mut brain = founder();
+        let (me, mut now) = (brain.cx.me(), brain.now());
+        brain.write_and_read(Kind::MACHINE, "", Some(encode(&machine(now.wall))), Urgency::Now);
+        for _ in 0..10 {
+            now.ms += 500;
+            brain.handle(now, Event::TasksFound);
+        }
+        let service = ServiceSpec { image: "host".into(), replicas: 1, ..ServiceSpec::default() };
+        let spec = AppSpec { services: [("web".into(), service)].into(), single_run: false };
+        let request = Request::Deploy { change: ChangeId([1; 16]), author: "test".into(), app: "shop".into(), spec };
+        let has_reconciled =
+            |brain: &Brain| brain.state.index().stewardships.get(&app("shop")).is_some_and(|all| all.contains_key(&me));
+        brain.handle_queued(now, Event::Request { id: 1, request });
+        assert!(!has_reconciled(&brain) && brain.steward.deadline().is_some_and(|due_ms| due_ms <= now.ms));
+        brain.handle(now, Event::Woke);
+        assert!(has_reconciled(&brain));
     }
 }
