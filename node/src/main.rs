@@ -1,6 +1,8 @@
 //! The entry point of `rialtod`. It selects a role: a task's shim, a container session, a forecast, the generator of
 //! the manual page and completions, a stop request to a running peer, a request to join a cluster, or the peer itself.
 
+mod allocator;
+
 use std::ffi::{CString, NulError};
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
@@ -14,6 +16,9 @@ use rialto_node::peer::data_dir::{self, DataDir, DataDirError};
 use rialto_node::peer::{PeerError, RestoreError, end_orphans, orphans};
 use rialto_node::{executor, logging, machine, peer, signals};
 use rialto_protocol::api::BACKUP_PASSPHRASE_VARIABLE;
+
+#[global_allocator]
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 /// Exit code for success.
 const DONE: u8 = 0;

@@ -147,13 +147,30 @@ impl ClusterId {
 }
 
 /// Identifies an app and its document. Removing an app ends its generation; deploying it again starts the next.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AppId {
     pub namespace: String,
     /// The app's name.
     pub name: String,
     /// Counts from 1. A single run has a large pseudo-random generation instead.
     pub generation: u32,
+}
+
+/// The order of the fields. Names are short and compared very often, so a loop is faster than a call to `memcmp`.
+impl Ord for AppId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let compare = |one: &str, other: &str| one.bytes().cmp(other.bytes());
+        compare(&self.namespace, &other.namespace)
+            .then_with(|| compare(&self.name, &other.name))
+            .then(self.generation.cmp(&other.generation))
+    }
+}
+
+impl PartialOrd for AppId {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// The lowest pseudo-random generation. A single run is garbage-collected completely, so no peer remembers which
@@ -279,6 +296,20 @@ mod tests {
         assert_eq!(PeerId::from_hex(&peer.hex()), Some(peer));
         for bad in ["", "abc", "zz", "é1"] {
             assert_eq!(PeerId::from_hex(bad), None, "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn apps_are_ordered_by_their_fields() {
+        let words = ["", "a", "a-b", "ab", "b", "é"];
+        let fields = words.iter().flat_map(|one| words.iter().flat_map(move |two| [(*one, *two, 1), (one, two, 2)]));
+        let app = |(namespace, name, generation): (&str, &str, u32)| AppId {
+            namespace: namespace.into(),
+            name: name.into(),
+            generation,
+        };
+        for (one, other) in fields.clone().flat_map(|one| fields.clone().map(move |other| (one, other))) {
+            assert_eq!(app(one).cmp(&app(other)), one.cmp(&other));
         }
     }
 

@@ -13,6 +13,7 @@ mod conflicts;
 mod decode;
 mod direct;
 mod edit;
+mod hashes;
 mod json;
 mod operations;
 mod sizes;
@@ -32,6 +33,7 @@ use serde_json::Value as Json;
 use self::direct::Tip;
 pub use self::edit::Edit;
 use self::edit::write;
+use self::hashes::Hashes;
 use self::json::{json_of, to_json};
 use crate::base::ids::{AppId, PeerId};
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
@@ -118,7 +120,7 @@ pub struct Document {
     /// Changes that wait for a dependency, with their bytes as received.
     waiting: Vec<(Change, Arc<[u8]>)>,
     /// The hashes of the applied and the waiting changes.
-    held: BTreeSet<[u8; 32]>,
+    held: Hashes,
     /// The loaded Automerge document. It is closed soon after use, because it takes twenty times the size of its
     /// changes.
     open: Option<Box<Automerge>>,
@@ -164,7 +166,7 @@ impl Document {
             is_unsound: false,
             changes: Vec::new(),
             waiting: Vec::new(),
-            held: BTreeSet::new(),
+            held: Hashes::default(),
             open: None,
             tip: None,
         }
@@ -376,6 +378,8 @@ impl Document {
     /// Records an applied change.
     fn hold(&mut self, change: &[u8]) {
         self.held.insert(*blake3::hash(change).as_bytes());
+        // Most documents have one or two changes.
+        self.changes.reserve_exact(usize::from(self.changes.len() < 2));
         self.changes.push(change.into());
     }
 

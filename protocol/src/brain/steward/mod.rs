@@ -64,11 +64,11 @@ use crate::ledger::record::{Kind, RecordKey};
 use crate::market::auction::{Auction, Outstanding};
 use crate::market::reasons::AuctionResponses;
 use crate::membership::Loss;
-use crate::model::rank::Rank;
 use crate::model::Claim;
+use crate::model::rank::Rank;
 use crate::steward::reconcile::ClusterState;
-use crate::wire::market::Release;
 use crate::wire::Message;
+use crate::wire::market::Release;
 pub(super) use assignment::{CLOCK_TOLERANCE_MS, maturity_ms};
 pub(crate) use autoscale::Hold as AutoscaleHold;
 pub(crate) use explain::PlacementAttempts;
@@ -150,6 +150,8 @@ struct StewardedApp {
     overlaps: u32,
     /// The rollout and schedule state of each service.
     service_states: BTreeMap<String, ServiceState>,
+    /// When the last task of a single run ended, according to the last reconciliation, in ms since the Unix epoch.
+    ended_at: Option<u64>,
     /// The monotonic time at which a single run was first seen finished, in ms.
     finished_ms: Option<u64>,
 }

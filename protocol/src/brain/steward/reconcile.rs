@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::SLOTS_MAX;
 use super::pacing::{StopQuota, UNPACED_SIZE_MAX};
+use super::{SLOTS_MAX, runs};
 use crate::base::ids::AppId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
@@ -91,6 +91,7 @@ impl Brain {
         self.advance_migration(app, &spec);
         self.log_overlap(app, overlaps);
         if let Some(stewarded) = self.steward.stewarded.get_mut(app) {
+            stewarded.ended_at = self.state.documents().get(app).and_then(|document| runs::ended_at(document));
             stewarded.answers.retain(|service, _| stewarded.waiting.contains_key(service));
             stewarded.preparations.retain(|service, _| spec.services.contains_key(service));
             stewarded.replaced.retain(|service, _| spec.services.contains_key(service));

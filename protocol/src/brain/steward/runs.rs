@@ -46,7 +46,7 @@ impl FinishedRuns {
 }
 
 /// When the last task of a single run ended, in ms since the Unix epoch. `None` for other apps and unfinished runs.
-fn ended_at(document: &Document) -> Option<u64> {
+pub(super) fn ended_at(document: &Document) -> Option<u64> {
     if !document.spec.single_run || document.deleted || document.spec.services.is_empty() {
         return None;
     }
@@ -63,7 +63,7 @@ impl Brain {
         let (now, kept_ms) = (self.cx.now().ms, SINGLE_RUN_MS.min(self.cx.config().forget_after_ms));
         let mut finished: Vec<(u64, &AppId, bool)> = Vec::new();
         for (app, stewarded) in &mut self.steward.stewarded {
-            let Some(last) = self.state.documents().get(app).and_then(|document| ended_at(document)) else { continue };
+            let Some(last) = stewarded.ended_at else { continue };
             finished.push((last, app, now.saturating_sub(*stewarded.finished_ms.get_or_insert(now)) > kept_ms));
         }
         finished.sort_unstable();
@@ -72,7 +72,9 @@ impl Brain {
             sort_for_eviction(&mut finished, |(_, app, _)| &app.namespace);
         }
         let due = finished.iter().enumerate().filter(|(at, (.., is_old))| *at < surplus || *is_old);
-        let due: Vec<AppId> = due.map(|(_, (_, app, _))| AppId::clone(app)).collect();
+        // A run may have changed since its last reconciliation.
+        let has_ended = |app: &&AppId| self.state.documents().get(app).is_some_and(|run| ended_at(run).is_some());
+        let due: Vec<AppId> = due.map(|(_, (_, app, _))| *app).filter(has_ended).cloned().collect();
         self.steward.runs = FinishedRuns { count: finished.len() - due.len(), due_ms: None, ..self.steward.runs };
         self.remove_runs(&due, surplus > 0);
     }
