@@ -1,5 +1,6 @@
 //! Measures the time from a machine failure until its task is replaced.
 
+use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -10,6 +11,8 @@ use crate::results::{Results, Target};
 
 const PEERS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval between heartbeats.
+const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// Repeatedly kills a machine that runs a replica, waits for the replacement, and boots the machine again.
 pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
@@ -28,6 +31,9 @@ pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
         hosts.dedup();
         let victim = hosts[sample % hosts.len().max(1)];
         let survivors: Vec<usize> = (0..PEERS).filter(|index| *index != victim).collect();
+        // Detection counts from the last heartbeat. Without this pause, every failure would come at the same point of
+        // the interval, because the previous step waited for the victim's peers.
+        sleep(HEARTBEAT.mul_f64(sample as f64 / samples as f64));
         let death = lab.die_and_watch(victim, WEB, REPLICAS, &survivors, TIMEOUT).context("killing a machine")?;
         println!(
             "  {} fails{}: removed from DNS after {:.1} s, replaced after {:.1} s",
@@ -47,7 +53,7 @@ pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
     }
     results.add("machine failure → removed from DNS", "s", gone, Target::AtMost(5.0));
     for (samples, what, limit) in [
-        (replaced, "machine failure → replacement responds", 10.0),
+        (replaced, "machine failure → replacement responds", 6.6),
         (stewards, "failure of the steward's machine → replacement responds", 7.5),
     ] {
         if !samples.is_empty() {

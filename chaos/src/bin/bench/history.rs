@@ -32,7 +32,7 @@ pub fn measure(results: &mut Results, total: usize) -> Result<()> {
             let runs = (done - first) as f64;
             let rate = runs / at.duration_since(part_began).as_secs_f64();
             let cpu_time = part.2.saturating_sub(cpu_before).as_secs_f64() * 1e6 / runs;
-            let memory = largest_memory(&lab);
+            let (memory, _) = largest_memory(&lab);
             println!("{done} runs: {rate:.0}/s, {cpu_time:.0} µs of CPU time per run and peer, {memory:.1} MB");
             rates.push(rate);
             cpu_times.push(cpu_time);
@@ -45,15 +45,17 @@ pub fn measure(results: &mut Results, total: usize) -> Result<()> {
     results.add(format!("{total} single runs, 32 in flight"), "/s", vec![overall], Target::AtLeast(600.0));
     results.add("  each tenth of them", "/s", rates, Target::None);
     results.add("  CPU time per run and peer", "µs", cpu_times, Target::None);
-    if let Some(memory) = early_memory {
+    if let Some((memory, proportional)) = early_memory {
         let what = format!("  memory (RSS) of the largest peer after {MEMORY_RUNS} runs");
         results.add(what, "MB", vec![memory], Target::AtMost(60.0));
+        results.add("  the same as PSS", "MB", vec![proportional], Target::None);
     }
-    results.add("  memory (RSS) of the largest peer at the end", "MB", vec![largest_memory(&lab)], Target::None);
+    results.add("  memory (RSS) of the largest peer at the end", "MB", vec![largest_memory(&lab).0], Target::None);
     Ok(())
 }
 
-/// The resident memory of the largest peer, in MB.
-fn largest_memory(lab: &Lab) -> f64 {
-    lab.machines().iter().filter_map(|machine| machine.memory()).map(|(rss, _)| rss as f64 / 1e6).fold(0.0, f64::max)
+/// The RSS and the PSS of the largest peer, in MB.
+pub fn largest_memory(lab: &Lab) -> (f64, f64) {
+    let (rss, pss) = lab.machines().iter().filter_map(|machine| machine.memory()).max().unwrap_or_default();
+    (rss as f64 / 1e6, pss as f64 / 1e6)
 }

@@ -18,6 +18,7 @@ mod propagation;
 mod python;
 mod reclaim;
 mod results;
+mod revisions;
 mod revocation;
 mod runs;
 mod shipping;
@@ -36,12 +37,13 @@ use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 22] = [
+const PARTS: [&str; 23] = [
     "run",
     "start",
     "place",
     "stream",
     "history",
+    "revisions",
     "graph",
     "ship",
     "move",
@@ -67,8 +69,8 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, start, place, stream, history, graph, ship, move, rest, crowd, death, exit, revoke,
-    /// names, tenants, namespaces, reclaim, python, framework, framework-memory, nomad, nomad-death.
+    /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, rest, crowd, death, exit,
+    /// revoke, names, tenants, namespaces, reclaim, python, framework, framework-memory, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -121,6 +123,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("history") {
         history::measure(&mut results, arguments.runs.map_or(arguments.samples(10_000, 100_000), NonZeroUsize::get))?;
+    }
+    if arguments.wants("revisions") {
+        revisions::measure(&mut results, arguments.samples(1_000, 5_000))?;
     }
     if arguments.wants("graph") {
         graph::measure(&mut results, arguments.samples(3, 10))?;
