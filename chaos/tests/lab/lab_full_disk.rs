@@ -36,12 +36,16 @@ fn a_full_disk_is_reported_and_timeouts_hold() {
     let text =
         format!("services:\n  web: {{image: host, command: forever, environment: {{{}}}}}\n", variables.join(", "));
     let file = app_file(&lab, "shop", &text);
-    let late = machine.cli(&["deploy", "--app", "shop", "-f", &file.to_string_lossy(), "--timeout", "2s"]).unwrap();
+    let deploy =
+        |app: &str| machine.cli(&["deploy", "--app", app, "-f", &file.to_string_lossy(), "--timeout", "2s"]).unwrap();
+    // The write-ahead log is preallocated, so it may still have room for some changes.
+    let mut deploys = (0..100).map(|number| format!("shop{number}")).map(|app| (deploy(&app), app));
+    let (late, app) = deploys.find(|(output, _)| output.code != 0).expect("the log fills up");
     assert!(late.code == 6 && late.stderr.contains("is full") && late.took < Duration::from_secs(15), "{late:?}");
 
     fs::remove_file(&filler).unwrap();
     let is_healthy = || if health()["status"] == "ok" { Ok(()) } else { Err(health().to_string()) };
     until("a healthy peer", TIMEOUT, is_healthy).unwrap();
-    machine.done(&["wait", "shop", "--timeout", "30s"]).unwrap();
+    machine.done(&["wait", &app, "--timeout", "30s"]).unwrap();
     assert!(!is_warned());
 }
