@@ -18,7 +18,7 @@ use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::volume::Content;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -36,7 +36,7 @@ use super::task_table::{Phase, StopRequest, TaskTable};
 use crate::executor::images::{Fetch, Images, Lease};
 use crate::executor::network::namespace::Namespace;
 use crate::executor::sys::cgroup::Hierarchies;
-use crate::executor::task::control::{Request, Response, State};
+use crate::executor::task::control::{Request, Response, State, TEARDOWN_DELAY};
 use crate::executor::task::dir::{Exit, Lease as TaskLease, TaskDir, VERSION};
 use crate::executor::task::volumes::VolumeStore;
 use crate::executor::task::{devices, mounts, userns};
@@ -416,6 +416,7 @@ impl Supervisor {
         self.report_change(claim, Phase::Ended, exit.report()).await;
         self.config.deadlines.forget(&claim);
         if let Some(network) = &self.config.network {
+            sleep(TEARDOWN_DELAY).await;
             network.detach(claim).await;
         }
         if stop_requests.borrow().forget {

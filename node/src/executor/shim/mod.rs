@@ -40,7 +40,7 @@ use nix::unistd::{Pid, setsid};
 use crate::executor::oci::container::Process as FirstProcess;
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::{Pidfd, Process, boot_id, wall_ms};
-use crate::executor::task::control::State;
+use crate::executor::task::control::{State, TEARDOWN_DELAY};
 use crate::executor::task::dir::{Exit, Image, Layers, Plan, ShimInfo, TaskDir, VERSION};
 use crate::executor::task::{mounts, passwd, userns};
 use control_server::ControlServer;
@@ -118,6 +118,7 @@ fn run(dir: &TaskDir) -> io::Result<()> {
     dir.write_exit(&exit)?;
     remove_cgroup(&hierarchies, &plan);
     control.set(State::Ended { exit });
+    std::thread::sleep(TEARDOWN_DELAY);
     // The mounts do not get in the way: they are elsewhere and disappear with this process.
     dir.clear();
     Ok(())

@@ -6,6 +6,8 @@
 //! A shim lives as long as its task, so a newer daemon talks to older shims. A shim responds to an unknown request with
 //! `refused` and changes nothing. Both sides ignore unknown fields.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::dir::Exit;
@@ -13,6 +15,10 @@ use super::dir::Exit;
 /// The argument after the task's directory that makes `rialtod enter` kill all of a command's processes when its session
 /// closes.
 pub const CHECK_FLAG: &str = "--check";
+
+/// How long the shim and the daemon wait after a task's end before they tear down its namespaces and its link. That
+/// work occupies the kernel for milliseconds, and would delay the report of the exit.
+pub(crate) const TEARDOWN_DELAY: Duration = Duration::from_millis(5);
 
 /// The maximum line length in either direction.
 pub const LINE_BYTES_MAX: usize = 64 << 10;
