@@ -43,7 +43,7 @@ pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
     for (what, samples, limit) in [
         ("task exit → removed from DNS at all peers", unnamed, 500.0),
         ("task exit → no machine routes to it", avoided, 1000.0),
-        ("task start → reachable at its service address from all machines", reached, 1000.0),
+        ("task start → reachable at its service address from all machines", reached, 100.0),
     ] {
         results.add(what, "ms", samples, Target::AtMost(limit));
     }
