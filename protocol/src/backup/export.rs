@@ -148,7 +148,7 @@ fn unrecorded_outcomes(document: &Document, name: &str, service: &ServiceSpec, c
     let requested = runs.flat_map(|(run, asked)| array::slots(Some(run), asked.size)).map(|slot| (slot, true));
     let at_most_once = service.guard() == Some(Guard::Once) || service.on_lost == OnLost::Retry(0);
     let outcome_of = |(slot, any_revision): (String, bool)| {
-        let recorded = document.outcomes.get(name).and_then(|all| all.get(&slot));
+        let recorded = document.outcome(name, &slot);
         if recorded.is_some_and(|outcome| any_revision || outcome.revision == revision) {
             return None;
         }

@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::table::PackedKey;
+
 /// A peer's identity: its 32-byte ed25519 public key. The key is created with the data directory and is lost with it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PeerId(#[serde(with = "serde_bytes")] pub [u8; 32]);
@@ -154,6 +156,21 @@ pub struct AppId {
     pub name: String,
     /// Counts from 1. A single run has a large pseudo-random generation instead.
     pub generation: u32,
+}
+
+impl AppId {
+    /// Packs an ID whose namespace and name have at most 34 bytes together.
+    pub(crate) fn packed(&self) -> Option<PackedKey> {
+        let (namespace, name) = (self.namespace.as_bytes(), self.name.as_bytes());
+        let mut bytes = [0; size_of::<PackedKey>()];
+        let (head, rest) = bytes.split_at_mut(6);
+        let (first, rest) = rest.split_at_mut_checked(namespace.len())?;
+        rest.get_mut(..name.len())?.copy_from_slice(name);
+        first.copy_from_slice(namespace);
+        head[..4].copy_from_slice(&self.generation.to_le_bytes());
+        head[4..].copy_from_slice(&[namespace.len() as u8, name.len() as u8]);
+        Some(std::array::from_fn(|at| u64::from_le_bytes(bytes.as_chunks().0[at])))
+    }
 }
 
 /// The order of the fields. Names are short and compared very often, so a loop is faster than a call to `memcmp`.
@@ -329,5 +346,20 @@ mod tests {
             }
         }
         assert!((800..1200).contains(&moved), "each node owns about a tenth of the keys: {moved}");
+    }
+
+    #[test]
+    fn different_app_ids_are_packed_differently() {
+        let long = "n".repeat(33);
+        let names = [("a", "bc"), ("ab", "c"), ("a", "bc\0"), ("", "abc"), ("a", &long), (&long, "a")];
+        let id = |(namespace, name): (&str, &str), generation| AppId {
+            namespace: namespace.into(),
+            name: name.into(),
+            generation,
+        };
+        let ids = names.into_iter().flat_map(|name| [id(name, 1), id(name, u32::MAX)]);
+        let packed: std::collections::BTreeSet<_> = ids.map(|id| id.packed().unwrap()).collect();
+        assert_eq!(packed.len(), 2 * names.len());
+        assert_eq!((id(("ab", &long), 1).packed(), id((&long.repeat(2), ""), 1).packed()), (None, None));
     }
 }

@@ -21,25 +21,54 @@ pub struct Table<K, V> {
 #[derive(Debug)]
 struct Index<K> {
     rows: BTreeMap<K, u32>,
+    pack: Option<Pack<K>>,
+    /// The rows of the keys that `pack` accepts, once more.
+    packed: BTreeMap<PackedKey, u32>,
     next: OnceLock<(K, u32, Weak<Self>)>,
 }
 
+/// A short key in a form that is compared without following pointers.
+pub(crate) type PackedKey = [u64; 5];
+/// Packs a key unless it is too long. Different keys must have different results.
+type Pack<K> = fn(&K) -> Option<PackedKey>;
+
+impl<K: Ord> Index<K> {
+    fn packed(&self, key: &K) -> Option<PackedKey> {
+        self.pack?(key)
+    }
+
+    fn row(&self, key: &K) -> Option<usize> {
+        let at = self.packed(key).map_or_else(|| self.rows.get(key), |packed| self.packed.get(&packed));
+        at.map(|at| *at as usize)
+    }
+}
+
 impl<K: Ord + Clone> Index<K> {
+    fn insert(&mut self, key: &K, at: u32) {
+        self.next.take();
+        self.rows.insert(key.clone(), at);
+        self.packed.extend(self.packed(key).map(|packed| (packed, at)));
+    }
+
+    fn remove(&mut self, key: &K) {
+        self.next.take();
+        self.rows.remove(key);
+        self.packed(key).map(|packed| self.packed.remove(&packed));
+    }
+
     /// Assigns row `at` to `key`.
     fn add(this: &mut Arc<Self>, key: &K, at: u32) {
         if let Some(alone) = Arc::get_mut(this) {
-            alone.next.take();
-            alone.rows.insert(key.clone(), at);
-            return;
+            return alone.insert(key, at);
         }
         let known = this.next.get().filter(|(next, row, _)| next == key && *row == at);
         if let Some(next) = known.and_then(|(.., next)| next.upgrade()) {
             *this = next;
             return;
         }
-        let mut rows = this.rows.clone();
-        rows.insert(key.clone(), at);
-        let next = Arc::new(Self { rows, next: OnceLock::new() });
+        let mut next = Self::clone(this);
+        next.insert(key, at);
+        let next = Arc::new(next);
         // Only the first insertion is cached. A clone that inserts a different key gets its own index.
         this.next.get_or_init(|| (key.clone(), at, Arc::downgrade(&next)));
         *this = next;
@@ -48,13 +77,13 @@ impl<K: Ord + Clone> Index<K> {
 
 impl<K: Clone> Clone for Index<K> {
     fn clone(&self) -> Self {
-        Self { rows: self.rows.clone(), next: OnceLock::new() }
+        Self { rows: self.rows.clone(), pack: self.pack, packed: self.packed.clone(), next: OnceLock::new() }
     }
 }
 
 impl<K> Default for Index<K> {
     fn default() -> Self {
-        Self { rows: BTreeMap::new(), next: OnceLock::new() }
+        Self { rows: BTreeMap::new(), pack: None, packed: BTreeMap::new(), next: OnceLock::new() }
     }
 }
 
@@ -65,6 +94,11 @@ impl<K, V> Default for Table<K, V> {
 }
 
 impl<K: Ord, V> Table<K, V> {
+    /// Creates a table that looks up short keys in their packed form, which avoids most cache misses.
+    pub(crate) fn with_packed_keys(pack: Pack<K>) -> Self {
+        Self { index: Arc::new(Index { pack: Some(pack), ..Index::default() }), ..Self::default() }
+    }
+
     pub fn len(&self) -> usize {
         self.len
     }
@@ -74,7 +108,7 @@ impl<K: Ord, V> Table<K, V> {
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
-        self.rows[*self.index.rows.get(key)? as usize].as_ref()
+        self.rows[self.index.row(key)?].as_ref()
     }
 
     pub fn get_key_value(&self, key: &K) -> Option<(&K, &V)> {
@@ -112,7 +146,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     }
 
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        let at = *self.index.rows.get(key)? as usize;
+        let at = self.index.row(key)?;
         // Check first, so that a miss does not copy the chunk.
         self.rows[at].as_ref()?;
         self.rows[at].as_mut()
@@ -134,20 +168,18 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     }
 
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let at = *self.index.rows.get(key)?;
-        let index = Arc::make_mut(&mut self.index);
-        index.next.take();
-        index.rows.remove(key);
-        self.free.push(at);
-        let removed = self.rows[at as usize].take();
+        let at = self.index.row(key)?;
+        Arc::make_mut(&mut self.index).remove(key);
+        self.free.push(at as u32);
+        let removed = self.rows[at].take();
         self.len -= usize::from(removed.is_some());
         removed
     }
 
     /// Returns the row for `key`, assigning one if necessary.
     fn row(&mut self, key: &K) -> usize {
-        if let Some(at) = self.index.rows.get(key) {
-            return *at as usize;
+        if let Some(at) = self.index.row(key) {
+            return at;
         }
         let at = self.free.pop().unwrap_or_else(|| {
             self.rows.push(None);
@@ -194,7 +226,8 @@ mod tests {
         /// contents.
         #[test]
         fn a_table_behaves_like_a_map(steps in prop::collection::vec((0u8..4, 0u8..40, any::<u16>().prop_map(Arc::new)), 0..200)) {
-            let mut tables = [Table::default(), Table::default()];
+            let pack = |key: &u8| (*key < 25).then(|| [u64::from(!key); 5]);
+            let mut tables = [Table::default(), Table::with_packed_keys(pack)];
             let mut maps = [BTreeMap::new(), BTreeMap::new()];
             for (what, key, value) in steps {
                 let at = usize::from(*value % 2);

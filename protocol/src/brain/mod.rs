@@ -157,7 +157,7 @@ impl Brain {
         let gossip = Gossip::new(now, cx.draw());
         let mut brain = Self {
             cx,
-            state: State::default(),
+            state: State::new(),
             repaired: Repaired::restore(&local),
             dirty: Dirty::new(),
             gossip,

@@ -7,16 +7,21 @@
 //! The submodule `edit` turns an [`Edit`] into operations, `conflicts` reports concurrent edits, `json` converts
 //! values to JSON, and `sizes` stores the sizes of autoscaled services. `direct` handles the most frequent changes
 //! without loading the document, and `operations` encodes a first specification for it. `decode` updates the decoded
-//! fields from a loaded document.
+//! fields from a loaded document. `outcomes` and `change_bytes` keep a finished single run small.
+//! `summary` stands in for a long history. Like `direct`, it continues from a `frontier`.
 
+mod change_bytes;
 mod conflicts;
 mod decode;
 mod direct;
 mod edit;
+mod frontier;
 mod hashes;
 mod json;
 mod operations;
+mod outcomes;
 mod sizes;
+mod summary;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,11 +35,16 @@ use automerge::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
+use self::change_bytes::ChangeBytes;
 use self::direct::Tip;
 pub use self::edit::Edit;
 use self::edit::write;
+use self::frontier::Frontier;
 use self::hashes::Hashes;
 use self::json::{json_of, to_json};
+use self::outcomes::add_batch;
+use self::summary::Summary;
+use super::record::Record;
 use crate::base::ids::{AppId, PeerId};
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
 use crate::model::{AppSpec, Outcome, RequestedRun, RolloutRequest, ServiceSpec};
@@ -60,6 +70,8 @@ const GENESIS_MAPS: [&str; 5] = ["services", NOTES[0], NOTES[1], NOTES[2], NOTES
 pub const RUNS_MAX: usize = 1_000;
 /// The maximum number of earlier states to search.
 const EARLIER_MAX: usize = 200;
+/// The number of latest changes among which a record's change is searched. An older one keeps its copy.
+const RECENT_MAX: usize = 4;
 /// The size from which changes are compressed, in bytes. Smaller changes are frequent, and gain too little for the time
 /// that it takes.
 const DEFLATED_FROM: usize = 1 << 10;
@@ -91,6 +103,7 @@ impl EditorId {
 
 /// One app's document and its decoded contents.
 #[derive(Clone, Debug)]
+#[allow(clippy::disallowed_fields, reason = "the derived traits cover every field")]
 pub struct Document {
     pub app: AppId,
     /// The services. If the merged state is invalid, this is the latest valid one, which is the same on all peers.
@@ -98,6 +111,8 @@ pub struct Document {
     pub deleted: bool,
     /// The outcomes of finished tasks, by service and slot: the highest attempt of the newest revision seen.
     pub outcomes: Outcomes,
+    /// Replaces `outcomes` while the document is compact.
+    only_outcome: Option<Box<Outcome>>,
     /// By service, the time up to which every scheduled run is settled, in ms since the Unix epoch.
     pub cursors: BTreeMap<String, u64>,
     /// The runs that users requested, by service.
@@ -116,7 +131,7 @@ pub struct Document {
     /// Whether the services are invalid, for example because concurrent changes are incompatible.
     is_unsound: bool,
     /// The applied changes, in order. Together with the genesis they make up the document.
-    changes: Vec<Arc<[u8]>>,
+    changes: Vec<ChangeBytes>,
     /// Changes that wait for a dependency, with their bytes as received.
     waiting: Vec<(Change, Arc<[u8]>)>,
     /// The hashes of the applied and the waiting changes.
@@ -124,6 +139,8 @@ pub struct Document {
     /// The loaded Automerge document. It is closed soon after use, because it takes twenty times the size of its
     /// changes.
     open: Option<Box<Automerge>>,
+    /// Set if `open` has only the current values.
+    summary: Option<Box<Summary>>,
     /// Set only while the document is closed, and if its next change may be handled without loading it.
     tip: Option<Box<Tip>>,
 }
@@ -156,6 +173,7 @@ impl Document {
             spec: Arc::default(),
             deleted: false,
             outcomes: BTreeMap::new(),
+            only_outcome: None,
             cursors: BTreeMap::new(),
             runs: BTreeMap::new(),
             orders: BTreeMap::new(),
@@ -168,6 +186,7 @@ impl Document {
             waiting: Vec::new(),
             held: Hashes::default(),
             open: None,
+            summary: None,
             tip: None,
         }
     }
@@ -221,9 +240,11 @@ impl Document {
 
     /// Makes an edit and returns the bytes of the change. Returns `None` if the edit changes nothing.
     pub fn edit(&mut self, editor: EditorId, edit: &Edit) -> Option<Vec<u8>> {
+        self.expand();
         if let Some(bytes) = self.edit_directly(editor, edit) {
             return Some(bytes);
         }
+        let mut summary = self.summary.take_if(|_| !matches!(edit, Edit::Delete));
         let mut doc = self.take_open();
         let is_torn = self.is_unsound && self.heads(&doc).next().is_some_and(|last| read_at(&doc, &last).is_some());
         doc.set_actor(ActorId::from(editor.0));
@@ -252,7 +273,8 @@ impl Document {
         let options = CommitOptions::default().with_time(0);
         let is_end = matches!(edit, Edit::Delete);
         let (hash, mut log) = transaction.commit_with(if is_end { options.with_message(END) } else { options });
-        let mut change = hash.and_then(|hash| doc.get_change_by_hash(&hash));
+        let change = hash.and_then(|hash| doc.get_change_by_hash(&hash));
+        let mut change = change.map(|own| summary.as_mut().map(|summary| summary.publish(&own)).unwrap_or(own));
         let bytes = change.as_mut().map(bytes_of);
         debug_assert!(result.is_ok(), "a local edit always applies: {result:?}");
         if let Some(bytes) = &bytes {
@@ -263,7 +285,10 @@ impl Document {
                 self.read_conflicts(&doc);
             }
         }
-        self.open = Some(Box::new(doc));
+        (self.open, self.summary) = (Some(Box::new(doc)), summary);
+        if bytes.is_some() {
+            self.summarize();
+        }
         bytes
     }
 
@@ -276,7 +301,8 @@ impl Document {
         }
         let change =
             Change::from_bytes(given.to_vec()).map_err(|error| DocumentError::Unreadable(error.to_string()))?;
-        if self.apply_directly(&change, given) {
+        self.expand();
+        if self.apply_directly(&change, given) || self.apply_to_summary(&change, given) {
             return Ok(true);
         }
         if self.is_empty() && !self.has_waiting() && change.deps() == [genesis(&self.app).hash()] {
@@ -301,7 +327,7 @@ impl Document {
                 return Err(DocumentError::Inapplicable(error.to_string()));
             }
             matters |= looked_at.is_some_and(|change| !conflicts::is_steward_note(&doc, &change));
-            self.changes.push(bytes);
+            self.changes.push(ChangeBytes::Copied(bytes));
             moved = true;
             next = self.waiting.iter().position(|(change, _)| is_ready(&doc, change));
         }
@@ -314,6 +340,7 @@ impl Document {
         self.open = Some(Box::new(doc));
         // A deletion takes effect immediately, because its dependencies may have been garbage-collected.
         self.deleted |= is_end;
+        self.summarize();
         Ok(moved || self.deleted != was_deleted)
     }
 
@@ -365,8 +392,10 @@ impl Document {
 
     /// Frees the loaded Automerge document. It is rebuilt from the changes when it is next needed.
     pub fn close(&mut self) {
+        let summary = self.summary.take();
         if let Some(doc) = self.open.take().filter(|_| self.is_plain()) {
-            self.tip = Tip::of(&self.app, &doc).map(Box::new);
+            let frontier = summary.map(|summary| summary.real).or_else(|| Frontier::of(&doc));
+            self.tip = frontier.and_then(|frontier| Tip::of(&self.app, &doc, frontier)).map(Box::new);
         }
     }
 
@@ -380,12 +409,19 @@ impl Document {
         self.held.insert(*blake3::hash(change).as_bytes());
         // Most documents have one or two changes.
         self.changes.reserve_exact(usize::from(self.changes.len() < 2));
-        self.changes.push(change.into());
+        self.changes.push(ChangeBytes::Copied(change.into()));
     }
 
+    /// Drops the copy of a recent change that `record` contains.
+    pub(crate) fn refer_to(&mut self, record: &Arc<Record>) {
+        self.changes.iter_mut().rev().take(RECENT_MAX).any(|change| change.refer_to(record));
+    }
+
+    /// Takes the loaded document. It has the whole history, unless the caller has taken `summary` first.
     fn take_open(&mut self) -> Automerge {
         self.tip = None;
-        self.open.take().map(|doc| *doc).unwrap_or_else(|| {
+        let is_whole = self.summary.take().is_none();
+        self.open.take().filter(|_| is_whole).map(|doc| *doc).unwrap_or_else(|| {
             let changes = self.changes.iter().filter_map(|bytes| Change::from_bytes(bytes.to_vec()).ok());
             let (doc, applied) = self.opened(changes);
             debug_assert!(applied.is_ok(), "changes that applied once apply again: {applied:?}");
@@ -437,17 +473,6 @@ impl Document {
         let heads = changes.flat_map(|change| [vec![change.hash()], change.deps().to_vec()]);
         let mut seen = BTreeSet::new();
         heads.filter(move |heads| seen.insert(heads.clone())).take(EARLIER_MAX)
-    }
-}
-
-/// Merges a batch of a service's outcomes. The highest attempt of each slot wins, regardless of the order of batches.
-fn add_batch(outcomes: &mut Outcomes, service: &str, batch: Option<&str>) {
-    let read = batch.and_then(|text| serde_json::from_str::<Vec<Outcome>>(text).ok());
-    let slots = outcomes.entry(service.to_string()).or_default();
-    for outcome in read.into_iter().flatten() {
-        if slots.get(&outcome.slot).is_none_or(|held| held.order() < outcome.order()) {
-            slots.insert(outcome.slot.clone(), outcome);
-        }
     }
 }
 

@@ -96,7 +96,7 @@ impl View<'_> {
     /// is the service's revision.
     pub(crate) fn is_finished(&self, document: &Document, service: &str, revision: u64, slot: &str) -> bool {
         let is_meant = |of: u64| of == revision || is_apart(slot);
-        let outcome = document.outcomes.get(service).and_then(|all| all.get(slot));
+        let outcome = document.outcome(service, slot);
         if outcome.is_some_and(|outcome| is_meant(outcome.revision)) {
             return true;
         }

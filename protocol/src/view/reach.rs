@@ -1,6 +1,7 @@
 //! Selects the objects that a query covers: those of the view's namespace, or those of the whole cluster.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use super::View;
@@ -21,7 +22,7 @@ impl<'a> View<'a> {
     /// One view for each namespace that has apps or claims.
     pub fn everywhere(&self) -> impl Iterator<Item = View<'a>> + use<'a> {
         let view = *self;
-        let apps = view.brain.documents().keys().chain(view.brain.index().claims.keys());
+        let apps = view.brain.documents().keys().chain(view.brain.index().apps_with_claims());
         let namespaces: BTreeSet<&'a str> = apps.map(|app| app.namespace.as_str()).collect();
         namespaces.into_iter().map(move |namespace| view.in_namespace(namespace))
     }
@@ -47,9 +48,11 @@ impl View<'_> {
 
     /// The claims, except those from before a namespace was removed.
     pub(super) fn claims_within(&self, reach: Reach) -> impl Iterator<Item = &ClaimEntry> {
-        let apps = within(self.only(reach), |first| self.brain.index().claims.range(first..));
-        let services = apps.filter(|(app, _)| !self.brain.is_inherited(app)).flat_map(|(_, held)| held.values());
-        services.flat_map(|slots| slots.values()).flatten()
+        let first = |namespace: String| AppId { namespace, ..AppId::default() };
+        let apps = self.only(reach).map_or((Bound::Unbounded, Bound::Unbounded), |namespace| {
+            (Bound::Included(first(namespace.into())), Bound::Excluded(first(format!("{namespace}\0"))))
+        });
+        self.brain.index().claims_in(apps).filter(|entry| !self.brain.is_inherited(&entry.claim.task.app))
     }
 
     /// The name that users know for a stored name, if it belongs to this view's namespace.

@@ -105,7 +105,6 @@ impl View<'_> {
         for (app, document) in self.living_of(filter.app.as_deref()) {
             for (name, service) in &document.spec.services {
                 let revision = revision_of(document, name, service);
-                let outcomes = document.outcomes.get(name);
                 let reasons = match self.waits_for_volume(app, service) {
                     Some(volume) => vec![volume],
                     None => self.reasons(app, name),
@@ -115,9 +114,8 @@ impl View<'_> {
                     if !filter.takes(&app.name, name, &key.2) || shown.contains(&key) {
                         continue;
                     }
-                    let outcome = outcomes
-                        .and_then(|all| all.get(&key.2))
-                        .filter(|one| one.revision == revision || is_apart(&key.2));
+                    let outcome =
+                        document.outcome(name, &key.2).filter(|one| one.revision == revision || is_apart(&key.2));
                     match outcome {
                         Some(outcome) => match self.claim_of(app, name, outcome) {
                             Some(claim) => _ = told.insert(claim, outcome),
@@ -259,9 +257,8 @@ impl View<'_> {
     /// The claims of all apps with this name, or of all apps of the view's namespace.
     fn claims_of(&self, app: Option<&str>) -> impl Iterator<Item = &ClaimEntry> {
         let id = |name: &str, generation| AppId { namespace: self.namespace.into(), name: name.into(), generation };
-        let named = app.map(|name| self.brain.index().claims.range(id(name, 0)..=id(name, u32::MAX)));
-        let named = named.into_iter().flatten().filter(|(app, _)| !self.brain.is_inherited(app));
-        let named = named.flat_map(|(_, held)| held.values()).flat_map(|slots| slots.values()).flatten();
+        let named = app.map(|name| self.brain.index().claims_in(id(name, 0)..=id(name, u32::MAX)));
+        let named = named.into_iter().flatten().filter(|entry| !self.brain.is_inherited(&entry.claim.task.app));
         named.chain(app.is_none().then(|| self.claims_within(Reach::Namespace)).into_iter().flatten())
     }
 
@@ -405,7 +402,7 @@ impl View<'_> {
         let revision = revision_of(document, service, spec);
         let slots = self.brain.index().slots(&document.app, service);
         let claimed = slots.into_iter().flatten().map(|(slot, claims)| (slot, claims.as_slice()));
-        let recorded = document.outcomes.get(service).into_iter().flat_map(BTreeMap::keys);
+        let recorded = document.outcomes_of(service).map(|outcome| &outcome.slot);
         let recorded = recorded.filter(|slot| slots.is_none_or(|slots| !slots.contains_key(*slot)));
         let settled = claimed.chain(recorded.map(|slot| (slot, &[][..]))).filter(|(slot, claims)| {
             array::is_own(slot, spec.replicas) && !self.is_waiting(document, service, revision, slot, claims)

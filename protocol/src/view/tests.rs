@@ -73,7 +73,7 @@ fn peer(service: &ServiceSpec, outcome: Option<Outcome>, claims: Vec<(PeerId, Cl
         if outcome.slot == RUN {
             document.runs.insert("work".into(), [(RUN.to_string(), RequestedRun { at: 0, size: 1 })].into());
         }
-        document.outcomes.insert("work".into(), [(outcome.slot.clone(), outcome)].into());
+        document.expand().insert("work".into(), [(outcome.slot.clone(), outcome)].into());
     }
     brain.documents_mut().insert(app(), Arc::new(document));
     for (owner, claim) in claims {

@@ -60,6 +60,8 @@ fn runs_beyond_the_limit_are_evicted_and_never_start_again() {
     assert!(before >= RUNS, "{before}");
     assert_eq!(cluster.view(0).apps().len(), 2 * KEPT);
     assert!((RUNS - KEPT..RUNS).all(|number| cluster.view(0).app(&format!("run-{number}")).is_some()));
+    assert!(stored(&cluster, 0, Kind::CHANGE).0 < 3 * KEPT, "busy stewards postpone the outcomes");
+    cluster.run(20_000);
     // Each kept run has its spec and its outcome. A few first runs wait for the third machine's markers.
     assert!(stored(&cluster, 0, Kind::CHANGE).0 <= 2 * 2 * KEPT + 10);
     assert!(stored(&cluster, 0, Kind::CLAIM).0 <= 2 * KEPT + 10);
@@ -80,6 +82,30 @@ fn runs_beyond_the_limit_are_evicted_and_never_start_again() {
         assert_eq!(stored(&cluster, at, Kind::CHANGE).0, 2 * 2 * KEPT);
     }
     assert_eq!(started(&cluster), before, "nothing ran again");
+}
+
+#[test]
+fn a_run_whose_outcome_is_postponed_survives_the_loss_of_any_machine() {
+    const RUNS: usize = 900;
+    for lost in 0..3 {
+        let mut cluster = TestCluster::new(lost as u64 + 1, 3);
+        // At 600 runs per second, all three stewards are busy.
+        for number in 0..RUNS {
+            cluster.world.ask(number % 3, number as u64, run_request(number));
+            cluster.run(u64::from(number % 3 > 0) + 1);
+        }
+        cluster.run(2_000);
+        assert_eq!(started(&cluster), RUNS);
+        let (survivor, other) = ((lost + 1) % 3, (lost + 2) % 3);
+        assert!(stored(&cluster, survivor, Kind::CHANGE).0 < RUNS * 3 / 2, "most outcomes are postponed");
+
+        cluster.world.crash(lost, true);
+        cluster.world.crash(other, true);
+        cluster.world.start(other);
+        cluster.run(2 * MINUTE_MS);
+        assert!(stored(&cluster, survivor, Kind::CHANGE).0 >= 2 * RUNS, "every run has an outcome");
+        assert_eq!(started(&cluster), RUNS, "nothing ran again");
+    }
 }
 
 #[test]

@@ -78,7 +78,7 @@ impl Agent {
         // With a retry limit, every exit must be counted.
         let counts = service.batch.retries.is_some() && claim.exit_code.is_some();
         let finishing = claim.state == ClaimState::Exited && (service.finishes(claim.exit_code) || counts);
-        let outcome = document.outcomes.get(&claim.task.service).and_then(|slots| slots.get(&claim.task.slot));
+        let outcome = document.outcome(&claim.task.service, &claim.task.slot);
         document.deleted
             || !finishing
             || claim.revision != revision_of(document, &claim.task.service, service)

@@ -63,8 +63,7 @@ impl Brain {
         if own.bytes <= free || matches!(edit, Edit::Delete) {
             return Ok(());
         }
-        let apps = self.state.index().changes.iter().filter(|(other, _)| other.namespace == app.namespace);
-        let keys = apps.flat_map(|(_, changes)| changes.iter()).filter(|(owner, _)| *owner == me);
+        let keys = self.state.index().changes_in(&app.namespace).filter(|(owner, _)| *owner == me);
         let held: u64 = keys.map(|(_, key)| own.bytes_of(key)).sum();
         if held > free {
             return Err(RequestError::Denied(format!(

@@ -49,7 +49,7 @@ impl Brain {
     fn unfinished_runs(&self, app: &AppId) -> u64 {
         let document = &self.state.documents()[app];
         let unfinished = document.runs.iter().map(|(service, runs)| {
-            let recorded = document.outcomes.get(service).into_iter().flat_map(|outcomes| outcomes.keys());
+            let recorded = document.outcomes_of(service).map(|outcome| &outcome.slot);
             let finished = recorded.filter(|slot| parts(slot).0.is_some_and(|run| runs.contains_key(run)));
             runs.values().map(|run| u64::from(run.size)).sum::<u64>().saturating_sub(finished.count() as u64)
         });

@@ -243,7 +243,7 @@ impl Brain {
     /// The apps that use their ports, in name order. Finished single runs are excluded.
     fn publishers(&self) -> impl Iterator<Item = (&AppId, &AppSpec)> {
         let living = self.state.documents().iter().filter(|(_, document)| !document.deleted);
-        let busy = living.filter(|(_, document)| !document.spec.single_run || document.outcomes.is_empty());
+        let busy = living.filter(|(_, document)| !document.spec.single_run || !document.has_outcomes());
         busy.map(|(app, document)| (app, &*document.spec))
     }
 }
@@ -354,7 +354,7 @@ mod tests {
                 let mut document = Document::new(app(name));
                 document.edit(EditorId::new(&brain.cx.me(), 1), &Edit::Spec(AppSpec { services, single_run }));
                 // Each app has an outcome, but only a single run is finished by that.
-                document.outcomes.insert("run".into(), BTreeMap::new());
+                document.expand().insert("run".into(), BTreeMap::new());
                 brain.documents_mut().insert(app(name), Arc::new(document));
             }
             assert_eq!(brain.view(brain.cx.now()).remarks(), expected, "{range:?}");

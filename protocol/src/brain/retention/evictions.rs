@@ -65,7 +65,7 @@ impl Brain {
     /// record outlasts the changes and the tasks of its runs by some time.
     pub(in crate::brain) fn expire_evictions(&mut self) {
         let (now, kept_ms) = (self.majority_now(), self.run_kept_ms());
-        let is_left = |app: &AppId| self.state.index().changes.contains_key(app) || self.state.may_run(app);
+        let is_left = |app: &AppId| self.state.index().changes_of(app).next().is_some() || self.state.may_run(app);
         let own = self.state.ledger().owner(&self.cx.me()).into_iter().flat_map(|own| own.of_kind(Kind::EVICTION));
         let (mut bare, mut expired) = (BTreeMap::new(), Vec::new());
         for record in own.map(|one| &one.record).filter(|one| now.wall.abs_diff(one.stamp) >= kept_ms) {

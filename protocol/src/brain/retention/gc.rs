@@ -34,7 +34,7 @@ const LONG_DOWN_MS: u64 = 86_400_000;
 const GATHER_MS: u64 = 60_000;
 /// How long evicted runs are gathered before their changes are collected, in ms. Each marker makes every peer scan
 /// thousands of records.
-const EVICTED_GATHER_MS: u64 = 750;
+const EVICTED_GATHER_MS: u64 = 500;
 
 /// The state of garbage collection on this peer.
 #[derive(Debug, Default)]

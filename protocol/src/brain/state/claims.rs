@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Value;
-use crate::base::ids::{ClaimId, PeerId};
+use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::brain::Brain;
 use crate::effect::BadInput;
 use crate::ledger::index::DecodedValue;
@@ -35,10 +35,13 @@ impl Brain {
         if let Some(claim) = claim.as_ref().filter(|claim| claim.task.app.is_framework()) {
             self.frameworks.claim_changed(owner, claim);
         }
+        let is_run = |app: &AppId| app.is_drawn() && !app.is_framework();
+        let ended_run = claim.as_ref().filter(|claim| ends && is_run(&claim.task.app)).cloned();
         let shared = record.filter(|_| self.state.shared).map(|stored| &stored.posting);
         if let Some(app) = self.state.index.claim_shared(self.cx.now().ms, owner, id, claim, shared) {
             self.dirty.mark_app(app);
         }
+        ended_run.into_iter().for_each(|claim| self.state.index.run_ended(claim));
         if frees {
             self.steward.task_ended();
         }

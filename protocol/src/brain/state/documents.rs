@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::State;
+use super::{State, app_of_change};
 use crate::base::ids::AppId;
 use crate::ledger::document::{DocumentError, EditorId};
-use crate::ledger::record::{Edition, Stored};
+use crate::ledger::record::{Edition, Kind, Stored};
 use crate::ledger::{ChangeValue, Document, Edit};
 use crate::model::AppSpec;
 
@@ -63,6 +63,9 @@ impl State {
         if is_new_run {
             self.recent_specs.share(document);
         }
+        if app.is_drawn() {
+            document.compact();
+        }
         if document.is_open() {
             self.mark_open(app);
         }
@@ -81,7 +84,11 @@ impl State {
         change: &ChangeValue,
         stored: Option<&Stored>,
     ) -> Result<bool, DocumentError> {
-        let apply = |document: &mut Document| document.apply(&change.bytes);
+        let apply = |document: &mut Document| {
+            let moved = document.apply(&change.bytes)?;
+            stored.iter().for_each(|stored| document.refer_to(&stored.record));
+            Ok(moved)
+        };
         let Some(stored) = stored.filter(|_| self.shared) else { return self.modify(&change.app, apply) };
         let before = self.documents.get(&change.app).cloned();
         let same = |edition: &&Edition| edition.before.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr);
@@ -99,6 +106,16 @@ impl State {
             stored.edition.get(|| Edition { before, after });
         }
         Ok(moved)
+    }
+
+    /// Lets the documents drop their copies of this peer's changes, which are now in the ledger.
+    pub(super) fn refer_to_own(&mut self, stored: &[Arc<Stored>]) {
+        for record in stored.iter().map(|one| &one.record).filter(|record| record.key.kind == Kind::CHANGE) {
+            let app = record.value.as_deref().and_then(app_of_change);
+            // Copying a document that other brains in this process share would save nothing.
+            let document = app.and_then(|app| Arc::get_mut(self.documents.get_mut(&app)?));
+            document.into_iter().for_each(|document| document.refer_to(record));
+        }
     }
 
     /// Closes all documents. Each is reopened on its next use.

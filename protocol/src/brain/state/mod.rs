@@ -66,6 +66,10 @@ pub(crate) struct State {
 }
 
 impl State {
+    pub(super) fn new() -> Self {
+        Self { index: LedgerIndex::new(), documents: Table::with_packed_keys(AppId::packed), ..Self::default() }
+    }
+
     pub(super) fn ledger(&self) -> &Ledger {
         &self.ledger
     }
@@ -99,6 +103,7 @@ impl State {
 
     /// Adds this peer's durable records to the ledger. Returns the changes that they garbage-collect.
     pub(super) fn insert_own(&mut self, stored: &[Arc<Stored>]) -> Vec<Arc<Stored>> {
+        self.refer_to_own(stored);
         self.ledger.take_own(stored)
     }
 
@@ -143,7 +148,7 @@ impl State {
 
     /// Adds a change record to an app's history. Returns `false` if it was there already.
     pub(super) fn record_change(&mut self, app: &AppId, owner: PeerId, key: RecordKey) -> bool {
-        Arc::make_mut(self.index.changes.entry(app, Arc::default)).insert((owner, key))
+        self.index.add_change(app, owner, key)
     }
 
     /// Removes a change record from an app's history.

@@ -94,14 +94,7 @@ impl State {
 
     /// Whether a change with this id exists, written by any peer.
     pub(crate) fn is_made(&self, app: &AppId, change: &ChangeId) -> bool {
-        let id = change.hex();
-        let Some(changes) = self.index.changes.get(app) else { return false };
-        // The changes are sorted by owner, so there is one lookup for each.
-        let key = RecordKey { kind: Kind::CHANGE, id: id.into() };
-        let after = RecordKey { kind: Kind(u8::MAX), id: "".into() };
-        let next_owner = |owner: &PeerId| changes.range((*owner, after.clone())..).next().map(|(owner, _)| *owner);
-        let mut owners = std::iter::successors(changes.first().map(|(owner, _)| *owner), next_owner);
-        owners.any(|owner| changes.contains(&(owner, key.clone())))
+        self.index.has_change(app, &RecordKey { kind: Kind::CHANGE, id: change.hex().into() })
     }
 
     /// A service's rollout progress, from the latest report of any steward.

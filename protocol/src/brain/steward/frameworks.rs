@@ -24,7 +24,7 @@ impl Steward {
     /// Begins to place a framework's tasks.
     pub(in crate::brain) fn adopt_framework(&mut self, state: &State, cx: &Context, app: &AppId) {
         let record = state.index().stewardships.get(app).and_then(|all| all.get(&cx.me())).cloned();
-        self.stewarded.insert(app.clone(), StewardedApp { record, ..StewardedApp::default() });
+        self.stewarded.insert(app.clone(), Box::new(StewardedApp { record, ..StewardedApp::default() }));
     }
 
     /// Has the next tick send an award that was held back.
@@ -41,7 +41,7 @@ impl Brain {
 
     pub(in crate::brain) fn release_framework(&mut self, app: &AppId) {
         if let Some(stewarded) = self.steward.stewarded.remove(app) {
-            self.release_app(app, stewarded);
+            self.release_app(app, *stewarded);
         }
         self.delete_stewardship(app);
     }

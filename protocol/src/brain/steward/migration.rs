@@ -42,7 +42,7 @@ impl Steward {
     }
 
     fn migration_status(&self, state: &State, app: &AppId, migration: &Migration) -> MigrationStatus {
-        let claims = state.index().claims.get(app).into_iter().flat_map(|services| services.values());
+        let claims = state.index().services(app).into_iter().flat_map(|services| services.values());
         let mut slots = claims.flat_map(|slots| slots.values());
         let Some(entries) = slots.find(|entries| entries.iter().any(|entry| entry.claim.id == migration.claim)) else {
             return MigrationStatus::Gone;

@@ -16,7 +16,7 @@
 //! - `sidecars`: places each sidecar next to its owner.
 //! - `migration`: moves a running task to another machine.
 //! - `status`: records outcomes and pending services in the ledger.
-//! - `runs`: selects the finished single runs to remove.
+//! - `runs`: selects the finished single runs to remove, and postpones their outcomes under load.
 //! - `explain`: reports the reasons for placement decisions.
 //! - `timers`: the time at which each app is reconciled next.
 //! - `timings`: the durations of auctions and of waits for placement.
@@ -90,7 +90,7 @@ const SLOTS_MAX: usize = 2_048;
 /// This peer's state as a steward.
 #[derive(Debug)]
 pub(super) struct Steward {
-    stewarded: BTreeMap<AppId, StewardedApp>,
+    stewarded: BTreeMap<AppId, Box<StewardedApp>>,
     timers: Timers,
     timings: timings::Timings,
     lanes: Lanes,
@@ -154,6 +154,8 @@ struct StewardedApp {
     ended_at: Option<u64>,
     /// The monotonic time at which a single run was first seen finished, in ms.
     finished_ms: Option<u64>,
+    /// Set while the outcome of a single run is not recorded, because the run is about to be evicted.
+    postponed: Option<runs::Postponed>,
 }
 
 /// The tasks of one service that fit nowhere.
@@ -390,7 +392,7 @@ impl Brain {
         }
         if !self.has_work(app) || !self.steward.is_steward_of(&self.cx, app) {
             if let Some(stewarded) = self.steward.stewarded.remove(app) {
-                self.release_app(app, stewarded);
+                self.release_app(app, *stewarded);
             }
             return false;
         }
@@ -399,10 +401,10 @@ impl Brain {
         }
         let now = self.cx.now().ms;
         let service_states = self.inherit_service_states(app);
-        let mut stewarded = StewardedApp::default();
+        let mut stewarded = Box::<StewardedApp>::default();
         if self.state.documents()[app].deleted {
             // Nothing has to be placed, so no settling period is needed.
-        } else if synced || self.state.index().claims.contains_key(app) {
+        } else if synced || self.state.index().services(app).is_some() {
             stewarded.settle_until = Some(self.settling_end(app));
             self.sync_with_random_peers();
         } else if self.steward.is_in_doubt(&self.cx, app) {

@@ -82,7 +82,7 @@ impl Brain {
             return 0;
         }
         let document = self.state.documents().get(app).filter(|document| !document.deleted);
-        let claimed: usize = self.state.index().claims.get(app).map_or(0, |held| held.values().map(Slots::len).sum());
+        let claimed: usize = self.state.index().services(app).map_or(0, |held| held.values().map(Slots::len).sum());
         document.map_or(0, |document| desired_size(document)).max(claimed as u64)
     }
 }

@@ -73,8 +73,8 @@ impl Brain {
             return reconcile(self.cx.now(), None, claims, self);
         };
         let revision = revision_of(document, name, service);
-        let outcomes = document.outcomes.get(name).filter(|_| !self.cx.has(InjectedBug::ForgetFinished));
-        let outcomes = outcomes.unwrap_or(&NO_OUTCOMES);
+        let outcomes = document.outcomes_by_slot(name).filter(|_| !self.cx.has(InjectedBug::ForgetFinished));
+        let outcomes = outcomes.as_deref().unwrap_or(&NO_OUTCOMES);
         let machines = (service.mode == Mode::Global).then(|| self.machine_slots(app, name, service));
         let gate = self.gate(app, spec, service, revision, claims, outcomes);
         let service_state = self.steward.stewarded.get(app).and_then(|stewarded| stewarded.service_states.get(name));
@@ -160,12 +160,13 @@ impl Brain {
         let document = self.state.documents().get(app)?;
         let is_away = |machine: &PeerId| self.cluster.members().loss(self.cx.now(), machine, 0) != Loss::No;
         let Some(other) = spec.services.get(name) else { return Some(format!("waiting for {name}")) };
+        let outcomes = document.outcomes_by_slot(name);
         let other = graph::Dependency {
             name,
             spec: other,
             revision: revision_of(document, name, other),
             claims: self.state.index().slots(app, name).unwrap_or(&NO_SLOTS),
-            outcomes: document.outcomes.get(name),
+            outcomes: outcomes.as_deref(),
             slots: self.wanted_slots(app, name, other),
             is_away: &is_away,
         };
@@ -228,13 +229,12 @@ impl Brain {
             fits.then_some((peer, machine.name.as_str()))
         };
         let claims = self.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
-        let outcomes =
-            self.state.documents().get(app).and_then(|document| document.outcomes.get(name)).unwrap_or(&NO_OUTCOMES);
+        let outcome = |slot: &str| self.state.documents().get(app)?.outcome(name, slot);
         // A finished slot also belongs to its machine. Another machine with the same name still has to run its own.
         let runs = |peer: &PeerId, slot: &str| {
             let of = claims.get(slot).into_iter().flatten();
             of.filter(|entry| entry.owner == *peer).any(|entry| !entry.claim.state.has_ended())
-                || outcomes.get(slot).is_some_and(|outcome| outcome.machine == Some(*peer))
+                || outcome(slot).is_some_and(|outcome| outcome.machine == Some(*peer))
         };
         global::slots(self.cluster.members().live().filter_map(fit), runs)
     }

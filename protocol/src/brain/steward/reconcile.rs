@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::SLOTS_MAX;
 use super::pacing::{StopQuota, UNPACED_SIZE_MAX};
-use super::{SLOTS_MAX, runs};
 use crate::base::ids::AppId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
@@ -46,7 +46,7 @@ impl Brain {
         if app.is_framework() {
             return self.place_framework_tasks(app);
         }
-        let claims: usize = self.state.index().claims.get(app).map_or(0, |held| held.values().map(Slots::len).sum());
+        let claims: usize = self.state.index().services(app).map_or(0, |held| held.values().map(Slots::len).sum());
         if claims + document.spec.services.len() > LARGE && now.ms < stewarded.reconciled_ms + RECONCILE_MS {
             self.steward.timers.schedule(app, stewarded.reconciled_ms + RECONCILE_MS);
             return;
@@ -61,7 +61,7 @@ impl Brain {
         self.drop_settled_awards(app);
         self.evaluate_conditions(app, &spec, size > UNPACED_SIZE_MAX);
         let mut services: BTreeSet<String> = spec.services.keys().cloned().collect();
-        services.extend(self.state.index().claims.get(app).into_iter().flat_map(|held| held.keys().cloned()));
+        services.extend(self.state.index().services(app).into_iter().flat_map(|held| held.keys().cloned()));
         let mut overlaps = 0;
         let given = self.steward.given(app);
         let mut outcomes = BTreeMap::new();
@@ -87,11 +87,13 @@ impl Brain {
             }
             self.execute_plan(app, &spec, &name, plan, given.contains_key(&name));
         }
-        self.settle(app, outcomes);
+        if !self.postpone_outcome(app, &spec, &outcomes) {
+            self.settle(app, outcomes);
+        }
         self.advance_migration(app, &spec);
         self.log_overlap(app, overlaps);
         if let Some(stewarded) = self.steward.stewarded.get_mut(app) {
-            stewarded.ended_at = self.state.documents().get(app).and_then(|document| runs::ended_at(document));
+            stewarded.ended_at = self.state.documents().get(app).and_then(|document| stewarded.run_ended_at(document));
             stewarded.answers.retain(|service, _| stewarded.waiting.contains_key(service));
             stewarded.preparations.retain(|service, _| spec.services.contains_key(service));
             stewarded.replaced.retain(|service, _| spec.services.contains_key(service));

@@ -47,6 +47,7 @@ impl Brain {
             return self.steward.timers.schedule(app, due_ms);
         }
         stewarded.outcomes_ms = now;
+        let was_postponed = stewarded.postponed.take().is_some();
         stewarded.service_states.values_mut().for_each(|service_state| service_state.settled = 0);
         let all =
             outcomes.into_iter().flat_map(|(service, some)| some.into_iter().map(move |one| (service.clone(), one)));
@@ -77,7 +78,7 @@ impl Brain {
             self.edit_as_steward(app, &edit, change, Urgency::Ordinary);
         }
         if app.is_drawn() {
-            self.steward.runs.count(now);
+            self.steward.runs.recorded(now, was_postponed);
         }
     }
 

@@ -14,6 +14,7 @@ use automerge::transaction::Transactable;
 use automerge::{Automerge, AutomergeError, Change, ChangeHash, ObjId, ObjType, ROOT, ReadDoc, Value, ValueRef};
 use serde_json::Value as Json;
 
+use super::change_bytes::ChangeBytes;
 use super::edit::is_filler;
 use super::{Edit, ids_of, notes_only, to_json};
 use crate::model::{AppSpec, ServiceSpec};
@@ -60,7 +61,7 @@ pub(super) fn is_steward_note(doc: &Automerge, change: &Change) -> bool {
 
 /// The changes that no removal of the app had seen. A removal is applied only once all its dependencies are present, so
 /// garbage-collected changes are not mistaken for unseen ones.
-pub(super) fn lost_with_app(doc: &Automerge, changes: &[Arc<[u8]>]) -> BTreeSet<Arc<[u8]>> {
+pub(super) fn lost_with_app(doc: &Automerge, changes: &[ChangeBytes]) -> BTreeSet<Arc<[u8]>> {
     let removals = doc.get_all(ROOT, "deleted").unwrap_or_default();
     let removals: Vec<ChangeHash> = removals.iter().filter_map(|(_, id)| doc.hash_for_opid(id)).collect();
     if removals.is_empty() {
@@ -71,7 +72,7 @@ pub(super) fn lost_with_app(doc: &Automerge, changes: &[Arc<[u8]>]) -> BTreeSet<
     // Search from the end: there may be thousands of changes, and the few unseen ones arrived late.
     let changes = changes.iter().rev().filter_map(|bytes| Some((bytes, Change::from_bytes(bytes.to_vec()).ok()?)));
     let late = changes.filter(|(_, change)| unknown.contains(&change.hash())).take(unknown.len());
-    late.filter(|(_, change)| !notes_only(change, &notes)).map(|(bytes, _)| bytes.clone()).collect()
+    late.filter(|(_, change)| !notes_only(change, &notes)).map(|(bytes, _)| bytes[..].into()).collect()
 }
 
 /// Finds fields with several concurrent values. The last value is the effective one.

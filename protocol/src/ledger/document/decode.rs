@@ -46,7 +46,7 @@ impl Document {
         if map != "outcomes" || !matches!(doc.get_at(&patch.obj, key.as_str(), before), Ok(None)) {
             return false;
         }
-        add_batch(&mut self.outcomes, key.split_once('/').map_or(key, |(service, _)| service), value.as_str());
+        add_batch(self.expand(), key.split_once('/').map_or(key, |(service, _)| service), value.as_str());
         true
     }
 
@@ -95,7 +95,7 @@ impl Document {
                 orders.insert(service, order);
             }
         });
-        (self.outcomes, self.cursors, self.runs, self.orders) = (outcomes, cursors, runs, orders);
+        (*self.expand(), self.cursors, self.runs, self.orders) = (outcomes, cursors, runs, orders);
     }
 }
 

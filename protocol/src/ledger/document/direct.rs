@@ -11,13 +11,13 @@
 //! not exactly of an expected form is left to Automerge.
 
 use std::collections::BTreeSet;
-use std::num::NonZeroU64;
 
 use automerge::legacy::{Key, ObjectId, Op, OpId, OpType};
 use automerge::{
-    ActorId, Automerge, Change, ChangeHash, ExpandedChange, ObjId, ROOT, ReadDoc, ScalarValue, ScalarValueRef, ValueRef,
+    ActorId, Automerge, Change, ExpandedChange, ObjId, ROOT, ReadDoc, ScalarValue, ScalarValueRef, ValueRef,
 };
 
+use super::frontier::Frontier;
 use super::operations::{self, put};
 use super::{Document, END, Edit, EditorId, GENESIS_MAPS, add_batch, bytes_of, genesis, genesis_actor, sizes};
 use crate::base::ids::AppId;
@@ -26,20 +26,10 @@ use crate::model::AppSpec;
 /// The end of a history that has a single latest change. It has all that the next change may refer to.
 #[derive(Clone, Debug)]
 pub(super) struct Tip {
-    head: ChangeHash,
-    next_op: NonZeroU64,
-    authors: Vec<LastChange>,
+    frontier: Frontier,
     /// The sorted fingerprints of the keys in the map `outcomes`.
     batches: Vec<u64>,
     cursors: Vec<Cursor>,
-}
-
-/// The latest change of one actor.
-#[derive(Clone, Debug)]
-struct LastChange {
-    actor: ActorId,
-    seq: u64,
-    hash: ChangeHash,
 }
 
 /// A schedule cursor, and the operation that set it.
@@ -64,7 +54,7 @@ fn map_id(genesis_actor: &ActorId, name: &str) -> OpId {
     OpId::new(position as u64 + 1, genesis_actor)
 }
 
-fn op_of(object: ObjId) -> Option<OpId> {
+pub(super) fn op_of(object: ObjId) -> Option<OpId> {
     if let ObjId::Id(counter, actor, _) = object { Some(OpId(counter, actor)) } else { None }
 }
 
@@ -82,13 +72,11 @@ fn is_size(key: &str) -> bool {
 
 impl Tip {
     fn of_genesis(app: &AppId) -> Self {
-        let next_op = NonZeroU64::MIN.saturating_add(GENESIS_MAPS.len() as u64);
-        Self { head: genesis(app).hash(), next_op, authors: Vec::new(), batches: Vec::new(), cursors: Vec::new() }
+        Self { frontier: Frontier::after(&genesis(app)), batches: Vec::new(), cursors: Vec::new() }
     }
 
-    /// The tip of a loaded document. `None` if it has concurrent latest changes or unusual notes.
-    pub(super) fn of(app: &AppId, doc: &Automerge) -> Option<Self> {
-        let [head] = doc.get_heads()[..] else { return None };
+    /// The tip of a loaded document. `None` if it has unusual notes.
+    pub(super) fn of(app: &AppId, doc: &Automerge, frontier: Frontier) -> Option<Self> {
         let genesis_actor = genesis_actor(app);
         let map = |name: &str| {
             let (_, map) = doc.get(ROOT, name).ok()??;
@@ -96,43 +84,14 @@ impl Tip {
         };
         let mut batches: Vec<u64> = doc.keys(map("outcomes")?).map(|key| fingerprint(&key)).collect();
         batches.sort_unstable();
-        let mut tip = Self { head, next_op: NonZeroU64::MIN, authors: Vec::new(), batches, cursors: Vec::new() };
+        let mut tip = Self { frontier, batches, cursors: Vec::new() };
         for note in doc.map_range(map("cursors")?, ..).filter(|note| !is_size(&note.key)) {
             let (ValueRef::Scalar(ScalarValueRef::Uint(value)), false) = (&note.value, note.conflict) else {
                 return None;
             };
             tip.cursors.push(Cursor { key: note.key.to_string(), op: op_of(note.id())?, value: *value });
         }
-        for change in doc.get_changes_meta(&[]) {
-            tip.count(&change.actor, change.seq, change.hash, change.max_op);
-        }
         Some(tip)
-    }
-
-    fn count(&mut self, actor: &ActorId, seq: u64, hash: ChangeHash, max_op: u64) {
-        self.next_op = self.next_op.max(NonZeroU64::MIN.saturating_add(max_op));
-        match self.authors.iter_mut().find(|last| last.actor == *actor) {
-            Some(last) if last.seq < seq => (last.seq, last.hash) = (seq, hash),
-            Some(_) => {}
-            None => {
-                self.authors.reserve_exact(1);
-                self.authors.push(LastChange { actor: actor.clone(), seq, hash });
-            }
-        }
-    }
-
-    /// The sequence number and the sorted dependencies of an actor's next change.
-    fn next_of(&self, actor: &ActorId) -> (u64, Vec<ChangeHash>) {
-        let last = self.authors.iter().find(|last| last.actor == *actor);
-        let deps: BTreeSet<ChangeHash> = last.map(|last| last.hash).into_iter().chain([self.head]).collect();
-        (last.map_or(0, |last| last.seq).saturating_add(1), deps.into_iter().collect())
-    }
-
-    /// Whether a change follows this tip, and nothing else.
-    fn precedes(&self, change: &Change) -> bool {
-        let (seq, deps) = self.next_of(change.actor_id());
-        (change.seq(), change.start_op(), change.deps()) == (seq, self.next_op, &deps[..])
-            && change.extra_bytes().is_empty()
     }
 
     fn cursor(&self, key: &str) -> Option<&Cursor> {
@@ -198,18 +157,18 @@ impl Document {
             (Edit::Spec(spec) | Edit::Again(spec), true) => operations::write_spec(
                 spec,
                 map_id(&genesis_actor, "services"),
-                OpId::new(tip.next_op.get(), &actor_id),
+                OpId::new(tip.frontier.next_op.get(), &actor_id),
             ),
             (_, true) => return None,
             (_, false) => tip.write(&genesis_actor, edit)?,
         };
-        let (seq, deps) = tip.next_of(&actor_id);
+        let (seq, deps) = tip.frontier.next_of(&actor_id);
         let expanded = ExpandedChange {
             operations,
             actor_id,
             hash: None,
             seq,
-            start_op: tip.next_op,
+            start_op: tip.frontier.next_op,
             time: 0,
             message: matches!(edit, Edit::Delete).then(|| END.into()),
             deps,
@@ -226,7 +185,7 @@ impl Document {
     /// Applies a change without loading the document. Returns `false` if that is not possible.
     pub(super) fn apply_directly(&mut self, change: &Change, bytes: &[u8]) -> bool {
         self.ensure_first_tip();
-        let is_next = self.tip.as_ref().is_some_and(|tip| tip.precedes(change));
+        let is_next = self.tip.as_ref().is_some_and(|tip| tip.frontier.precedes(change));
         let content = is_next.then(|| self.interpret(&genesis_actor(&self.app), &change.decode())).flatten();
         content.map(|content| self.append(change, bytes, content)).is_some()
     }
@@ -258,15 +217,14 @@ impl Document {
     fn append(&mut self, change: &Change, bytes: &[u8], content: Content) {
         let Some(mut tip) = self.tip.take() else { return };
         self.hold(bytes);
-        tip.head = change.hash();
-        tip.count(change.actor_id(), change.seq(), change.hash(), change.max_op());
+        tip.frontier.advance(change);
         match content {
             Content::Spec(spec) => self.set_spec(spec),
             Content::Notes(batches, cursors) => {
                 for (key, text) in batches {
                     let fingerprint = fingerprint(&key);
                     tip.batches.insert(tip.batches.partition_point(|other| *other < fingerprint), fingerprint);
-                    add_batch(&mut self.outcomes, service_of(&key), Some(&text));
+                    add_batch(self.expand(), service_of(&key), Some(&text));
                 }
                 for cursor in cursors {
                     let service = service_of(&cursor.key).to_string();

@@ -9,7 +9,7 @@ use super::is_bounded;
 use crate::model::AppSpec;
 
 /// The maximum nesting of the values that [`read_spec`] accepts.
-const DEPTH_MAX: usize = 32;
+pub(super) const DEPTH_MAX: usize = 32;
 
 /// The operation that sets a key which has no value yet.
 pub(super) fn put(map: ObjectId, key: &str, value: ScalarValue) -> Op {

@@ -1,5 +1,7 @@
 //! Tests for editing, applying and decoding documents.
 
+#![expect(clippy::disallowed_fields, reason = "other crates read the public field")]
+
 mod merging;
 
 use automerge::transaction::Transactable;

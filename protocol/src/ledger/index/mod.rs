@@ -4,6 +4,8 @@
 //! and `invitations` index their own records. If a new value cannot be decoded, the last valid one stays in effect.
 
 pub(crate) mod awaited;
+mod changes;
+mod ended_runs;
 pub(crate) mod evictions;
 pub(crate) mod invitations;
 pub(crate) mod namespaces;
@@ -229,8 +231,9 @@ pub struct LedgerIndex {
     /// Members that have an admission but no `machine` record yet.
     pub strangers: BTreeSet<PeerId>,
     pub vitals: Table<PeerId, ReceivedClockReport>,
-    /// By app, service and slot.
+    /// By app, service and slot. In a brain, single runs that have ended may be missing here: see [`LedgerIndex::slots`].
     pub claims: Table<AppId, Arc<BTreeMap<String, Slots>>>,
+    ended_runs: ended_runs::EndedRuns,
     tasks: Table<PeerId, Arc<BTreeMap<ClaimId, Arc<Claim>>>>,
     /// The total resources of each machine's active claims.
     used: Table<PeerId, Arc<Resources>>,
@@ -262,8 +265,9 @@ pub struct LedgerIndex {
     /// The event log of each app.
     pub(crate) happenings: EventLogs,
     pub(crate) evictions: Arc<evictions::Evictions>,
-    /// The change records of each app.
+    /// The change records of each app. A single run with one change is missing here: see [`LedgerIndex::changes_of`].
     pub changes: Table<AppId, Arc<BTreeSet<(PeerId, RecordKey)>>>,
+    only_changes: Table<AppId, Arc<(PeerId, RecordKey)>>,
     workload: workload::Workload,
     pub(crate) tallies: tallies::Tallies,
 }
@@ -272,14 +276,27 @@ pub struct LedgerIndex {
 const PENDING_MAX: u32 = 1_000;
 
 impl LedgerIndex {
+    /// Creates an empty index with fast lookups by app.
+    pub(crate) fn new() -> Self {
+        Self {
+            ended_runs: ended_runs::EndedRuns::new(),
+            claims: Table::with_packed_keys(AppId::packed),
+            changes: Table::with_packed_keys(AppId::packed),
+            only_changes: Table::with_packed_keys(AppId::packed),
+            ..Self::default()
+        }
+    }
+
     /// Shares the memory of the entries that are equal in both indexes.
     pub fn share(&mut self, other: &Self) {
         self.machines.share(&other.machines);
         self.claims.share(&other.claims);
+        self.ended_runs.earlier.share(&other.ended_runs.earlier);
         self.tasks.share(&other.tasks);
         self.used.share(&other.used);
         self.stewardships.share(&other.stewardships);
         self.changes.share(&other.changes);
+        self.only_changes.share(&other.only_changes);
     }
 
     /// Indexes a stewardship record. Its pending tasks enter the queue and the workload mix.
@@ -338,16 +355,6 @@ impl LedgerIndex {
         all.remove(&owner);
         if all.is_empty() {
             self.stewardships.remove(app);
-        }
-    }
-
-    /// Removes a change record.
-    pub fn no_change(&mut self, app: &AppId, owner: PeerId, key: &RecordKey) {
-        let Some(changes) = self.changes.get_mut(app) else { return };
-        let changes = Arc::make_mut(changes);
-        changes.remove(&(owner, key.clone()));
-        if changes.is_empty() {
-            self.changes.remove(app);
         }
     }
 
@@ -415,6 +422,7 @@ impl LedgerIndex {
         }
         self.tallies.count(owner, &claim, 1);
         let TaskId { app, service, slot } = &claim.task;
+        self.expand_ended(app);
         let services = Arc::make_mut(self.claims.entry(app, Arc::default));
         let entries = entry(entry(services, service), slot);
         // A slot almost always has one claim, so do not over-allocate.
@@ -461,6 +469,9 @@ impl LedgerIndex {
     }
 
     fn remove(&mut self, owner: PeerId, claim: &Claim) {
+        if self.remove_ended(owner, claim) {
+            return self.tallies.count(owner, claim, -1);
+        }
         let TaskId { app, service, slot } = &claim.task;
         let Some(services) = self.claims.get_mut(app).map(Arc::make_mut) else { return };
         let Some(slots) = services.get_mut(service) else { return };
@@ -486,7 +497,7 @@ impl LedgerIndex {
     /// Looks up a claim by owner and ID.
     pub fn find(&self, owner: &PeerId, id: &ClaimId) -> Option<&ClaimEntry> {
         let task = &self.tasks.get(owner)?.get(id)?.task;
-        let entries = self.claims.get(&task.app)?.get(&task.service)?.get(&task.slot)?;
+        let entries = self.slots(&task.app, &task.service)?.get(&task.slot)?;
         entries.iter().find(|entry| entry.owner == *owner && entry.claim.id == *id)
     }
 
@@ -500,19 +511,14 @@ impl LedgerIndex {
         self.tasks.get(owner).into_iter().flat_map(|claims| claims.values())
     }
 
-    /// The change records of an app.
-    pub fn changes_of(&self, app: &AppId) -> impl Iterator<Item = &(PeerId, RecordKey)> + use<'_> {
-        self.changes.get(app).into_iter().flat_map(|changes| changes.iter())
-    }
-
     /// All claims.
     pub fn all_claims(&self) -> impl Iterator<Item = &ClaimEntry> {
-        self.claims.values().flat_map(|services| services.values()).flat_map(|slots| slots.values()).flatten()
+        self.claims_in(..)
     }
 
     /// Claims of one service, by slot.
     pub fn slots(&self, app: &AppId, service: &str) -> Option<&Slots> {
-        self.claims.get(app)?.get(service)
+        self.services(app)?.get(service)
     }
 
     /// Indexes a `volume size` record. Returns the size before.

@@ -19,7 +19,7 @@ fn award_that_may_always_be_rejected_is_retried_with_a_delay() {
     for (reason, waits) in [(NackReason::NoPort, true), (NackReason::NoRoom, false), (NackReason::Expired, false)] {
         let mut brain = founder();
         let machine = brain.cx.me();
-        brain.steward.stewarded.insert(app.clone(), StewardedApp::default());
+        brain.steward.stewarded.insert(app.clone(), Box::<StewardedApp>::default());
         let (service, slots) = ("web".to_string(), vec![Slot::default()]);
         let award = Award { app: app.clone(), service: service.clone(), slots, ..Award::default() };
         let (app, award) = (app.clone(), Arc::new(award));

@@ -1,5 +1,7 @@
 //! Compares the direct path with Automerge.
 
+#![expect(clippy::disallowed_fields, reason = "other crates read the public field")]
+
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
