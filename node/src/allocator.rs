@@ -4,7 +4,7 @@
 //! library's allocator: there is one of them for each task, and they allocate little.
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::ffi::{CStr, c_char, c_ulong};
+use std::ffi::{CStr, c_char, c_int, c_long, c_ulong};
 use std::sync::OnceLock;
 
 use mimalloc::MiMalloc;
@@ -13,7 +13,18 @@ use nix::libc;
 unsafe extern "C" {
     /// The C library's copy of `argv[0]`.
     static program_invocation_name: *const c_char;
+    fn mi_option_set_default(option: c_int, value: c_long);
 }
+
+/// Options of mimalloc, numbered as in `mimalloc.h`. Its defaults keep a sixth more memory under load.
+const OPTIONS: [(c_int, c_long); 3] = [
+    // `purge_delay`: free pages return to the kernel after this many ms.
+    (15, 50),
+    // `generic_collect`: the number of slow allocations after which a thread collects its free pages.
+    (34, 1_000),
+    // `page_full_retain`: the number of full pages that a thread keeps to itself.
+    (36, 0),
+];
 
 /// The names under which the peer starts its shims and sessions.
 const SMALL_ROLES: [&CStr; 2] = [c"rialto-shim", c"rialto-enter"];
@@ -32,6 +43,8 @@ fn is_small_role() -> bool {
         let (disables, unused) = (c_ulong::from(!is_small), c_ulong::from(false));
         // SAFETY: the call takes only integers.
         unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disables, unused, unused, unused) };
+        // SAFETY: the call takes only integers, and does not allocate.
+        OPTIONS.into_iter().for_each(|(option, value)| unsafe { mi_option_set_default(option, value) });
         is_small
     })
 }
