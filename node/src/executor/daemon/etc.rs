@@ -88,7 +88,7 @@ fn refresh(to: &Path) -> io::Result<()> {
     let mut left = ENTRIES_MAX;
     for name in SHOWN {
         let target = to.join(name);
-        if let Some(parent) = target.parent() {
+        if let Some(parent) = target.parent().filter(|parent| *parent != to) {
             fs::create_dir_all(parent)?;
         }
         let from = Path::new("/etc").join(name);

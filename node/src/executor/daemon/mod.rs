@@ -8,6 +8,7 @@
 //! | `task_table` | The phase, last report and stop request of each task |
 //! | `shipped` | Mounts the content that ships with an app |
 //! | `fork_client` | Starts shims through the fork server |
+//! | `parent_cgroups` | Removes the parents of the tasks' cgroups when no task needs them |
 //! | `shim_client` | The client side of a shim's control socket |
 //! | `adopt` | Takes over the tasks of an earlier run |
 //! | `health`, `port_readiness` | Health checks, and readiness of tasks without a check |
@@ -30,6 +31,7 @@ pub mod logs;
 pub(super) mod messages;
 mod name_files;
 mod null;
+mod parent_cgroups;
 mod port_readiness;
 mod prepare;
 pub(super) mod sessions;
@@ -158,6 +160,7 @@ impl Drop for Executor {
     fn drop(&mut self) {
         if let Kind::Container(supervisor) = &self.0 {
             supervisor.quit.cancel();
+            supervisor.parent_cgroups.remove();
         }
     }
 }

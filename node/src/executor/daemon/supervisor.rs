@@ -18,7 +18,7 @@ use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::volume::Content;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -30,11 +30,11 @@ use super::fork_client::ForkClient;
 use super::health::{self, Check, HealthStatus};
 use super::logs::LogStore;
 use super::messages::{Command, ExecutorEvent, NO_CONTAINER};
+use super::parent_cgroups::ParentCgroups;
 use super::port_readiness;
 use super::shim_client::ShimClient;
 use super::task_table::{Phase, StopRequest, TaskTable};
 use crate::executor::images::{Fetch, Images, Lease};
-use crate::executor::network::namespace::Namespace;
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::task::control::{Request, Response, State, TEARDOWN_DELAY};
 use crate::executor::task::dir::{Exit, Lease as TaskLease, TaskDir, VERSION};
@@ -44,8 +44,9 @@ use crate::executor::task::{devices, mounts, userns};
 /// How long a task may outlive its grace period before its shim is considered stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The greatest age of the copy of the host's `/etc` for a task that has waited for its image or its turn.
-const ETC_AGE_MAX: Duration = Duration::from_secs(1);
+/// How long the start of a task without ports or checks goes unreported. If the task exits meanwhile, one record covers
+/// both events, and no machine adds the task to its load balancing.
+const BRIEF: Duration = Duration::from_millis(10);
 
 /// The directory of compiled seccomp profiles, relative to the data directory.
 const SECCOMP_CACHE: &str = "executor/seccomp";
@@ -70,6 +71,7 @@ pub(super) struct Supervisor {
     pub sockets: super::workload::SocketQueue,
     pub siblings: super::name_files::Siblings,
     pub hierarchies: Arc<Hierarchies>,
+    pub parent_cgroups: ParentCgroups,
     etc: HostEtc,
     shims: ForkClient,
     /// Limits concurrent starts. More would only compete for the same CPUs.
@@ -123,6 +125,7 @@ impl Supervisor {
         let quit = CancellationToken::new();
         Ok(Self {
             etc,
+            parent_cgroups: ParentCgroups::new(hierarchies.clone(), &config.prefix),
             shims: ForkClient::new(config.shim.clone(), &config.data.join(TASKS), quit.clone()),
             config,
             images,
@@ -225,21 +228,9 @@ impl Supervisor {
             _ = stop_requests.wait_for(|request| request.stop_by.is_some()) => Err("the task was stopped before it started".into()),
         };
         let launched = match ready {
-            Ok((images, leases, secrets, permit)) => match self.set_up_host(claim, &spec, ordered).await {
-                Ok(namespace) => {
-                    let supervisor = self.clone();
-                    let launch = move || {
-                        let launched = supervisor.launch(claim, &spec, images, &secrets, namespace);
-                        // From here on, the task's plan protects the images from garbage collection.
-                        drop(leases);
-                        launched
-                    };
-                    let launched = self.runtime.spawn_blocking(launch).await.map_err(io::Error::other).flatten();
-                    let describe = |error| format!("cannot start the task: {error}");
-                    launched.map(|client| (client, permit)).map_err(describe)
-                }
-                Err(reason) => Err(reason),
-            },
+            Ok((images, leases, secrets, permit)) => {
+                self.launch(claim, spec, ordered, (images, leases, secrets)).await.map(|client| (client, permit))
+            }
             Err(reason) => Err(reason),
         };
         match launched {
@@ -253,21 +244,6 @@ impl Supervisor {
                 self.end(claim, &exit, &stop_requests).await;
             }
         }
-    }
-
-    /// Provides a task's network namespace, and meanwhile updates the copy of the host's `/etc`.
-    async fn set_up_host(
-        self: &Arc<Self>,
-        claim: ClaimId,
-        spec: &TaskSpec,
-        ordered: Instant,
-    ) -> Result<Option<Namespace>, String> {
-        let (supervisor, since) =
-            (self.clone(), if ordered.elapsed() < ETC_AGE_MAX { ordered } else { Instant::now() - ETC_AGE_MAX });
-        let updated = self.runtime.spawn_blocking(move || supervisor.etc.update(since.into_std()));
-        let namespace = self.namespace_for(claim, spec).await?;
-        updated.await.map_err(|error| error.to_string())?;
-        Ok(namespace)
     }
 
     /// Obtains the image, the secrets and a start permit for a task.
@@ -316,6 +292,7 @@ impl Supervisor {
         deadline.iter_mut().for_each(watch::Receiver::mark_changed);
         let mut health: Option<watch::Receiver<HealthStatus>> = None;
         let mut runs: Option<TaskReport> = None;
+        let mut report_at: Option<Instant> = None;
         let mut preparing: Option<oneshot::Receiver<()>> = None;
         for request in [Request::Hello { version: VERSION }, Request::Watch] {
             // A dead shim is detected by the read below.
@@ -329,7 +306,8 @@ impl Supervisor {
                     Ok(Some(Response::State { state: State::Ended { exit } })) => break exit,
                     Ok(Some(Response::State { state: State::Starting })) => {}
                     Ok(Some(Response::State { state: State::Running { started_at, digest } })) => {
-                        permit = None;
+                        // Only a task that this daemon has started holds a permit.
+                        let is_new = permit.take().is_some();
                         health = match (health, &plan, &check) {
                             (None, Some(plan), Some(check)) => {
                                 Some(health::watch(self, claim, plan.clone(), check.clone(), started_at))
@@ -341,11 +319,19 @@ impl Supervisor {
                         let HealthStatus { health, ailment } = now;
                         let report = TaskReport::Running { image_digest: digest, started_at, health, ailment };
                         runs = Some(report.clone());
-                        self.report_change(claim, Phase::Live, report).await;
+                        if is_new && check.is_none() && plan.as_ref().is_some_and(|plan| plan.listens.is_empty()) {
+                            self.table.record(claim, Phase::Live, &report);
+                            report_at = Some(Instant::now() + BRIEF);
+                        } else {
+                            self.report_change(claim, Phase::Live, report).await;
+                        }
                     }
                     Ok(Some(_)) => {}
                     Ok(None) | Err(_) => break self.conclude(claim).await,
                 },
+                () = sleep_until(report_at.unwrap_or_else(Instant::now)), if report_at.is_some() => {
+                    self.report_start(claim, &mut report_at, &runs).await;
+                }
                 Some(now) = next_health(&mut health) => {
                     if let Some(TaskReport::Running { health, ailment, .. }) = &mut runs {
                         (*health, *ailment) = (now.health, now.ailment);
@@ -390,7 +376,18 @@ impl Supervisor {
             }
         };
         drop(permit);
+        self.report_start(claim, &mut report_at, &runs).await;
         self.end(claim, &exit, &stop_requests).await;
+        // While this connection is open, the shim leaves the parent cgroups to the daemon.
+        let _ = timeout(STUCK_TIMEOUT, async { while let Ok(Some(_)) = shim.receive().await {} }).await;
+        self.parent_cgroups.task_ended();
+    }
+
+    /// Sends the report of a task's start, if it has been delayed.
+    async fn report_start(&self, claim: ClaimId, report_at: &mut Option<Instant>, runs: &Option<TaskReport>) {
+        if let Some(report) = report_at.take().and_then(|_| runs.clone()) {
+            self.emit(ExecutorEvent::Task { claim, report }).await;
+        }
     }
 
     /// Runs the pre-stop command. The returned channel closes when it has finished.

@@ -13,7 +13,7 @@
 //!
 //! | Modules | Purpose |
 //! |---|---|
-//! | [`namespace`] | The network namespace of a task |
+//! | [`namespace`], `spare_namespace` | The network namespace of a task; keeps one ready |
 //! | [`path`](mod@path) | Chooses between a direct route and VXLAN |
 //! | `fallback`, `ping` | Detects a direct route that the network blocks, and replaces it with VXLAN |
 //! | `reconciler` | Applies the desired state |
@@ -57,6 +57,7 @@ mod return_probe;
 mod rules;
 mod ruleset;
 mod sources;
+mod spare_namespace;
 mod stale_flows;
 mod tables;
 mod tcp_proxy;
@@ -78,7 +79,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub(crate) use confinement::Separation;
-use namespace::Namespace;
+use namespace::{Namespace, TaskLink};
 use netlink::{Link, Netlink, Route};
 pub use path::Overlay;
 pub use reconciler::Reconciler;
@@ -111,8 +112,9 @@ struct Inner {
     /// A socket bound to the tunnel's name. It shows other peers on this machine that the tunnel's owner is alive.
     _liveness_socket: Option<UnixDatagram>,
     /// The host's network namespace.
-    machine: Namespace,
+    machine: Arc<Namespace>,
     netlink: Netlink,
+    spare: spare_namespace::SpareNamespace,
     /// Held while a task's link is removed. Meanwhile, the kernel removes the links of other ended tasks in one batch.
     detaching: tokio::sync::Mutex<()>,
     local_net: watch::Sender<Option<LocalNetwork>>,
@@ -196,7 +198,7 @@ impl Network {
             // Small numbers are left to the administrator.
             group: u32::from_be_bytes([0x52, settings.me.0[0], settings.me.0[1], settings.me.0[2]]),
         };
-        let (machine, netlink) = (Namespace::own()?, Netlink::open()?);
+        let (machine, netlink) = (Arc::new(Namespace::own()?), Netlink::open()?);
         Ok(Self(Arc::new(Inner {
             sources: Sources::new(settings.range),
             settings,
@@ -204,6 +206,7 @@ impl Network {
             names,
             machine,
             netlink,
+            spare: Default::default(),
             detaching: Default::default(),
             local_net: watch::Sender::new(None),
             overflow: Mutex::default(),
@@ -254,20 +257,21 @@ impl Network {
     /// Creates a network namespace for a task and connects it to the bridge.
     pub async fn attach(&self, claim: ClaimId, address: Ipv4Addr) -> Result<Namespace, String> {
         let local_net = local_net_for(address, self.0.local_net.subscribe()).await?;
-        let (link, machine, group) = (link_of(claim), &self.0.machine, self.0.names.group);
-        let create = || Namespace::with_link(machine, &link, address, local_net.subnet.gateway());
+        let create = async || {
+            let (outer, gateway, group) = (link_of(claim), local_net.subnet.gateway(), self.0.names.group);
+            let link =
+                TaskLink { outer, address, gateway, bridge: local_net.bridge, group, isolated: !bridge_is_filtered() };
+            self.0.spare.take(&self.0.machine)?.connect(link).await
+        };
         let made = async {
-            let made = match create().await {
+            match create().await {
                 // An earlier attempt to start the task has left its link.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                     self.detach(claim).await;
-                    create().await?
+                    create().await
                 }
-                made => made?,
-            };
-            let (link, isolated) = (link.clone(), !bridge_is_filtered());
-            machine.configure(async move |host| host.port(&link, local_net.bridge, group, isolated).await).await?;
-            Ok(made)
+                made => made,
+            }
         };
         made.await.map_err(|error: io::Error| format!("cannot set up the task's network: {error}"))
     }

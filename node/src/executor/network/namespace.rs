@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use nix::sched::{CloneFlags, setns, unshare};
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 use super::netlink::Netlink;
 use crate::executor::sys::process::Process;
@@ -33,7 +34,11 @@ impl Namespace {
     /// Creates a namespace with a veth interface whose other end, `outer`, is in `machine`.
     pub async fn with_link(machine: &Namespace, outer: &str, address: Ipv4Addr, gateway: Ipv4Addr) -> io::Result<Self> {
         let (machine, outer) = (machine.0.try_clone()?, outer.to_owned());
-        Self::create(async move |inside| inside.task_link(&outer, machine.as_fd(), address, gateway).await).await
+        Self::create(async move |inside| {
+            inside.loopback_up().await?;
+            inside.task_link(&outer, machine.as_fd(), address, gateway).await
+        })
+        .await
     }
 
     /// Creates a namespace that has only the loopback interface.
@@ -55,11 +60,7 @@ impl Namespace {
     /// Creates a namespace and configures it.
     async fn create(configure: impl AsyncFnOnce(Netlink) -> io::Result<()> + Send + 'static) -> io::Result<Self> {
         thread(move || {
-            unshare(CloneFlags::CLONE_NEWNET)?;
-            for (name, value) in SETTINGS {
-                // Ignore settings that this kernel lacks.
-                let _ = fs::write(format!("/proc/sys/net/{name}"), value);
-            }
+            enter_new()?;
             with_netlink(configure)?;
             Self::own()
         })
@@ -90,6 +91,76 @@ impl Namespace {
     }
 }
 
+/// The interface of a task, and the bridge port at its other end.
+pub(super) struct TaskLink {
+    pub outer: String,
+    pub address: Ipv4Addr,
+    pub gateway: Ipv4Addr,
+    pub bridge: u32,
+    pub group: u32,
+    pub isolated: bool,
+}
+
+type Done = oneshot::Sender<io::Result<Namespace>>;
+
+/// A namespace that a thread prepares in the background. The thread then waits for the task's link.
+pub(super) struct NewNamespace(oneshot::Sender<(TaskLink, Done)>);
+
+impl NewNamespace {
+    /// `machine` is the namespace of the bridge.
+    pub fn begin(machine: &Namespace) -> io::Result<Self> {
+        let machine = machine.0.try_clone()?;
+        let (sender, request) = oneshot::channel::<(TaskLink, Done)>();
+        let work = async move |host: Netlink| {
+            let prepared = async {
+                let machine = Namespace::own()?;
+                enter_new()?;
+                let inside = Netlink::open()?;
+                inside.loopback_up().await?;
+                io::Result::Ok((machine, inside))
+            };
+            let (prepared, Ok((link, done))) = (prepared.await, request.await) else { return Ok(()) };
+            let connected = async {
+                let (machine, inside) = prepared?;
+                inside.task_link(&link.outer, machine.0.as_fd(), link.address, link.gateway).await?;
+                host.port(&link.outer, link.bridge, link.group, link.isolated).await?;
+                Namespace::own()
+            };
+            drop(done.send(connected.await));
+            Ok(())
+        };
+        let work = move || {
+            let done =
+                setns(machine, CloneFlags::CLONE_NEWNET).map_err(io::Error::from).and_then(|()| with_netlink(work));
+            done.inspect_err(|error| tracing::warn!(%error, "cannot prepare a network namespace"))
+        };
+        std::thread::Builder::new().name("namespace".into()).spawn(work)?;
+        Ok(Self(sender))
+    }
+
+    /// Whether the thread still waits.
+    pub fn is_usable(&self) -> bool {
+        !self.0.is_closed()
+    }
+
+    /// Adds the task's link.
+    pub async fn connect(self, link: TaskLink) -> io::Result<Namespace> {
+        let (done, result) = oneshot::channel();
+        drop(self.0.send((link, done)));
+        result.await.map_err(|_| io::Error::other("the network namespace thread failed; see the peer's log"))?
+    }
+}
+
+/// Moves the current thread into a new namespace.
+fn enter_new() -> io::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNET)?;
+    for (name, value) in SETTINGS {
+        // Ignore settings that this kernel lacks.
+        let _ = fs::write(format!("/proc/sys/net/{name}"), value);
+    }
+    Ok(())
+}
+
 /// Runs `work` with a connection that the current thread drives.
 ///
 /// The kernel executes a request within the call that sends it. Adding or removing a link can take tens of milliseconds,
@@ -101,7 +172,7 @@ fn with_netlink<T>(work: impl AsyncFnOnce(Netlink) -> io::Result<T>) -> io::Resu
 
 /// Runs `work` on a new thread. A thread that has entered a namespace must not be reused.
 async fn thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    let (done, result) = tokio::sync::oneshot::channel();
+    let (done, result) = oneshot::channel();
     std::thread::Builder::new().name("namespace".into()).spawn(move || done.send(work()).map_err(drop))?;
     result.await.map_err(|_| io::Error::other("the network namespace thread panicked"))?
 }

@@ -247,7 +247,6 @@ impl Netlink {
             .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
             .up();
         self.handle.link().add(pair.build()).execute().await.map_err(to_io_error)?;
-        self.loopback_up().await?;
         self.address(TASK_LINK, address, 32).await?;
         // Route all traffic through the host, even to local tasks, because the host enforces network isolation.
         let (to, via, link) = (Ipv4Addr::UNSPECIFIED, Some(gateway), Some(TASK_LINK));

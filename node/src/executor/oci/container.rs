@@ -22,6 +22,7 @@ use rialto_protocol::model::container::Seccomp;
 use rialto_protocol::model::host_namespace::HostNamespace;
 
 use super::compiled_profile::Filters;
+use super::hybrid_cgroups::HybridCgroups;
 use super::unknown_calls::Filter;
 use super::{cdi, compiled_profile, device_bpf, init, prepared_mounts, spec};
 use crate::executor::sys::cgroup::Hierarchies;
@@ -95,6 +96,9 @@ pub fn create(
     // Without `no_new_privs`, loading a filter needs a capability.
     let borrows_sys_admin =
         unknown_calls.is_some() && plan.container.gains_privileges && lend_sys_admin(&mut oci_config);
+    // A hook may need the host's view of the cgroups.
+    let hybrid = HybridCgroups::of(hierarchies, &plan.cgroup).filter(|_| oci_config.hooks().is_none());
+    let limits = hybrid.as_ref().and_then(|_| oci_config.linux_mut().as_mut()?.resources_mut().take());
     oci_config.save(plan.bench.join("config.json"))?;
     let program = Program {
         shim: Arc::new(Pidfd::of(std::process::id() as i32)?.0),
@@ -104,7 +108,7 @@ pub fn create(
         unknown_calls,
         borrows_sys_admin,
     };
-    let built = ContainerBuilder::new(plan.claim.clone(), SyscallType::default())
+    let builder = ContainerBuilder::new(plan.claim.clone(), SyscallType::default())
         .with_root_path(plan.bench.join("state"))
         .map_err(flatten_error)?
         .with_executor(program)
@@ -112,9 +116,12 @@ pub fn create(
         .with_stdout(streams.stdout)
         .with_stderr(streams.stderr)
         .as_init(&plan.bench)
-        .with_systemd(false)
-        .build();
-    built.map(Created).map_err(flatten_error)
+        .with_systemd(false);
+    let build = || builder.build().map(Created).map_err(flatten_error);
+    let Some((cgroups, limits)) = hybrid.zip(limits) else { return build() };
+    let created = cgroups.within(build)??;
+    cgroups.limit(&limits)?;
+    Ok(created)
 }
 
 /// Removes the default seccomp profile from `config` and returns its compiled form, which the caller must load.
@@ -239,6 +246,10 @@ fn describe(
             &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"]
         }))
         .build()?;
+    if linux.sysctl().as_ref().is_some_and(HashMap::is_empty) {
+        // The library would mount a procfs for them.
+        linux.set_sysctl(None);
+    }
     linux.set_seccomp(spec::calls(&plan.container, plan.remap.is_some())?);
     let mut spec = oci::SpecBuilder::default()
         .version("1.0.2")

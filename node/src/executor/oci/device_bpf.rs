@@ -54,9 +54,7 @@ const USUAL: [Rule; 11] = [
 /// Allows the default devices and those in the allow `rules`, and denies all others. `cgroup` is the cgroup's
 /// directory.
 pub fn attach(cgroup: &Path, rules: &[LinuxDeviceCgroup]) -> io::Result<()> {
-    let own = rules.iter().filter(|rule| rule.allow()).map(read);
-    let rules: Vec<Rule> = USUAL.into_iter().chain(own).collect();
-    let program = load(&assemble(&rules))?;
+    let program = load(&assemble(&allowed(rules)))?;
     let dir = File::open(cgroup)?;
     let attributes = Attach {
         target_fd: dir.as_raw_fd() as u32,
@@ -65,6 +63,21 @@ pub fn attach(cgroup: &Path, rules: &[LinuxDeviceCgroup]) -> io::Result<()> {
         flags: ALLOW_MULTI,
     };
     bpf(PROG_ATTACH, &attributes).map(drop)
+}
+
+/// The lines for `devices.allow` of cgroup v1 that permit the same, and the TUN device as the library does there.
+pub fn as_v1_lines(rules: &[LinuxDeviceCgroup]) -> Vec<String> {
+    let number = |number: Option<i32>| number.map_or("*".into(), |number| number.to_string());
+    let line = |Rule { kind, major, minor, access }| {
+        let kind = kind.map_or('a', |kind| if kind == BLOCK { 'b' } else { 'c' });
+        let letters = [(READ, "r"), (WRITE, "w"), (MAKE, "m")].into_iter().filter(|(bit, _)| access & bit != 0);
+        format!("{kind} {}:{} {}", number(major), number(minor), letters.map(|(_, letter)| letter).collect::<String>())
+    };
+    allowed(rules).into_iter().chain([usual(10, Some(200))]).map(line).collect()
+}
+
+fn allowed(rules: &[LinuxDeviceCgroup]) -> Vec<Rule> {
+    USUAL.into_iter().chain(rules.iter().filter(|rule| rule.allow()).map(read)).collect()
 }
 
 fn read(rule: &LinuxDeviceCgroup) -> Rule {

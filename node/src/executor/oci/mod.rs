@@ -12,6 +12,7 @@
 //! | `compiled_profile` | The default profile as a BPF program that shims share |
 //! | `unknown_calls` | The filter that returns ENOSYS for calls that a profile cannot know |
 //! | `device_bpf` | The device filter for cgroup v2 |
+//! | `hybrid_cgroups` | Joins and limits the v1 cgroups on a host that also mounts v2 |
 //! | `init` | A minimal init process |
 
 mod cdi;
@@ -19,6 +20,7 @@ mod compiled_profile;
 pub(super) mod container;
 mod device_bpf;
 mod docker_seccomp;
+mod hybrid_cgroups;
 pub(super) mod init;
 mod prepared_mounts;
 pub(super) mod rootfs;

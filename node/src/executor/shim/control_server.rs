@@ -60,6 +60,12 @@ impl ControlServer {
         std::iter::once(self.listener.as_fd()).chain(self.clients.iter().map(|client| client.stream.as_fd()))
     }
 
+    /// Whether a daemon follows the task's state. Call it only after the exit, because it drops requested actions.
+    pub fn is_watched(&mut self) -> bool {
+        drop(self.serve(None));
+        self.clients.iter().any(|client| client.watches && !client.gone)
+    }
+
     /// Sets the task's state and sends it to the watching clients.
     pub fn set(&mut self, state: State) {
         self.state = state;

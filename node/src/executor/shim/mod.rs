@@ -115,13 +115,21 @@ fn run(dir: &TaskDir) -> io::Result<()> {
             Exit::failed(reason)
         }
     };
-    dir.write_exit(&exit)?;
-    remove_cgroup(&hierarchies, &plan);
+    let sync_exit = dir.write_exit_unsynced(&exit)?;
     control.set(State::Ended { exit });
-    std::thread::sleep(TEARDOWN_DELAY);
+    // A daemon that hears of the exit stores it in the ledger, which these steps would delay.
+    let is_watched = control.is_watched();
+    if is_watched {
+        std::thread::sleep(TEARDOWN_DELAY);
+    }
+    let synced = sync_exit();
+    remove_cgroup(&hierarchies, &plan);
+    if !control.is_watched() {
+        hierarchies.remove_parents(&plan.cgroup);
+    }
     // The mounts do not get in the way: they are elsewhere and disappear with this process.
     dir.clear();
-    Ok(())
+    synced
 }
 
 /// Takes the control socket from descriptor 0 and puts `/dev/null` in its place.
@@ -222,7 +230,7 @@ fn remove_cgroup(hierarchies: &Hierarchies, plan: &Plan) {
         // Reap zombies that the library left, because they keep the cgroup busy.
         while matches!(waitpid(None, Some(WaitPidFlag::WNOHANG)), Ok(status) if status != WaitStatus::StillAlive) {}
         if hierarchies.remove(&plan.cgroup) {
-            return hierarchies.remove_parents(&plan.cgroup);
+            return;
         }
         // Also kill any session that was entering the container when it exited.
         hierarchies.processes(&plan.cgroup).into_iter().flat_map(Pidfd::of).for_each(|process| process.kill());

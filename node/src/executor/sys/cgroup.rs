@@ -1,11 +1,13 @@
 //! Finds, creates, reads and removes task cgroups. A task has the same path in every hierarchy (v1, hybrid or v2). The
-//! container library applies the limits.
+//! module `oci` applies the limits.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// Where the host mounts its hierarchies.
+pub const ROOT: &str = "/sys/fs/cgroup";
 /// The controllers that limit tasks and account for their usage.
 const CONTROLLERS: [&str; 4] = ["cpu", "memory", "pids", "io"];
 
@@ -23,7 +25,7 @@ impl Hierarchies {
         for line in fs::read_to_string("/proc/self/mounts")?.lines() {
             let mut words = line.split(' ').skip(1);
             let (Some(at), Some(kind), Some(options)) = (words.next(), words.next(), words.next()) else { continue };
-            if !at.starts_with("/sys/fs/cgroup") {
+            if !at.starts_with(ROOT) {
                 continue;
             }
             match kind {
@@ -50,6 +52,11 @@ impl Hierarchies {
         self.v1.is_empty() && self.v2.is_some()
     }
 
+    /// Returns the v2 hierarchy, if the machine also uses cgroup v1.
+    pub fn hybrid_v2(&self) -> Option<&Path> {
+        self.v2.as_deref().filter(|v2| !self.v1.is_empty() && *v2 != Path::new(ROOT))
+    }
+
     /// Returns a cgroup's v2 directory, unless a v1 hierarchy has `controller`.
     pub fn alone(&self, cgroup: &str, controller: &str) -> Option<PathBuf> {
         let held = self.v1.iter().any(|(_, names)| names.iter().any(|name| name == controller));
@@ -72,12 +79,7 @@ impl Hierarchies {
     /// is retried until the leaf exists.
     pub fn hold(&self, cgroup: &str) -> io::Result<()> {
         const TRIES: u32 = 100;
-        // On a hybrid host, the v2 hierarchy enforces nothing and gets no directories.
-        let unused = (!self.is_unified()).then_some(self.v2.as_ref()).flatten();
         for path in self.paths(cgroup) {
-            if unused.is_some_and(|v2| path.starts_with(v2)) {
-                continue;
-            }
             let mut tries = 0;
             while let Err(error) = fs::create_dir_all(&path) {
                 tries += 1;

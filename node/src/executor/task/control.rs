@@ -16,8 +16,8 @@ use super::dir::Exit;
 /// closes.
 pub const CHECK_FLAG: &str = "--check";
 
-/// How long the shim and the daemon wait after a task's end before they tear down its namespaces and its link. That
-/// work occupies the kernel for milliseconds, and would delay the report of the exit.
+/// How long the shim and the daemon wait after a task's end before they tear down its cgroups, namespaces and
+/// link. That work occupies the kernel for milliseconds, and would delay the report of the exit.
 pub(crate) const TEARDOWN_DELAY: Duration = Duration::from_millis(5);
 
 /// The maximum line length in either direction.

@@ -415,6 +415,17 @@ impl TaskDir {
 
     /// Writes the exit record and syncs it to disk.
     pub fn write_exit(&self, exit: &Exit) -> io::Result<()> {
+        self.replace_exit(exit, File::sync_all)?;
+        File::open(&self.0)?.sync_all()
+    }
+
+    /// Writes the exit record, and returns a function that syncs it to disk.
+    pub(crate) fn write_exit_unsynced(&self, exit: &Exit) -> io::Result<impl FnOnce() -> io::Result<()> + use<>> {
+        let (file, dir) = (self.replace_exit(exit, |_| Ok(()))?, File::open(&self.0)?);
+        Ok(move || file.sync_all().and_then(|()| dir.sync_all()))
+    }
+
+    fn replace_exit(&self, exit: &Exit, before_rename: impl FnOnce(&File) -> io::Result<()>) -> io::Result<File> {
         let temporary = self.0.join("exit.json.new");
         // Overwrite the reserved space, if any, and pad the JSON with spaces.
         let mut file = File::options().write(true).create(true).truncate(false).open(&temporary)?;
@@ -423,9 +434,9 @@ impl TaskDir {
         let bytes = state_file::with_checksum(bytes);
         file.write_all(&bytes)?;
         file.set_len(bytes.len() as u64)?;
-        file.sync_all()?;
+        before_rename(&file)?;
         fs::rename(&temporary, self.0.join("exit.json"))?;
-        File::open(&self.0)?.sync_all()
+        Ok(file)
     }
 
     /// Reads the last recorded health status.

@@ -11,6 +11,7 @@
 //! | `speed` | Benchmarks |
 //! | `support` | The test fixture |
 
+mod cgroups;
 mod containers;
 mod fork_server;
 mod health;

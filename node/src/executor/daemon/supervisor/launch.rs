@@ -4,16 +4,19 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use rialto_protocol::model::{Guard, Subnet, TaskSpec};
+use tokio::time::Instant;
 
 use super::{SECCOMP_CACHE, SecretFiles, Supervisor, TaskImages};
 use crate::executor::daemon::docker_socket;
 use crate::executor::daemon::logs::LOG_BYTES_MAX;
 use crate::executor::daemon::shim_client::ShimClient;
+use crate::executor::images::Lease;
 use crate::executor::network::namespace::Namespace;
 use crate::executor::task::dir::{Image, Lease as TaskLease, Limits, Plan, VERSION};
 use crate::executor::task::fork_request::ForkRequest;
@@ -23,8 +26,33 @@ use crate::executor::task::{devices, mounts, userns};
 const PIDS_DEFAULT: u64 = 4096;
 /// The environment variable that gives tasks the address of the etcd API.
 const ETCD: &str = "RIALTO_ETCD";
+/// The greatest age of the copy of the host's `/etc` for a task that has waited for its image or its turn.
+const ETC_AGE_MAX: Duration = Duration::from_secs(1);
 
 impl Supervisor {
+    /// Writes a task's plan, meanwhile provides its network namespace, and then starts its shim.
+    pub(super) async fn launch(
+        self: &Arc<Self>,
+        claim: ClaimId,
+        spec: Arc<TaskSpec>,
+        ordered: Instant,
+        (images, leases, secrets): (TaskImages, Vec<Lease>, SecretFiles),
+    ) -> Result<ShimClient, String> {
+        let since = if ordered.elapsed() < ETC_AGE_MAX { ordered } else { Instant::now() - ETC_AGE_MAX };
+        let (supervisor, task, (provide, provided)) = (self.clone(), spec.clone(), tokio::sync::oneshot::channel());
+        let launched = self.runtime.spawn_blocking(move || {
+            let describe = |error| format!("cannot start the task: {error}");
+            supervisor.etc.update(since.into_std());
+            let plan = supervisor.write_plan(claim, &task, images);
+            // From here on, the task's plan protects the images from garbage collection.
+            drop(leases);
+            let namespace = provided.blocking_recv().map_err(|_| "the peer is shutting down".to_owned())??;
+            plan.and_then(|plan| supervisor.start_shim(claim, &plan, &secrets, namespace)).map_err(describe)
+        });
+        drop(provide.send(self.namespace_for(claim, &spec).await));
+        launched.await.map_err(|error| format!("cannot start the task: {error}"))?
+    }
+
     /// Assigns free device units to a task.
     fn units_for(&self, claim: ClaimId, spec: &TaskSpec) -> io::Result<Vec<devices::Unit>> {
         let classes = &self.config.provisions.devices;
@@ -45,15 +73,9 @@ impl Supervisor {
         Ok(units)
     }
 
-    /// Starts the shim. The control socket is bound first, so a running shim is always reachable.
-    pub(super) fn launch(
-        &self,
-        claim: ClaimId,
-        spec: &TaskSpec,
-        TaskImages { main: image, steps: step_images }: TaskImages,
-        secrets: &SecretFiles,
-        namespace: Option<Namespace>,
-    ) -> io::Result<ShimClient> {
+    /// Creates the task's directory, with its plan and its lease.
+    fn write_plan(&self, claim: ClaimId, spec: &TaskSpec, images: TaskImages) -> io::Result<Plan> {
+        let TaskImages { main: image, steps: step_images } = images;
         let spec = &*docker_socket::without_missing_socket(spec);
         let dir = self.dir(claim);
         dir.create()?;
@@ -84,9 +106,21 @@ impl Supervisor {
             let until_ms = self.config.deadlines.of(claim).borrow().ok_or_else(none)?;
             dir.write_lease(&TaskLease { until_ms, grace_ms: spec.grace_ms })?;
         }
+        Ok(plan)
+    }
+
+    /// Starts the shim. The control socket is bound first, so a running shim is always reachable.
+    fn start_shim(
+        &self,
+        claim: ClaimId,
+        plan: &Plan,
+        secrets: &SecretFiles,
+        namespace: Option<Namespace>,
+    ) -> io::Result<ShimClient> {
+        let dir = self.dir(claim);
         let listener = dir.listen()?;
         let connection = dir.connect()?;
-        let stdout = match mounts::has_secrets(&plan) {
+        let stdout = match mounts::has_secrets(plan) {
             true => mounts::secrets_memfd(secrets)?,
             false => File::options().write(true).open("/dev/null")?.into(),
         };
@@ -96,7 +130,7 @@ impl Supervisor {
             // The container inherits the shim's network namespace.
             network: namespace.map(Namespace::into_descriptor),
         })?;
-        self.serve_docker_api(claim, &plan);
+        self.serve_docker_api(claim, plan);
         ShimClient::over(connection)
     }
 
