@@ -1,9 +1,10 @@
 //! Deploys and probes `examples/web` for the demo, the benchmarks and the tests.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use super::exits::{PORT, listed};
 use super::{Lab, Machine, Result, run, until};
 
 /// The DNS name of the example service.
@@ -69,13 +70,15 @@ impl Lab {
                 let machine = self.machine(survivor);
                 let left = || limit.saturating_sub(began.elapsed());
                 let what = format!("the failed machine to leave DNS at {}", machine.name());
-                until(&what, left(), || match machine.resolve(name) {
-                    Ok(service) if service.addresses.iter().all(|address| !gone.contains(&address.ip())) => Ok(()),
-                    other => Err(format!("{other:?}")),
-                })?;
+                let is_gone = |address: &Ipv4Addr| gone.contains(&(*address).into());
+                listed(machine, name, what, left(), |addresses| !addresses.iter().any(is_gone))?;
                 let gone_from_dns = began.elapsed();
+                let responds = |address: &Ipv4Addr| machine.fetch((*address, PORT).into(), "/").is_ok();
+                let what = format!("{replicas} × {name} to respond at {}", machine.name());
+                listed(machine, name, what, left(), |all| all.len() == replicas && all.iter().all(responds))?;
+                let answering = began.elapsed();
                 machine.serves(name, replicas, left())?;
-                Ok((gone_from_dns, began.elapsed()))
+                Ok((gone_from_dns, answering))
             };
             let watchers: Vec<_> = survivors.iter().map(|survivor| scope.spawn(move || watch(*survivor))).collect();
             watchers.into_iter().map(|watcher| watcher.join()).collect::<Vec<_>>()

@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The request timeout. A running task responds sooner.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(50);
 /// The port of the example's tasks.
-const PORT: u16 = 8080;
+pub(super) const PORT: u16 = 8080;
 
 /// The slowest machine's delays, measured from the timestamps in the tasks' claims.
 #[derive(Clone, Copy, Debug)]
@@ -107,9 +107,23 @@ fn probe<T>(what: String, limit: Duration, mut probe: impl FnMut() -> Option<T>)
 
 /// Returns the time at which a machine's DNS stopped listing this address for the service.
 fn unnamed(machine: &Machine, address: Ipv4Addr, limit: Duration) -> Result<Timestamp> {
-    // One query for A records (RFC 1035, section 4.1). A response that lacks the four bytes does not list the address.
+    let what = format!("{address} to leave DNS at {}", machine.name());
+    listed(machine, WEB, what, limit, |addresses| !addresses.is_empty() && !addresses.contains(&address))?;
+    Ok(Timestamp::now())
+}
+
+/// Polls a machine's DNS until `is_done` accepts the addresses of a service's tasks. It starts no process, so it notices
+/// a change within milliseconds.
+pub(super) fn listed(
+    machine: &Machine,
+    service: &str,
+    what: String,
+    limit: Duration,
+    mut is_done: impl FnMut(&[Ipv4Addr]) -> bool,
+) -> Result<()> {
+    // One query for A records (RFC 1035, section 4.1).
     let mut question = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in format!("tasks.{WEB}").split('.') {
+    for label in format!("tasks.{service}").split('.') {
         question.push(label.len() as u8);
         question.extend(label.bytes());
     }
@@ -119,14 +133,14 @@ fn unnamed(machine: &Machine, address: Ipv4Addr, limit: Duration) -> Result<Time
         socket.connect(machine.dns())?;
         socket.set_read_timeout(Some(REQUEST_TIMEOUT)).map(|()| socket)
     };
-    let what = format!("{address} to leave DNS at {}", machine.name());
     let socket = machine.within(open)?.map_err(LabError::io(what.clone()))?;
     probe(what, limit, || {
         let mut response = [0; 512];
         let length = socket.send(&question).and_then(|_| socket.recv(&mut response)).ok()?;
-        let has_answers = response[3] & 15 == 0 && response[7] > 0;
-        let names_it = response[..length].windows(4).any(|bytes| bytes == address.octets());
-        (has_answers && !names_it).then(Timestamp::now)
+        // Each answer has a compressed name, and ends with its address.
+        let answers = response.get(question.len()..length)?.as_chunks::<16>().0.iter().take(response[7].into());
+        let addresses: Vec<Ipv4Addr> = answers.map(|&[.., a, b, c, d]| Ipv4Addr::new(a, b, c, d)).collect();
+        is_done(&addresses).then_some(())
     })
 }
 
