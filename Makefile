@@ -115,14 +115,16 @@ soak: upgrade package-test guest faults
 	RIALTO_FLIPS=1000 cargo test --workspace --test lab -- --nocapture flipped_bits
 	ETCD_SEEDS=100 cargo test --workspace --test etcdctl differential
 
-bench: setup
-	$(call release,rialtod rialto bench)
+# It measures the programs of `make build`. Another selection of crates would change their features.
+bench: setup build
+	$(call release,bench)
 	$(TARGET)/bench $(BENCH)
 	cargo test --release --workspace --test peer -- --ignored --nocapture
 
-# The programs need their symbols, so they are built in a directory of their own.
+# The programs of `make build` need their symbols, so they are built in a directory of their own.
 function-order: setup
-	CARGO_TARGET_DIR=$(TARGET_DIR)/symbols CARGO_PROFILE_RELEASE_STRIP=debuginfo $(call release,rialtod rialto bench)
+	RUSTC_WRAPPER=$(CURDIR)/scripts/keep-symbols CARGO_TARGET_DIR=$(TARGET_DIR)/symbols $(MAKE) build
+	CARGO_TARGET_DIR=$(TARGET_DIR)/symbols $(call release,bench)
 	scripts/order-functions $(TARGET_DIR)/symbols/release >$(TARGET_DIR)/hot-functions.ld
 	mv $(TARGET_DIR)/hot-functions.ld node/
 
