@@ -32,6 +32,10 @@ pub(crate) fn remove_cgroups(folder: &Path) {
     }
     for peers in hierarchies().iter().map(|mount| mount.join(PEERS)) {
         remove_when_released(&peers.join(&peer));
+        // An earlier identity of the machine may have left its empty cgroup. Peers create theirs again when they need it.
+        for other in std::fs::read_dir(&peers).into_iter().flatten().flatten() {
+            std::fs::remove_dir(other.path()).ok();
+        }
         std::fs::remove_dir(&peers).ok();
     }
 }
