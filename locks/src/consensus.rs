@@ -27,7 +27,7 @@ use log::Log;
 /// The interval between calls of [`Consensus::tick`], in ms.
 pub const TICK_MS: u64 = 50;
 /// The heartbeat interval, in ticks. A follower campaigns after `ELECTION_TICKS` to `ELECTION_TICKS_MAX` without one.
-const HEARTBEAT_TICKS: usize = 2;
+pub(crate) const HEARTBEAT_TICKS: usize = 2;
 const ELECTION_TICKS: usize = 8;
 const ELECTION_TICKS_MAX: usize = 13;
 /// A snapshot that is not acknowledged within this many ticks is sent again.

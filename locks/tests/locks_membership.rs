@@ -190,7 +190,8 @@ fn a_voter_that_lost_its_disk_votes_only_after_it_has_caught_up() {
     assert_eq!(group.put(1, 1), Some(Ok(())));
     group.disks.remove(&2);
     group.start(2);
-    group.pass(1_000);
+    // The group rests, so the next heartbeat takes a while.
+    group.pass(4_500);
     assert_eq!(group.voters(2), [1, 2, 3], "the leader resends the state unprompted");
 
     // The entries that node 2 acknowledged are unknown, so its vote must not elect node 3.
@@ -368,7 +369,7 @@ fn an_unused_group_rests_until_a_request_arrives() {
 
 #[test]
 fn a_resting_group_replaces_its_leader() {
-    for (has_request, within_ms) in [(true, 1_400), (false, 3_000)] {
+    for (has_request, within_ms) in [(true, 1_400), (false, 6_000)] {
         let mut group = resting_group();
         // Gossip has not noticed the failure yet.
         group.gossip.insert(1, ALIVE);

@@ -1,26 +1,28 @@
 //! The rest of an unused group, which saves the CPU time of idle peers.
 //!
-//! A resting replica performs one tick in ten, so heartbeats and elections slow down together. Safety never depends on
+//! A resting replica performs one tick in forty, so heartbeats and elections slow down together. Safety never depends on
 //! ticks. A group rests only if it has no lease and every member has offered to, which a replica of release 0.1.0 never
-//! does. A request, an election, a lost message or a silent leader ends the rest on all members.
+//! does. A request, an election, a lost message, a machine's failure or a silent leader ends the rest on all members.
 
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
 
 use super::Replica;
-use crate::consensus::TICK_MS;
+use crate::consensus::{HEARTBEAT_TICKS, TICK_MS};
 use crate::voters::{Candidate, PeerStatus};
 use crate::wire::Body;
 
 /// The interval between the ticks of a resting replica, in ms.
-const REST_TICK_MS: u64 = 10 * TICK_MS;
+const REST_TICK_MS: u64 = 40 * TICK_MS;
+/// The interval between the heartbeats of a resting leader, in ms.
+const REST_HEARTBEAT_MS: u64 = HEARTBEAT_TICKS as u64 * REST_TICK_MS;
 /// A replica is ready to rest after this long without activity, in ms.
 const QUIET_MS: u64 = 3_000;
 /// The minimum interval between a follower's offers, and how long the leader relies on one, in ms.
 const OFFER_INTERVAL_MS: u64 = 800;
 const OFFER_VALID_MS: u64 = 2_500;
-/// A follower ends the rest if the leader is silent for this long, in ms. A resting leader sends a heartbeat each second.
-const SILENCE_MS: u64 = 1_400;
+/// A follower ends the rest if the leader is silent for this long, in ms.
+const SILENCE_MS: u64 = REST_HEARTBEAT_MS + 400;
 
 /// A replica's part in the rest. All times are monotonic, in ms.
 #[derive(Debug, Default)]
@@ -40,7 +42,9 @@ pub(super) struct Rest {
 impl Replica {
     /// While the group rests, the time before which [`super::Input::Tick`] has no effect, in ms.
     pub fn rests_until_ms(&self) -> Option<u64> {
-        self.rest.is_resting.then_some(self.rest.ticked_ms + REST_TICK_MS)
+        let silent_ms = if self.consensus.is_leader() { u64::MAX } else { self.rest.heard_ms + SILENCE_MS };
+        let rests = self.rest.is_resting && !self.has_diverged();
+        rests.then(|| silent_ms.min(self.rest.ticked_ms + REST_TICK_MS))
     }
 
     /// Records activity, and ends the rest on all members.
@@ -69,7 +73,9 @@ impl Replica {
         if has_leases || self.has_diverged() || self.consensus.leader() == 0 || self.consensus.group().changing {
             self.wake();
         } else if self.consensus.is_leader() {
-            self.rest.offers.retain(|_, offered_ms| self.now_ms < *offered_ms + OFFER_VALID_MS);
+            // An offer responds to a heartbeat, so it may be as old as the last one.
+            let valid_ms = OFFER_VALID_MS + if self.rest.is_resting { REST_HEARTBEAT_MS } else { 0 };
+            self.rest.offers.retain(|_, offered_ms| self.now_ms < *offered_ms + valid_ms);
             let is_agreed = self.other_members().iter().all(|member| self.rest.offers.contains_key(member));
             if self.rest.is_resting && !is_agreed {
                 self.wake();
