@@ -9,7 +9,7 @@
 //! The driver verifies signatures only for messages that the brain reports as new, so duplicates cost no cryptography.
 //!
 //! [`ports`] defines the outputs and `perform` dispatches effects to them. `pending` tracks requests, `changes`
-//! notifies watchers, [`counters`] counts rejected input, and [`clock`] reads the time.
+//! notifies watchers, [`counters`] counts rejected input, [`clock`] reads the time, and `wait` blocks the thread.
 
 mod changes;
 pub mod clock;
@@ -17,9 +17,13 @@ pub mod counters;
 mod pending;
 mod perform;
 pub mod ports;
+mod wait;
 
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use rialto_protocol::{Brain, Config, Effect, Event, Restored};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -31,6 +35,7 @@ use crate::updates::Updates;
 use changes::Changes;
 use pending::Pending;
 use ports::Ports;
+use wait::Waiter;
 
 /// Maximum number of mesh and executor events queued for the brain. Senders wait when the queue is full.
 pub const EVENTS_QUEUED_MAX: usize = 1_024;
@@ -94,24 +99,24 @@ impl Channels {
         let (done, done_in) = mpsc::unbounded_channel();
         let writer = store.start(ports.sign.clone(), done);
         let receivers = self.receivers;
-        let events = self.events.downgrade();
+        let runtime = tokio::runtime::Handle::try_current().ok();
         std::thread::Builder::new()
             .name("brain".into())
             .stack_size(4 << 20)
             .spawn(move || {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-                let runtime = runtime.expect("a timer-only runtime needs only memory");
+                // The ports may spawn tasks.
+                let _entered = runtime.as_ref().map(tokio::runtime::Handle::enter);
                 let (brain, first) = Brain::new(config, restored, clock::now());
                 let mut driver = Driver {
                     brain,
                     ports,
                     writer,
-                    events,
+                    preparations: FuturesUnordered::new(),
                     effects: first,
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
                 };
-                let why = runtime.block_on(driver.run(receivers.events, receivers.calls, done_in, stop));
+                let why = driver.run(receivers.events, receivers.calls, done_in, stop);
                 // Flush the store before reporting the end.
                 drop(driver);
                 let _ = ended.send(why);
@@ -132,8 +137,8 @@ struct Driver {
     brain: Brain,
     ports: Ports,
     writer: crate::store::Writer,
-    /// The brain's own queue, for results that arrive later.
-    events: mpsc::WeakSender<Event>,
+    /// The results of preparations. A discarded one yields no event.
+    preparations: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     /// The effects that have not been performed yet, in order.
     effects: Vec<Effect>,
     pending: Pending,
@@ -141,7 +146,7 @@ struct Driver {
 }
 
 impl Driver {
-    async fn run(
+    fn run(
         &mut self,
         mut events: mpsc::Receiver<Event>,
         mut calls: mpsc::Receiver<Call>,
@@ -151,22 +156,21 @@ impl Driver {
         if let Err(end) = self.perform() {
             return end;
         }
+        let waiter = Waiter::new();
         loop {
-            let taken = tokio::select! {
-                biased;
-                () = stop.cancelled() => return Ended::Stopped,
-                report = done.recv() => self.on_durable(report.unwrap_or_else(writer_is_gone)),
-                Some(event) = events.recv() => {
-                    self.on_event(event);
-                    Ok(())
+            let timeout = self.timeout();
+            let input = async {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return Err(Ended::Stopped),
+                    report = done.recv() => self.on_durable(report.unwrap_or_else(writer_is_gone))?,
+                    Some(result) = self.preparations.next() => result.into_iter().for_each(|event| self.take(event)),
+                    Some(event) = events.recv() => self.on_event(event),
+                    Some(call) = calls.recv() => self.on_call(call),
                 }
-                Some(call) = calls.recv() => {
-                    self.on_call(call);
-                    Ok(())
-                }
-                () = clock::sleep_until(self.brain.next_deadline()) => Ok(()),
-                () = clock::sleep_until_instant(self.changes.due()) => Ok(()),
+                Ok(())
             };
+            let taken = waiter.wait(timeout, input).unwrap_or(Ok(()));
             let drained = taken.and_then(|()| self.drain(&mut events, &mut calls, &mut done));
             if drained.is_ok() && self.brain.next_deadline().is_some_and(|at| at <= clock::now().ms) {
                 self.wake();
@@ -176,6 +180,14 @@ impl Driver {
             }
             self.changes.publish();
         }
+    }
+
+    /// The time until the brain's deadline or the next notification of watchers.
+    fn timeout(&self) -> Option<Duration> {
+        // The clock rounds down to milliseconds, so the wait is never too short.
+        let brain = self.brain.next_deadline().map(|at| Duration::from_millis(at.saturating_sub(clock::now().ms)));
+        let watchers = self.changes.due().map(|due| due.saturating_duration_since(Instant::now()));
+        brain.into_iter().chain(watchers).min()
     }
 
     /// Drains the queues round-robin, so that none starves another.

@@ -44,17 +44,14 @@ impl Driver {
                 Effect::Links { peers } => self.ports.network.links(peers),
                 Effect::Members { peers } => self.ports.network.members(peers),
                 Effect::Prepare { job, spec } => {
-                    let (pending, events) = (self.ports.tasks.prepare(job, spec), self.events.clone());
-                    tokio::spawn(async move {
+                    let pending = self.ports.tasks.prepare(job, spec);
+                    self.preparations.push(Box::pin(async move {
                         let result = match pending {
-                            Some(pending) => pending.await,
-                            None => Ok(Ok(())),
+                            Some(pending) => pending.await.ok()?,
+                            None => Ok(()),
                         };
-                        // A discarded job has no result, and the queue closes when the peer shuts down.
-                        if let (Ok(result), Some(events)) = (result, events.upgrade()) {
-                            let _ = events.send(Event::Prepared { job, result }).await;
-                        }
-                    });
+                        Some(Event::Prepared { job, result })
+                    }));
                 }
                 Effect::Discard { job } => self.ports.tasks.discard(job),
                 Effect::Start { claim, spec } => self.ports.tasks.start(claim, spec),

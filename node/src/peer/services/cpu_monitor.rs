@@ -14,16 +14,21 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// A task is measured once it has run for this long, in ms. The work of starting a program is not load.
 const WARM_UP_MS: u64 = 5_000;
 
-/// Measures periodically until the brain stops. Reads nothing while the machine has no autoscaled task.
+/// Measures periodically until the brain stops. While the machine has no autoscaled task, it waits for a change.
 pub async fn run(sessions: Sessions, handle: Handle, events: mpsc::Sender<Event>) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut earlier: Option<UsageSample> = None;
+    let mut changes = handle.changes();
     loop {
         ticks.tick().await;
+        changes.mark_unchanged();
         let Some(claims) = handle.read(|brain, now| brain.view(now).own_autoscaled_tasks()).await else { return };
         if claims.is_empty() {
             earlier = None;
+            if changes.changed().await.is_err() {
+                return;
+            }
             continue;
         }
         let mut usage = sessions.usage_of(claims).await;
