@@ -19,7 +19,9 @@ use crate::executor::task::dir::{Image, Plan};
 /// After this time a task counts as ready anyway: the app file may name a port that the task never opens.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The initial and the maximum polling interval.
-const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
+const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(200)];
+/// While a task has no TCP socket, the interval is its age divided by this number. Such polls are cheap.
+const POLLS_PER_AGE: u32 = 16;
 /// The socket state `LISTEN` in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 
@@ -56,15 +58,17 @@ pub fn watch(
     let dir = supervisor.dir(claim);
     let (sender, receiver) = watch::channel(HealthStatus::from(Health::Starting));
     supervisor.job(async move {
-        let end = Instant::now() + left(started_at);
-        let mut wait = POLL_INTERVALS[0];
+        let ([shortest, longest], began) = (POLL_INTERVALS, Instant::now());
+        let (end, mut backoff, mut init) = (began + left(started_at), shortest, None);
         while Instant::now() < end && !sender.is_closed() {
-            let init = dir.read_shim_info().ok().and_then(|shim_info| shim_info.init);
-            if init.is_some_and(|init| listens(init, &ports)) {
-                break;
+            init = init.or_else(|| dir.read_shim_info().ok()?.init);
+            if let Some(init) = init.filter(|init| used_tables(*init).next().is_some()) {
+                if listens(init, &ports) {
+                    break;
+                }
+                backoff = longest.min(backoff * 2);
             }
-            sleep(wait).await;
-            wait = (wait * 2).min(POLL_INTERVALS[1]);
+            sleep((began.elapsed() / POLLS_PER_AGE).clamp(backoff, longest)).await;
         }
         let _ = sender.send(Health::None.into());
     });
@@ -77,10 +81,23 @@ fn left(started_at: u64) -> Duration {
 
 /// Returns whether every port in `ports` has a listener in the network namespace of `init`.
 fn listens(init: Process, ports: &[u16]) -> bool {
-    let table = |name: &str| std::fs::read_to_string(format!("/proc/{}/net/{name}", init.pid)).unwrap_or_default();
-    let open: Vec<u16> = ["tcp", "tcp6"].iter().flat_map(|name| listening(&table(name))).collect();
+    let open: Vec<u16> = used_tables(init).flat_map(|name| listening(&read(init, name))).collect();
     // Verify the process last: its PID may have been reused while the tables were read.
     ports.iter().all(|port| open.contains(port)) && Process::of(init.pid) == Some(init)
+}
+
+/// Returns the names of the socket tables that may have entries. Reading even an empty one takes milliseconds, because
+/// the kernel visits a hash table that all network namespaces share.
+fn used_tables(init: Process) -> impl Iterator<Item = &'static str> {
+    let tables = [("tcp", "sockstat", "TCP: inuse 0 "), ("tcp6", "sockstat6", "TCP6: inuse 0\n")];
+    tables.into_iter().filter_map(move |(table, counters, unused)| {
+        let counters = read(init, counters);
+        (!counters.is_empty() && !counters.contains(unused)).then_some(table)
+    })
+}
+
+fn read(init: Process, name: &str) -> String {
+    std::fs::read_to_string(format!("/proc/{}/net/{name}", init.pid)).unwrap_or_default()
 }
 
 /// Returns the listening ports in a socket table. The kernel's `proc_net_tcp.rst` describes the format.
