@@ -72,7 +72,8 @@ pub fn read_or_legacy(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Like [`read_or_legacy`], and also returns the file's condition.
 pub fn inspect(path: &Path) -> io::Result<(Vec<u8>, Integrity)> {
-    let mut bytes = Vec::new();
+    // Most files fit, so they need one read.
+    let mut bytes = Vec::with_capacity(4 << 10);
     File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > BYTES_MAX {
         return Err(damaged(path, "it exceeds the size limit of 64 MiB"));

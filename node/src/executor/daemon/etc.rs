@@ -3,6 +3,8 @@
 //! The copy has users and groups, resolver settings and CA certificates. It contains only world-readable files, and no
 //! shadow file or keys.
 
+use std::collections::HashMap;
+use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -55,46 +57,64 @@ const FILE_BYTES_MAX: u64 = 8 << 20;
 const ENTRIES_MAX: usize = 8192;
 const DEPTH_MAX: usize = 8;
 
-/// The copy, and the time at which its last update began.
+/// The entries of each copied directory, without its symlinks. Some directories have hundreds of those.
+type Listings = HashMap<PathBuf, Vec<OsString>>;
+
+/// The copy.
 pub struct HostEtc {
     pub path: PathBuf,
-    updated: Mutex<Option<Instant>>,
+    /// The time at which the last update began, and what it found.
+    last: Mutex<(Option<Instant>, Listings)>,
+}
+
+/// The state of one update.
+struct Update {
+    entries_left: usize,
+    before: Listings,
+    listings: Listings,
+}
+
+impl Update {
+    fn after(before: Listings) -> Self {
+        Self { entries_left: ENTRIES_MAX, before, listings: Listings::new() }
+    }
 }
 
 impl HostEtc {
     pub fn at(path: PathBuf) -> Self {
-        Self { path, updated: Mutex::default() }
+        Self { path, last: Mutex::default() }
     }
 
     /// Updates the copy unless an update began after `since`, so tasks that start together share one. It blocks.
     ///
     /// On a full disk the old copy stays in use, so that no task fails for this reason.
     pub fn update(&self, since: Instant) {
-        let mut updated = self.updated.lock().unwrap_or_else(PoisonError::into_inner);
+        let (updated, listings) = &mut *self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if updated.is_some_and(|updated| updated > since) {
             return;
         }
         *updated = Some(Instant::now());
-        if let Err(error) = refresh(&self.path) {
+        let mut update = Update::after(std::mem::take(listings));
+        if let Err(error) = refresh(&self.path, &mut update) {
             warn!(%error, "cannot update the copy of the host's /etc; tasks see an older copy");
         }
+        *listings = update.listings;
     }
 }
 
 /// Updates the copy in `to`. An unchanged entry costs only a metadata check.
-fn refresh(to: &Path) -> io::Result<()> {
+fn refresh(to: &Path, update: &mut Update) -> io::Result<()> {
     fs::create_dir_all(to)?;
     fs::set_permissions(to, fs::Permissions::from_mode(0o755))?;
-    let mut left = ENTRIES_MAX;
     for name in SHOWN {
         let target = to.join(name);
-        if let Some(parent) = target.parent().filter(|parent| *parent != to) {
+        if let Some(parent) = target.parent().filter(|parent| *parent != to && !parent.is_dir()) {
             fs::create_dir_all(parent)?;
         }
         let from = Path::new("/etc").join(name);
         // Follow top-level symlinks: `resolv.conf` often points into `/run`.
         match fs::metadata(&from) {
-            Ok(found) => copy(&from, &found, &target, DEPTH_MAX, &mut left)?,
+            Ok(found) => copy(&from, &found, &target, DEPTH_MAX, update)?,
             // Each task mounts its own files over these.
             Err(_) if MOUNTED_OVER.contains(name) => drop(fs::File::create(&target)?),
             Err(_) => remove(&target),
@@ -103,11 +123,11 @@ fn refresh(to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn copy(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize) -> io::Result<()> {
-    if *left == 0 || depth == 0 {
+fn copy(from: &Path, found: &Metadata, to: &Path, depth: usize, update: &mut Update) -> io::Result<()> {
+    if update.entries_left == 0 || depth == 0 {
         return Ok(());
     }
-    *left -= 1;
+    update.entries_left -= 1;
     if found.is_symlink() {
         let target = fs::read_link(from)?;
         if fs::read_link(to).is_ok_and(|have| have == target) {
@@ -123,7 +143,7 @@ fn copy(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize
         return Ok(());
     }
     if found.is_dir() {
-        return copy_dir(from, found, to, depth, left);
+        return copy_dir(from, found, to, depth, update);
     }
     if !found.is_file() || found.len() > FILE_BYTES_MAX || is_same(found, to) {
         return Ok(());
@@ -135,19 +155,26 @@ fn copy(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize
     fs::rename(&temporary, to)
 }
 
-fn copy_dir(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize) -> io::Result<()> {
+fn copy_dir(from: &Path, found: &Metadata, to: &Path, depth: usize, update: &mut Update) -> io::Result<()> {
     // A directory's mtime changes with its entries, which covers symlinks. It does not change with the content of a
     // file or a subdirectory.
     let has_same_entries = is_same(found, to);
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)?.flatten() {
-        if !has_same_entries || !entry.file_type()?.is_symlink() {
-            copy(&entry.path(), &entry.metadata()?, &to.join(entry.file_name()), depth - 1, left)?;
+    if let Some((from, names)) = update.before.remove_entry(from).filter(|_| has_same_entries) {
+        for name in &names {
+            let entry = from.join(name);
+            copy(&entry, &fs::symlink_metadata(&entry)?, &to.join(name), depth - 1, update)?;
         }
-    }
-    if has_same_entries {
+        update.listings.insert(from, names);
         return Ok(());
     }
+    fs::create_dir_all(to)?;
+    let mut names = Vec::new();
+    for entry in fs::read_dir(from)?.flatten() {
+        let found = entry.metadata()?;
+        names.extend((!found.is_symlink()).then(|| entry.file_name()));
+        copy(&entry.path(), &found, &to.join(entry.file_name()), depth - 1, update)?;
+    }
+    update.listings.insert(from.to_owned(), names);
     for entry in fs::read_dir(to)?.flatten() {
         if fs::symlink_metadata(from.join(entry.file_name())).is_err() {
             remove(&entry.path());
@@ -181,7 +208,7 @@ mod tests {
     fn the_copy_has_passwd_and_no_secrets() {
         let dir = tempfile::tempdir().unwrap();
         for _ in 0..2 {
-            refresh(dir.path()).unwrap();
+            refresh(dir.path(), &mut Update::after(Listings::new())).unwrap();
             assert_eq!(fs::read("/etc/passwd").unwrap(), fs::read(dir.path().join("passwd")).unwrap());
             for secret in ["shadow", "gshadow", "ssh", "ssl/private"] {
                 assert!(!dir.path().join(secret).exists(), "{secret}");
@@ -206,13 +233,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         fs::create_dir_all(from.join("certs")).unwrap();
+        let mut update = Update::after(Listings::new());
         for content in ["one", "one and two"] {
             fs::write(from.join("certs/bundle"), content).unwrap();
             for path in ["", "certs", "certs/bundle"] {
                 fs::set_permissions(from.join(path), fs::Permissions::from_mode(0o755)).unwrap();
             }
-            let mut left = ENTRIES_MAX;
-            copy(&from, &fs::metadata(&from).unwrap(), &to, DEPTH_MAX, &mut left).unwrap();
+            update = Update::after(update.listings);
+            copy(&from, &fs::metadata(&from).unwrap(), &to, DEPTH_MAX, &mut update).unwrap();
             assert_eq!(fs::read_to_string(to.join("certs/bundle")).unwrap(), content);
         }
     }
