@@ -135,6 +135,16 @@ pub fn forget_addresses(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<usize> {
     forget_matching(|flow| addresses.contains(&flow.from) || addresses.contains(&flow.to))
 }
 
+/// Returns the addresses to which the current flows have been translated.
+pub fn translated_targets() -> io::Result<BTreeSet<Ipv4Addr>> {
+    let mut targets = BTreeSet::new();
+    request(&nfnetlink::open()?, GET, NLM_F_DUMP, &[], |entry| {
+        let asked = find(entry, ORIGINAL).and_then(|original| address(original, DESTINATION));
+        targets.extend(flow(entry).map(|flow| flow.to).filter(|to| Some(*to) != asked));
+    })?;
+    Ok(targets)
+}
+
 fn forget_matching(matches: impl Fn(Flow) -> bool) -> io::Result<usize> {
     let socket = nfnetlink::open()?;
     let mut rejected = Vec::new();

@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::{Network, conntrack, packets};
+use super::{Network, conntrack, packets, translations};
 
 /// The delay between a departure and the reset. It bounds the rate of conntrack dumps.
 const DELAY: Duration = Duration::from_millis(500);
@@ -77,7 +77,7 @@ impl Departures {
             has_checked |= checks_all;
             sleep(DELAY).await;
             let (gone, departures) = (self.take_gone(), self.clone());
-            if gone.is_empty() && !checks_all {
+            if !checks_all && (gone.is_empty() || !translations::may_have_flows(&network.0.names.table, &gone)) {
                 continue;
             }
             let is_gone = move |address: Ipv4Addr| {

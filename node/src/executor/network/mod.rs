@@ -61,6 +61,7 @@ mod spare_namespace;
 mod stale_flows;
 mod tables;
 mod tcp_proxy;
+mod translations;
 mod udp_relay;
 
 use std::collections::BTreeSet;

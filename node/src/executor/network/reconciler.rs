@@ -28,7 +28,7 @@ use super::stale_flows::StaleFlows;
 use super::tables::Tables;
 use super::{
     LocalNetwork, Network, Overlay, RoutingFaults, Separation, bridge_is_filtered, conntrack, firewall, ingress,
-    link_of,
+    link_of, translations,
 };
 
 /// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
@@ -65,7 +65,11 @@ impl Reconciler {
     /// Call it within a Tokio runtime.
     pub fn new(network: Network) -> Self {
         let (departures, stale_flows, swept) = (Departures::default(), StaleFlows::default(), network.clone());
-        let sweeping = stale_flows.clone().run(move |is_stale| conntrack::forget_stale(swept.ranges(), is_stale));
+        let table = network.0.names.table.clone();
+        let sweeping = stale_flows.clone().run(
+            move |removed| translations::may_have_flows(&table, removed),
+            move |is_stale| conntrack::forget_stale(swept.ranges(), is_stale),
+        );
         Self {
             _resetting: AbortOnDropHandle::new(tokio::spawn(departures.clone().reset_connections(network.clone()))),
             _sweeping: AbortOnDropHandle::new(tokio::spawn(sweeping)),

@@ -43,6 +43,8 @@ struct State {
     ended: BTreeSet<Ipv4Addr>,
     /// Whether `removed` is complete. It is not while flows may remain from an earlier run or a failed sweep.
     is_tracked: bool,
+    /// Whether the next sweep must also find such flows.
+    checks_all: bool,
 }
 
 impl StaleFlows {
@@ -58,18 +60,28 @@ impl StaleFlows {
         state.removed.extend(state.backends.difference(&backends));
         state.ended.extend(state.removed.difference(live));
         state.backends = backends;
-        if !replace(&mut state.is_tracked, true) || !state.removed.is_empty() {
+        state.checks_all |= !replace(&mut state.is_tracked, true);
+        if state.checks_all || !state.removed.is_empty() {
             self.0.due.notify_one();
         }
     }
 
-    /// Calls `sweep` on a blocking thread whenever flows may be stale. It never returns.
-    pub async fn run(self, sweep: impl Fn(IsStale<'_>) -> io::Result<usize> + Clone + Send + 'static) {
+    /// Calls `sweep` on a blocking thread whenever flows may be stale. `may_have_flows` can rule that out for removed
+    /// backends. It never returns.
+    pub async fn run(
+        self,
+        may_have_flows: impl Fn(&BTreeSet<Ipv4Addr>) -> bool,
+        sweep: impl Fn(IsStale<'_>) -> io::Result<usize> + Clone + Send + 'static,
+    ) {
         loop {
             self.0.due.notified().await;
             sleep(SWEEP_DELAY).await;
             let next = Instant::now() + SWEEP_INTERVAL;
-            let (flows, sweep, ended) = (self.clone(), sweep.clone(), self.take_ended());
+            let (removed, ended) = self.begin_sweep();
+            if removed.is_some_and(|removed| !may_have_flows(&removed)) {
+                continue;
+            }
+            let (flows, sweep) = (self.clone(), sweep.clone());
             let is_stale = move |address| ended.contains(&address) || !flows.state().backends.contains(&address);
             if let Err(error) = spawn_blocking(move || sweep(&is_stale)).await.map_err(io::Error::other).flatten() {
                 tracing::warn!(%error, "cannot delete stale conntrack entries; some traffic may still go to stopped tasks");
@@ -80,11 +92,11 @@ impl StaleFlows {
         }
     }
 
-    /// Begins a sweep, and returns the backends that have ended since the last one.
-    fn take_ended(&self) -> BTreeSet<Ipv4Addr> {
-        let mut state = self.state();
-        state.removed.clear();
-        take(&mut state.ended)
+    /// Returns the backends that were removed since the last sweep, if all are known, and those that have ended.
+    fn begin_sweep(&self) -> (Option<BTreeSet<Ipv4Addr>>, BTreeSet<Ipv4Addr>) {
+        let state = &mut *self.state();
+        let (removed, checks_all) = (take(&mut state.removed), take(&mut state.checks_all));
+        ((!checks_all).then_some(removed), take(&mut state.ended))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -116,9 +128,11 @@ mod tests {
     }
 
     /// Starts the job with a sweep that pauses, and then examines the tasks 1 to 4. It fails if it is not continued.
+    /// No other task has flows.
     fn start() -> (StaleFlows, mpsc::UnboundedReceiver<Paused>) {
         let (flows, (begun, sweeps)) = (StaleFlows::default(), mpsc::unbounded_channel::<Paused>());
-        tokio::spawn(flows.clone().run(move |is_stale| {
+        let may_have_flows = |removed: &BTreeSet<Ipv4Addr>| !removed.is_disjoint(&addresses(&[1, 2, 3, 4]));
+        tokio::spawn(flows.clone().run(may_have_flows, move |is_stale| {
             let (paused, continued) = oneshot::channel();
             begun.send(paused).map_err(|_| io::Error::other("the test has ended"))?;
             let result = continued.blocking_recv().map_err(io::Error::other)?;
@@ -183,7 +197,9 @@ mod tests {
         finish(sweep).await;
         assert_eq!(finish(next(&mut sweeps).await).await, [1, 2, 3]);
         assert!(began.elapsed() >= SWEEP_INTERVAL);
+        load(&flows, &[1, 4, 5], &[1, 4, 5]);
         load(&flows, &[1, 4], &[1, 4]);
-        assert!(timeout(2 * SWEEP_INTERVAL, sweeps.recv()).await.is_err(), "a new backend needs no sweep");
+        let next = timeout(2 * SWEEP_INTERVAL, sweeps.recv()).await;
+        assert!(next.is_err(), "neither a new backend nor one without flows needs a sweep");
     }
 }

@@ -15,7 +15,7 @@ use super::access::Access;
 use super::monitor::Monitor;
 use super::rules::{self, Desired};
 use super::ruleset::Ruleset;
-use super::{Names, Network, client_address, confinement, conntrack, fallback, internal, nft, ports};
+use super::{Names, Network, client_address, confinement, conntrack, fallback, internal, nft, ports, translations};
 
 /// The pause after each round of notifications. It bounds the work that another program can cause.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -47,6 +47,8 @@ struct State {
     damaged: bool,
     /// Whether connections may have begun without the rules.
     unchecked: bool,
+    /// Whether the main table is new, and does not record translations yet.
+    unrecorded: bool,
     /// Loads the differences between two versions of `main`.
     session: nft::Session,
 }
@@ -207,8 +209,19 @@ impl Shared {
                 state.damaged = true;
                 return Err(error);
             }
+            state.unrecorded = true;
         }
-        let Some(main) = state.main.as_ref().filter(|_| state.unchecked && !state.damaged) else { return Ok(()) };
+        self.check_connections(state).await;
+        if std::mem::take(&mut state.unrecorded)
+            && let Err(error) = self.record_translations(state).await
+        {
+            tracing::debug!(%error, "cannot record translations; every removed task needs a conntrack dump");
+        }
+        Ok(())
+    }
+
+    async fn check_connections(&self, state: &mut State) {
+        let Some(main) = state.main.as_ref().filter(|_| state.unchecked && !state.damaged) else { return };
         let access = main.access.clone();
         match spawn_blocking(move || conntrack::forget_rejected(&access)).await.map_err(io::Error::other).flatten() {
             Ok(0) => {}
@@ -216,7 +229,13 @@ impl Shared {
             Err(error) => tracing::warn!(%error, "cannot check the connections that began without the nftables rules"),
         }
         state.unchecked = false;
-        Ok(())
+    }
+
+    /// The recording is optional, so it has transactions of its own.
+    async fn record_translations(&self, state: &mut State) -> io::Result<()> {
+        self.run(state, &translations::start(&self.names.table)).await?;
+        let targets = spawn_blocking(conntrack::translated_targets).await.map_err(io::Error::other)??;
+        self.run(state, &translations::complete(&self.names.table, &targets)).await
     }
 
     /// Runs a script as one transaction.
