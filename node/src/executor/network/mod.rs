@@ -25,6 +25,7 @@
 //! | `tables`, `monitor` | Keeps the rules loaded; reports changes by other programs |
 //! | `netlink` | Links, addresses and routes |
 //! | `conntrack`, `stale_flows`, `access`, `nfnetlink` | Deletes stale and forbidden flows |
+//! | `translations` | Rules out tasks that no flow was translated to |
 //! | `departures`, `packets` | Resets the connections to tasks that are gone |
 //! | `ingress` | Generates the rules for published ports |
 //! | `client_address`, `return_probe` | Keeps a client's address on its way to a task on another machine |
@@ -257,24 +258,26 @@ impl Network {
 
     /// Creates a network namespace for a task and connects it to the bridge.
     pub async fn attach(&self, claim: ClaimId, address: Ipv4Addr) -> Result<Namespace, String> {
+        self.begin_attach(claim, address).await?.1.await
+    }
+
+    /// Creates a network namespace for a task. The returned future connects it, and yields another handle to it.
+    pub(super) async fn begin_attach(
+        &self,
+        claim: ClaimId,
+        address: Ipv4Addr,
+    ) -> Result<(Namespace, impl Future<Output = Result<Namespace, String>> + use<>), String> {
+        let describe = |error: io::Error| format!("cannot set up the task's network: {error}");
         let local_net = local_net_for(address, self.0.local_net.subscribe()).await?;
-        let create = async || {
-            let (outer, gateway, group) = (link_of(claim), local_net.subnet.gateway(), self.0.names.group);
-            let link =
-                TaskLink { outer, address, gateway, bridge: local_net.bridge, group, isolated: !bridge_is_filtered() };
-            self.0.spare.take(&self.0.machine)?.connect(link).await
+        let new = self.0.spare.take(&self.0.machine).map_err(describe)?;
+        let (namespace, unlinked) = new.open().await.map_err(describe)?;
+        let (outer, gateway, group) = (link_of(claim), local_net.subnet.gateway(), self.0.names.group);
+        let connect = async move {
+            let isolated = !bridge_is_filtered();
+            let link = TaskLink { outer, address, gateway, bridge: local_net.bridge, group, isolated };
+            unlinked.connect(link).await.map_err(describe)
         };
-        let made = async {
-            match create().await {
-                // An earlier attempt to start the task has left its link.
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                    self.detach(claim).await;
-                    create().await
-                }
-                made => made,
-            }
-        };
-        made.await.map_err(|error: io::Error| format!("cannot set up the task's network: {error}"))
+        Ok((namespace, connect))
     }
 
     /// Leaves a new task only the routes to other tasks and to services.

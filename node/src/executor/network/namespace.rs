@@ -104,13 +104,20 @@ pub(super) struct TaskLink {
 type Done = oneshot::Sender<io::Result<Namespace>>;
 
 /// A namespace that a thread prepares in the background. The thread then waits for the task's link.
-pub(super) struct NewNamespace(oneshot::Sender<(TaskLink, Done)>);
+pub(super) struct NewNamespace {
+    created: oneshot::Receiver<io::Result<Namespace>>,
+    unlinked: Unlinked,
+}
+
+/// The thread of a namespace that has no link yet.
+pub(super) struct Unlinked(oneshot::Sender<(TaskLink, Done)>);
 
 impl NewNamespace {
     /// `machine` is the namespace of the bridge.
     pub fn begin(machine: &Namespace) -> io::Result<Self> {
         let machine = machine.0.try_clone()?;
         let (sender, request) = oneshot::channel::<(TaskLink, Done)>();
+        let (report, created) = oneshot::channel();
         let work = async move |host: Netlink| {
             let prepared = async {
                 let machine = Namespace::own()?;
@@ -119,10 +126,22 @@ impl NewNamespace {
                 inside.loopback_up().await?;
                 io::Result::Ok((machine, inside))
             };
-            let (prepared, Ok((link, done))) = (prepared.await, request.await) else { return Ok(()) };
+            let (machine, inside) = match prepared.await {
+                Ok(prepared) => prepared,
+                Err(error) => return report.send(Err(error)).or(Ok(())),
+            };
+            drop(report.send(Namespace::own()));
+            let Ok((link, done)) = request.await else { return Ok(()) };
+            let create = async || inside.task_link(&link.outer, machine.0.as_fd(), link.address, link.gateway).await;
             let connected = async {
-                let (machine, inside) = prepared?;
-                inside.task_link(&link.outer, machine.0.as_fd(), link.address, link.gateway).await?;
+                match create().await {
+                    // An earlier attempt to start the task has left its link.
+                    Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                        host.delete(&link.outer).await?;
+                        create().await?;
+                    }
+                    made => made?,
+                }
                 host.port(&link.outer, link.bridge, link.group, link.isolated).await?;
                 Namespace::own()
             };
@@ -135,20 +154,31 @@ impl NewNamespace {
             done.inspect_err(|error| tracing::warn!(%error, "cannot prepare a network namespace"))
         };
         std::thread::Builder::new().name("namespace".into()).spawn(work)?;
-        Ok(Self(sender))
+        Ok(Self { created, unlinked: Unlinked(sender) })
     }
 
     /// Whether the thread still waits.
     pub fn is_usable(&self) -> bool {
-        !self.0.is_closed()
+        !self.unlinked.0.is_closed()
     }
 
+    /// Waits until the namespace exists.
+    pub async fn open(self) -> io::Result<(Namespace, Unlinked)> {
+        Ok((self.created.await.map_err(thread_failed)??, self.unlinked))
+    }
+}
+
+impl Unlinked {
     /// Adds the task's link.
     pub async fn connect(self, link: TaskLink) -> io::Result<Namespace> {
         let (done, result) = oneshot::channel();
         drop(self.0.send((link, done)));
-        result.await.map_err(|_| io::Error::other("the network namespace thread failed; see the peer's log"))?
+        result.await.map_err(thread_failed)?
     }
+}
+
+fn thread_failed(_: oneshot::error::RecvError) -> io::Error {
+    io::Error::other("the network namespace thread failed; see the peer's log")
 }
 
 /// Moves the current thread into a new namespace.

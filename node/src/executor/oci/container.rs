@@ -4,8 +4,8 @@
 
 use std::collections::HashMap;
 use std::fs;
-use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::io::{self, PipeWriter, Write};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,22 +13,18 @@ use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::oci_spec::OciSpecError;
 use libcontainer::oci_spec::runtime as oci;
 use libcontainer::syscall::syscall::SyscallType;
-use libcontainer::workload;
-use nix::errno::Errno;
-use nix::libc;
-use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask};
-use nix::unistd::execvp;
 use rialto_protocol::model::container::Seccomp;
 use rialto_protocol::model::host_namespace::HostNamespace;
 
 use super::compiled_profile::Filters;
 use super::hybrid_cgroups::HybridCgroups;
+use super::program::Program;
 use super::unknown_calls::Filter;
-use super::{cdi, compiled_profile, device_bpf, init, prepared_mounts, spec};
+use super::{cdi, compiled_profile, device_bpf, mount_table, spec};
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::Pidfd;
 use crate::executor::task::dir::{Plan, TaskDir};
-use crate::executor::task::mounts::{Mounted, PreparedMounts};
+use crate::executor::task::mounts::PreparedMounts;
 use crate::executor::task::passwd::User;
 use crate::executor::task::userns::Users;
 
@@ -59,17 +55,24 @@ pub struct Streams {
 }
 
 /// A container whose first process is waiting to start.
-pub struct Created(libcontainer::container::Container);
+pub struct Created {
+    container: libcontainer::container::Container,
+    /// The other end of [`Program::release`].
+    release: Option<PipeWriter>,
+}
 
 impl Created {
     /// Returns the PID of the first process.
     pub fn pid(&self) -> Option<i32> {
-        self.0.pid().map(|pid| pid.as_raw())
+        self.container.pid().map(|pid| pid.as_raw())
     }
 
     /// Starts the first process.
     pub fn start(&mut self) -> Result<(), ContainerError> {
-        self.0.start().map_err(flatten_error)
+        match self.release.take() {
+            Some(mut release) => Ok(release.write_all(&[0])?),
+            None => self.container.start().map_err(flatten_error),
+        }
     }
 }
 
@@ -100,6 +103,9 @@ pub fn create(
     let hybrid = HybridCgroups::of(hierarchies, &plan.cgroup).filter(|_| oci_config.hooks().is_none());
     let limits = hybrid.as_ref().and_then(|_| oci_config.linux_mut().as_mut()?.resources_mut().take());
     oci_config.save(plan.bench.join("config.json"))?;
+    // A hook must not run before the container is complete.
+    let starts_early = profile.is_some() && oci_config.hooks().is_none();
+    let (wait, release) = starts_early.then(io::pipe).transpose()?.unzip();
     let program = Program {
         shim: Arc::new(Pidfd::of(std::process::id() as i32)?.0),
         init: plan.has_init(),
@@ -107,6 +113,7 @@ pub fn create(
         profile,
         unknown_calls,
         borrows_sys_admin,
+        release: wait.map(Arc::new),
     };
     let builder = ContainerBuilder::new(plan.claim.clone(), SyscallType::default())
         .with_root_path(plan.bench.join("state"))
@@ -117,7 +124,13 @@ pub fn create(
         .with_stderr(streams.stderr)
         .as_init(&plan.bench)
         .with_systemd(false);
-    let build = || builder.build().map(Created).map_err(flatten_error);
+    let build = || {
+        let mut container = builder.build().map_err(flatten_error)?;
+        if starts_early {
+            container.start().map_err(flatten_error)?;
+        }
+        Ok(Created { container, release })
+    };
     let Some((cgroups, limits)) = hybrid.zip(limits) else { return build() };
     let created = cgroups.within(build)??;
     cgroups.limit(&limits)?;
@@ -149,20 +162,6 @@ fn lend_sys_admin(config: &mut oci::Spec) -> bool {
     capabilities.set_effective(Some(held.clone())).set_permitted(Some(held));
     process.set_capabilities(Some(capabilities));
     was_missing
-}
-
-/// Removes `CAP_SYS_ADMIN` from this process's effective and permitted sets.
-fn drop_sys_admin() -> Result<(), Errno> {
-    /// From `linux/capability.h`.
-    const VERSION_3: u32 = 0x2008_0522;
-    const SYS_ADMIN: u32 = 1 << 21;
-    // The header is the version and a PID. The data is the effective, permitted and inheritable set, in two halves.
-    let (mut header, mut sets) = ([VERSION_3, 0], [0_u32; 6]);
-    // SAFETY: both arrays have the layout and size that this version requires.
-    Errno::result(unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), sets.as_mut_ptr()) })?;
-    sets[..2].iter_mut().for_each(|set| *set &= !SYS_ADMIN);
-    // SAFETY: as above.
-    Errno::result(unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) }).map(drop)
 }
 
 /// Restricts device access on cgroup v2, where the library does not. Call it before the container starts.
@@ -255,7 +254,7 @@ fn describe(
         .version("1.0.2")
         .root(oci::RootBuilder::default().path(root).readonly(plan.container.read_only).build()?)
         .hostname(&plan.hostname)
-        .mounts(mounts(plan, hierarchies, prepared, users)?)
+        .mounts(mount_table::prepare(plan, hierarchies, root, prepared, users)?)
         .process(first_process(plan, process)?)
         .linux(linux)
         .build()?;
@@ -364,160 +363,6 @@ fn cpu_weight(millis: u64) -> u64 {
 /// Converts a reservation to `cpu.shares` of cgroup v1. One core has the kernel's default shares.
 fn cpu_shares(millis: u64) -> u64 {
     (millis.saturating_mul(1_024) / 1_000).clamp(2, 262_144)
-}
-
-fn mounts(
-    plan: &Plan,
-    hierarchies: &Hierarchies,
-    prepared: &PreparedMounts,
-    users: Option<&Users>,
-) -> Result<Vec<oci::Mount>, ContainerError> {
-    let of = |kind: &str, at: &str, options: &str| {
-        oci::MountBuilder::default()
-            .typ(kind)
-            .source(kind)
-            .destination(at)
-            .options(options.split(',').map(str::to_owned).collect::<Vec<_>>())
-            .build()
-    };
-    let shm_bytes = plan.container.shm_bytes.unwrap_or(64 << 20);
-    let sys = if plan.container.privileged { "nosuid,noexec,nodev" } else { "nosuid,noexec,nodev,ro" };
-    let mut mounts = vec![
-        of("proc", "/proc", "nosuid,noexec,nodev")?,
-        of("tmpfs", "/dev", "nosuid,strictatime,mode=755,size=65536k")?,
-        of("devpts", "/dev/pts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5")?,
-        of("tmpfs", "/dev/shm", &format!("nosuid,noexec,nodev,mode=1777,size={shm_bytes}"))?,
-        of("mqueue", "/dev/mqueue", "nosuid,noexec,nodev")?,
-    ];
-    let bound = |from: &Path, at: &Path, options: &[&str]| {
-        let mount = oci::MountBuilder::default().typ("bind").source(from).destination(at);
-        mount.options(options.iter().map(|option| option.to_string()).collect::<Vec<_>>()).build()
-    };
-    if plan.container.host_namespaces.contains(&HostNamespace::Ipc) {
-        let shm = Path::new("/dev/shm");
-        mounts.retain(|mount| mount.destination() != shm);
-        mounts.push(bound(shm, shm, &["bind", "rprivate", "nosuid", "nodev"])?);
-    }
-    match users {
-        None => mounts.push(of("sysfs", "/sys", sys)?),
-        // The shim creates the mounts that need the host's root user.
-        Some(_) => {
-            prepared_mounts::processes(&plan.bench)?;
-            mounts.push(bound(
-                &prepared_mounts::system(&plan.bench)?,
-                Path::new("/sys"),
-                &["rbind", "rprivate", "ro"],
-            )?);
-            for (from, at) in prepared_mounts::devices(plan)? {
-                mounts.push(bound(&from, &at, &["bind", "rprivate"])?);
-            }
-        }
-    }
-    if users.is_none() && hierarchies.is_unified() {
-        mounts.push(of("cgroup", "/sys/fs/cgroup", sys)?);
-    } else if !plan.container.privileged {
-        // The library's cgroup v1 mounts would be writable, and a remapped container cannot mount cgroups. A privileged
-        // container mounts its own.
-        let cgroups = prepared_mounts::cgroups(plan, hierarchies)?;
-        mounts.push(bound(&cgroups, Path::new("/sys/fs/cgroup"), &["rbind", "rprivate", "ro"])?);
-    }
-    for name in &prepared.names {
-        mounts.push(bound(&name.from, Path::new(&name.at), &["bind", "ro", "nosuid", "nodev"])?);
-    }
-    let mut own = spec::mounts(&plan.container)?;
-    for Mounted { from, at, read_only, .. } in &prepared.mounts {
-        // The shim has already applied these options to the mounts below.
-        let options = ["rbind", "rprivate", "nodev", if *read_only { "ro" } else { "rw" }];
-        own.push(bound(from, Path::new(at), &options)?);
-    }
-    own.extend(cdi::mounts(&plan.cdi)?);
-    // Mount parents before their children.
-    own.sort_by_key(|mount| mount.destination().components().count());
-    mounts.extend(own);
-    Ok(mounts)
-}
-
-/// The last steps inside the container before the task's program is executed.
-#[derive(Clone)]
-struct Program {
-    /// A pidfd of the shim, this process's future parent. It becomes readable when the shim dies.
-    shim: Arc<OwnedFd>,
-    /// Whether to run the minimal init before the task's program.
-    init: bool,
-    /// Whether to make the standard streams the controlling terminal.
-    terminal: bool,
-    /// The seccomp profile, unless the library loads it.
-    profile: Option<Filter>,
-    /// The filter to load after the seccomp profile.
-    unknown_calls: Option<Filter>,
-    /// Whether the process has `CAP_SYS_ADMIN` only to load that filter.
-    borrows_sys_admin: bool,
-}
-
-impl workload::Executor for Program {
-    fn validate(&self, _: &oci::Spec) -> Result<(), workload::ExecutorValidationError> {
-        let fail = |what: &str, errno: Errno| {
-            workload::ExecutorValidationError::ArgValidationError(format!("{what}: {errno}"))
-        };
-        // The library calls this method right after the point at which it would load the profile.
-        self.profile.iter().try_for_each(Filter::load).map_err(|error| {
-            workload::ExecutorValidationError::ArgValidationError(format!("cannot load the seccomp filter: {error}"))
-        })?;
-        // A custom profile may forbid further filters. Unknown calls then fail with the profile's own error.
-        let _ = self.unknown_calls.as_ref().map(Filter::load);
-        if self.borrows_sys_admin {
-            drop_sys_admin().map_err(|errno| fail("capabilities", errno))?;
-        }
-        // Set it after changing the user, which would clear it.
-        nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).map_err(|errno| fail("parent-death signal", errno))?;
-        if is_readable(self.shim.as_raw_fd()) {
-            return Err(fail("the shim has exited", Errno::ESRCH));
-        }
-        // The Rust runtime ignores SIGPIPE. A task starts with default dispositions.
-        for number in 1..=31 {
-            if let Ok(which) = Signal::try_from(number)
-                && !matches!(which, Signal::SIGKILL | Signal::SIGSTOP)
-            {
-                // SAFETY: the default disposition runs none of our code.
-                let _ = unsafe { signal(which, SigHandler::SigDfl) };
-            }
-        }
-        sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None).map_err(|errno| fail("signal mask", errno))
-    }
-
-    /// Never returns. On failure it exits with the codes that shells and Docker use.
-    fn exec(&self, spec: &oci::Spec) -> Result<(), workload::ExecutorError> {
-        let arguments = spec.process().as_ref().and_then(|process| process.args().clone()).unwrap_or_default();
-        let as_c: Result<Vec<_>, _> = arguments.iter().map(|word| std::ffi::CString::new(word.as_str())).collect();
-        if self.terminal {
-            // SAFETY: the request takes no pointer. If it fails, the terminal works but sends no signals.
-            let _ = unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) };
-        }
-        if self.init {
-            init::fork_init();
-        }
-        let errno = match as_c {
-            Ok(words) if !words.is_empty() => execvp(&words[0], &words).err().unwrap_or(Errno::EINVAL),
-            _ => Errno::EINVAL,
-        };
-        let name = arguments.first().map_or("", String::as_str);
-        let (code, why) = match errno {
-            Errno::ENOENT | Errno::ENOTDIR => (127, "not found".to_owned()),
-            Errno::EACCES => (126, "permission denied".to_owned()),
-            other => (126, other.desc().to_owned()),
-        };
-        eprintln!("rialto: {name}: {why}");
-        // SAFETY: `_exit` ends the process without running any cleanup code inherited from the shim.
-        unsafe { libc::_exit(code) }
-    }
-}
-
-fn is_readable(fd: RawFd) -> bool {
-    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-    // SAFETY: the caller's `Arc` keeps the descriptor open.
-    let fd = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
-    let mut fds = [PollFd::new(fd.as_fd(), PollFlags::POLLIN)];
-    matches!(poll(&mut fds, PollTimeout::ZERO), Ok(1))
 }
 
 #[cfg(test)]

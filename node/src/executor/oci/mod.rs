@@ -7,12 +7,14 @@
 //! | `spec` | Capabilities, resource limits, devices and tmpfs mounts from a service's options |
 //! | `cdi` | The mounts and hooks of GPUs |
 //! | `rootfs` | Mounts the root file system |
+//! | `mount_table`, `early_mounts` | Lists the other mounts; makes the standard ones ahead of the library |
 //! | `prepared_mounts` | Mounts that the shim creates on the container's behalf |
 //! | `seccomp`, `docker_seccomp` | The default seccomp profile and user-supplied ones |
 //! | `compiled_profile` | The default profile as a BPF program that shims share |
 //! | `unknown_calls` | The filter that returns ENOSYS for calls that a profile cannot know |
 //! | `device_bpf` | The device filter for cgroup v2 |
 //! | `hybrid_cgroups` | Joins and limits the v1 cgroups on a host that also mounts v2 |
+//! | `program` | The last steps in the container's first process |
 //! | `init` | A minimal init process |
 
 mod cdi;
@@ -20,9 +22,12 @@ mod compiled_profile;
 pub(super) mod container;
 mod device_bpf;
 mod docker_seccomp;
+mod early_mounts;
 mod hybrid_cgroups;
 pub(super) mod init;
+mod mount_table;
 mod prepared_mounts;
+mod program;
 pub(super) mod rootfs;
 mod seccomp;
 pub(super) mod spec;

@@ -33,6 +33,10 @@ pub fn cgroups(plan: &Plan, hierarchies: &Hierarchies) -> io::Result<PathBuf> {
     fs::create_dir(&at)?;
     let attributes =
         libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
+    if !hierarchies.is_unified() {
+        // Only a mount point can be moved into the container.
+        detached::show(&File::open(&at)?, &at, 0, 0, None)?;
+    }
     for controller in ["cpu", "cpuacct", "cpuset", "memory", "pids"] {
         let own = hierarchies.of(controller).map(|hierarchy| hierarchy.join(plan.cgroup.trim_start_matches('/')));
         let Some(own) = own.filter(|own| own.is_dir()) else { continue };

@@ -17,6 +17,7 @@ use nix::sys::socket::{Shutdown, shutdown};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout};
 
 use crate::executor::task::fork_request::{self, ForkRequest, Name, PLACEHOLDER};
+use crate::executor::task::start_gate::Gate;
 
 /// How long the server waits for a request before it exits, in milliseconds.
 const IDLE_MS: u16 = 60_000;
@@ -31,8 +32,9 @@ pub fn is_selected(dir: &Path) -> bool {
     dir.as_os_str().as_bytes().ends_with(PLACEHOLDER)
 }
 
-/// Serves the socket at descriptor 0. Returns the task's directory in each new shim, and `None` when the server is done.
-pub fn serve(placeholder: &Path) -> io::Result<Option<PathBuf>> {
+/// Serves the socket at descriptor 0. Returns the task's directory and start gate in each new shim, and `None` when the
+/// server is done.
+pub fn serve(placeholder: &Path) -> io::Result<Option<(PathBuf, Gate)>> {
     let _ = nix::sys::prctl::set_name(c"rialto-fork");
     // SAFETY: the daemon passed descriptor 0, and nothing else in this process uses it.
     let socket = unsafe { BorrowedFd::borrow_raw(0) }.try_clone_to_owned()?;
@@ -46,7 +48,7 @@ pub fn serve(placeholder: &Path) -> io::Result<Option<PathBuf>> {
         let Some(request) = ForkRequest::receive(&socket)? else { return Ok(None) };
         let Some(forked) = fork_sibling().transpose() else {
             let dir = placeholder.with_file_name(OsStr::from_bytes(&request.name));
-            return become_shim(request).map(|()| Some(dir));
+            return become_shim(request).map(|gate| Some((dir, gate)));
         };
         // The control socket must close when the shim exits.
         drop(request);
@@ -65,14 +67,16 @@ fn fork_sibling() -> nix::Result<Option<Pid>> {
 }
 
 /// Gives a new process the descriptors, network namespace and command line of a shim.
-fn become_shim(ForkRequest { name, streams: [stdin, stdout, stderr], network }: ForkRequest) -> io::Result<()> {
+fn become_shim(request: ForkRequest) -> io::Result<Gate> {
+    let ForkRequest { name, streams: [stdin, stdout, stderr], gate, network } = request;
     dup2_stderr(stderr)?;
     dup2_stdout(stdout)?;
     dup2_stdin(stdin)?;
     if let Some(network) = network {
         setns(network, CloneFlags::CLONE_NEWNET)?;
     }
-    show_in_command_line(&name)
+    show_in_command_line(&name)?;
+    Ok(Gate::Closed(gate.into()))
 }
 
 /// Replaces the placeholder in `/proc/PID/cmdline`. Daemons recognize a task's shim by its last argument.

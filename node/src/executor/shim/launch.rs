@@ -25,6 +25,7 @@ use crate::executor::task::dir::{Plan, ShimInfo, TaskDir};
 use crate::executor::task::log_file::Stream;
 use crate::executor::task::mounts::{self, PreparedMounts};
 use crate::executor::task::passwd::User;
+use crate::executor::task::start_gate::Gate;
 use crate::executor::task::userns::{self, Users};
 
 /// The state that all containers of one shim share.
@@ -33,7 +34,10 @@ pub(super) struct Launcher<'a> {
     pub shim_info: ShimInfo,
     pub hierarchies: &'a Hierarchies,
     pub control: &'a mut ControlServer,
+    pub gate: Gate,
     pub users: Option<Users>,
+    /// The mount namespace of the task. Its last process would otherwise unmount everything before its exit is visible.
+    pub mounts: Option<File>,
 }
 
 /// The mounted file systems of a container that does not exist yet.
@@ -98,12 +102,17 @@ impl Launcher<'_> {
         let Staged { root, process, mounts } = staged;
         let (streams, reads, attached) = streams_of(plan, &process.user)?;
         self.hierarchies.hold(&plan.cgroup).map_err(|error| format!("cannot create the task's cgroup: {error}"))?;
+        if !plan.container.sysctls.is_empty() {
+            // They may refer to the task's interface.
+            self.gate.pass()?;
+        }
         let made =
             container::create(own, plan, self.hierarchies, &root, &mounts, self.users.as_ref(), process, streams);
         let mut created = made.map_err(|error| format!("cannot create the container: {error}"))?;
         container::restrict_devices(plan, self.hierarchies).map_err(|error| error.to_string())?;
         let outputs = Outputs::new(self.dir, plan.log_bytes_max, reads);
         let outputs = outputs.map_err(|error| format!("cannot create the task's log: {error}"))?;
+        self.gate.pass()?;
         let lease = lease_of(self.dir, plan)?;
         let (init, pidfd) = self.begin(&mut created, is_task)?;
         Ok(Task { init, pidfd, outputs, attached, lease, held: mounts.held })
@@ -115,6 +124,7 @@ impl Launcher<'_> {
         let pidfd = Pidfd::of(pid).map_err(describe)?;
         // Raising the score needs no privilege.
         let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), OOM_SCORE);
+        self.mounts = is_task.then(|| File::open(format!("/proc/{pid}/ns/mnt")).ok()).flatten();
         self.shim_info.init = Process::of(pid);
         self.shim_info.started_at = is_task.then(wall_ms);
         self.dir.write_shim_info(&self.shim_info).map_err(describe)?;

@@ -42,6 +42,7 @@ use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::{Pidfd, Process, boot_id, wall_ms};
 use crate::executor::task::control::{State, TEARDOWN_DELAY};
 use crate::executor::task::dir::{Exit, Image, Layers, Plan, ShimInfo, TaskDir, VERSION};
+use crate::executor::task::start_gate::Gate;
 use crate::executor::task::{mounts, passwd, userns};
 use control_server::ControlServer;
 use launch::Launcher;
@@ -72,14 +73,14 @@ fn run_role(dir: PathBuf) -> io::Result<()> {
     // SAFETY: nothing in this process has opened a descriptor above 2 yet.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
     if !fork_server::is_selected(&dir) {
-        return run(&TaskDir::at(dir));
+        return run(&TaskDir::at(dir), Gate::Decided(Ok(())));
     }
     // Signals from the daemon's terminal must not reach the server or a new shim.
     let _ = setsid();
-    fork_server::serve(&dir)?.map_or(Ok(()), |dir| run(&TaskDir::at(dir)))
+    fork_server::serve(&dir)?.map_or(Ok(()), |(dir, gate)| run(&TaskDir::at(dir), gate))
 }
 
-fn run(dir: &TaskDir) -> io::Result<()> {
+fn run(dir: &TaskDir, gate: Gate) -> io::Result<()> {
     let _ = setsid();
     let _ = nix::sys::prctl::set_name(c"rialto-shim");
     // SAFETY: the call takes only an integer.
@@ -101,8 +102,11 @@ fn run(dir: &TaskDir) -> io::Result<()> {
     let mut control = ControlServer::new(listener);
     control.docker_socket = plan.docker_api.is_some().then(|| dir.listen_docker()).transpose()?;
 
-    let mut launcher = Launcher { dir, shim_info, hierarchies: &hierarchies, control: &mut control, users: None };
-    let exit = match launcher.start(&plan, secrets) {
+    let mut launcher =
+        Launcher { dir, shim_info, hierarchies: &hierarchies, control: &mut control, gate, users: None, mounts: None };
+    let started = launcher.start(&plan, secrets);
+    let mounts = launcher.mounts.take();
+    let exit = match started {
         Ok(task) => {
             let started_at = launcher.shim_info.started_at.unwrap_or_default();
             control.set(State::Running { started_at, digest: plan.digest() });
@@ -111,7 +115,15 @@ fn run(dir: &TaskDir) -> io::Result<()> {
             Exit { version: VERSION, exit_code: Some(code), oom_killed, expired, ended_at: wall_ms(), reason: None }
         }
         Err(reason) => {
+            // The daemon may still be creating the cgroups.
+            let _ = launcher.gate.pass();
             kill_all(&hierarchies, &plan);
+            if matches!(launcher.gate, Gate::Abandoned) {
+                // Nothing has run. Without a directory, the next daemon starts the task again.
+                remove_cgroup(&hierarchies, &plan);
+                hierarchies.remove_parents(&plan.cgroup);
+                return dir.remove();
+            }
             Exit::failed(reason)
         }
     };
@@ -123,6 +135,7 @@ fn run(dir: &TaskDir) -> io::Result<()> {
         std::thread::sleep(TEARDOWN_DELAY);
     }
     let synced = sync_exit();
+    drop(mounts);
     remove_cgroup(&hierarchies, &plan);
     if !control.is_watched() {
         hierarchies.remove_parents(&plan.cgroup);

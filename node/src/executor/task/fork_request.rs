@@ -21,20 +21,23 @@ pub struct ForkRequest {
     pub name: Name,
     /// The shim's standard input, output and error.
     pub streams: [OwnedFd; 3],
+    /// The shim's end of the start gate.
+    pub gate: OwnedFd,
     /// The shim's network namespace. With `None`, it stays in that of the server.
     pub network: Option<OwnedFd>,
 }
 
 impl ForkRequest {
     pub fn send(&self, socket: &OwnedFd) -> nix::Result<()> {
-        let descriptors: Vec<RawFd> = self.streams.iter().chain(&self.network).map(AsRawFd::as_raw_fd).collect();
+        let descriptors = self.streams.iter().chain([&self.gate]).chain(&self.network);
+        let descriptors: Vec<RawFd> = descriptors.map(AsRawFd::as_raw_fd).collect();
         let (data, rights) = ([IoSlice::new(&self.name)], [ControlMessage::ScmRights(&descriptors)]);
         retry(|| sendmsg::<()>(socket.as_raw_fd(), &data, &rights, MsgFlags::MSG_NOSIGNAL, None)).map(drop)
     }
 
     /// Waits for a request. Returns `None` if no more can arrive.
     pub fn receive(socket: &OwnedFd) -> io::Result<Option<Self>> {
-        let (mut name, mut control) = (Name::default(), nix::cmsg_space!([RawFd; 4]));
+        let (mut name, mut control) = (Name::default(), nix::cmsg_space!([RawFd; 5]));
         let (length, descriptors) = retry(|| {
             let mut data = [IoSliceMut::new(&mut name)];
             // Truncated ancillary data is an error, so a shim cannot lose its network namespace.
@@ -47,10 +50,10 @@ impl ForkRequest {
         })?;
         // SAFETY: the kernel has just created these descriptors, and nothing else refers to them.
         let mut descriptors: Vec<_> = descriptors.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }).collect();
-        let network = if descriptors.len() > 3 { descriptors.pop() } else { None };
-        match descriptors.try_into() {
+        let network = if descriptors.len() > 4 { descriptors.pop() } else { None };
+        match <[OwnedFd; 4]>::try_from(descriptors) {
             _ if length == 0 => Ok(None),
-            Ok(streams) if length == name.len() => Ok(Some(Self { name, streams, network })),
+            Ok([streams @ .., gate]) if length == name.len() => Ok(Some(Self { name, streams, gate, network })),
             _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the request for a shim is incomplete")),
         }
     }

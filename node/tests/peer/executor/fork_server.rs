@@ -78,3 +78,32 @@ async fn a_request_that_a_dying_server_has_not_read_goes_to_the_next() {
     assert_eq!(peer.output(claim).await, "once\n");
     peer.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_task_that_loses_its_daemon_before_its_start_is_started_by_the_next() {
+    if !containers_run() {
+        return;
+    }
+    let mut peer = Peer::new().await;
+    assert_eq!(peer.run(host(&["true"])).await.0, 0);
+    let server = Pid::from_raw(servers(&peer)[0]);
+    kill(server, Signal::SIGSTOP).unwrap();
+    let claim = peer.start(host(&["echo", "once"]));
+    while !peer.dir(claim).join("shim.err").exists() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    peer.die();
+    kill(server, Signal::SIGCONT).unwrap();
+    let removed = async {
+        while peer.dir(claim).exists() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), removed).await.expect("the shim removes the directory");
+
+    assert!(peer.restart().await.iter().all(|(task, _)| *task != claim));
+    peer.start_as(claim, host(&["echo", "once"]));
+    assert!(exited(0)(&peer.ended(claim).await));
+    assert_eq!(peer.output(claim).await, "once\n");
+    peer.close().await;
+}

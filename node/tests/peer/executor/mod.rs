@@ -6,6 +6,7 @@
 //! | `sessions` | Exec, attach, copy and container options |
 //! | `health` | Health checks |
 //! | `fork_server` | The process from which shims start |
+//! | `standard_mounts` | The file systems that every container has |
 //! | `images`, `volumes`, `userns`, `lease` | Tasks with images, mounts, remapped users and leases |
 //! | `null` | The null executor |
 //! | `speed` | Benchmarks |
@@ -20,6 +21,7 @@ mod lease;
 mod null;
 mod sessions;
 mod speed;
+mod standard_mounts;
 pub mod support;
 mod userns;
 mod volumes;

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use rialto_protocol::model::{Guard, Subnet, TaskSpec};
@@ -20,6 +21,7 @@ use crate::executor::images::Lease;
 use crate::executor::network::namespace::Namespace;
 use crate::executor::task::dir::{Image, Lease as TaskLease, Limits, Plan, VERSION};
 use crate::executor::task::fork_request::ForkRequest;
+use crate::executor::task::start_gate::Opener;
 use crate::executor::task::{devices, mounts, userns};
 
 /// The limit on processes and threads for a task that sets none.
@@ -31,6 +33,8 @@ const ETC_AGE_MAX: Duration = Duration::from_secs(1);
 
 impl Supervisor {
     /// Writes a task's plan, meanwhile provides its network namespace, and then starts its shim.
+    ///
+    /// While the shim mounts the root, this function creates the task's cgroups and its link.
     pub(super) async fn launch(
         self: &Arc<Self>,
         claim: ClaimId,
@@ -49,8 +53,12 @@ impl Supervisor {
             let namespace = provided.blocking_recv().map_err(|_| "the peer is shutting down".to_owned())??;
             plan.and_then(|plan| supervisor.start_shim(claim, &plan, &secrets, namespace)).map_err(describe)
         });
-        drop(provide.send(self.namespace_for(claim, &spec).await));
-        launched.await.map_err(|error| format!("cannot start the task: {error}"))?
+        let mut provision = self.namespace_for(claim, &spec).await;
+        let connect = provision.as_mut().ok().and_then(|(_, connect)| connect.take());
+        drop(provide.send(provision.map(|(namespace, _)| namespace)));
+        let (shim, gate) = launched.await.map_err(|error| format!("cannot start the task: {error}"))??;
+        gate.decide(OptionFuture::from(connect).await.unwrap_or(Ok(())));
+        Ok(shim)
     }
 
     /// Assigns free device units to a task.
@@ -116,7 +124,7 @@ impl Supervisor {
         plan: &Plan,
         secrets: &SecretFiles,
         namespace: Option<Namespace>,
-    ) -> io::Result<ShimClient> {
+    ) -> io::Result<(ShimClient, Opener)> {
         let dir = self.dir(claim);
         let listener = dir.listen()?;
         let connection = dir.connect()?;
@@ -124,14 +132,21 @@ impl Supervisor {
             true => mounts::secrets_memfd(secrets)?,
             false => File::options().write(true).open("/dev/null")?.into(),
         };
+        let (opener, gate) = Opener::new()?;
         self.shims.fork(ForkRequest {
             name: plan.claim.as_bytes().try_into().map_err(io::Error::other)?,
             streams: [listener.into(), stdout, File::create(dir.stderr_path())?.into()],
+            gate,
             // The container inherits the shim's network namespace.
             network: namespace.map(Namespace::into_descriptor),
         })?;
         self.serve_docker_api(claim, plan);
-        ShimClient::over(connection)
+        // Under cgroup v2 there is only one directory, and the shim may have to join its systemd unit first.
+        if !self.hierarchies.is_unified() {
+            // The shim repeats this step, and reports an error.
+            let _ = self.hierarchies.hold(&plan.cgroup);
+        }
+        Ok((ShimClient::over(connection)?, opener))
     }
 
     /// Returns the address at which a task reaches the etcd API, if this peer serves it.

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use nix::libc::PIPE_BUF;
+use nix::libc::{self, PIPE_BUF};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, ChildStdin, Command};
@@ -28,6 +28,9 @@ const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 const SCRIPTS_MAX: usize = 1_000;
 /// How long an unused process is kept.
 const IDLE: Duration = Duration::from_secs(10);
+
+/// The time slice of the process. Threads with a shorter one preempt it.
+const SLICE: Duration = Duration::from_millis(30);
 
 /// Starts the process on demand, and ends it when it is idle.
 #[derive(Default)]
@@ -102,6 +105,7 @@ impl Process {
             .stderr(output_in)
             .kill_on_drop(true)
             .spawn()?;
+        child.id().into_iter().for_each(yield_to_others);
         let input = child.stdin.take().ok_or_else(|| io::Error::other("cannot open the standard input of nft"))?;
         let output = BufReader::new(Receiver::from_owned_fd(OwnedFd::from(output))?);
         let mut process = Self { child, input, output, scripts: 0 };
@@ -127,6 +131,20 @@ impl Process {
             Err(failure(&format!("the response is incomplete\n{output}")))
         };
         timeout(LOADING_MAX, exchange).await.map_err(|_| io::Error::other("nft timed out"))?
+    }
+}
+
+/// Makes a process give way to threads that wake up, such as those that start the task whose rules it loads. Its share of
+/// the CPU stays the same. Kernels before 6.12 ignore the slice.
+fn yield_to_others(pid: u32) {
+    // SAFETY: the structure has only integers.
+    let mut wanted: libc::sched_attr = unsafe { std::mem::zeroed() };
+    (wanted.size, wanted.sched_policy) = (size_of::<libc::sched_attr>() as u32, libc::SCHED_BATCH as u32);
+    wanted.sched_runtime = SLICE.as_nanos() as u64;
+    // SAFETY: the calls take integers, and a structure that states its own size.
+    unsafe {
+        wanted.sched_nice = libc::getpriority(libc::PRIO_PROCESS, pid);
+        libc::syscall(libc::SYS_sched_setattr, pid, &raw const wanted, 0);
     }
 }
 

@@ -33,6 +33,18 @@ pub fn show(found: &impl AsFd, to: &Path, attributes: u64, propagation: u64, use
     Ok(())
 }
 
+/// Adds `MOUNT_ATTR_*` flags to the mount at `path`, but not to those below it.
+pub fn restrict(path: &Path, attributes: u64) -> io::Result<()> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    let attributes = libc::mount_attr { attr_set: attributes, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    // SAFETY: the path is a C string, and the size is that of the structure.
+    let set = unsafe {
+        let size = size_of::<libc::mount_attr>();
+        libc::syscall(libc::SYS_mount_setattr, libc::AT_FDCWD, path.as_ptr(), 0, &raw const attributes, size)
+    };
+    Ok(Errno::result(set).map(drop)?)
+}
+
 /// Returns a descriptor for executing `program` from a read-only mount, so that the file cannot be modified through
 /// `/proc/PID/exe`.
 pub fn read_only(program: &Path) -> io::Result<OwnedFd> {
