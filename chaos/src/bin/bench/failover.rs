@@ -29,14 +29,16 @@ pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
         let mut hosts: Vec<usize> = running.filter_map(|row| lab.index_of(row.machine.as_deref()?)).collect();
         hosts.sort();
         hosts.dedup();
-        let victim = hosts[sample % hosts.len().max(1)];
+        // Every other victim is the steward, if that runs a replica. Both series then cover the heartbeat interval.
+        let is_wanted = |host: &&usize| (Some(**host) == steward) == (sample % 2 == 1);
+        let victim = *hosts.iter().find(is_wanted).or(hosts.first()).context("no replica is running")?;
         let survivors: Vec<usize> = (0..PEERS).filter(|index| *index != victim).collect();
         // Detection counts from the last heartbeat. Without this pause, every failure would come at the same point of
         // the interval, because the previous step waited for the victim's peers.
         sleep(HEARTBEAT.mul_f64(sample as f64 / samples as f64));
         let death = lab.die_and_watch(victim, WEB, REPLICAS, &survivors, TIMEOUT).context("killing a machine")?;
         println!(
-            "  {} fails{}: removed from DNS after {:.1} s, replaced after {:.1} s",
+            "  {} fails{}: removed from DNS after {:.2} s, replaced after {:.2} s",
             lab.machine(victim).name(),
             if steward == Some(victim) { " (the steward)" } else { "" },
             death.gone_from_dns.as_secs_f64(),
