@@ -77,14 +77,19 @@ impl Departures {
             has_checked |= checks_all;
             sleep(DELAY).await;
             let (gone, departures) = (self.take_gone(), self.clone());
-            if !checks_all && (gone.is_empty() || !translations::may_have_flows(&network.0.names.table, &gone)) {
+            if gone.is_empty() && !checks_all {
                 continue;
             }
-            let is_gone = move |address: Ipv4Addr| {
-                (checks_all || gone.contains(&address)) && !departures.state().live.contains(&address)
+            let network = network.clone();
+            let work = move || {
+                if !checks_all && !translations::may_have_flows(&network.0.names.table, &gone) {
+                    return Ok(0);
+                }
+                reset(network.ranges(), |address| {
+                    (checks_all || gone.contains(&address)) && !departures.state().live.contains(&address)
+                })
             };
-            let range = network.ranges();
-            match spawn_blocking(move || reset(range, is_gone)).await.map_err(io::Error::other).flatten() {
+            match spawn_blocking(work).await.map_err(io::Error::other).flatten() {
                 Ok(0) => {}
                 Ok(count) => tracing::debug!(count, "reset connections to tasks that are gone"),
                 Err(error) => tracing::warn!(%error, "cannot reset the connections to tasks that are gone"),

@@ -70,7 +70,7 @@ impl StaleFlows {
     /// backends. It never returns.
     pub async fn run(
         self,
-        may_have_flows: impl Fn(&BTreeSet<Ipv4Addr>) -> bool,
+        may_have_flows: impl Fn(&BTreeSet<Ipv4Addr>) -> bool + Clone + Send + 'static,
         sweep: impl Fn(IsStale<'_>) -> io::Result<usize> + Clone + Send + 'static,
     ) {
         loop {
@@ -78,12 +78,10 @@ impl StaleFlows {
             sleep(SWEEP_DELAY).await;
             let next = Instant::now() + SWEEP_INTERVAL;
             let (removed, ended) = self.begin_sweep();
-            if removed.is_some_and(|removed| !may_have_flows(&removed)) {
-                continue;
-            }
-            let (flows, sweep) = (self.clone(), sweep.clone());
+            let (flows, may_have_flows, sweep) = (self.clone(), may_have_flows.clone(), sweep.clone());
             let is_stale = move |address| ended.contains(&address) || !flows.state().backends.contains(&address);
-            if let Err(error) = spawn_blocking(move || sweep(&is_stale)).await.map_err(io::Error::other).flatten() {
+            let work = move || if removed.as_ref().is_none_or(may_have_flows) { sweep(&is_stale) } else { Ok(0) };
+            if let Err(error) = spawn_blocking(work).await.map_err(io::Error::other).flatten() {
                 tracing::warn!(%error, "cannot delete stale conntrack entries; some traffic may still go to stopped tasks");
                 // Retry at the next change.
                 self.state().is_tracked = false;

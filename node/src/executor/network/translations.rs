@@ -44,6 +44,8 @@ pub fn complete(table: &str, targets: &BTreeSet<Ipv4Addr>) -> String {
 }
 
 /// Returns `false` only if no flow has been translated to any of these tasks.
+///
+/// It blocks: closing the socket waits until the kernel has freed the rules that were just deleted.
 pub fn may_have_flows(table: &str, tasks: &BTreeSet<Ipv4Addr>) -> bool {
     let has_none = || -> io::Result<bool> {
         let socket = nfnetlink::open()?;
