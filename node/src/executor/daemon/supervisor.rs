@@ -195,7 +195,14 @@ impl Supervisor {
     /// Runs a job until it is done or the executor is dropped.
     pub fn job(&self, job: impl Future<Output = ()> + Send + 'static) {
         let quit = self.quit.clone();
-        self.runtime.spawn(async move { quit.run_until_cancelled(job).await });
+        self.runtime.spawn(async move {
+            // A job takes no further step after the cancellation, even if that step is ready.
+            tokio::select! {
+                biased;
+                () = quit.cancelled() => {}
+                () = job => {}
+            }
+        });
     }
 
     fn repeat(self: &Arc<Self>, claim: ClaimId, report: TaskReport) {

@@ -48,12 +48,15 @@ on_containers! {
         assert_eq!(peer.run(small(script("kill -40 $$"))).await.0, 128 + 40);
         let heeds = "trap 'exit 5' 40; kill -40 1; while :; do sleep 0.01; done";
         assert_eq!(peer.run(small(script(heeds))).await.0, 5);
-        // Terminal signals reach the program directly.
+        // Terminal signals reach the program directly. A handler could interrupt a `print` and must not print itself.
         let program = "\
 import signal, sys
-signal.signal(signal.SIGINT, lambda *_: print('interrupted', flush=True))
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
 print('up', flush=True)
-for line in sys.stdin: print('heard', flush=True)
+signal.sigwait([signal.SIGINT])
+print('interrupted', flush=True)
+sys.stdin.readline()
+print('interrupted' if signal.sigpending() else '', 'heard', flush=True)
 ";
         let reader = with(host(&["python3", "-c", program]), |c| (c.tty, c.stdin_open) = (true, true));
         let claim = peer.start(small(reader));

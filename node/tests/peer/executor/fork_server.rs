@@ -1,9 +1,13 @@
 //! Tests the fork server from which shims start. Skipped where containers cannot run.
 
 use std::fs;
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::path::Path;
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::libc;
+use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -28,6 +32,21 @@ async fn reaped(pid: i32) {
         }
     };
     tokio::time::timeout(Duration::from_secs(20), gone).await.expect("in time");
+}
+
+/// Waits until a request is queued on the socket of a stopped server.
+fn wait_for_request(server: Pid) {
+    let open = |result| {
+        // SAFETY: both system calls return a new descriptor.
+        unsafe { OwnedFd::from_raw_fd(Errno::result(result).unwrap() as RawFd) }
+    };
+    // SAFETY: the calls take only integers.
+    let socket = unsafe {
+        let process = open(libc::syscall(libc::SYS_pidfd_open, server.as_raw(), 0));
+        open(libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), 0, 0))
+    };
+    let wait = || poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLIN)], 20_000_u16);
+    assert_eq!(std::iter::repeat_with(wait).find(|ready| *ready != Err(Errno::EINTR)), Some(Ok(1)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,10 +88,7 @@ async fn a_request_that_a_dying_server_has_not_read_goes_to_the_next() {
     let server = servers(&peer)[0];
     kill(Pid::from_raw(server), Signal::SIGSTOP).unwrap();
     let claim = peer.start(host(&["echo", "once"]));
-    // The daemon creates this file just before it sends the request.
-    while !peer.dir(claim).join("shim.err").exists() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    tokio::task::block_in_place(|| wait_for_request(Pid::from_raw(server)));
     kill(Pid::from_raw(server), Signal::SIGKILL).unwrap();
     assert!(exited(0)(&peer.ended(claim).await));
     assert_eq!(peer.output(claim).await, "once\n");
@@ -89,9 +105,7 @@ async fn a_task_that_loses_its_daemon_before_its_start_is_started_by_the_next() 
     let server = Pid::from_raw(servers(&peer)[0]);
     kill(server, Signal::SIGSTOP).unwrap();
     let claim = peer.start(host(&["echo", "once"]));
-    while !peer.dir(claim).join("shim.err").exists() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    tokio::task::block_in_place(|| wait_for_request(server));
     peer.die();
     kill(server, Signal::SIGCONT).unwrap();
     let removed = async {
