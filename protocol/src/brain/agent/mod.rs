@@ -8,7 +8,8 @@
 //! - `turns`: divides free capacity among namespaces.
 //! - `quota`: enforces limits and verifies plans to preempt other namespaces.
 //! - `prepare`: gets ready for a replacement before the steward stops the old task.
-//! - `tasks`: applies the executor's reports, recovers tasks after a restart and drops finished claims.
+//! - `tasks`: applies the executor's reports, and recovers tasks after a restart.
+//! - `finished`: keeps finished claims, and drops them in time.
 //! - `bundles`: stores the claims of frameworks, many in one record.
 //! - `frameworks`: carries out the commands of a framework's leader.
 //! - `cpu`: reports the CPU use of autoscaled tasks.
@@ -25,6 +26,7 @@ mod budget;
 mod bundles;
 mod claims;
 mod cpu;
+mod finished;
 mod frameworks;
 mod global;
 mod isolation;
@@ -44,9 +46,11 @@ mod tasks;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::base::ids::{AppId, ClaimId};
 use crate::market::bidder::Bidder;
+use crate::model::Claim;
 use crate::wire::StopReason;
 
 /// The image name that stands for the host's own file system.
@@ -60,6 +64,8 @@ const GANG_HOLD_MS: u64 = 30_000;
 pub(super) struct Agent {
     /// This machine's capacity, reservations and claims.
     bidder: Bidder,
+    /// The ended claims that have left the bidder.
+    finished: BTreeMap<ClaimId, Arc<Claim>>,
     start_rate: start_rate::StartRate,
     bundles: bundles::Bundles,
     quotas: quota::Quotas,
@@ -131,7 +137,7 @@ impl Agent {
     }
 
     /// Takes over an ended claim that another daemon of this identity wrote, so that it is dropped in time.
-    pub(super) fn restore_finished(&mut self, claim: crate::model::Claim) {
+    pub(super) fn restore_finished(&mut self, claim: Claim) {
         self.bidder.restore(claim, None);
     }
 

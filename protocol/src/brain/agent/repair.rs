@@ -61,7 +61,7 @@ impl Brain {
         if self.may_have_stray(&id) {
             return;
         }
-        match self.agent.bidder.claims.get(&id).map(|mine| mine.claim.clone()) {
+        match self.agent.claim(&id).cloned() {
             Some(claim) => self.write_claim(&claim, Urgency::Ordinary),
             None => self.cx.write(Kind::CLAIM, &id.hex(), None, Urgency::Ordinary),
         }

@@ -1,46 +1,29 @@
-//! The life cycle of this machine's tasks: executor reports, task exits, recovery after a restart, and cleanup.
+//! The life cycle of this machine's tasks: executor reports, task exits, and recovery after a restart.
 //!
-//! `claims` creates the claims, and `stop` stops them.
+//! `claims` creates the claims, `stop` stops them, and `finished` drops them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::finished::CLEANUP_MS;
 use super::{Agent, GANG_HOLD_MS};
 use crate::base::codec::{decode, encode};
 use crate::base::ids::ClaimId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
-use crate::brain::context::{Context, Urgency};
-use crate::brain::state::State;
-use crate::brain::steward::revision_of;
+use crate::brain::context::Urgency;
 use crate::effect::Effect;
 use crate::event::TaskReport;
 use crate::ledger::index::ClaimEntry;
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
-use crate::model::pool::sort_for_eviction;
 use crate::model::{Claim, ClaimState, Executor, Health, Machine, TaskSpec};
-use crate::steward::array;
 use crate::wire::market::{DeclineReason, full};
 use crate::wire::{Message, StopReason};
 
-/// How long finished claims are kept, in ms.
-const FINISHED_MS: u64 = 3_600_000;
-/// Maximum number of finished claims kept.
-const FINISHED_MAX: usize = 1_000;
 /// The exit code of a task that ran past its deadline, as in timeout(1).
 const OVERDUE_CODE: i32 = 124;
-/// Interval between cleanups of finished claims, in ms.
-const CLEANUP_MS: u64 = 5_000;
-/// Interval between cleanups while there is a backlog, in ms. Each pass drops the fraction `1 / CLEANUP_SHARE` of the
-/// backlog, and at least `CLEANUP_MIN` claims. Every drop is a write on every peer, so dropping all at once would
-/// delay client requests. Under steady load, claims are dropped as fast as they finish.
-const CLEANUP_BACKLOG_MS: u64 = 100;
-const CLEANUP_SHARE: usize = 50;
-const CLEANUP_MIN: usize = 50;
-/// Maximum delay of a cleanup after a task has ended on a machine with more than [`FINISHED_MAX`] claims, in ms.
-const CLEANUP_SURPLUS_MS: u64 = 200;
 /// The reason recorded for an unhealthy task.
 const CHECK_FAILS: &str = "health check failed";
 /// Maximum number of characters of health check output in that reason.
@@ -58,31 +41,6 @@ impl Agent {
         if let Some(LocalClaim { claim, .. }) = self.bidder.claims.get_mut(id).filter(|mine| mine.spec.is_some()) {
             claim.silent = claim.task.app.is_drawn() && !claim.task.app.is_framework();
         }
-    }
-
-    /// Whether the claim can be dropped without losing an outcome.
-    fn is_recorded(&self, cx: &Context, state: &State, id: &ClaimId) -> bool {
-        let Some(mine) = self.bidder.claims.get(id) else { return true };
-        let claim = &mine.claim;
-        let Some(document) = state.documents().get(&claim.task.app) else {
-            // The document is either in transit or garbage-collected.
-            return state.is_evicted(&claim.task.app)
-                || cx.now().wall.saturating_sub(claim.ended_at.unwrap_or(0)) > FINISHED_MS;
-        };
-        let Some(service) = document.spec.services.get(&claim.task.service) else { return true };
-        if let Some(instant) = array::instant(&claim.task.slot) {
-            let cursor = state.cursor(document, &claim.task.service);
-            let since = service.schedule.as_ref().map_or(u64::MAX, |schedule| schedule.since);
-            return document.deleted || instant <= cursor.max(since);
-        }
-        // With a retry limit, every exit must be counted.
-        let counts = service.batch.retries.is_some() && claim.exit_code.is_some();
-        let finishing = claim.state == ClaimState::Exited && (service.finishes(claim.exit_code) || counts);
-        let outcome = document.outcome(&claim.task.service, &claim.task.slot);
-        document.deleted
-            || !finishing
-            || claim.revision != revision_of(document, &claim.task.service, service)
-            || outcome.is_some_and(|outcome| outcome.revision == claim.revision)
     }
 }
 
@@ -130,16 +88,16 @@ impl Brain {
     pub(in crate::brain) fn reported(&mut self, id: ClaimId, report: TaskReport) {
         let ended = report.is_end();
         self.rebuild_spec(&id);
-        let Some(mine) = self.agent.bidder.claims.get_mut(&id) else {
-            return self.stray(id, ended);
-        };
-        mine.started = true;
-        if mine.claim.state.has_ended() {
+        if self.agent.claim(&id).is_some_and(|claim| claim.state.has_ended()) {
             if !ended {
                 self.cx.emit(Effect::Stop { claim: id, grace_ms: 0 });
             }
             return;
         }
+        let Some(mine) = self.agent.bidder.claims.get_mut(&id) else {
+            return self.stray(id, ended);
+        };
+        mine.started = true;
         let stopping = mine.claim.state == ClaimState::Stopping;
         let stopped = mine.stopped();
         let before = mine.claim.clone();
@@ -269,8 +227,8 @@ impl Brain {
             self.note_in(&claim.task.app.namespace, claim.state.word(), claim.task.to_string(), text);
         }
         freed.iter().for_each(|successor| self.agent.start_if_due(&mut self.cx, &self.state, successor));
-        if self.agent.bidder.claims.len() > FINISHED_MAX && !claim.task.app.is_framework() {
-            self.agent.cleanup_ms = self.agent.cleanup_ms.min(self.cx.now().ms + CLEANUP_SURPLUS_MS);
+        if !claim.task.app.is_framework() {
+            self.agent.expect_surplus(self.cx.now().ms);
         }
         self.agent.capacity_freed = true;
         let again = self.agent.bidder.look_again();
@@ -432,44 +390,7 @@ impl Brain {
         if std::mem::take(&mut self.agent.capacity_freed) || is_due {
             self.offer_capacity();
         }
-        if self.agent.cleanup_ms <= self.cx.now().ms {
-            let is_all = self.drop_finished();
-            self.agent.cleanup_ms = self.cx.now().ms + if is_all { CLEANUP_MS } else { CLEANUP_BACKLOG_MS };
-        }
-    }
-
-    /// Drops finished claims that are old or exceed [`FINISHED_MAX`], except those whose outcome is not in the document
-    /// yet. Returns `false` if a backlog remains.
-    fn drop_finished(&mut self) -> bool {
-        let mut finished: Vec<(u64, ClaimId)> = self
-            .agent
-            .bidder
-            .claims
-            .values()
-            .filter(|mine| mine.claim.state.has_ended() && !mine.claim.task.app.is_framework())
-            .map(|mine| (mine.claim.ended_at.unwrap_or(0), mine.claim.id))
-            .collect();
-        finished.sort_unstable();
-        let forgetful = self.cx.has(InjectedBug::ForgetFinished);
-        let surplus = finished.len().saturating_sub(if forgetful { 0 } else { FINISHED_MAX });
-        let is_old = |(ended, _): &(u64, ClaimId)| self.cx.now().wall.saturating_sub(*ended) > FINISHED_MS;
-        let old = finished.partition_point(is_old);
-        if surplus > old && !self.state.index().namespaces.is_single() {
-            let claims = &self.agent.bidder.claims;
-            sort_for_eviction(&mut finished[old..], |(_, id)| &claims[id].claim.task.app.namespace);
-        }
-        let count = surplus.max(old);
-        let at_once = (count / CLEANUP_SHARE).max(CLEANUP_MIN);
-        let due = finished[..count].iter().map(|(_, id)| *id);
-        let due: Vec<ClaimId> =
-            due.filter(|id| forgetful || self.agent.is_recorded(&self.cx, &self.state, id)).take(at_once).collect();
-        for id in &due {
-            self.agent.bidder.forget(id);
-            self.read_own(Kind::CLAIM, &id.hex(), None);
-            self.cx.write(Kind::CLAIM, &id.hex(), None, Urgency::Ordinary);
-            self.cx.emit(Effect::Forget { claim: *id });
-        }
-        due.len() < at_once
+        self.clean_finished();
     }
 }
 

@@ -198,7 +198,7 @@ impl Brain {
     /// work does not run again.
     fn finished_by_clone(&self, one: &Stored) -> Option<Claim> {
         let DecodedValue::Claim(claim) = one.reading() else { return None };
-        let is_known = self.agent.bidder().claims.contains_key(&claim.id);
+        let is_known = self.agent.claim(&claim.id).is_some();
         (claim.state == ClaimState::Exited && !is_known && *one.record.key.id == claim.id.hex())
             .then(|| Claim::clone(claim))
     }

@@ -197,12 +197,17 @@ impl Bidder {
 
     /// Drops an ended claim from memory.
     pub fn forget(&mut self, claim: &ClaimId) {
-        if let Some(mine) = self.claims.remove(claim)
-            && let Some(claims) = self.by_bid.get_mut(&mine.claim.bid)
-        {
-            claims.retain(|(_, id)| id != claim);
+        if let Some(mine) = self.claims.remove(claim) {
+            self.forget_award(&mine.claim);
+        }
+    }
+
+    /// Removes a claim from the response to a repeated award.
+    pub(crate) fn forget_award(&mut self, claim: &Claim) {
+        if let Some(claims) = self.by_bid.get_mut(&claim.bid) {
+            claims.retain(|(_, id)| *id != claim.id);
             if claims.is_empty() {
-                self.by_bid.remove(&mine.claim.bid);
+                self.by_bid.remove(&claim.bid);
             }
         }
     }

@@ -1,0 +1,193 @@
+//! Keeps this machine's finished claims, and drops them when they are old or too many.
+//!
+//! A busy machine has thousands of them. Each cleanup therefore takes them out of the bidder, whose entries are large and
+//! are scanned for many decisions. `bundles` handles the claims of frameworks.
+
+use std::sync::Arc;
+
+use super::Agent;
+use crate::base::ids::ClaimId;
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::Brain;
+use crate::brain::context::{Context, Urgency};
+use crate::brain::state::State;
+use crate::brain::steward::revision_of;
+use crate::effect::Effect;
+use crate::ledger::record::Kind;
+use crate::market::bidder::LocalClaim;
+use crate::model::pool::sort_for_eviction;
+use crate::model::{Claim, ClaimState};
+use crate::steward::array;
+
+/// How long finished claims are kept, in ms.
+const FINISHED_MS: u64 = 3_600_000;
+/// Maximum number of finished claims kept.
+const FINISHED_MAX: usize = 1_000;
+/// Interval between cleanups of finished claims, in ms.
+pub(super) const CLEANUP_MS: u64 = 5_000;
+/// Interval between cleanups while there is a backlog, in ms. Each pass drops the fraction `1 / CLEANUP_SHARE` of the
+/// backlog, and at least `CLEANUP_MIN` claims. Every drop is a write on every peer, so dropping all at once would
+/// delay client requests. Under steady load, claims are dropped as fast as they finish.
+const CLEANUP_BACKLOG_MS: u64 = 100;
+const CLEANUP_SHARE: usize = 50;
+const CLEANUP_MIN: usize = 50;
+/// Maximum delay of a cleanup after a task has ended on a machine with more than [`FINISHED_MAX`] claims, in ms.
+const CLEANUP_SURPLUS_MS: u64 = 200;
+
+impl Agent {
+    /// One of this machine's claims, in any state.
+    pub(in crate::brain) fn claim(&self, id: &ClaimId) -> Option<&Claim> {
+        self.bidder.claims.get(id).map(|mine| &mine.claim).or_else(|| self.finished.get(id).map(Arc::as_ref))
+    }
+
+    /// Brings the next cleanup forward if the finished claims may exceed their limit.
+    pub(super) fn expect_surplus(&mut self, now_ms: u64) {
+        if self.bidder.claims.len() + self.finished.len() > FINISHED_MAX {
+            self.cleanup_ms = self.cleanup_ms.min(now_ms + CLEANUP_SURPLUS_MS);
+        }
+    }
+}
+
+impl Brain {
+    /// Runs the cleanup if it is due.
+    pub(super) fn clean_finished(&mut self) {
+        if self.agent.cleanup_ms <= self.cx.now().ms {
+            self.take_finished();
+            let is_all = self.drop_finished();
+            self.agent.cleanup_ms = self.cx.now().ms + if is_all { CLEANUP_MS } else { CLEANUP_BACKLOG_MS };
+        }
+    }
+
+    /// Takes the finished claims out of the bidder. Each shares its memory with the equal claim in the ledger's index.
+    fn take_finished(&mut self) {
+        let Agent { bidder, finished, .. } = &mut self.agent;
+        bidder.claims.retain(|id, LocalClaim { claim, .. }| {
+            let stays = !claim.state.has_ended() || claim.task.app.is_framework();
+            if !stays {
+                let indexed =
+                    self.state.index().claim_of(&self.cx.me(), id).filter(|indexed| indexed.as_ref() == claim);
+                finished.insert(*id, indexed.cloned().unwrap_or_else(|| Arc::new(claim.clone())));
+            }
+            stays
+        });
+    }
+
+    /// Drops finished claims that are old or exceed [`FINISHED_MAX`], except those whose outcome is not in the document
+    /// yet. Returns `false` if a backlog remains.
+    fn drop_finished(&mut self) -> bool {
+        let kept = &self.agent.finished;
+        let mut finished: Vec<(u64, ClaimId)> =
+            kept.iter().map(|(id, claim)| (claim.ended_at.unwrap_or(0), *id)).collect();
+        finished.sort_unstable();
+        let forgetful = self.cx.has(InjectedBug::ForgetFinished);
+        let surplus = finished.len().saturating_sub(if forgetful { 0 } else { FINISHED_MAX });
+        let is_old = |(ended, _): &(u64, ClaimId)| self.cx.now().wall.saturating_sub(*ended) > FINISHED_MS;
+        let old = finished.partition_point(is_old);
+        if surplus > old && !self.state.index().namespaces.is_single() {
+            sort_for_eviction(&mut finished[old..], |(_, id)| &kept[id].task.app.namespace);
+        }
+        let count = surplus.max(old);
+        let at_once = (count / CLEANUP_SHARE).max(CLEANUP_MIN);
+        let due = finished[..count].iter().map(|(_, id)| *id);
+        let due: Vec<ClaimId> =
+            due.filter(|id| forgetful || is_recorded(&self.cx, &self.state, &kept[id])).take(at_once).collect();
+        for id in &due {
+            if let Some(claim) = self.agent.finished.remove(id) {
+                self.agent.bidder.forget_award(&claim);
+            }
+            self.read_own(Kind::CLAIM, &id.hex(), None);
+            self.cx.write(Kind::CLAIM, &id.hex(), None, Urgency::Ordinary);
+            self.cx.emit(Effect::Forget { claim: *id });
+        }
+        due.len() < at_once
+    }
+}
+
+/// Whether the claim can be dropped without losing an outcome.
+fn is_recorded(cx: &Context, state: &State, claim: &Claim) -> bool {
+    let Some(document) = state.documents().get(&claim.task.app) else {
+        // The document is either in transit or garbage-collected.
+        return state.is_evicted(&claim.task.app)
+            || cx.now().wall.saturating_sub(claim.ended_at.unwrap_or(0)) > FINISHED_MS;
+    };
+    let Some(service) = document.spec.services.get(&claim.task.service) else { return true };
+    if let Some(instant) = array::instant(&claim.task.slot) {
+        let cursor = state.cursor(document, &claim.task.service);
+        let since = service.schedule.as_ref().map_or(u64::MAX, |schedule| schedule.since);
+        return document.deleted || instant <= cursor.max(since);
+    }
+    // With a retry limit, every exit must be counted.
+    let counts = service.batch.retries.is_some() && claim.exit_code.is_some();
+    let finishing = claim.state == ClaimState::Exited && (service.finishes(claim.exit_code) || counts);
+    let outcome = document.outcome(&claim.task.service, &claim.task.slot);
+    document.deleted
+        || !finishing
+        || claim.revision != revision_of(document, &claim.task.service, service)
+        || outcome.is_some_and(|outcome| outcome.revision == claim.revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::TaskId;
+    use crate::base::time::Now;
+    use crate::brain::test_support::{app, founder};
+    use crate::event::TaskReport;
+
+    /// A peer with one claim that has just exited and has been through a cleanup.
+    fn after_cleanup() -> (Brain, Claim) {
+        let mut brain = founder();
+        brain.tasks_found();
+        let task = TaskId { app: app("job"), service: "main".into(), slot: "1".into() };
+        let ended_at = Some(brain.now().wall);
+        let claim = Claim { id: ClaimId([7; 16]), task, state: ClaimState::Exited, ended_at, ..Claim::default() };
+        brain.agent.bidder.restore(claim.clone(), None);
+        brain.write_claim(&claim, Urgency::Now);
+        clean_after(&mut brain, CLEANUP_MS);
+        (brain, claim)
+    }
+
+    /// Returns the effects of the cleanup.
+    fn clean_after(brain: &mut Brain, ms: u64) -> Vec<Effect> {
+        let now = brain.now();
+        brain.set_now(Now { ms: now.ms + ms, wall: now.wall + ms });
+        brain.clean_finished();
+        brain.cx.take_effects()
+    }
+
+    fn indexed(brain: &Brain, claim: &Claim) -> Option<Arc<Claim>> {
+        brain.state.index().claim_of(&brain.cx.me(), &claim.id).cloned()
+    }
+
+    #[test]
+    fn a_finished_claim_is_stored_once() {
+        let (brain, claim) = after_cleanup();
+        assert!(brain.agent.bidder.claims.is_empty());
+        assert!(Arc::ptr_eq(&brain.agent.finished[&claim.id], &indexed(&brain, &claim).unwrap()));
+    }
+
+    #[test]
+    fn a_finished_claim_is_still_known() {
+        let (mut brain, claim) = after_cleanup();
+        brain.reported(claim.id, TaskReport::Exited { exit_code: 0, oom_killed: false, ended_at: 1 });
+        assert!(brain.cx.take_effects().is_empty(), "the task's logs must be kept");
+        brain.reported(claim.id, TaskReport::Starting);
+        assert!(matches!(brain.cx.take_effects()[..], [Effect::Stop { .. }]));
+        assert!(brain.agent.strays.is_empty());
+        assert_eq!(brain.agent.bidder.claims_of(&claim.bid), Some(&vec![("1".into(), claim.id)]));
+
+        brain.apply_claim(brain.cx.me(), claim.id, None, None);
+        brain.restate_claim(claim.id);
+        assert_eq!(indexed(&brain, &claim).as_deref(), Some(&claim));
+    }
+
+    #[test]
+    fn an_old_claim_is_dropped_with_its_award() {
+        let (mut brain, claim) = after_cleanup();
+        let effects = clean_after(&mut brain, FINISHED_MS);
+        assert!(effects.iter().any(|effect| matches!(effect, Effect::Forget { claim: id } if *id == claim.id)));
+        assert_eq!(brain.agent.claim(&claim.id), None);
+        assert_eq!(brain.agent.bidder.claims_of(&claim.bid), None);
+        assert_eq!(indexed(&brain, &claim), None);
+    }
+}
