@@ -42,7 +42,7 @@ const TOMBSTONE_MS: u64 = 3_600_000;
 /// Beyond this many tombstones per member, the oldest are kept for only [`TOMBSTONE_MIN_MS`]. A peer that has missed
 /// them gets a full listing instead, which is about as large.
 const TOMBSTONES_PER_MEMBER: usize = 1_000;
-const TOMBSTONE_MIN_MS: u64 = 5_000;
+const TOMBSTONE_MIN_MS: u64 = 3_000;
 
 /// How long each hop batches clock reports before announcing them, in ms, in a cluster of a hundred or more. In smaller
 /// clusters it scales with the square root of the size. The cost of a flush grows with the links, and the content of a
