@@ -21,19 +21,24 @@ pub fn measure(results: &mut Results, total: usize) -> Result<()> {
     let clients: Vec<_> = lab.machines().iter().map(|machine| Arc::new(client(machine))).collect();
     let mean_cpu = || processor_times(&lab).into_iter().sum::<Duration>() / clients.len() as u32;
     let (mut rates, mut cpu_times, mut early_memory) = (Vec::new(), Vec::new(), None);
+    let mut relative_times = Vec::new();
     let began = Instant::now();
-    let mut part = (0, began, mean_cpu());
+    let mut part = (0, began, mean_cpu(), client_cpu());
     let sample = |done: usize, at: Instant| {
         if done == MEMORY_RUNS {
             early_memory = Some(largest_memory(&lab));
         }
         if done.is_multiple_of(total.div_ceil(PARTS)) || done == total {
-            let (first, part_began, cpu_before) = std::mem::replace(&mut part, (done, at, mean_cpu()));
+            let (first, part_began, cpu_before, client_before) =
+                std::mem::replace(&mut part, (done, at, mean_cpu(), client_cpu()));
             let runs = (done - first) as f64;
             let rate = runs / at.duration_since(part_began).as_secs_f64();
             let cpu_time = part.2.saturating_sub(cpu_before).as_secs_f64() * 1e6 / runs;
             let (memory, _) = largest_memory(&lab);
-            println!("{done} runs: {rate:.0}/s, {cpu_time:.0} µs of CPU time per run and peer, {memory:.1} MB");
+            let relative = part.2.saturating_sub(cpu_before).div_duration_f64(part.3.saturating_sub(client_before));
+            let cost = format!("{cpu_time:.0} µs of CPU time per run and peer ({relative:.2} × the client's)");
+            println!("{done} runs: {rate:.0}/s, {cost}, {memory:.1} MB");
+            relative_times.push(relative);
             rates.push(rate);
             cpu_times.push(cpu_time);
         }
@@ -45,6 +50,7 @@ pub fn measure(results: &mut Results, total: usize) -> Result<()> {
     results.add(format!("{total} single runs, 32 in flight"), "/s", vec![overall], Target::AtLeast(600.0));
     results.add("  each tenth of them", "/s", rates, Target::None);
     results.add("  CPU time per run and peer", "µs", cpu_times, Target::None);
+    results.add("  that time over the client's", "×", relative_times, Target::None);
     if let Some((memory, proportional)) = early_memory {
         let what = format!("  memory (RSS) of the largest peer after {MEMORY_RUNS} runs");
         results.add(what, "MB", vec![memory], Target::AtMost(60.0));
@@ -52,6 +58,12 @@ pub fn measure(results: &mut Results, total: usize) -> Result<()> {
     }
     results.add("  memory (RSS) of the largest peer at the end", "MB", vec![largest_memory(&lab).0], Target::None);
     Ok(())
+}
+
+/// The CPU time of this thread. The client does the same work for every run, so its cost shows the speed of the host.
+fn client_cpu() -> Duration {
+    let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    Duration::from_nanos(stat.split(' ').next().and_then(|nanos| nanos.parse().ok()).unwrap_or_default())
 }
 
 /// The RSS and the PSS of the largest peer, in MB.
