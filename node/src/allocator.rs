@@ -1,7 +1,8 @@
 //! The memory allocator of `rialtod`.
 //!
-//! The peer uses mimalloc, which saves about an eighth of its CPU time under load. Shims and sessions use the C
-//! library's allocator: there is one of them for each task, and they allocate little.
+//! The peer uses mimalloc for small blocks, which saves about an eighth of its CPU time under load. Larger blocks come
+//! from the C library, which merges free blocks of different sizes and so holds less memory. Shims and sessions use only
+//! the C library: there is one of them for each task, and they allocate little.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ffi::{CStr, c_char, c_int, c_long, c_ulong};
@@ -26,10 +27,17 @@ const OPTIONS: [(c_int, c_long); 3] = [
     (36, 0),
 ];
 
+/// The size of the largest block that comes from mimalloc.
+const SMALL_BYTES_MAX: usize = 1 << 10;
+/// Blocks of this size get their own mappings, which return to the kernel when they are freed. Unless it is set, glibc
+/// raises this threshold to the largest block that was ever freed.
+#[cfg(target_env = "gnu")]
+const MAPPED_BYTES_MIN: c_int = 128 << 10;
+
 /// The names under which the peer starts its shims and sessions.
 const SMALL_ROLES: [&CStr; 2] = [c"rialto-shim", c"rialto-enter"];
 
-/// Passes all calls to one of the two allocators. The first call makes the choice.
+/// Passes each call to one of the two allocators, depending on the process's role and the block's size.
 pub struct Allocator;
 
 #[inline]
@@ -45,36 +53,81 @@ fn is_small_role() -> bool {
         unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disables, unused, unused, unused) };
         // SAFETY: the call takes only integers, and does not allocate.
         OPTIONS.into_iter().for_each(|(option, value)| unsafe { mi_option_set_default(option, value) });
+        #[cfg(target_env = "gnu")]
+        // SAFETY: the call takes only integers, and does not allocate.
+        unsafe {
+            libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_BYTES_MIN)
+        };
         is_small
     })
 }
 
+/// Whether a block of this size belongs to the C library.
+#[inline]
+fn is_system(size: usize) -> bool {
+    is_small_role() || size > SMALL_BYTES_MAX
+}
+
 // The methods are not inlined, because the program has tens of thousands of callers.
-// SAFETY: the choice never changes, so one allocator gets all calls, with the caller's guarantees.
+// SAFETY: the role never changes, and callers pass a block's size with it. All calls for one block therefore go to the same
+// allocator, with the caller's guarantees.
 unsafe impl GlobalAlloc for Allocator {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
-        unsafe { if is_small_role() { System.alloc(layout) } else { MiMalloc.alloc(layout) } }
+        unsafe { if is_system(layout.size()) { System.alloc(layout) } else { MiMalloc.alloc(layout) } }
     }
 
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
-        unsafe { if is_small_role() { System.alloc_zeroed(layout) } else { MiMalloc.alloc_zeroed(layout) } }
+        unsafe { if is_system(layout.size()) { System.alloc_zeroed(layout) } else { MiMalloc.alloc_zeroed(layout) } }
     }
 
     #[inline(never)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: as above.
+        // SAFETY: as above. The caller guarantees that `size` is valid for the alignment.
         unsafe {
-            if is_small_role() { System.realloc(block, layout, size) } else { MiMalloc.realloc(block, layout, size) }
+            match (is_system(layout.size()), is_system(size)) {
+                (true, true) => System.realloc(block, layout, size),
+                (false, false) => MiMalloc.realloc(block, layout, size),
+                _ => {
+                    let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                    if !moved.is_null() {
+                        std::ptr::copy_nonoverlapping(block, moved, size.min(layout.size()));
+                        self.dealloc(block, layout);
+                    }
+                    moved
+                }
+            }
         }
     }
 
     #[inline(never)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: as above.
-        unsafe { if is_small_role() { System.dealloc(block, layout) } else { MiMalloc.dealloc(block, layout) } }
+        unsafe {
+            if is_system(layout.size()) { System.dealloc(block, layout) } else { MiMalloc.dealloc(block, layout) }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_keeps_its_contents_between_the_allocators() {
+        let sizes = [16, SMALL_BYTES_MAX, SMALL_BYTES_MAX + 1, 1 << 20, SMALL_BYTES_MAX, 16];
+        let expected = |size: usize| (0..size).map(|at| (at % 251) as u8);
+        let mut bytes: Vec<u8> = Vec::new();
+        for size in sizes {
+            bytes.reserve_exact(size.saturating_sub(bytes.len()));
+            bytes.extend(expected(size).skip(bytes.len()));
+            bytes.truncate(size);
+            bytes.shrink_to_fit();
+            assert_eq!(bytes.capacity(), size);
+            assert!(bytes.iter().copied().eq(expected(size)), "the contents differ at {size} bytes");
+        }
     }
 }
