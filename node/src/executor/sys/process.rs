@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::libc;
@@ -77,7 +77,15 @@ impl Pidfd {
         use nix::poll::{PollFd, PollFlags, poll};
         use std::os::fd::AsFd;
         let mut fds = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
-        matches!(poll(&mut fds, ms_max), Ok(1))
+        let began = Instant::now();
+        loop {
+            let waited_ms = u16::try_from(began.elapsed().as_millis()).unwrap_or(u16::MAX);
+            match poll(&mut fds, ms_max.saturating_sub(waited_ms)) {
+                // A signal handler has run, for example for the exit of another child. `SA_RESTART` does not cover `poll`.
+                Err(Errno::EINTR) => {}
+                result => return result == Ok(1),
+            }
+        }
     }
 }
 
@@ -112,6 +120,10 @@ pub fn wall_ms() -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::thread::JoinHandleExt;
+
+    use nix::sys::signal::{SigHandler, Signal, signal};
+
     use super::*;
 
     #[test]
@@ -120,6 +132,27 @@ mod tests {
         for (name, expected) in [("CapEff", Some((1 << 41) - 1)), ("Cap", None), ("CapBnd", None), ("SigCgt", None)] {
             assert_eq!(mask(status, name), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn signals_neither_shorten_nor_extend_a_wait() {
+        extern "C" fn ignore(_: i32) {}
+        // SAFETY: the handler does nothing.
+        unsafe { signal(Signal::SIGURG, SigHandler::Handler(ignore)) }.unwrap();
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let pidfd = Pidfd::of(child.id() as i32).unwrap();
+        let waiter = std::thread::spawn(move || {
+            let began = Instant::now();
+            (pidfd.wait(200), began.elapsed())
+        });
+        while !waiter.is_finished() {
+            // SAFETY: the thread has not been joined, so its ID is valid.
+            unsafe { libc::pthread_kill(waiter.as_pthread_t(), libc::SIGURG) };
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        child.kill().and_then(|()| child.wait()).unwrap();
+        let (has_exited, waited) = waiter.join().unwrap();
+        assert!(!has_exited && waited >= Duration::from_millis(200), "{has_exited} after {waited:?}");
     }
 
     #[test]
