@@ -190,7 +190,16 @@ on_containers! {
 
 on_containers! {
     async fn logs_keep_streams_order_and_lines(peer) {
-        let claim = peer.start(script("echo one; sleep 0.05; echo two >&2; sleep 0.05; printf three"));
+        // The task changes streams only after the previous line is in the log, and in a later millisecond.
+        let claim = peer.start(script(
+            "logged() { until [ -e /tmp/$1 ]; do sleep 0.01; done; sleep 0.01; }; \
+             echo one; logged one; echo two >&2; logged two; printf three",
+        ));
+        peer.running(claim).await;
+        for line in ["one", "two"] {
+            peer.line(claim, line).await;
+            super::support::session::exec(&peer, claim, &["touch", &format!("/tmp/{line}")]).await;
+        }
         peer.ended(claim).await;
         let logs = peer.executor().logs().unwrap();
         let all = logs.read(claim, None, ANY_TIME).await.unwrap();
@@ -334,7 +343,7 @@ on_containers! {
         assert!(printed.contains("NoNewPrivs:\t1") && printed.contains("Seccomp:\t2"), "{printed}");
         assert!(printed.contains("CapEff:\t00000000000404fb") && printed.contains("CapBnd:\t00000000000404fb"), "{printed}");
         assert_eq!(printed.matches("Operation not permitted").count(), 3, "{printed}");
-        assert!(printed.contains("dmesg: ") && printed.ends_with("\n0\n"), "{printed}");
+        assert!(printed.contains("dmesg: ") && printed.contains("\n0\n"), "{printed}");
         // Threads, processes and networking are allowed. Namespaces and kernel cryptography are not.
         let program = "\
 import ctypes, errno, socket, subprocess, threading

@@ -94,8 +94,7 @@ async fn an_image_runs_with_its_configuration() {
     );
     spec.environment.insert("WHO".into(), "task".into());
     let (_, printed) = peer.run(spec.clone()).await;
-    // The order between standard output and standard error is undefined.
-    let printed = printed.replacen("touch: /opt/x: Permission denied\n", "", 1);
+    let printed = printed.strip_suffix("touch: /opt/x: Permission denied\n").expect(&printed);
     assert_eq!(printed, "task\ngone\nreplaced\nnewnewother\n/srv/owned 640 1000 2 1000000000\nowned1000\n");
 
     // A device file in the image gives no access to the host's devices.

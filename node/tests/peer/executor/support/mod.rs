@@ -189,8 +189,10 @@ impl Peer {
         }
     }
 
+    /// Returns standard output followed by standard error. The log may interleave the two streams in any way.
     pub async fn output(&self, claim: ClaimId) -> String {
-        text(&self.executor().logs().unwrap().read(claim, None, ANY_TIME).await.unwrap())
+        let outputs = self.executor().logs().unwrap().read(claim, None, ANY_TIME).await.unwrap();
+        text_of(&outputs, Stream::Stdout) + &text_of(&outputs, Stream::Stderr)
     }
 
     /// Waits for a line of a running task.
