@@ -3,5 +3,5 @@
 // Later formatters and lints must not force an edit of a frozen file.
 #[rustfmt::skip]
 #[allow(warnings, clippy::all)]
-#[path = "../releases/0.1.0/paths.rs"]
-mod release_0_1_0;
+#[path = "../releases/0a461c7/paths.rs"]
+mod release_0a461c7;

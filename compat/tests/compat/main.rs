@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use rialto_chaos::netns::{Binaries, Lab, can_build};
 use rialto_compat::{cluster, releases};
 
-/// Returns the directory of the frozen files of release 0.1.0.
+/// Returns the directory of the frozen files of release 0a461c7.
 fn release() -> PathBuf {
-    releases().join("0.1.0")
+    releases().join("0a461c7")
 }
 
 /// Returns the current binaries.
