@@ -18,7 +18,6 @@
 # make bench-locks  the lock group compared with etcd (BENCH=--quick for a short run)
 # make openb        GPU packing on a production trace (OPENB=DIR)
 # make yardstick    the failure detector compared with SWIM (YARDSTICK="--machines 100" for a short run)
-# make function-order  regenerate node/hot-functions.ld, which keeps the code of a running peer on few pages
 # make size         traffic and cost with 100, 1,000 and 10,000 simulated peers; takes 20 minutes and 9 GiB
 
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
@@ -39,7 +38,7 @@ triple = $(shell scripts/cross $(ARCH) target)
 programs = $(if $(filter $(NATIVE_ARCH),$(ARCH)),$(TARGET),$(TARGET_DIR)/$(triple)/release)
 
 .PHONY: build install demo check test lab examples upgrade guest fuzz faults soak bench bench-locks openb yardstick size
-.PHONY: function-order deb package-test setup setup-build setup-demo clean
+.PHONY: deb package-test setup setup-build setup-demo clean
 
 build: setup-build
 	cargo build --release -p rialto-node -p rialto-cli
@@ -120,13 +119,6 @@ bench: setup build
 	$(call release,bench)
 	$(TARGET)/bench $(BENCH)
 	cargo test --release --workspace --test peer -- --ignored --nocapture
-
-# The programs of `make build` need their symbols, so they are built in a directory of their own.
-function-order: setup
-	RUSTC_WRAPPER=$(CURDIR)/scripts/keep-symbols CARGO_TARGET_DIR=$(TARGET_DIR)/symbols $(MAKE) build
-	CARGO_TARGET_DIR=$(TARGET_DIR)/symbols $(call release,bench)
-	scripts/order-functions $(TARGET_DIR)/symbols/release >$(TARGET_DIR)/hot-functions.ld
-	mv $(TARGET_DIR)/hot-functions.ld node/
 
 bench-locks: setup
 	$(call release,rialtod rialto bench-locks)

@@ -17,9 +17,6 @@ use rialto_node::peer::{PeerError, RestoreError, end_orphans, orphans};
 use rialto_node::{executor, logging, machine, peer, signals};
 use rialto_protocol::api::BACKUP_PASSPHRASE_VARIABLE;
 
-#[global_allocator]
-static ALLOCATOR: allocator::Allocator = allocator::Allocator;
-
 /// Exit code for success.
 const DONE: u8 = 0;
 /// Exit code for a failure at startup or at run time.

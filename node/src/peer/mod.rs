@@ -363,7 +363,6 @@ impl Peer {
             tokio::spawn(ImageStores { images, me, machine, handle, fetch: by_mesh, keep, closing }.run());
         }
         tokio::spawn(secrets.keep(closing.clone()));
-        tokio::spawn(services::startup_pages::release());
         let present = move || images.as_ref().map(names).unwrap_or_default();
         tokio::spawn(host_monitor::measure(describe, present, count, handle.clone(), brain_events));
 

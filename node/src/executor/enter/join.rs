@@ -107,6 +107,8 @@ fn join(entered: &Entered, spec: &oci::Spec) -> io::Result<()> {
 
 /// Executes the program. Returns only on failure, with the exit code to use.
 fn become_program(program: &Program, spec: &oci::Spec, error_pipe: &OwnedFd) -> i32 {
+    // Only Rialto's own processes avoid huge pages.
+    let _ = nix::sys::prctl::set_thp_disable(false);
     let (code, why) = match bind(program, spec) {
         Err(error) => (126, format!("{}: {error}", program.arguments[0])),
         Ok(()) => {

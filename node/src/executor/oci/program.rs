@@ -54,6 +54,8 @@ impl workload::Executor for Program {
         let fail = |what: &str, errno: Errno| {
             workload::ExecutorValidationError::ArgValidationError(format!("{what}: {errno}"))
         };
+        // Only Rialto's own processes avoid huge pages.
+        let _ = nix::sys::prctl::set_thp_disable(false);
         // The library calls this method right after the point at which it would load the profile.
         if self.release.is_none() {
             self.load_filters().map_err(workload::ExecutorValidationError::ArgValidationError)?;

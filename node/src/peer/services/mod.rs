@@ -8,7 +8,6 @@
 //!   ports that confine the tasks of other machines.
 //! - `overflow` reports the overflow range, and any network of the machine that overlaps it.
 //! - `sibling_hosts` keeps `/etc/hosts` of the tasks on the host network up to date.
-//! - `startup_pages` unmaps the code that only the startup has needed.
 //! - `volume_moves` copies and deletes the data of volumes that move.
 //! - `secrets` encrypts secrets and distributes their keys.
 //! - `tls` issues or reloads the certificates of the TLS listener.
@@ -37,7 +36,6 @@ pub mod secrets;
 pub mod shipped;
 mod short_names;
 pub mod sibling_hosts;
-pub mod startup_pages;
 pub mod task_network;
 pub mod tls;
 pub mod volume_moves;
