@@ -1,8 +1,8 @@
 //! The command-line grammar.
 //!
-//! Doc comments on these types are the help text and the source of `docs/cli-reference.md`. This file defines the
-//! global options and the most common commands. `help` groups the commands under headings, and `reference` generates
-//! the reference page. The other submodules each define a family of commands.
+//! Doc comments on these types are the help text and the source of `docs/reference/cli-reference.md`.
+//! This file defines the global options and the most common commands. `help` groups the commands under headings, and
+//! `reference` generates the reference page. The other submodules each define a family of commands.
 
 mod apps;
 mod backup;

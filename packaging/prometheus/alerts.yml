@@ -1,4 +1,4 @@
-# Alert rules for a Rialto cluster. They expect the peers in a job named `rialto`; see docs/monitoring.md.
+# Alert rules for a Rialto cluster. They expect the peers in a job named `rialto`; see docs/clusters/monitoring.md.
 # Test changes with: promtool test rules alerts_test.yml
 groups:
   - name: rialto-machines

@@ -137,7 +137,7 @@ fn metrics_match_their_reference_and_pass_promtool(lab: &Lab) {
         assert!(lint.status.success(), "{}", String::from_utf8_lossy(&lint.stderr));
         served.extend(text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(String::from));
     }
-    let reference = fs::read_to_string(example("../docs/metrics.md")).unwrap();
+    let reference = fs::read_to_string(example("../docs/reference/metrics.md")).unwrap();
     let rows = reference.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
     let listed: BTreeSet<String> =
         rows.map(|(name, rest)| format!("{name} {}", rest.split(' ').next().unwrap())).collect();

@@ -1,4 +1,4 @@
-//! Generates `docs/cli-reference.md` from the clap definitions and checks that the page is current.
+//! Generates `docs/reference/cli-reference.md` from the clap definitions and checks that the page is current.
 
 use std::fmt::Write;
 use std::fs;
@@ -22,7 +22,7 @@ fn page() -> String {
         "# CLI reference\n\n\
          <!-- Generated from cli/src/args. Regenerate with: {REGENERATE} -->\n\n\
          This page lists every command and option of `rialto`. `rialto COMMAND --help` prints the same text.\n\
-         For an introduction, see the [CLI guide](cli.md).\n\n\
+         For an introduction, see the [CLI guide](../start/cli.md).\n\n\
          | Group | Commands |\n|---|---|\n"
     );
     for (heading, names) in HEADINGS {
@@ -127,11 +127,11 @@ fn description(command: &Command, argument: &Arg) -> String {
 
 #[test]
 fn the_reference_page_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/cli-reference.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/cli-reference.md");
     let page = page();
     if std::env::var_os("RIALTO_WRITE").is_some() {
         fs::write(&path, &page).unwrap();
     }
     let found = fs::read_to_string(&path).unwrap_or_default();
-    assert!(found == page, "docs/cli-reference.md is out of date; regenerate it with `{REGENERATE}`");
+    assert!(found == page, "docs/reference/cli-reference.md is out of date; regenerate it with `{REGENERATE}`");
 }

@@ -40,7 +40,7 @@ pub struct IssuedInvitation {
     pub expires_at: String,
     /// 0 for a reusable invitation.
     pub uses: u32,
-    /// The id in hexadecimal. A peer of release 0.1.0 does not report it.
+    /// The id in hexadecimal. A peer of protocol 2 does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     #[serde(default)]

@@ -1,4 +1,4 @@
-//! Generates `docs/compose.md` and the JSON schema of `x-rialto` from the table of keys.
+//! Generates `docs/reference/compose.md` and the JSON schema of `x-rialto` from the table of keys.
 
 use std::fmt::Write;
 
@@ -12,7 +12,7 @@ const HEAD: &str = "\
 <!-- Generated from protocol/src/compose/keys. Regenerate with: RIALTO_WRITE=1 cargo test --workspace --test compose -->
 
 This page lists every key of the [Compose specification](https://compose-spec.io) with its status in Rialto.
-[The app file](app-file.md) is the guide to the supported keys.
+[The app file](../apps/app-file.md) is the guide to the supported keys.
 
 | Status | Meaning |
 |---|---|
@@ -25,7 +25,7 @@ expects a string, and keeps its spelling.
 
 ";
 
-/// The content of `docs/compose.md`.
+/// The content of `docs/reference/compose.md`.
 pub fn markdown() -> String {
     let mut text = String::from(HEAD);
     let mut seen = Vec::new();

@@ -30,7 +30,7 @@ pub const PROTOCOL: u32 = 3;
 pub const PROTOCOL_MIN: u32 = 1;
 /// The first protocol version that understands purge markers.
 pub const PROTOCOL_FORGETS: u32 = 2;
-/// The first protocol version after release 0.1.0. `docs/operations.md` lists the features that need it.
+/// The first protocol version after release 0.1.0. `docs/clusters/upgrades.md` lists the features that need it.
 pub const PROTOCOL_SAFETY: u32 = 3;
 /// The idle timeout of a stream that is not a persistent link, in ms.
 ///

@@ -19,7 +19,7 @@ fn is_written(file: &str, text: &str) {
 
 #[test]
 fn the_list_of_keys_is_up_to_date() {
-    is_written("compose.md", &describe::markdown());
+    is_written("reference/compose.md", &describe::markdown());
 }
 
 #[test]

@@ -9,10 +9,10 @@ const HEAD: &str = "\
 <!-- Generated from node/src/api/metrics/catalog.rs. Do not edit. -->
 
 These are the metrics of `GET /metrics`. `GET /v1/prometheus/metrics` has the first three sections, for one namespace.
-[Monitoring](monitoring.md) explains how to collect them.
+[Monitoring](../clusters/monitoring.md) explains how to collect them.
 ";
 
-/// Returns the text of `docs/metrics.md`.
+/// Returns the text of `docs/reference/metrics.md`.
 pub fn metrics_reference() -> String {
     let mut page = HEAD.to_string();
     for section in SECTIONS {

@@ -112,7 +112,8 @@ pub enum Session {}
 
 impl Output for Session {
     fn describe(operation: &mut Operation<'_>) {
-        let description = format!("With `Upgrade: {UPGRADE}`, the connection becomes a [session](api.md#sessions).");
+        let description =
+            format!("With `Upgrade: {UPGRADE}`, the connection becomes a [session](programs/api.md#sessions).");
         operation.fields["responses"]["101"] = json!({ "description": description });
     }
 }

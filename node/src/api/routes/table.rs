@@ -55,14 +55,14 @@ pub fn sections() -> Vec<Section> {
 
 fn cluster_routes() -> Section {
     let introduction = "The state of the responding peer and of the cluster.";
-    let routes =
-        vec![
+    let routes = vec![
         get("/v1/healthz", PUBLIC, cluster::machines::healthz).for_peers().about(
             "Check the peer's health. The status is 200 while the peer is responsive. It is 503 with the code \
-             `internal` and `where: disk` while its [disk is full](operations.md#full-disk).",
+             `internal` and `where: disk` while its [disk is full](clusters/operations.md#full-disk).",
         ),
-        get("/v1/tls", PUBLIC, cluster::tls::info)
-            .about("Get the cluster's TLS root and addresses. See [The cluster's root](tls.md#the-clusters-root)."),
+        get("/v1/tls", PUBLIC, cluster::tls::info).about(
+            "Get the cluster's TLS root and addresses. See [The cluster's root](teams/users.md#the-clusters-root).",
+        ),
         get("/v1/version", ANY_USER, cluster::machines::version).about("Get the peer's version."),
         get("/v1/openapi.json", ANY_USER, openapi::serve).about("Get the OpenAPI description of this API."),
         get("/v1/status", ANY_USER, cluster::machines::status).about(
@@ -80,7 +80,7 @@ fn cluster_routes() -> Section {
             .returns::<Cbor>()
             .about("Download the whole ledger. `rialto foresee` reads it."),
         post("/v1/backup", CLUSTER, cluster::backup::create).returns::<Vec<u8>>().about(
-            "Take a backup. The response is the [backup file](backup.md). Its header `rialto-backup` holds \
+            "Take a backup. The response is the [backup file](clusters/backup.md). Its header `rialto-backup` holds \
              JSON with `taken_at`, `apps`, `secrets`, `logins`, `lock_keys`, `volumes` and `warnings`.",
         ),
         get("/v1/usage", ANY_USER, usage::read).about(
@@ -89,17 +89,19 @@ fn cluster_routes() -> Section {
         ),
         get("/v1/usage/history", ANY_USER, usage::history::read).about(
             "Get the capacity, allocation and use of the last hour. Without `namespace`, it sums all of the caller's. \
-             See [The last hour](dashboard.md#the-last-hour).",
+             See [The last hour](start/dashboard.md#the-last-hour).",
         ),
-        get("/v1/overview", ANY_USER, dashboard::overview::read).returns::<(Reply<Overview>, Ndjson<Overview>)>().about(
-            "Get or follow all machines with their tasks. Without `namespace`, it covers all of the caller's. A \
+        get("/v1/overview", ANY_USER, dashboard::overview::read)
+            .returns::<(Reply<Overview>, Ndjson<Overview>)>()
+            .about(
+                "Get or follow all machines with their tasks. Without `namespace`, it covers all of the caller's. A \
              stream sends a line at least every few seconds.",
-        ),
+            ),
         post("/v1/foresee", CLUSTER, dashboard::foresee::run)
-            .about("Predict the effect of losing or adding machines. See [What if](dashboard.md#what-if)."),
+            .about("Predict the effect of losing or adding machines. See [What if](start/dashboard.md#what-if)."),
         get("/v1/dependents", VIEWER, dependents::list).about(
             "List the users of an object. See [Removing objects that are in \
-             use](cli.md#removing-objects-that-are-in-use). Only a cluster administrator may ask about a \
+             use](start/cli.md#removing-objects-that-are-in-use). Only a cluster administrator may ask about a \
              machine.",
         ),
     ];
@@ -108,31 +110,34 @@ fn cluster_routes() -> Section {
 
 fn monitoring_routes() -> Section {
     use crate::api::metrics::{self, discovery};
-    let introduction = "These routes serve [Prometheus](monitoring.md), so their responses have no envelope.";
+    let introduction = "These routes serve [Prometheus](clusters/monitoring.md), so their responses have no envelope.";
     let routes = vec![
-        get("/metrics", CLUSTER, metrics::all)
-            .returns::<(OpenMetrics, PrometheusText)>()
-            .about("Get the peer's [metrics](metrics.md). `Accept` selects the [format](monitoring.md#metrics)."),
+        get("/metrics", CLUSTER, metrics::all).returns::<(OpenMetrics, PrometheusText)>().about(
+            "Get the peer's [metrics](reference/metrics.md). `Accept` selects the \
+             [format](clusters/monitoring.md#metrics).",
+        ),
         get("/v1/prometheus/metrics", VIEWER, metrics::of_namespace)
             .returns::<(OpenMetrics, PrometheusText)>()
             .about("Get the peer's metrics of one namespace. They cover its quota, its services and its tasks."),
         get("/v1/prometheus/peers", ANY_USER, discovery::peers)
-            .about("List the peers as targets. See [Discovering peers](monitoring.md#discovering-peers)."),
-        get("/v1/prometheus/tasks", VIEWER, discovery::tasks)
-            .about("List the tasks that serve metrics. See [Discovering tasks](monitoring.md#discovering-tasks)."),
+            .about("List the peers as targets. See [Discovering peers](clusters/monitoring.md#discovering-peers)."),
+        get("/v1/prometheus/tasks", VIEWER, discovery::tasks).about(
+            "List the tasks that serve metrics. See \
+             [Discovering tasks](clusters/monitoring.md#discovering-tasks).",
+        ),
     ];
     Section { name: "Monitoring", introduction, routes }
 }
 
 fn machine_routes() -> Section {
     let introduction = "`{machine}` is a name, an ID or an ID prefix of at least six digits. If it [matches \
-        several](cli.md#ambiguous-names), the response is 409 and lists their IDs.";
+        several](start/cli.md#names), the response is 409 and lists their IDs.";
     let routes = vec![
         get("/v1/machines", ANY_USER, cluster::machines::list).about("List the machines."),
         post("/v1/machines/unfreeze", CLUSTER, cluster::machines::unfreeze).about("End a replacement hold."),
         delete("/v1/machines/{machine}", CLUSTER, cluster::machines::remove).about(
-            "Remove a machine. See [Removing a machine](operations.md#removing-a-machine) and [Responding to a \
-             stolen key](security.md#responding-to-a-stolen-key).",
+            "Remove a machine. See [Removing a machine](clusters/operations.md#removing-a-machine) and \
+             [Responding to a stolen key](clusters/security.md#responding-to-a-stolen-key).",
         ),
         post("/v1/machines/{machine}/drain", CLUSTER, cluster::machines::drain)
             .for_peers()
@@ -151,24 +156,24 @@ fn machine_routes() -> Section {
             .returns::<Reply<cluster::hardware::Confirmed>>()
             .about(
                 "Confirm a machine's new hardware. The machine must be reachable. See [Confirming new \
-             hardware](clones.md#confirming-new-hardware).",
+             hardware](clusters/failures.md#confirming-new-hardware).",
             ),
         post("/v1/machines/{machine}/declare-off", CLUSTER, hard_limits::declare_off).about(
             "Free the rights of a machine that is down. It needs a quorum. See [Dead \
-             machines](hard-limits.md#dead-machines).",
+             machines](teams/namespaces.md#dead-machines).",
         ),
         get("/v1/invitations", CLUSTER, cluster::invitations::list).about("List the open invitations."),
         post("/v1/invitations", CLUSTER, cluster::invitations::create).about("Create an invitation."),
         delete("/v1/invitations/{invitation}", CLUSTER, cluster::invitations::revoke).about(
             "Revoke an invitation. `{invitation}` is an ID, a prefix of at least six digits, or the token. See \
-             [Revocation and partitions](security.md#revocation-and-partitions).",
+             [Revocation and partitions](clusters/security.md#revocation-and-partitions).",
         ),
     ];
     Section { name: "Machines", introduction, routes }
 }
 
 fn token_routes() -> Section {
-    let introduction = "See [Users](users.md).";
+    let introduction = "See [Users](teams/users.md).";
     let routes = vec![
         get("/v1/whoami", ANY_USER, tokens::whoami).about("Describe the caller."),
         get("/v1/tokens", ANY_ADMIN, tokens::list).about(
@@ -178,14 +183,14 @@ fn token_routes() -> Section {
         post("/v1/tokens", ANY_ADMIN, tokens::create).about("Create a token."),
         delete("/v1/tokens/{token}", ANY_ADMIN, tokens::revoke).about(
             "Revoke a token. `{token}` is an ID, a prefix of at least six digits, or the token. See [When a \
-             token ends](users.md#when-a-token-ends).",
+             token ends](teams/users.md#when-a-token-ends).",
         ),
     ];
     Section { name: "Tokens", introduction, routes }
 }
 
 fn namespace_routes() -> Section {
-    let introduction = "See [Namespaces](namespaces.md) and [Quotas](quotas.md).";
+    let introduction = "See [Namespaces](teams/namespaces.md) and [Quotas](teams/namespaces.md#quotas).";
     let routes = vec![
         get("/v1/namespaces", ANY_USER, namespaces::list).about("List the namespaces that the caller has access to."),
         post("/v1/namespaces", CLUSTER, namespaces::create)
@@ -194,10 +199,10 @@ fn namespace_routes() -> Section {
         patch("/v1/namespaces/{name}", CLUSTER, namespaces::change)
             .about("Change a namespace's quota or policy. Maps of amounts are merged, and `null` removes an entry."),
         delete("/v1/namespaces/{name}", CLUSTER, namespaces::remove)
-            .about("Remove a namespace. It must be [empty](namespaces.md#removing-a-namespace)."),
+            .about("Remove a namespace. It must be [empty](teams/namespaces.md#removing-a-namespace)."),
         get("/v1/namespaces/{name}/rights", CLUSTER, hard_limits::rights).about(
             "List the rights under a hard limit. It lists the 200 machines with the most \
-             [rights](hard-limits.md#rights), and needs a quorum.",
+             [rights](teams/namespaces.md#hard-limits), and needs a quorum.",
         ),
     ];
     Section { name: "Namespaces", introduction, routes }
@@ -206,13 +211,13 @@ fn namespace_routes() -> Section {
 fn app_routes() -> Section {
     let introduction = "Every change to an app carries `change`, an ID that the client generates. Repeating a \
         request with the same ID has no further effect. See [Deploying an \
-        app](api.md#deploying-an-app).";
+        app](programs/api.md).";
     let routes = vec![
         get("/v1/apps", VIEWER, apps::list).about("List the apps."),
         get("/v1/apps/{app}", VIEWER, apps::one).about("Get an app."),
         put("/v1/apps/{app}", DEPLOYER, apps::deploy).about(
             "Deploy an app. Services that the spec omits are removed. It fails with `unplaceable` if a service \
-             would change to an [image that its registry lacks](images.md#tags-are-pinned-to-digests).",
+             would change to an [image that its registry lacks](apps/images.md#tags-are-pinned-to-digests).",
         ),
         delete("/v1/apps/{app}", DEPLOYER, apps::remove).about("Remove an app."),
         post("/v1/apps/{app}/images", DEPLOYER, apps::resolve::resolve).about("Resolve image names without deploying."),
@@ -239,12 +244,12 @@ fn app_routes() -> Section {
             .about("Pause, resume, promote or roll back a rollout."),
         get("/v1/apps/{app}/events", VIEWER, apps::events::list)
             .returns::<(Reply<AppEvents>, (Ndjson<AppEvent>, ServerSentEvents))>()
-            .about("List or follow an app's events. See [App events](api.md#app-events)."),
+            .about("List or follow an app's events. See [App events](programs/api.md#app-events)."),
         post("/v1/apps/{app}/run", DEPLOYER, apps::rollouts::run)
             .about("Run a job once more. Its tasks are named `r` plus the first seven digits of `change`."),
         post("/v1/runs", DEPLOYER, apps::runs::run)
             .returns::<(Reply<Changed>, Ndjson<LogLine>)>()
-            .about("Start a single run. See [Runs and logs](api.md#runs-and-logs)."),
+            .about("Start a single run. See [Runs and logs](programs/api.md#runs-and-logs)."),
         get("/v1/explain/{name}", VIEWER, apps::explain::explain)
             .for_peers()
             .returns::<Reply<Explanation>>()
@@ -255,7 +260,7 @@ fn app_routes() -> Section {
 
 fn compose_routes() -> Section {
     let introduction = "The peer parses Compose files for clients that cannot. Files and variables resolve only within \
-        the upload. See [Deploying from the browser](dashboard.md#deploying-from-the-browser).";
+        the upload. See [Deploying from the browser](start/dashboard.md#deploying-from-the-browser).";
     let routes = vec![
         post("/v1/compose/plan", DEPLOYER, compose::plan)
             .about("Plan the deploy of uploaded files. Errors in the files are listed in a response with status 200."),
@@ -293,14 +298,14 @@ fn task_routes() -> Section {
         get("/v1/logs/{name}", VIEWER, tasks::logs::read)
             .for_peers()
             .returns::<Ndjson<LogLine>>()
-            .about("Read or follow logs. See [Runs and logs](api.md#runs-and-logs)."),
+            .about("Read or follow logs. See [Runs and logs](programs/api.md#runs-and-logs)."),
         get("/v1/stats", VIEWER, tasks::stats::read).for_peers().about("Get the resource usage of running tasks."),
     ];
     Section { name: "Tasks", introduction, routes }
 }
 
 fn framework_routes() -> Section {
-    let introduction = "Programs that manage their own tasks. See [Frameworks](frameworks.md).";
+    let introduction = "Programs that manage their own tasks. See [Frameworks](programs/frameworks.md).";
     let routes = vec![
         get("/v1/frameworks", VIEWER, frameworks::list).about("List the open frameworks."),
         get("/v1/frameworks/{framework}", VIEWER, frameworks::one)
@@ -312,7 +317,7 @@ fn framework_routes() -> Section {
         delete("/v1/frameworks/{framework}", DEPLOYER, frameworks::close)
             .about("Close a framework and stop its tasks."),
         put("/v1/frameworks/{framework}/groups/{group}", DEPLOYER, frameworks::set_group)
-            .about("Create or change a group of workers. See [Groups](frameworks.md#groups)."),
+            .about("Create or change a group of workers. See [Groups](programs/frameworks.md#groups)."),
         post("/v1/frameworks/{framework}/tasks", DEPLOYER, frameworks::submit)
             .about("Add named tasks. An id that is already known and not acknowledged is ignored."),
         delete("/v1/frameworks/{framework}/tasks/{id}", DEPLOYER, frameworks::kill)
@@ -321,7 +326,7 @@ fn framework_routes() -> Section {
             .returns::<Ndjson<FrameworkEvent>>()
             .about(
                 "Read a framework's events. An empty line is a heartbeat. A stream that fails ends with the line \
-                 `{\"failed\": ERROR}`. See [Events](frameworks.md#events).",
+                 `{\"failed\": ERROR}`. See [Events](programs/frameworks.md#events).",
             ),
         post("/v1/frameworks/{framework}/ack", DEPLOYER, frameworks::ack)
             .about("Acknowledge events. The cluster then drops the tasks that had finished at the cursor."),
@@ -330,7 +335,7 @@ fn framework_routes() -> Section {
 }
 
 fn image_routes() -> Section {
-    let introduction = "See [Images](images.md).";
+    let introduction = "See [Images](apps/images.md).";
     let routes = vec![
         get("/v1/images", VIEWER, images::list).about("List the images."),
         post("/v1/images", DEPLOYER, images::import)
@@ -373,8 +378,8 @@ fn volume_routes() -> Section {
             .returns::<Reply<VolumeRow>>()
             .about("Delete a volume and its data. The volume must be unused."),
         post("/v1/volumes/{name}/release", DEPLOYER, volumes::release).returns::<Reply<VolumeRow>>().about(
-            "Release a volume whose machine is down. It also lets the tasks of an [awaited](backup.md#volumes) \
-             volume start.",
+            "Release a volume whose machine is down. It also lets the tasks of an \
+             [awaited](clusters/backup.md#volumes) volume start.",
         ),
         get("/v1/volumes/{name}/copy", DEPLOYER, volumes::copy)
             .for_peers()
@@ -383,7 +388,10 @@ fn volume_routes() -> Section {
         post("/v1/volumes/{name}/move", DEPLOYER, volume_moves::start)
             .for_peers()
             .returns::<Reply<VolumeMoveRow>>()
-            .about("Start to move a volume. The response does not wait for the [move](volume-moves.md) to end."),
+            .about(
+                "Start to move a volume. The response does not wait for the \
+             [move](apps/volumes.md#moving-a-volume) to end.",
+            ),
         get("/v1/volume-moves", VIEWER, volume_moves::list).about("List the current and recent moves."),
         get("/v1/volume-moves/{id}", VIEWER, volume_moves::one)
             .for_peers()
@@ -398,8 +406,9 @@ fn volume_routes() -> Section {
 }
 
 fn file_routes() -> Section {
-    let introduction = "`rialto deploy` uses these routes for [local paths](local-paths.md). Shipped content is an image \
-        named `rialto-files/APP/PATH:DIGEST`. `POST /v1/images` uploads it, and may omit the blobs that the peer has.";
+    let introduction = "`rialto deploy` uses these routes for [local paths](apps/files.md#local-paths). \
+        Shipped content is an image named `rialto-files/APP/PATH:DIGEST`. `POST /v1/images` uploads it, and may \
+        omit the blobs that the peer has.";
     let routes = vec![
         post("/v1/files/missing", DEPLOYER, files::missing).about("List the blobs that this peer lacks."),
         post("/v1/files/{name}/copies", DEPLOYER, files::copies)
@@ -428,15 +437,15 @@ fn secret_routes() -> Section {
 }
 
 fn lock_routes() -> Section {
-    let introduction = "Sessions and queues belong to the [namespace](locks.md#namespaces) of the request. A \
-        session is a [lease](locks.md#fencing-tokens-and-lease-expiry), which its owner must renew \
+    let introduction = "Sessions and queues belong to the [namespace](apps/locks.md#namespaces) of the request. A \
+        session is a [lease](apps/locks.md#fencing-tokens-and-lease-expiry), which its owner must renew \
         in time. A queue is a lock or an election. Joining a queue under `_rialto/`, and using, \
-        renewing or ending a singleton's session, is [denied](locks.md#keys-that-rialto-uses).";
+        renewing or ending a singleton's session, is [denied](apps/locks.md#keys-that-rialto-uses).";
     let routes = vec![
         get("/v1/locks", ANY_USER, locks::status).about("Get the state of the lock group."),
         post("/v1/locks/force-new-group", CLUSTER, locks::force).about(
             "Start a new lock group from this peer's state. See [Recovering from quorum \
-             loss](locks.md#recovering-from-quorum-loss).",
+             loss](apps/locks.md#recovering-from-quorum-loss).",
         ),
         post("/v1/locks/sessions", DEPLOYER, locks::sessions::grant).at_voter().about("Create a session."),
         delete("/v1/locks/sessions/{session}", DEPLOYER, locks::sessions::end).at_voter().about("End a session."),
@@ -486,9 +495,9 @@ fn peer_routes() -> Section {
         post("/v1/blobs/{digest}/turn", CLUSTER, images::turn)
             .for_peers()
             .about("Elect the peer that downloads a blob from its registry."),
-        post("/v1/registries/gate", CLUSTER, images::gate::decide)
-            .for_peers()
-            .about("Coordinate a registry request. See [Rate limits and retries](images.md#rate-limits-and-retries)."),
+        post("/v1/registries/gate", CLUSTER, images::gate::decide).for_peers().about(
+            "Coordinate a registry request. See [Rate limits and retries](apps/images.md#rate-limits-and-retries).",
+        ),
     ];
     Section { name: "Between peers", introduction, routes }
 }

@@ -29,13 +29,14 @@ async fn send(server: &TestApi, request: Builder) -> (String, String) {
 
 #[test]
 fn the_reference_page_is_up_to_date() {
-    let path = in_repository("docs/metrics.md");
+    let path = in_repository("docs/reference/metrics.md");
     if std::env::var_os("RIALTO_WRITE").is_some() {
         fs::write(&path, metrics_reference()).unwrap();
     }
     assert!(
         fs::read_to_string(&path).is_ok_and(|found| found == metrics_reference()),
-        "docs/metrics.md is out of date; regenerate it with RIALTO_WRITE=1 cargo test --workspace --test peer metrics"
+        "docs/reference/metrics.md is out of date; regenerate it with \
+         RIALTO_WRITE=1 cargo test --workspace --test peer metrics"
     );
 }
 
@@ -49,7 +50,7 @@ fn the_alert_rules_and_the_manual_name_only_metrics_that_exist() {
             known.extend(["_bucket", "_sum", "_count"].map(|suffix| format!("{name}{suffix}")));
         }
     }
-    for file in ["packaging/prometheus/alerts.yml", "docs/monitoring.md", "examples/monitoring/README.md"] {
+    for file in ["packaging/prometheus/alerts.yml", "docs/clusters/monitoring.md", "examples/monitoring/README.md"] {
         let text = fs::read_to_string(in_repository(file)).unwrap();
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         // `rialto_node` is a log target.

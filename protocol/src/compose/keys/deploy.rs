@@ -13,7 +13,7 @@ pub const DEPLOY: Level = Level {
         supported("placement", Map(&PLACEMENT), ""),
         supported("restart_policy", Map(&RESTART_POLICY), "overrides `restart`"),
         supported("endpoint_mode", Text, "`vip`; `dnsrr` is ignored with a warning, and `tasks.SERVICE` replaces it"),
-        supported("labels", Dict, "service labels, reported by the [Docker API](docker-api.md)"),
+        supported("labels", Dict, "service labels, reported by the [Docker API](../programs/api.md#the-docker-api)"),
         supported("mode", Text, "`replicated`, `global` (one task per machine), `replicated-job` or `global-job`"),
         supported("update_config", Map(&UPDATE), "the settings of a rolling update"),
         supported("rollback_config", Map(&UPDATE), "the settings of a rollback"),

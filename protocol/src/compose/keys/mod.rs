@@ -1,4 +1,4 @@
-//! The table of all Compose keys and their support status. The parser and `docs/compose.md` both use it.
+//! The table of all Compose keys and their support status. The parser and `docs/reference/compose.md` both use it.
 //!
 //! A key is *supported*, *ignored* with a warning, or *rejected*. A key is ignored if the app behaves the same without
 //! it, and rejected if dropping it would change the app.

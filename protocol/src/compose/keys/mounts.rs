@@ -13,7 +13,7 @@ pub const VOLUME: Level = Level {
             Text,
             "a namespace-wide name; apps that use the same name share it; `{{.Task.Slot}}` gives each replica its own",
         ),
-        supported("x-rialto", Map(&VOLUME_EXTENSION), "see [Stateful systems](stateful.md)"),
+        supported("x-rialto", Map(&VOLUME_EXTENSION), "see [Stateful systems](../apps/volumes.md#stateful-systems)"),
         only("driver", &["local"], "volumes are local to a machine"),
         supported("driver_opts", Map(&DRIVER_OPTIONS), "a host path or a file system instead of a managed volume"),
         ignored("labels", Dict, "labels are not used"),
@@ -97,7 +97,8 @@ pub const MOUNT: Level = Level {
         supported(
             "source",
             Text,
-            "a volume of this file, a [local path](local-paths.md), or an absolute path that machines allow",
+            "a volume of this file, a [local path](../apps/files.md#local-paths), or an absolute path \
+             that machines allow",
         ),
         supported("target", Text, ""),
         supported("read_only", Switch, ""),

@@ -28,7 +28,7 @@ pub const RESERVATIONS: Level = Level {
     keys: &[
         supported("cpus", Text, ""),
         supported("memory", Text, ""),
-        supported("devices", List(&Map(&DEVICE)), "[GPUs](devices.md)"),
+        supported("devices", List(&Map(&DEVICE)), "[GPUs](../apps/placement.md#gpus)"),
         supported(
             "generic_resources",
             List(&Map(&GENERIC)),

@@ -9,7 +9,11 @@ pub const TOP: Level = Level {
     keys: &[
         supported("name", Text, "the app's name; `--app` and `COMPOSE_PROJECT_NAME` override it"),
         supported("services", Named(&Map(&service::SERVICE)), "1 to 1,000 services"),
-        supported("networks", Named(&OrNothing(&Map(&NETWORK))), "see [Networks of an app](app-networks.md)"),
+        supported(
+            "networks",
+            Named(&OrNothing(&Map(&NETWORK))),
+            "see [Networks of an app](../apps/network.md#networks-of-an-app)",
+        ),
         supported(
             "include",
             List(&Shape::Either(&[Text, Map(&INCLUDE)])),

@@ -1,4 +1,4 @@
-"""The Python SDK for Rialto. Start with `connect`; docs/python.md in the repository is the manual."""
+"""The Python SDK for Rialto. Start with `connect`; docs/programs/python.md in the repository is the manual."""
 
 from .apps import App, Endpoint
 from .cluster import Cluster, connect

@@ -119,7 +119,7 @@ fn prepare_chroot(directory: &Path) -> Result<String> {
     files.iter().enumerate().map(entry).collect()
 }
 
-/// The configuration of one agent. `docs/nomad-comparison.md` lists its differences from Nomad's defaults.
+/// The configuration of one agent. `docs/reference/figures.md` lists its differences from Nomad's defaults.
 fn configuration(lab: &Lab, machine: &Machine, cgroup: &str, chroot: &str) -> String {
     let (name, address, directory) = (machine.name(), machine.address(), machine.data());
     let servers: Vec<String> = lab.machines().iter().map(|server| server.address().to_string()).collect();

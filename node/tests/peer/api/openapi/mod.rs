@@ -24,7 +24,7 @@ fn operations(document: &Value) -> impl Iterator<Item = (String, &Value)> {
 fn the_committed_files_are_up_to_date() {
     let document = openapi();
     let json = serde_json::to_string_pretty(&document).unwrap() + "\n";
-    for (file, text) in [("openapi.json", json), ("api-reference.md", reference::render(&document))] {
+    for (file, text) in [("openapi.json", json), ("reference/api-reference.md", reference::render(&document))] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(file);
         if std::env::var_os("RIALTO_WRITE").is_some() {
             fs::write(&path, &text).unwrap();

@@ -1,14 +1,14 @@
-//! Renders `docs/api-reference.md` from the OpenAPI description.
+//! Renders `docs/reference/api-reference.md` from the OpenAPI description.
 
 use serde_json::Value;
 
 use super::{REGENERATE, operations};
 
 const INTRODUCTION: &str = "\
-[HTTP API](api.md) explains how to connect, and describes errors, streams and sessions. [openapi.json](openapi.json) has the
+[HTTP API](programs/api.md) explains how to connect, and describes errors, streams and sessions. [openapi.json](openapi.json) has the
 same content as this page, and every peer serves it at `/v1/openapi.json`.
 
-*Access* is the least [role](users.md#roles) that may use a route. A route for a role also takes the query parameter
+*Access* is the least [role](teams/users.md#roles) that may use a route. A route for a role also takes the query parameter
 `namespace`. `?` marks a field or parameter that may be absent.";
 
 pub fn render(document: &Value) -> String {
@@ -33,7 +33,8 @@ pub fn render(document: &Value) -> String {
         blocks.extend([format!("### Type {name}"), text(&schema["description"]).into(), describe_type(schema)]);
     }
     blocks.retain(|block| !block.is_empty());
-    blocks.join("\n\n") + "\n"
+    // Links to other files are relative to `docs/`, and the page is one directory below it.
+    blocks.join("\n\n").replace("](", "](../").replace("](../#", "](#") + "\n"
 }
 
 fn describe_operation(operation: &Value) -> [String; 3] {
@@ -57,7 +58,7 @@ fn content((media_type, content): (&String, &Value)) -> String {
     match (media_type.as_str(), &content["x-itemSchema"]) {
         ("application/json", _) => type_name(&content["schema"]),
         (_, Value::Null) => format!("`{media_type}`"),
-        (_, line) => format!("a [stream](api.md#streams) of {}", type_name(line)),
+        (_, line) => format!("a [stream](programs/api.md#streams) of {}", type_name(line)),
     }
 }
 
