@@ -167,6 +167,7 @@ impl Founding {
 
     /// Appends a record and returns its size.
     fn write_at(&mut self, kind: Kind, id: &str, stamp: u64, value: Vec<u8>) -> usize {
+        debug_assert!(kind.properties().is_backed_up || kind == Kind::ADMISSION, "a backup has no {}", kind.name());
         let (key, seq) = (RecordKey { kind, id: id.into() }, self.records.len() as u64 + 1);
         let record = Record { owner: self.founder, key, seq, stamp, schema: SCHEMA, value: Some(value) };
         let size = record.size();
@@ -177,4 +178,43 @@ impl Founding {
 
 fn check(kind: Kind, id: &str, fault: Option<String>) -> Result<(), RestoreError> {
     fault.map_or(Ok(()), |reason| Err(RestoreError::Invalid { kind: kind.name(), id: id.into(), reason }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::backup::ChangeBackup;
+    use crate::base::ids::{AppId, KeyId};
+    use crate::ledger::index::awaited::AwaitedVolume;
+    use crate::ledger::index::namespaces::NamespaceRecord;
+    use crate::model::namespace::Namespace;
+
+    #[test]
+    fn a_restore_writes_every_kind_that_is_backed_up() {
+        let app = AppBackup {
+            app: AppId::default(),
+            removed: false,
+            changes: vec![ChangeBackup { id: "1".into(), stamp: 1, value: Vec::new() }],
+            rollouts: [("web".to_string(), Default::default())].into(),
+            outcomes: BTreeMap::new(),
+            cursors: BTreeMap::new(),
+            exactly_once: Vec::new(),
+        };
+        let backup = LedgerBackup {
+            apps: vec![app],
+            volumes: vec![AwaitedVolume { name: "data".into(), ..AwaitedVolume::default() }],
+            protocol: 0,
+            namespaces: vec![NamespaceRecord { namespace: Namespace::new("team"), version: 1, removed: false }],
+        };
+        let key = KeyId([1; 16]);
+        let secret = Secret { name: "password".into(), at: 1, key, sealed: Some(vec![0; 64]) };
+        let mut founding = Founding::new(PeerId([1; 32]), [1; 16], 1);
+        let admissions = founding.records.len();
+        founding.add_secrets(&Seal { key, at: 1, sealed: BTreeMap::new() }, &[secret]).unwrap();
+        founding.add_backup(&backup).unwrap();
+        let written: BTreeSet<Kind> = founding.records[admissions..].iter().map(|record| record.key.kind).collect();
+        assert_eq!(written, (0..=u8::MAX).map(Kind).filter(|kind| kind.properties().is_backed_up).collect());
+    }
 }

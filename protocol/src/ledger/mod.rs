@@ -4,6 +4,7 @@
 //! number that counts the owner's writes.
 //!
 //! - [`record`]: records, frames and their Merkle proofs.
+//! - `kinds`: the table of record kinds.
 //! - [`replica`] and [`owner`]: this peer's copy of the ledger, and its part for one owner.
 //! - [`sync`] and `digest`: the summaries that anti-entropy compares.
 //! - [`document`]: each app's desired state, a CRDT whose changes are records.
@@ -21,6 +22,7 @@ mod digest;
 pub mod document;
 pub(crate) mod floor;
 pub mod index;
+mod kinds;
 mod memo;
 pub mod owner;
 pub mod purge;

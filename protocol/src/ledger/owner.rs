@@ -49,11 +49,8 @@ fn is_change(one: &Stored) -> bool {
 }
 
 /// Whether a record can be deleted without a stored statement from its owner.
-///
-/// Only a [`PurgeMarker`] deletes a change. Purge markers, admissions and departures are permanent. A peer that omits
-/// one of these from a listing never had it, was misled, or is lying.
 fn is_deletable(one: &Stored) -> bool {
-    !matches!(one.record.key.kind, Kind::CHANGE | Kind::FORGOTTEN | Kind::ADMISSION | Kind::DEPARTURE)
+    !one.record.key.kind.properties().is_permanent
 }
 
 /// Whether `marker` is a purge marker that covers the older record `change`.

@@ -29,23 +29,6 @@ const UNWITNESSED_MS: u64 = 30_000;
 const QUEUED_MAX: usize = 16_384;
 /// A higher sequence number leaves too few for this daemon.
 const SEQ_MAX: u64 = u64::MAX / 2;
-/// The kinds of record that describe the machine that wrote them.
-const OF_THE_MACHINE: [Kind; 14] = [
-    Kind::MACHINE,
-    Kind::HARDWARE,
-    Kind::TLS_LISTENER,
-    Kind::CLAIM,
-    Kind::BUNDLE,
-    Kind::JOURNAL,
-    Kind::VERDICT,
-    Kind::STEWARDSHIP,
-    Kind::VOLUME,
-    Kind::VOLUME_SIZE,
-    Kind::VOLUME_MOVE,
-    Kind::ARRIVAL,
-    Kind::IMAGE,
-    Kind::EVENT,
-];
 
 /// The other daemon's records that are not merged yet.
 #[derive(Debug, Default)]
@@ -218,7 +201,7 @@ impl Brain {
         }
         if let Some(claim) = self.finished_by_clone(one) {
             self.agent.restore_finished(claim);
-        } else if OF_THE_MACHINE.contains(&key.kind) {
+        } else if key.kind.properties().describes_machine {
             let own = self.state.ledger().get(&me, key).and_then(|own| own.record.value.clone());
             return self.cx.write(key.kind, &key.id, own, Urgency::Now);
         }

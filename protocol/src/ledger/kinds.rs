@@ -1,0 +1,84 @@
+//! The table of record kinds. A new kind needs one row here, with a number that no release has used.
+
+use super::record::Kind;
+
+/// The properties of a record kind.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Properties {
+    name: &'static str,
+    /// The record stays although another peer's listing omits it: that peer never had it, was misled, or is lying. Only
+    /// a [`PurgeMarker`](super::purge::PurgeMarker) deletes a change, and nothing deletes the other permanent kinds.
+    pub is_permanent: bool,
+    /// A backup holds the contents of such records, and a restore writes them again.
+    pub is_backed_up: bool,
+    /// The record describes the machine that wrote it, so a machine overwrites its clone's version.
+    pub describes_machine: bool,
+}
+
+/// The properties of a kind from a later version.
+const UNKNOWN: Properties =
+    Properties { name: "unknown", is_permanent: false, is_backed_up: false, describes_machine: false };
+
+/// Defines a constant for each row. A row lists the properties that are true. A repeated number does not compile.
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $visibility:vis $constant:ident = $number:literal, $name:literal $(, $property:ident)*;)*) => {
+        impl Kind {
+            $($(#[$doc])* $visibility const $constant: Kind = Kind($number);)*
+
+            /// The kind's row in the table.
+            #[deny(unreachable_patterns)]
+            pub(crate) fn properties(self) -> Properties {
+                match self {
+                    $(Kind::$constant => Properties { name: $name, $($property: true,)* ..UNKNOWN },)*
+                    _ => UNKNOWN,
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    pub MACHINE = 1, "machine", describes_machine;
+    pub CLAIM = 2, "claim", describes_machine;
+    pub VERDICT = 3, "verdict", describes_machine;
+    pub CHANGE = 4, "change", is_permanent, is_backed_up;
+    pub STEWARDSHIP = 5, "stewardship", is_backed_up, describes_machine;
+    pub ADMISSION = 6, "admission", is_permanent;
+    pub DEPARTURE = 7, "departure", is_permanent;
+    pub VOLUME = 8, "volume", describes_machine;
+    pub IMAGE = 9, "image", describes_machine;
+    pub QUOTA = 10, "quota";
+    pub EVENT = 11, "event", describes_machine;
+    pub RELEASE = 21, "release";
+    pub SECRET = 22, "secret", is_backed_up;
+    pub SEAL = 23, "seal", is_backed_up;
+    pub FORGOTTEN = 31, "forgotten", is_permanent;
+    pub(crate) FLOOR = 40, "floor", is_backed_up;
+    pub(crate) INVITATION = 41, "invitation";
+    pub(crate) REVOCATION = 42, "revocation";
+    pub(crate) CUTOFF = 43, "cutoff";
+    pub(crate) HARDWARE = 44, "hardware", describes_machine;
+    pub(crate) AWAITED_VOLUME = 48, "awaited volume", is_backed_up;
+    pub(crate) NAMESPACE = 51, "namespace", is_backed_up;
+    pub(crate) TOKEN = 52, "token";
+    pub(crate) TOKEN_REVOCATION = 53, "token revocation";
+    pub(crate) TLS_LISTENER = 55, "tls listener", describes_machine;
+    pub(crate) SHORTAGE = 58, "shortage";
+    pub(crate) LISTENERS = 63, "listeners";
+    pub(crate) JOURNAL = 64, "journal", describes_machine;
+    pub BUNDLE = 65, "bundle", describes_machine;
+    pub(crate) VOLUME_SIZE = 83, "volume size", describes_machine;
+    pub(crate) VOLUME_MOVE = 84, "volume move", describes_machine;
+    /// It sorts after the records of the volumes that it confirms, so one commit gives it a higher sequence number.
+    pub(crate) ARRIVAL = 85, "arrival", describes_machine;
+    pub OVERFLOW = 86, "overflow";
+    pub EVICTION = 92, "eviction";
+    pub(crate) RECEIPT = 95, "receipt";
+}
+
+impl Kind {
+    /// The name of the kind, or `unknown` for a kind from a later version.
+    pub fn name(self) -> &'static str {
+        self.properties().name
+    }
+}
