@@ -64,14 +64,14 @@ kinds! {
     pub(crate) TOKEN_REVOCATION = 53, "token revocation";
     pub(crate) TLS_LISTENER = 55, "tls listener", describes_machine;
     pub(crate) SHORTAGE = 58, "shortage";
-    pub(crate) LISTENERS = 63, "listeners";
+    pub(crate) LISTENERS = 63, "listeners", describes_machine;
     pub(crate) JOURNAL = 64, "journal", describes_machine;
     pub BUNDLE = 65, "bundle", describes_machine;
     pub(crate) VOLUME_SIZE = 83, "volume size", describes_machine;
     pub(crate) VOLUME_MOVE = 84, "volume move", describes_machine;
     /// It sorts after the records of the volumes that it confirms, so one commit gives it a higher sequence number.
     pub(crate) ARRIVAL = 85, "arrival", describes_machine;
-    pub OVERFLOW = 86, "overflow";
+    pub OVERFLOW = 86, "overflow", describes_machine;
     pub EVICTION = 92, "eviction";
     pub(crate) RECEIPT = 95, "receipt";
 }

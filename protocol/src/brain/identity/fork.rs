@@ -214,3 +214,29 @@ impl Brain {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::codec::encode;
+    use crate::brain::test_support::founder;
+    use crate::ledger::record::{Proof, Record, SCHEMA, Signature};
+    use crate::model::listeners::Listeners;
+    use crate::model::network::OverflowSetting;
+
+    #[test]
+    fn a_machine_overwrites_the_network_settings_of_its_clone() {
+        let listeners = encode(&Listeners { addresses: vec![[10, 0, 0, 9].into()], ..Listeners::default() });
+        for (kind, value) in [(Kind::LISTENERS, listeners), (Kind::OVERFLOW, encode(&OverflowSetting::new(None, None)))]
+        {
+            let mut brain = founder();
+            let (owner, key) = (brain.cx.me(), RecordKey { kind, id: "".into() });
+            brain.ledger_mut().restore_owner(owner, 1, 0);
+            let record = Record { owner, key: key.clone(), seq: 9, stamp: 0, schema: SCHEMA, value: Some(value) };
+            let proof = Proof { prev: 8, path: Vec::new(), signature: Signature([0; 64]) };
+            brain.merge_foreign(&Arc::new(Stored::new(Arc::new(record), proof)));
+            assert!(brain.state.ledger().get(&owner, &key).is_none(), "the clone's {} was adopted", kind.name());
+            assert!(brain.cx.writer().is_writing(&key), "the clone's {} stays at other peers", kind.name());
+        }
+    }
+}
