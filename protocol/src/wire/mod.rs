@@ -2,9 +2,10 @@
 //!
 //! [`Message`] lists every kind, and [`receive`] decodes one. The [`market`] submodule defines the auction messages,
 //! [`prepare`] those that precede the replacement of a task, and [`check_in`] those that detect cloned machines.
-//! [`encode_packed`] writes a frame in a shorter encoding.
+//! [`encode_packed`] writes a frame in a shorter encoding. `features` decides which protocol version an app needs.
 
 pub mod check_in;
+pub(crate) mod features;
 pub mod framework;
 pub mod market;
 mod packed;

@@ -4,19 +4,16 @@
 //! the number of copies reached.
 //!
 //! - `rollout`: runs, restarts and rollout commands for a deployed service.
-//! - `docker`: the Docker options that older peers do not know.
+//! - `features`: keeps the features that older peers would misread out of a mixed cluster.
 //! - `images`: resolves image names to digests.
 //! - `isolation`: keeps the change records of namespaces apart.
-//! - `networks`: keeps newer network settings out of a cluster with older peers.
-//! - `replicas`: checks per-replica volumes, stable addresses, ordered starts and placeholders.
+//! - `replicas`: checks that replicas have their stable addresses.
 //! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
 
-mod compose_keys;
-mod docker;
+mod features;
 mod images;
 mod isolation;
-mod networks;
 mod replicas;
 mod rollout;
 mod secret_versions;
@@ -40,10 +37,9 @@ use crate::ledger::record::{Kind, Stored, VALUE_BYTES_MAX};
 use crate::ledger::{Document, Edit};
 use crate::membership::State;
 use crate::model::access::Scope;
-use crate::model::health::OnUnhealthy;
 use crate::model::namespace::qualify;
 use crate::model::{AppSpec, Mode, ServiceSpec};
-use crate::wire::{Message, PROTOCOL_SAFETY};
+use crate::wire::Message;
 
 /// The user in events about a request that names none.
 const UNNAMED_USER: &str = "an administrator";
@@ -248,25 +244,8 @@ impl Brain {
         if let Some(fault) = spec.dependency_fault() {
             return Err(RequestError::Invalid(fault.message));
         }
-        if spec.services.values().any(|service| service.on_unhealthy != OnUnhealthy::Keep) {
-            self.require_protocol(PROTOCOL_SAFETY, "x-rialto.on_unhealthy")?;
-        }
-        if spec.services.values().any(|service| service.autoscale.is_some()) {
-            self.require_protocol(PROTOCOL_SAFETY, "x-rialto.autoscale")?;
-        }
-        if let Some(feature) = spec.services.values().find_map(compose_keys::unknown_to_release) {
-            self.require_protocol(PROTOCOL_SAFETY, &feature)?;
-        }
-        let spec = self.with_supported_docker_options(spec)?;
-        if spec.services.values().flat_map(|service| &service.ports).any(|port| !port.is_plain()) {
-            self.require_protocol(PROTOCOL_SAFETY, "a host address or a large range in ports")?;
-        }
-        if spec.services.values().any(|service| service.container.gpus.is_some()) {
-            self.require_protocol(PROTOCOL_SAFETY, "selecting GPUs with 'all' or by ID")?;
-        }
+        let spec = self.with_supported_features(&app, spec)?;
         self.check_shipped(&app, &spec)?;
-        let spec = self.with_supported_replicas(&app, spec)?;
-        let spec = self.with_supported_networks(&app, spec)?;
         let spec = self.with_sizes(&app, spec);
         let spec = self.with_digests(&app, self.with_changed_secrets(&app, self.with_restarts(&app, spec)));
         let spec = self.with_addresses(&app, self.with_times(&app, spec));

@@ -1,0 +1,65 @@
+//! Keeps the features that older peers would misread out of a mixed cluster.
+
+use crate::base::ids::AppId;
+use crate::brain::Brain;
+use crate::effect::RequestError;
+use crate::model::{AppSpec, shipped};
+use crate::wire::features::{Requirement, required_protocol};
+
+impl Brain {
+    /// Checks a spec against the members' protocol versions. A feature that a member lacks is removed if it has a
+    /// fallback, and refused otherwise.
+    pub(super) fn with_supported_features(&mut self, app: &AppId, mut spec: AppSpec) -> Result<AppSpec, RequestError> {
+        // Each fallback removes its feature, so the loop visits a feature at most once.
+        while let Some(Requirement { protocol, feature, fallback }) = required_protocol(&app.name, &spec) {
+            if feature == shipped::FEATURE {
+                // Missing content is reported first, and keeps no older peer from joining.
+                self.check_shipped(app, &spec)?;
+            }
+            let Err(refusal) = self.require_protocol(protocol, &feature) else { break };
+            let Some(fallback) = fallback else { return Err(refusal) };
+            spec.services.values_mut().for_each(fallback.remove);
+            if let Some(warning) = fallback.warning {
+                self.note_in(&app.namespace, "ignored", app.name.clone(), format!("{warning}: {refusal}"));
+            }
+        }
+        Ok(spec)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::base::ids::PeerId;
+    use crate::brain::test_support::{app, founder, machine};
+    use crate::model::volume::Bind;
+    use crate::model::{Machine, ServiceSpec};
+    use crate::wire::PROTOCOL_SAFETY;
+
+    fn proxy() -> ServiceSpec {
+        let mut service = ServiceSpec::default();
+        let socket = Bind { host: "/var/run/docker.sock".into(), path: "/docker.sock".into(), ..Bind::default() };
+        service.container.mounts.binds.push(socket);
+        service.container.mounts.add_docker_fallback();
+        service
+    }
+
+    #[test]
+    fn a_mixed_cluster_gets_a_plain_bind_mount() {
+        let spec = AppSpec { services: [("proxy".to_string(), proxy())].into(), ..AppSpec::default() };
+        assert_eq!(founder().with_supported_features(&app("shop"), spec.clone()), Ok(spec.clone()));
+        let mut mixed = founder();
+        mixed.index_mut().machine(PeerId([9; 32]), Arc::new(Machine { protocol: PROTOCOL_SAFETY - 1, ..machine(0) }));
+        let deployed = mixed.with_supported_features(&app("shop"), spec).unwrap();
+        assert_eq!(deployed.services["proxy"].container.asks(), ["bind=/var/run/docker.sock"]);
+    }
+
+    #[test]
+    fn a_machine_without_the_permission_drops_the_real_socket() {
+        let app = AppId { namespace: "default".into(), ..AppId::default() };
+        let container = founder().permitted_container(&app, &proxy().container);
+        assert_eq!(container.mounts.docker_api_paths().collect::<Vec<_>>(), ["/docker.sock"]);
+    }
+}
