@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use rialto_protocol::{Brain, Config, Effect, Event, Restored};
+use rialto_protocol::{Brain, Config, Event, Output, Restored};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -106,13 +106,13 @@ impl Channels {
             .spawn(move || {
                 // The ports may spawn tasks.
                 let _entered = runtime.as_ref().map(tokio::runtime::Handle::enter);
-                let (brain, first) = Brain::new(config, restored, clock::now());
+                let (brain, first) = Brain::open(config, restored, clock::now());
                 let mut driver = Driver {
                     brain,
                     ports,
                     writer,
                     preparations: FuturesUnordered::new(),
-                    effects: first,
+                    outputs: first,
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
                 };
@@ -139,8 +139,8 @@ struct Driver {
     writer: crate::store::Writer,
     /// The results of preparations. A discarded one yields no event.
     preparations: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
-    /// The effects that have not been performed yet, in order.
-    effects: Vec<Effect>,
+    /// The outputs that have not been performed yet, in order.
+    outputs: Vec<Output>,
     pending: Pending,
     changes: Changes,
 }
@@ -255,12 +255,12 @@ impl Driver {
     }
 
     fn take(&mut self, event: Event) {
-        self.effects.append(&mut self.brain.handle_queued(clock::now(), event));
+        self.outputs.append(&mut self.brain.step_queued(clock::now(), event.into()));
     }
 
     /// Does the work that is due, which includes the flush of what the drained input has written.
     fn wake(&mut self) {
-        self.effects.append(&mut self.brain.handle(clock::now(), Event::Woke));
+        self.outputs.append(&mut self.brain.step(clock::now(), Event::Woke.into()));
     }
 }
 

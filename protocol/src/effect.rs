@@ -9,7 +9,61 @@ use crate::model::volume_move::Transfer;
 use crate::model::{ClockReport, TaskSpec, Volume};
 use crate::permits::PermitRequest;
 use crate::rights::RightsRequest;
-use crate::wire::Message;
+use crate::wire::{Message, PeerMessage};
+
+/// One output of [`crate::Brain::step`]. [`Effect`] is closed, so a new output is a variant here.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Output {
+    /// Any effect except [`Effect::Send`] and [`Effect::Reply`], which a brain returns as the next two variants.
+    Effect(Effect),
+    /// Like [`Effect::Send`], for any message.
+    Peer { to: PeerId, message: PeerMessage },
+    /// Like [`Effect::Reply`], for any reply.
+    Reply { request: u64, reply: Result<ClientReply, RequestError> },
+}
+
+/// The result of any successful request. [`Reply`] is closed, so a new reply is a variant here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ClientReply {
+    Reply(Reply),
+}
+
+impl Output {
+    /// The equivalent effect.
+    ///
+    /// # Errors
+    ///
+    /// Returns the output itself if it is newer than [`Effect`].
+    #[inline]
+    pub fn into_effect(self) -> Result<Effect, Box<Output>> {
+        match self {
+            Output::Effect(effect) => Ok(effect),
+            Output::Peer { to, message: PeerMessage::Message(message) } => Ok(Effect::Send { to, message }),
+            Output::Reply { request, reply: Ok(ClientReply::Reply(reply)) } => {
+                Ok(Effect::Reply { request, reply: Ok(reply) })
+            }
+            Output::Reply { request, reply: Err(error) } => Ok(Effect::Reply { request, reply: Err(error) }),
+        }
+    }
+
+    /// Converts outputs to effects, and drops those that are newer than [`Effect`].
+    pub(crate) fn effects(outputs: Vec<Output>) -> Vec<Effect> {
+        outputs.into_iter().filter_map(|output| output.into_effect().ok()).collect()
+    }
+}
+
+impl From<Effect> for Output {
+    #[inline]
+    fn from(effect: Effect) -> Self {
+        match effect {
+            Effect::Send { to, message } => Output::Peer { to, message: message.into() },
+            Effect::Reply { request, reply } => Output::Reply { request, reply: reply.map(ClientReply::Reply) },
+            other => Output::Effect(other),
+        }
+    }
+}
 
 /// One action for the driver to perform.
 #[derive(Clone, Debug)]

@@ -15,7 +15,44 @@ use crate::model::volume_move::TransferReport;
 use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
 use crate::permits::Permits;
 use crate::rights::RightsResponse;
-use crate::wire::Message;
+use crate::wire::{Message, PeerMessage};
+
+/// One input to [`crate::Brain::step`]. [`Event`] is closed, so a new input is a variant here.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Input {
+    Event(Event),
+    /// Like [`Event::Received`], for any message.
+    Peer {
+        from: PeerId,
+        message: PeerMessage,
+        verified: bool,
+    },
+    /// Like [`Event::Request`], for any request. The brain responds with [`crate::Output::Reply`].
+    Request {
+        id: u64,
+        request: ClientRequest,
+    },
+}
+
+/// Any request from a client to a brain. [`Request`] is closed, so a new request is a variant here.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum ClientRequest {
+    Request(Request),
+}
+
+impl From<Event> for Input {
+    fn from(event: Event) -> Self {
+        Input::Event(event)
+    }
+}
+
+impl From<Request> for ClientRequest {
+    fn from(request: Request) -> Self {
+        ClientRequest::Request(request)
+    }
+}
 
 /// One input to [`crate::Brain::handle`].
 #[derive(Clone, Debug)]

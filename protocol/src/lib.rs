@@ -8,13 +8,13 @@
 //! # Main types
 //!
 //! A [`Brain`] holds the state and the logic of one peer. It performs no I/O, reads no clock, and takes all randomness
-//! from the seed in its [`Config`]. A *driver* passes each [`Event`] to [`Brain::handle`] and performs the returned
-//! [`Effect`]s in order:
+//! from the seed in its [`Config`]. A *driver* passes each [`Input`] to [`Brain::step`] and performs the returned
+//! [`Output`]s in order. Most inputs wrap an [`Event`], and most outputs wrap an [`Effect`]:
 //!
 //! ```text
-//! messages, timers, requests,                      messages, disk writes, replies,
-//! disk and container results  -> Brain::handle ->  container starts and stops
-//!         (Event)                                           (Effect)
+//! messages, timers, requests,                    messages, disk writes, replies,
+//! disk and container results  -> Brain::step ->  container starts and stops
+//!         (Input)                                         (Output)
 //! ```
 //!
 //! The daemon and the simulator are both drivers, so the simulator tests the code that ships. The same events always
@@ -68,8 +68,8 @@ pub mod wire;
 
 pub use base::time::Now;
 pub use brain::{Brain, Config, FORGET_AFTER_MS, Restored};
-pub use effect::Effect;
-pub use event::Event;
+pub use effect::{Effect, Output};
+pub use event::{Event, Input};
 
 // Names of release 0.1.0.
 #[doc(hidden)]

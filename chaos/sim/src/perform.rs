@@ -8,7 +8,7 @@ use rialto_protocol::ledger::record::{Draft, Kind, Stored};
 use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use rialto_protocol::model::Health;
 use rialto_protocol::wire::Message;
-use rialto_protocol::{Effect, Event};
+use rialto_protocol::{Effect, Event, Output};
 
 use crate::disk::{Completion, Transaction};
 use crate::executor::{ContainerStep, Todo};
@@ -21,8 +21,9 @@ use crate::transactions::LockTransaction;
 use crate::world::{Response, SimEvent, World};
 
 impl World {
-    pub(super) fn perform(&mut self, machine: usize, effects: Vec<Effect>) {
-        for effect in effects {
+    pub(super) fn perform(&mut self, machine: usize, outputs: Vec<Output>) {
+        for output in outputs {
+            let effect = output.into_effect().expect("the simulator performs every output");
             self.trace.mix_effect(&effect);
             if self.trace.print {
                 crate::trace_format::effect(&self.trace, self.now_us, &self.machines[machine].name, &effect);

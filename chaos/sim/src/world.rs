@@ -285,8 +285,8 @@ impl World {
         if self.trace.print {
             crate::trace_format::event(&self.trace, self.now_us, &target.name, &event);
         }
-        let effects = brain.handle(now, event);
-        self.perform(machine, effects);
+        let outputs = brain.step(now, event.into());
+        self.perform(machine, outputs);
         self.arm(machine);
     }
 
@@ -378,9 +378,9 @@ impl World {
         let now = target.now(self.now_us);
         let config = target.config(self.cluster, self.minority_hold_ms, self.forget_after_ms);
         let restored = target.disk.restore();
-        let (mut brain, effects) = match other.and_then(|other| self.machines[other].brain.as_ref()) {
-            Some(other) => other.beside(config, restored.local, now),
-            None => Brain::new(config, restored, now),
+        let (mut brain, outputs) = match other.and_then(|other| self.machines[other].brain.as_ref()) {
+            Some(other) => other.open_beside(config, restored.local, now),
+            None => Brain::open(config, restored, now),
         };
         let target = &mut self.machines[machine];
         if let Some(InjectedBug::Brain(plant)) = self.plant {
@@ -395,7 +395,7 @@ impl World {
         target.brain = Some(brain);
         let process = target.process;
         self.trace.line(self.now_us, || format!("m{machine} starts daemon run {process}"));
-        self.perform(machine, effects);
+        self.perform(machine, outputs);
         let mut description = self.machines[machine].description();
         if self.plant == Some(InjectedBug::BoastRoom) {
             description.capacity.add(&self.machines[machine].capacity.clone());

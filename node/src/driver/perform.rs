@@ -26,9 +26,14 @@ impl Driver {
     ///
     /// The store gets its jobs last and together, so that it writes them as one batch.
     pub(super) fn perform(&mut self) -> Result<(), Ended> {
-        let (mut effects, mut jobs) = (VecDeque::from(std::mem::take(&mut self.effects)), Vec::new());
+        let (mut outputs, mut jobs) = (VecDeque::from(std::mem::take(&mut self.outputs)), Vec::new());
         let mut result = Ok(());
-        while let Some(effect) = effects.pop_front() {
+        while let Some(output) = outputs.pop_front() {
+            let Ok(effect) = output.into_effect() else {
+                // The output may hold a secret, so the log does not show it.
+                tracing::error!("the driver has no port for an output of the brain");
+                continue;
+            };
             match effect {
                 Effect::Send { to, message: Message::Frame(frame) } if self.brain.reads_packed_frames(&to) => {
                     self.ports.network.send_packed(to, frame);
@@ -39,7 +44,7 @@ impl Driver {
                 Effect::SignVitals { vitals } => {
                     let signature = (self.ports.sign)(&clock_report_to_sign(&self.ports.me, &vitals));
                     let signed = Event::VitalsSigned { counter: vitals.counter, signature };
-                    effects.extend(self.brain.handle(clock::now(), signed));
+                    outputs.extend(self.brain.step(clock::now(), signed.into()));
                 }
                 Effect::Links { peers } => self.ports.network.links(peers),
                 Effect::Members { peers } => self.ports.network.members(peers),

@@ -3,9 +3,9 @@
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
-use crate::effect::{BadInput, Effect};
+use crate::effect::{BadInput, Output};
 use crate::ledger::record::Signature;
-use crate::wire::Message;
+use crate::wire::{Message, PeerMessage};
 
 impl Brain {
     pub(super) fn received(&mut self, from: PeerId, message: Message, verified: bool) {
@@ -74,8 +74,8 @@ impl Brain {
             if own.is_empty() {
                 return;
             }
-            for effect in own {
-                if let Effect::Send { message, .. } = effect {
+            for output in own {
+                if let Output::Peer { message: PeerMessage::Message(message), .. } = output {
                     self.received(me, message, true);
                 }
             }

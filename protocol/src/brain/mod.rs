@@ -1,6 +1,6 @@
-//! The deterministic core of a peer: one event in, a list of effects out.
+//! The deterministic core of a peer: one input in, a list of outputs out.
 //!
-//! [`Brain::handle`] routes an event to a component and then runs one tick, in which each component does the work that
+//! [`Brain::step`] routes an input to a component and then runs one tick, in which each component does the work that
 //! is due. The brain performs no I/O, reads no clock and has one seeded source of randomness.
 //!
 //! Each component's fields are private to its module. Other modules read them through accessors and change them through
@@ -46,6 +46,8 @@ mod retention;
 mod shares;
 mod sim_support;
 mod state;
+#[cfg(test)]
+mod step_tests;
 mod steward;
 #[cfg(test)]
 mod test_support;
@@ -70,10 +72,11 @@ use self::state::State;
 use self::steward::Steward;
 use crate::base::ids::{ClusterId, PeerId};
 use crate::base::time::Now;
-use crate::effect::Effect;
-use crate::event::Event;
+use crate::effect::{Effect, Output};
+use crate::event::{ClientRequest, Event, Input};
 use crate::ledger::record::Stored;
 use crate::membership::{Membership, Tuning};
+use crate::wire::{PROTOCOL, PROTOCOL_SAFETY, PeerMessage};
 pub use cluster::tls::TlsRoots;
 pub use repair::{LedgerRepair, RepairError};
 pub use retention::FORGET_AFTER_MS;
@@ -134,26 +137,39 @@ fn last_own(me: &PeerId, restored: &Restored) -> u64 {
 }
 
 impl Brain {
-    /// Creates a brain from the contents of its store. Also returns the first effects to perform.
-    pub fn new(config: Config, mut restored: Restored, now: Now) -> (Self, Vec<Effect>) {
+    /// Creates a brain from the contents of its store, for a driver that calls [`Brain::step`]. Also returns the first
+    /// outputs to perform. The brain advertises [`PROTOCOL`].
+    pub fn open(config: Config, restored: Restored, now: Now) -> (Self, Vec<Output>) {
+        Self::from_store(config, PROTOCOL, restored, now)
+    }
+
+    /// Like [`Brain::open`], for a driver that calls [`Brain::handle`]. Such a driver never sees the outputs of later
+    /// protocol versions, so the brain advertises protocol 3.
+    pub fn new(config: Config, restored: Restored, now: Now) -> (Self, Vec<Effect>) {
+        let (brain, first) = Self::from_store(config, PROTOCOL_SAFETY, restored, now);
+        (brain, Output::effects(first))
+    }
+
+    fn from_store(config: Config, protocol: u32, mut restored: Restored, now: Now) -> (Self, Vec<Output>) {
         let last = last_own(&config.me, &restored);
         let local = std::mem::take(&mut restored.local);
-        Self::start(config, last, local, now, Membership::new, |brain| brain.restore(restored))
+        Self::start(config, protocol, last, local, now, Membership::new, |brain| brain.restore(restored))
     }
 
     fn start(
         config: Config,
+        protocol: u32,
         last: u64,
         local: Vec<(String, Vec<u8>)>,
         now: Now,
         members: impl FnOnce(PeerId, Tuning, Option<&[u8]>, Now) -> Membership,
         read: impl FnOnce(&mut Self),
-    ) -> (Self, Vec<Effect>) {
+    ) -> (Self, Vec<Output>) {
         let me = config.me;
         let local: BTreeMap<String, Vec<u8>> = local.into_iter().collect();
         let tuning = Tuning { minority_hold_ms: config.minority_hold_ms, ..Tuning::default() };
         let members = members(me, tuning, local.get(cluster::REMEMBERED).map(Vec::as_slice), now);
-        let mut cx = Context::new(config, last, now);
+        let mut cx = Context::new(config, protocol, last, now);
         let gossip = Gossip::new(now, cx.draw());
         let mut brain = Self {
             cx,
@@ -184,30 +200,47 @@ impl Brain {
         brain.state.found(&mut brain.cx);
         brain.tick();
         brain.deliver_loopback();
-        let first = brain.cx.take_effects();
+        let first = brain.cx.take_outputs();
         (brain, first)
     }
 
-    /// Like [`Brain::handle`], but starts no flush and reconciles no app, so that the events queued behind this one can
-    /// share that work. Work that is due shows in [`Brain::next_deadline`].
+    /// Like [`Brain::step_queued`], but drops the outputs that are newer than [`Effect`].
     pub fn handle_queued(&mut self, now: Now, event: Event) -> Vec<Effect> {
-        self.cx.set_deferring(true);
-        let effects = self.handle(now, event);
-        self.cx.set_deferring(false);
-        effects
+        Output::effects(self.step_queued(now, event.into()))
     }
 
-    /// Handles one event. The caller must perform the returned effects in order.
+    /// Like [`Brain::step`], but drops the outputs that are newer than [`Effect`].
     pub fn handle(&mut self, now: Now, event: Event) -> Vec<Effect> {
+        Output::effects(self.step(now, event.into()))
+    }
+
+    /// Like [`Brain::step`], but starts no flush and reconciles no app, so that the inputs queued behind this one can
+    /// share that work. Work that is due shows in [`Brain::next_deadline`].
+    pub fn step_queued(&mut self, now: Now, input: Input) -> Vec<Output> {
+        self.cx.set_deferring(true);
+        let outputs = self.step(now, input);
+        self.cx.set_deferring(false);
+        outputs
+    }
+
+    /// Handles one input. The caller must perform the returned outputs in order.
+    pub fn step(&mut self, now: Now, input: Input) -> Vec<Output> {
         self.cx.advance(now);
         if self.cx.is_retired() {
             return Vec::new();
         }
+        let event = match input {
+            Input::Event(event) => event,
+            Input::Peer { from, message: PeerMessage::Message(message), verified } => {
+                Event::Received { from, message, verified }
+            }
+            Input::Request { id, request: ClientRequest::Request(request) } => Event::Request { id, request },
+        };
         if let Event::Received { from, message, .. } = &event
             && !self.is_news(message)
         {
             self.gossip.received_duplicate(&mut self.cx, *from, message);
-            return self.cx.take_effects();
+            return self.cx.take_outputs();
         }
         match event {
             Event::Woke => {}
@@ -219,7 +252,7 @@ impl Brain {
             Event::Task { claim, report } => self.reported(claim, report),
             Event::Silent { claim } => {
                 self.agent.mark_silent(&claim);
-                return self.cx.take_effects();
+                return self.cx.take_outputs();
             }
             Event::Prepared { job, result } => self.job_finished(job, result),
             Event::TasksFound => self.tasks_found(),
@@ -233,7 +266,7 @@ impl Brain {
         }
         self.tick();
         self.deliver_loopback();
-        self.cx.take_effects()
+        self.cx.take_outputs()
     }
 
     /// The monotonic time in ms at which [`Event::Woke`] is due, or `None` if nothing is scheduled.

@@ -3,20 +3,37 @@
 use crate::base::injected_bug::InjectedBug;
 use crate::base::time::Now;
 use crate::brain::{Brain, Config};
-use crate::effect::Effect;
+use crate::effect::{Effect, Output};
 use crate::membership::Membership;
+use crate::wire::PROTOCOL_SAFETY;
 
 impl Brain {
     /// Creates the brain of another peer whose disk holds the same ledger as this one.
     ///
     /// The two share memory until either changes it, which lets a thousand peers run in one process. `local` holds that
-    /// disk's unreplicated values.
+    /// disk's unreplicated values. The new brain advertises the same protocol version as this one.
+    pub fn open_beside(&self, config: Config, local: Vec<(String, Vec<u8>)>, now: Now) -> (Self, Vec<Output>) {
+        self.start_beside(config, self.cx.protocol(), local, now)
+    }
+
+    /// Like [`Brain::open_beside`], for a driver that calls [`Brain::handle`]. The new brain advertises protocol 3.
     pub fn beside(&self, config: Config, local: Vec<(String, Vec<u8>)>, now: Now) -> (Self, Vec<Effect>) {
+        let (brain, first) = self.start_beside(config, PROTOCOL_SAFETY, local, now);
+        (brain, Output::effects(first))
+    }
+
+    fn start_beside(
+        &self,
+        config: Config,
+        protocol: u32,
+        local: Vec<(String, Vec<u8>)>,
+        now: Now,
+    ) -> (Self, Vec<Output>) {
         let last = self.state.ledger().owner(&config.me).map_or(0, crate::ledger::Owner::top);
         let members = |me, tuning, remembered: Option<&[u8]>, now| {
             Membership::beside(self.cluster.members(), me, tuning, remembered, now)
         };
-        Self::start(config, last, local, now, members, |brain| brain.restore_shared(self))
+        Self::start(config, protocol, last, local, now, members, |brain| brain.restore_shared(self))
     }
 
     /// Deduplicates the memory of equal state in this brain and another brain in the same process.

@@ -1,6 +1,8 @@
 //! The messages that peers exchange. They are encoded as CBOR by [`crate::base::codec`].
 //!
-//! [`Message`] lists every kind, and [`receive`] decodes one. The [`market`] submodule defines the auction messages,
+//! [`Message`] lists the kinds of protocol 3, and [`receive`] decodes one. [`PeerMessage`] adds later kinds.
+//!
+//! The [`market`] submodule defines the auction messages,
 //! [`prepare`] those that precede the replacement of a task, and [`check_in`] those that detect cloned machines.
 //! [`encode_packed`] writes a frame in a shorter encoding. `features` decides which protocol version an app needs.
 
@@ -9,6 +11,7 @@ pub(crate) mod features;
 pub mod framework;
 pub mod market;
 mod packed;
+mod peer_message;
 pub mod prepare;
 
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use self::check_in::{CheckIn, Sightings};
 use self::market::{Award, AwardResult, Bid, Decline, Offer, Release, Solicit};
 pub use self::packed::encode_packed;
+pub use self::peer_message::{PeerIncoming, PeerMessage};
 use self::prepare::{Prepare, Prepared};
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::ledger::clock_report::SignedClockReport;
@@ -26,6 +30,8 @@ use crate::ledger::record::{Frame, Stored};
 use crate::ledger::sync::OwnerDigest;
 
 /// The protocol version. A machine publishes it in its record, and sends it in `hello` when it joins.
+///
+/// The first feature that peers of protocol 3 would misread raises it to 4.
 pub const PROTOCOL: u32 = 3;
 /// The oldest protocol version that this one can interoperate with.
 pub const PROTOCOL_MIN: u32 = 1;

@@ -12,7 +12,7 @@ use rialto_protocol::event::TaskReport;
 use rialto_protocol::ledger::record::Signature;
 use rialto_protocol::model::Health;
 use rialto_protocol::wire::{Incoming, Message, encode_packed, receive};
-use rialto_protocol::{Brain, Effect, Event, Now};
+use rialto_protocol::{Brain, Effect, Event, Now, Output};
 
 use super::bytes::{MessageSizer, with_transport};
 use super::tally::{Tally, kind};
@@ -189,14 +189,14 @@ impl Block {
             };
             *frame = copy;
         }
-        let effects = brain.handle(now_at(self.now_us), event);
+        let outputs = brain.step(now_at(self.now_us), event.into());
         self.tally.handled(kind, began.elapsed());
         if let Some(watch) = self.watch.as_mut().filter(|watch| brain.complete(&watch.owner) >= watch.seq) {
             watch.held.entry(peer).or_insert(self.now_us);
         }
         // A duplicate message causes no brain step, so the deadline is unchanged.
-        if is_news || !effects.is_empty() {
-            self.perform(peer, effects);
+        if is_news || !outputs.is_empty() {
+            self.perform(peer, outputs);
         }
     }
 
@@ -221,9 +221,9 @@ impl Block {
         self.queue.push(self.now_us.max(due_ms * 1000), QueuedEvent::Wake { peer, due_ms });
     }
 
-    pub fn perform(&mut self, peer: u32, effects: Vec<Effect>) {
-        for effect in effects {
-            match effect {
+    pub fn perform(&mut self, peer: u32, outputs: Vec<Output>) {
+        for output in outputs {
+            match output.into_effect().expect("the simulator performs every output") {
                 Effect::Send { to, message } => self.send(peer, &to, message),
                 Effect::Commit { commit, drafts, .. } => {
                     let signatures = vec![Signature([0; 64]); drafts.len()];

@@ -96,9 +96,9 @@ impl LargeCluster {
                 forget_after_ms: FORGET_AFTER_MS,
             };
             // All peers share one parsed copy of the ledger.
-            let (brain, effects) = match cluster.peers().next() {
-                None => Brain::new(config, initial.restored(at), now),
-                Some(Peer { brain, .. }) => brain.beside(config, initial.local(at).to_vec(), now),
+            let (brain, outputs) = match cluster.peers().next() {
+                None => Brain::open(config, initial.restored(at), now),
+                Some(Peer { brain, .. }) => brain.open_beside(config, initial.local(at).to_vec(), now),
             };
             let (wants, linked) = (BTreeSet::new(), BTreeSet::new());
             let live = initial.running(at).iter().map(|run| (run.claim, run.task.clone())).collect();
@@ -111,7 +111,7 @@ impl LargeCluster {
                 live,
                 sent_bytes: 0,
             });
-            cluster.block(at as u32).perform(at as u32, effects);
+            cluster.block(at as u32).perform(at as u32, outputs);
             cluster.begin(at as u32, initial);
             each(at);
         }
@@ -311,7 +311,7 @@ impl LargeCluster {
     /// Sends a message from `from` that its brain did not produce.
     pub fn inject(&mut self, from: usize, to: usize, message: Message) {
         let to = self.id(to);
-        self.block(from as u32).perform(from as u32, vec![Effect::Send { to, message }]);
+        self.block(from as u32).perform(from as u32, vec![Effect::Send { to, message }.into()]);
     }
 
     /// Partitions the peers below index `at` from the others.

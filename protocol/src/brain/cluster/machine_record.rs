@@ -9,7 +9,6 @@ use crate::effect::{Reply, RequestError};
 use crate::event::Description;
 use crate::ledger::record::Kind;
 use crate::model::Machine;
-use crate::wire::PROTOCOL;
 
 impl Brain {
     pub(in crate::brain) fn drain(&mut self, request: u64, on: bool) -> Result<(), RequestError> {
@@ -35,7 +34,7 @@ impl Brain {
             label_overrides: Default::default(),
             capacity: description.capacity,
             allows: description.allows,
-            protocol: PROTOCOL,
+            protocol: self.cx.protocol(),
             version: description.version,
             life: held.map_or(1, |held| held.life),
             life_since: held.map_or(self.cx.now().wall, |held| held.life_since),

@@ -1,6 +1,6 @@
 //! The context that every component works in: identity, time, randomness and output.
 //!
-//! [`Context`] collects the effects of one call to [`Brain::handle`](super::Brain::handle), and owns the only random
+//! [`Context`] collects the effects of one call to [`Brain::step`](super::Brain::step), and owns the only random
 //! number generator. The order of effects and of random draws is part of the brain's deterministic behaviour.
 //!
 //! - `writer`: batches this peer's records and holds effects back until those records are durable.
@@ -18,20 +18,22 @@ use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
 use crate::base::time::Now;
 use crate::brain::{Config, later};
-use crate::effect::{BadInput, Effect, Note, Reply};
+use crate::effect::{BadInput, Effect, Note, Output, Reply};
 use crate::ledger::record::{Kind, RECORD_BYTES, RecordKey, Signature, Stored, VALUE_BYTES_MAX};
 use crate::ledger::store_op::{Local, StoreOp};
-use crate::wire::Message;
+use crate::wire::PeerMessage;
 pub(super) use writer::Urgency;
 
 /// Identity, clock, random numbers and pending output of one brain.
 #[derive(Debug)]
 pub(super) struct Context {
     config: Config,
+    /// The protocol version that this peer advertises.
+    protocol: u32,
     now: Now,
     rng: ChaCha8Rng,
-    /// Effects of the current call, in order.
-    out: Vec<Effect>,
+    /// Outputs of the current call, in order.
+    out: Vec<Output>,
     /// Other peers' records to store at the end of this tick.
     store: Vec<StoreOp>,
     writer: Writer,
@@ -45,8 +47,9 @@ pub(super) struct Context {
 
 impl Context {
     /// Creates the context of a peer whose last own record has the sequence number `last`.
-    pub(super) fn new(config: Config, last: u64, now: Now) -> Self {
+    pub(super) fn new(config: Config, protocol: u32, last: u64, now: Now) -> Self {
         Self {
+            protocol,
             now,
             rng: ChaCha8Rng::seed_from_u64(config.seed),
             out: Vec::new(),
@@ -61,6 +64,11 @@ impl Context {
 
     pub(super) fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// The protocol version that this peer advertises.
+    pub(super) fn protocol(&self) -> u32 {
+        self.protocol
     }
 
     /// This peer's identity.
@@ -110,29 +118,29 @@ impl Context {
     }
 
     /// Emits an effect without waiting for pending writes.
-    pub(super) fn emit(&mut self, effect: Effect) {
-        self.out.push(effect);
+    pub(super) fn emit(&mut self, output: impl Into<Output>) {
+        self.out.push(output.into());
     }
 
     /// Emits several effects without waiting for pending writes.
     pub(super) fn emit_all(&mut self, effects: impl IntoIterator<Item = Effect>) {
-        self.out.extend(effects);
+        self.out.extend(effects.into_iter().map(Output::from));
     }
 
-    /// Takes the effects emitted so far.
-    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
+    /// Takes the outputs emitted so far.
+    pub(super) fn take_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.out)
     }
 
     /// Takes the messages that this peer addressed to itself out of the effects.
-    pub(super) fn take_loopback(&mut self) -> Vec<Effect> {
+    pub(super) fn take_loopback(&mut self) -> Vec<Output> {
         let me = self.me();
-        self.out.extract_if(.., |effect| matches!(effect, Effect::Send { to, .. } if *to == me)).collect()
+        self.out.extract_if(.., |output| matches!(output, Output::Peer { to, .. } if *to == me)).collect()
     }
 
     /// Emits the held effects that match, although the writes that they wait for are not durable.
     pub(super) fn release_held(&mut self, matches: impl Fn(&Effect) -> bool) {
-        self.out.extend(self.writer.release(matches));
+        self.out.extend(self.writer.release(matches).into_iter().map(Output::from));
     }
 
     /// Writes a value to this peer's disk only. It is not replicated.
@@ -171,7 +179,7 @@ impl Context {
     /// Emits the queued store operations. With a token, the driver reports when they are durable.
     pub(super) fn flush_store(&mut self, token: Option<u64>) {
         let ops = std::mem::take(&mut self.store);
-        self.out.push(Effect::Store { ops, token });
+        self.emit(Effect::Store { ops, token });
     }
 
     /// Ends a tick: emits the queued store operations, then this peer's own writes if they are due.
@@ -181,7 +189,7 @@ impl Context {
         }
         self.writer.refill(self.now, live_members);
         if !self.is_deferring {
-            self.out.extend(self.writer.flush(self.now));
+            self.out.extend(self.writer.flush(self.now).map(Output::from));
         }
     }
 
@@ -226,24 +234,24 @@ impl Context {
     /// Emits an effect once all writes so far are durable.
     pub(super) fn hold(&mut self, effect: Effect) {
         if self.has(InjectedBug::AnswerTwice) && matches!(effect, Effect::Reply { .. }) {
-            self.out.push(effect.clone());
+            self.emit(effect.clone());
         }
         let at_once = self.writer.hold(effect);
-        self.out.extend(at_once);
+        self.emit_all(at_once);
     }
 
-    pub(super) fn send(&mut self, to: PeerId, message: Message) {
-        self.out.push(Effect::Send { to, message });
+    pub(super) fn send(&mut self, to: PeerId, message: impl Into<PeerMessage>) {
+        self.emit(Output::Peer { to, message: message.into() });
     }
 
     pub(super) fn report(&mut self, peer: Option<PeerId>, what: BadInput) {
-        self.out.push(Effect::Report { peer, what });
+        self.emit(Effect::Report { peer, what });
     }
 
     /// Emits an event on this peer only. Used for events that every peer observes: logging them in the ledger would
     /// turn one change into a record per peer.
     pub(super) fn note_here(&mut self, what: &'static str, subject: impl Into<String>, text: impl Into<String>) {
-        self.out.push(Effect::Note { note: Note { what, subject: subject.into(), text: text.into() } });
+        self.emit(Effect::Note { note: Note { what, subject: subject.into(), text: text.into() } });
     }
 
     pub(super) fn draw16(&mut self) -> [u8; 16] {
@@ -258,12 +266,16 @@ impl Context {
 
     pub(super) fn retire(&mut self, reason: String) {
         self.retired = true;
-        self.out.push(Effect::Retire { reason });
+        self.emit(Effect::Retire { reason });
     }
 }
 
 #[cfg(test)]
 impl Context {
+    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
+        Output::effects(self.take_outputs())
+    }
+
     pub(super) fn set_now(&mut self, now: Now) {
         self.now = now;
     }

@@ -1,0 +1,88 @@
+//! The open set of messages between peers.
+
+use serde::Serialize;
+
+use super::{Incoming, Message, receive};
+use crate::base::codec::DecodeError;
+
+/// A message from one peer to another, of any protocol version that this peer supports.
+///
+/// [`Message`] is closed, so the messages of a later feature get an enum of their own and a variant here. The variant
+/// adds nothing to the encoding. Older peers decode a new name as [`Incoming::Unknown`].
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(untagged)]
+#[non_exhaustive]
+pub enum PeerMessage {
+    /// A message of protocol 3 or older.
+    Message(Message),
+}
+
+/// The result of [`PeerMessage::receive`].
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum PeerIncoming {
+    Message(PeerMessage),
+    /// A well-formed message that only a later version knows. It holds the start of the kind's name.
+    Unknown(String),
+}
+
+impl PeerMessage {
+    /// Decodes a message from a peer.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bytes are not a message of any version.
+    pub fn receive(bytes: &[u8]) -> Result<PeerIncoming, DecodeError> {
+        Ok(match receive(bytes)? {
+            Incoming::Message(message) => PeerIncoming::Message(message.into()),
+            Incoming::Unknown(name) => PeerIncoming::Unknown(name),
+        })
+    }
+
+    /// The name of the message's kind, as it appears on the wire.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            PeerMessage::Message(message) => message.kind(),
+        }
+    }
+}
+
+impl From<Message> for PeerMessage {
+    fn from(message: Message) -> Self {
+        PeerMessage::Message(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::codec::encode;
+    use crate::base::ids::PeerId;
+
+    #[test]
+    fn a_wrapped_message_keeps_its_encoding() {
+        let graft = Message::Graft { after: vec![(PeerId([7; 32]), 9)] };
+        for message in [Message::Prune, Message::Want(vec![1]), graft] {
+            let wrapped = PeerMessage::from(message.clone());
+            assert_eq!((encode(&wrapped), wrapped.kind()), (encode(&message), message.kind()));
+            assert_eq!(PeerMessage::receive(&encode(&message)).unwrap(), PeerIncoming::Message(wrapped));
+        }
+    }
+
+    #[test]
+    fn older_peers_decode_the_names_of_a_further_variant_as_unknown() {
+        #[derive(Serialize)]
+        #[serde(rename_all = "snake_case")]
+        enum Song {
+            Sing { verses: u64 },
+        }
+        #[derive(Serialize)]
+        #[serde(untagged)]
+        enum Later {
+            Song(Song),
+        }
+        let bytes = encode(&Later::Song(Song::Sing { verses: 2 }));
+        assert_eq!(receive(&bytes).unwrap(), Incoming::Unknown("sing".into()));
+        assert_eq!(PeerMessage::receive(&bytes).unwrap(), PeerIncoming::Unknown("sing".into()));
+    }
+}
