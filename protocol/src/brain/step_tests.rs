@@ -1,10 +1,11 @@
 //! Tests a brain through [`Brain::step`] alone, as a driver uses it.
 
 use super::*;
+use crate::base::ids::ChangeId;
 use crate::effect::{BadInput, ClientReply, Reply};
 use crate::event::{Description, Request};
 use crate::ledger::record::Signature;
-use crate::model::{Executor, Resources};
+use crate::model::{AppSpec, Executor, Resources, ServiceOptions, ServiceSpec, TaskOptions, VolumeOptions};
 use crate::wire::Message;
 
 const ME: PeerId = PeerId([1; 32]);
@@ -96,4 +97,29 @@ fn wrapped_requests_and_messages_are_handled() {
     let is_rejected =
         |output: &Output| matches!(output, Output::Effect(Effect::Report { what: BadInput::Unadmitted, .. }));
     assert!(driver.outputs.iter().any(is_done) && driver.outputs.iter().any(is_rejected), "{:?}", driver.outputs);
+}
+
+#[test]
+fn task_options_reach_the_executor_and_service_options_restart_nothing() {
+    let mut driver = Driver::start(Brain::open(config(), Restored::default(), BEGIN));
+    let mut service = ServiceSpec { image: "host".into(), replicas: 1, ..ServiceSpec::default() };
+    service.container.set_options(TaskOptions { example: true });
+    for (id, example) in [(2, false), (3, true), (4, false)] {
+        let mut options = ServiceOptions::default();
+        options.set_volume("/data", VolumeOptions { example });
+        service.set_options(options);
+        let spec = AppSpec { services: [("web".into(), service.clone())].into(), single_run: false };
+        driver.ask(
+            id.into(),
+            Request::Deploy { change: ChangeId([id; 16]), author: "ada".into(), app: "shop".into(), spec },
+        );
+        let stored = &driver.brain.documents().values().next().unwrap().spec.services["web"];
+        assert_eq!(stored.options(), service.options());
+    }
+    let orders = driver.outputs.iter().filter_map(|output| match output {
+        Output::Effect(Effect::Start { spec, .. }) => Some(Some(spec.container.options())),
+        Output::Effect(Effect::Prepare { .. } | Effect::Stop { .. }) => Some(None),
+        _ => None,
+    });
+    assert_eq!(orders.collect::<Vec<_>>(), [Some(service.container.options())]);
 }

@@ -16,6 +16,7 @@ use super::host_namespace::HostNamespace;
 use super::kind::{Batch, Dependencies, Mode, cycle};
 use super::metadata::Metadata;
 use super::network::{NetworkMode, PortMode};
+use super::options::is_default;
 use super::placement::{GANG_MAX, OnHeal, PRIORITY_MAX, Placement, TIME_MS_MAX};
 pub use super::ports::PortSpec;
 use super::ports::reserved;
@@ -171,10 +172,6 @@ pub struct ServiceSpec {
     /// The role with which the tasks may use the API in their namespace. `None` gives them no access.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<Role>,
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 /// The restart policy: when a task that has exited is started again.

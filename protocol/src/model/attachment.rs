@@ -1,5 +1,6 @@
 //! How a service is attached to networks: the networks that it joins, its names there, and its resolver settings.
 
+use std::fmt;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,7 @@ use super::container::{Container, OPTIONS_MAX};
 use super::host_namespace::HostNamespace;
 use super::names::{is_host_name, is_host_name_template, is_network_name};
 use super::network::NetworkMode;
+use super::options::{TaskOptions, is_default};
 
 /// The network of the services that list none.
 pub(crate) const DEFAULT_NETWORK: &str = "default";
@@ -58,7 +60,7 @@ pub struct Link {
 }
 
 /// The network settings of a container.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct NetworkOptions {
@@ -93,6 +95,32 @@ pub struct NetworkOptions {
     /// Further options of `/etc/resolv.conf`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_options: Vec<String>,
+    /// Further options of the tasks. The API does not describe them while none exists.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub(super) task: TaskOptions,
+}
+
+/// Omits default task options. The simulator hashes this text, and a new option must not change the traces without it.
+impl fmt::Debug for NetworkOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("NetworkOptions");
+        fields
+            .field("disabled", &self.disabled)
+            .field("shared_with", &self.shared_with)
+            .field("sidecar", &self.sidecar)
+            .field("internal", &self.internal)
+            .field("stable_address", &self.stable_address)
+            .field("hostname", &self.hostname)
+            .field("domainname", &self.domainname)
+            .field("extra_hosts", &self.extra_hosts)
+            .field("dns_search", &self.dns_search)
+            .field("dns_options", &self.dns_options);
+        if !is_default(&self.task) {
+            fields.field("task", &self.task);
+        }
+        fields.finish()
+    }
 }
 
 /// One entry of `/etc/hosts`.

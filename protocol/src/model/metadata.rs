@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::limits::PORTS_MAX;
+use super::options::{ServiceOptions, is_default};
 
 /// The descriptive settings of a service. Changing them restarts no task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -20,6 +21,10 @@ pub struct Metadata {
     /// The ports that the containers listen on, such as `80` or `5000-5010/udp`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub expose: Vec<String>,
+    /// Further options of the service. The API does not describe them while none exists.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub(super) options: ServiceOptions,
 }
 
 impl Metadata {

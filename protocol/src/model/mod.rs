@@ -10,6 +10,7 @@
 //! - Networks of a service: [`attachment`]. The rules for names: [`names`].
 //! - The volumes, names and addresses of single replicas: `replica` and `template`.
 //! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
+//! - Options that the closed types cannot hold: [`options`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -37,6 +38,7 @@ pub mod metadata;
 pub mod names;
 pub mod namespace;
 pub mod network;
+pub mod options;
 pub mod placement;
 pub mod policy;
 pub mod pool;
@@ -63,6 +65,7 @@ pub use health::Health;
 pub use kind::{Batch, Condition, Dependencies, Mode, RequestedRun};
 pub use machine::{ClockReport, Executor, Machine};
 pub use network::{NetworkMode, PortMode, Range, Ranges, Subnet, TaskNetwork};
+pub use options::{ServiceOptions, TaskOptions, VolumeOptions};
 pub use placement::{OnHeal, Placement, ServiceRef};
 pub use resources::Resources;
 pub use rollout::{FailureAction, Pace, RolloutCommand, RolloutPolicy, RolloutRequest, Sequence};

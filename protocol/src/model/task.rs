@@ -10,6 +10,7 @@ use super::app::PullPolicy;
 use super::container::Container;
 use super::disruption::PermitWait;
 use super::health::Health;
+use super::options::is_default;
 pub use super::ports::PortBinding;
 use super::resources::Resources;
 use super::singleton::Guard;
@@ -53,10 +54,6 @@ impl ClaimState {
             ClaimState::Superseded => "superseded",
         }
     }
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 /// The value of a `claim` record: a machine's durable commitment to run one task, and the task's status. Only that
