@@ -16,7 +16,6 @@ use super::host_namespace::HostNamespace;
 use super::kind::{Batch, Dependencies, Mode, cycle};
 use super::metadata::Metadata;
 use super::network::{NetworkMode, PortMode};
-use super::options::is_default;
 use super::placement::{GANG_MAX, OnHeal, PRIORITY_MAX, Placement, TIME_MS_MAX};
 pub use super::ports::PortSpec;
 use super::ports::reserved;
@@ -24,6 +23,7 @@ use super::resources::{CPU_MILLIS, GPU_SHARE, MEMORY_BYTES, Resources};
 use super::rollout::RolloutPolicy;
 use super::schedule::Schedule;
 use super::singleton::Singleton;
+use crate::base::codec::is_default;
 use crate::model::constraint::Constraint;
 
 /// The default namespace, which always exists.

@@ -10,7 +10,8 @@ use super::container::{Container, OPTIONS_MAX};
 use super::host_namespace::HostNamespace;
 use super::names::{is_host_name, is_host_name_template, is_network_name};
 use super::network::NetworkMode;
-use super::options::{TaskOptions, is_default};
+use super::options::TaskOptions;
+use crate::base::codec::is_default;
 
 /// The network of the services that list none.
 pub(crate) const DEFAULT_NETWORK: &str = "default";

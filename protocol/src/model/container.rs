@@ -11,6 +11,7 @@ use super::health::HealthCheck;
 use super::host_namespace::HostNamespace;
 use super::sidecar::{PreStartStep, STEPS_MAX};
 use super::volume::Mounts;
+use crate::base::codec::is_default;
 
 /// The maximum length of each list of options.
 pub const OPTIONS_MAX: usize = 64;
@@ -235,10 +236,6 @@ pub struct DeviceFile {
     pub container: String,
     /// A combination of `r`, `w` and `m`.
     pub access: String,
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 impl Container {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::limits::PORTS_MAX;
-use super::options::{ServiceOptions, is_default};
+use super::options::ServiceOptions;
+use crate::base::codec::is_default;
 
 /// The descriptive settings of a service. Changing them restarts no task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::app::ServiceSpec;
 use super::container::Container;
+use crate::base::codec::is_default;
 
 /// The options of a service that do not affect its containers. Changing them restarts no task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -81,10 +82,6 @@ impl Container {
     pub fn set_options(&mut self, options: TaskOptions) {
         self.network.task = options;
     }
-}
-
-pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 /// Drops the entries that set nothing, so that equal options have one encoding.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::{PORT_NUMBERS_MAX, PORTS_MAX, RESERVED_PORTS_MAX};
 use super::network::PortMode;
+use crate::base::codec::is_default;
 
 /// One entry of `ports:`. It is a single port or a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -66,10 +67,6 @@ pub struct HostPorts {
     pub protocol: String,
     /// See [`PortSpec::host_ip`].
     pub ip: Option<IpAddr>,
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 /// The port `first` and the `following` ports after it.

@@ -5,15 +5,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::placement::TIME_MS_MAX;
+use crate::base::codec::is_default;
 
 /// The default time without progress after which a rollout fails, in ms.
 pub const PROGRESS_MS: u64 = 600_000;
 /// The default time for which a new task is monitored, in ms. It equals Swarm's default.
 pub const MONITOR_MS: u64 = 5_000;
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
 
 /// The rolling update policy of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -11,13 +11,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::placement::TIME_MS_MAX;
+use crate::base::codec::is_default;
 
 /// The maximum length of a cron expression, in bytes.
 const CRON_BYTES_MAX: usize = 256;
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
 
 /// `x-rialto.schedule`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -10,10 +10,10 @@ use super::app::PullPolicy;
 use super::container::Container;
 use super::disruption::PermitWait;
 use super::health::Health;
-use super::options::is_default;
 pub use super::ports::PortBinding;
 use super::resources::Resources;
 use super::singleton::Guard;
+use crate::base::codec::is_default;
 use crate::base::ids::{BidId, ClaimId, PeerId, TaskId, VolumeId};
 
 /// The state of a claim. A claim ends, and releases its resources, only when its container is gone.

@@ -13,6 +13,7 @@ use super::filesystem::{Filesystem, is_tmpfs_option, subpath_fault};
 use super::namespace::{qualify, stored_fault};
 use super::replica::volume_name_fault;
 use super::shipped::ShippedMount;
+use crate::base::codec::is_default;
 use crate::base::ids::{AppId, PeerId, VolumeId};
 
 /// The maximum length of a volume, config or secret name without its app prefix, in bytes.
@@ -154,10 +155,6 @@ pub enum Content {
     Variable(String),
     /// An encrypted secret or config. The machine that runs the task decrypts it.
     Sealed(Named),
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 impl Mounts {

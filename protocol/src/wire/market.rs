@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::codec::is_default;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::model::access::Role;
 use crate::model::constraint::Constraint;
@@ -265,10 +266,6 @@ pub struct Slot {
 
 fn is_zero(number: &u32) -> bool {
     *number == 0
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 /// A machine's final response to an award. It is sent after the claims are durable.
