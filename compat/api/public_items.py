@@ -1,0 +1,52 @@
+"""Finds the paths by which a program can name the items in rustdoc's JSON output."""
+
+from collections import defaultdict
+
+from rustdoc import Json
+
+Key = tuple[str, str]
+"""An item's kind and the path of its definition. It identifies the item in every crate."""
+
+
+def key_of(crate: Json, identifier: int) -> Key:
+    summary = crate["paths"][str(identifier)]
+    return summary["kind"], "::".join(summary["path"])
+
+
+class PublicItems:
+    """The public items of some crates, hidden ones included."""
+
+    def __init__(self, crates: dict[str, Json]) -> None:
+        self.definitions: dict[Key, tuple[Json, Json]] = {}
+        """The crate and the description of each item that one of the crates defines."""
+        self._found: dict[Key, set[tuple[bool, int, str]]] = defaultdict(set)
+        for name, crate in crates.items():
+            self._visit(crate, crate["root"], name, hidden=False, parents=())
+        self.paths = {key: [path for *_, path in sorted(found)] for key, found in self._found.items()}
+        """The paths of each item. Documented and short paths come first."""
+
+    def _visit(self, crate: Json, identifier: int, path: str, hidden: bool, parents: tuple[int, ...]) -> None:
+        key, item = key_of(crate, identifier), crate["index"].get(str(identifier))
+        self._found[key].add((hidden, path.count("::"), path))
+        if item and item["crate_id"] == 0:
+            self.definitions[key] = crate, item
+            if "module" in item["inner"]:
+                self._visit_children(crate, item, path, hidden, parents)
+
+    def _visit_children(self, crate: Json, module: Json, path: str, hidden: bool, parents: tuple[int, ...]) -> None:
+        if module["id"] in parents:
+            return
+        parents += (module["id"],)
+        for child in (crate["index"][str(identifier)] for identifier in module["inner"]["module"]["items"]):
+            if child["visibility"] != "public":
+                continue
+            is_hidden = hidden or {"other": "#[doc(hidden)]"} in child["attrs"]
+            use = child["inner"].get("use")
+            if not use:
+                self._visit(crate, child["id"], f"{path}::{child['name']}", is_hidden, parents)
+            elif not use["is_glob"]:
+                self._visit(crate, use["id"], f"{path}::{use['name']}", is_hidden, parents)
+            elif "module" in (source := crate["index"].get(str(use["id"]), {"inner": {}}))["inner"]:
+                self._visit_children(crate, source, path, is_hidden, parents)
+            else:
+                raise ValueError(f"{path} re-exports {use['source']}::*, which is not a module of the same crate")

@@ -1,0 +1,127 @@
+"""Runs cargo-semver-checks on each released library. Usage: semver.py RELEASE
+
+The tool cannot follow a re-export into another crate, and it regards a hidden alias as a removal. The release's
+`signatures.rs` is the allowlist for these findings, so each one is backed by a check that the compiler makes.
+"""
+
+import json
+import lzma
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+import rustdoc
+from public_items import PublicItems
+from rustdoc import ROOT, TARGET, Json
+
+_FINDINGS_EXIT_CODE = 100
+_ALLOWED_LINTS = re.compile(
+    r"(module|struct|enum|trait|function|pub_module_level_const|pub_static)_(missing|now_doc_hidden)"
+)
+
+
+class Finding(NamedTuple):
+    lint: str
+    message: str
+
+
+def findings(released: Json, current: Json) -> list[Finding]:
+    """Returns the changes for which cargo-semver-checks requires a new major version."""
+    with tempfile.TemporaryDirectory() as scratch:
+        command = ["cargo-semver-checks", "semver-checks", "--release-type=minor", "--color=never"]
+        for side, crate in ("baseline", released), ("current", current):
+            Path(scratch, side).write_text(json.dumps(crate))
+            command.append(f"--{side}-rustdoc={scratch}/{side}")
+        result = subprocess.run(command, capture_output=True, text=True)
+    sections = re.findall(r"^--- failure (\w+):.*?^Failed in:\n((?:  [^\n]*\n)+)", result.stdout, re.M | re.S)
+    found = [Finding(lint, line.strip()) for lint, lines in sections for line in lines.splitlines()]
+    if result.returncode != (_FINDINGS_EXIT_CODE if found else 0) or len(sections) != result.stdout.count(
+        "--- failure"
+    ):
+        sys.exit(f"{result.stdout}{result.stderr}cargo-semver-checks failed with exit code {result.returncode}")
+    return found
+
+
+def pinned_paths(signatures: str) -> set[str]:
+    """Returns the paths that a file of compile checks pins."""
+    return {path for paths in re.findall(r"^pin!\(([\w:#= ]+) \{", signatures, re.M) for path in paths.split(" = ")}
+
+
+def is_allowed(finding: Finding, public: set[str], pinned: set[str]) -> bool:
+    """Tells whether the finding is about an item that the tool cannot see, and that a compile check pins."""
+    subject = re.match(r"(?:\w+ )?([\w:]+)(?:, previously)? in file ", finding.message)
+    if not subject or not _ALLOWED_LINTS.fullmatch(finding.lint):
+        return False
+    # Some lints give only the item's name. Then every item of that name needs a check.
+    paths = {path for path in public if f"::{path}".endswith(f"::{subject[1]}")}
+    return bool(paths) and paths <= pinned
+
+
+def check(name: str, released: Json, current: Json, pinned: set[str]) -> tuple[list[Finding], int]:
+    """Returns the breaking changes of a library, and the number of allowed findings."""
+    public = {path for paths in PublicItems({name: released}).paths.values() for path in paths}
+    found = findings(released, current)
+    breaking = [finding for finding in found if not is_allowed(finding, public, pinned)]
+    return breaking, len(found) - len(breaking)
+
+
+def check_the_gate() -> None:
+    """Exits unless the gate rejects a new field and a missing item that has no compile check."""
+
+    def describe(source: str) -> Json:
+        with tempfile.TemporaryDirectory() as scratch:
+            Path(scratch, "sample.rs").write_text(source)
+            return rustdoc.run(["sample.rs", "--crate-type=lib", "--edition=2024"], Path(scratch), dict(os.environ))
+
+    released = describe("pub struct Grows { pub old: u8 } pub struct Pinned; pub struct Unpinned;")
+    current = describe(
+        "pub struct Grows { pub old: u8, pub new: u8 } pub use std::ops::{RangeFull as Pinned, RangeFull as Unpinned};"
+    )
+    pinned = pinned_paths("pin!(sample::Grows {});\npin!(sample::Pinned {});")
+    breaking, allowed = check("sample", released, current, pinned)
+    rejected = sorted((finding.lint, finding.message.split()[1].rstrip(",")) for finding in breaking)
+    if rejected != [("constructible_struct_adds_field", "Grows.new"), ("struct_missing", "sample::Unpinned")]:
+        sys.exit(f"the gate does not work: it rejected {breaking} and allowed {allowed} findings in its own test")
+
+
+def rebuilt(release: str, libraries: list[str], version: int) -> dict[str, Json]:
+    """Describes the release in the format of this toolchain. The first call checks all of its dependencies."""
+    cache = TARGET / "released" / f"{release}-rustdoc-{version}.json"
+    if not cache.exists():
+        print(f"this toolchain writes rustdoc format {version}; describing {release} again", flush=True)
+        cache.parent.mkdir(parents=True, exist_ok=True)
+        cache.with_suffix(".new").write_text(json.dumps(rustdoc.describe_commit(release, libraries)))
+        cache.with_suffix(".new").rename(cache)
+    crates: dict[str, Json] = json.loads(cache.read_text())
+    return crates
+
+
+def main(release: str) -> int:
+    check_the_gate()
+    directory = ROOT / "compat/releases" / release
+    # The allowlist counts only if the compiler accepts it.
+    if f'#[path = "../releases/{release}/signatures.rs"]' not in (ROOT / "compat/tests/paths.rs").read_text():
+        sys.exit(f"compat/tests/paths.rs does not include the compile checks of {release}")
+    failed = subprocess.run(["cargo", "check", "--quiet", "--workspace", "--test", "paths"], cwd=ROOT).returncode != 0
+    pinned = pinned_paths((directory / "signatures.rs").read_text())
+
+    released = json.loads(lzma.decompress((directory / "rustdoc.json.xz").read_bytes()))
+    current = rustdoc.describe(ROOT, TARGET, released)
+    version, recorded = (next(iter(crates.values()))["format_version"] for crates in (current, released))
+    if version != recorded:
+        released = rebuilt(release, list(released), version)
+    for name in released:
+        breaking, allowed = check(name, released[name], current[name], pinned)
+        print(f"{name}: {len(breaking)} breaking changes since {release}, {allowed} findings left to signatures.rs")
+        for finding in breaking:
+            print(f"  {finding.lint}: {finding.message}")
+        failed |= bool(breaking)
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]) if len(sys.argv) == 2 else __doc__)

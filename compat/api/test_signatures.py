@@ -1,0 +1,82 @@
+"""Generates the compile checks of a small crate, and compiles them against changed versions of it."""
+
+import os
+import subprocess
+
+import pytest
+
+import rustdoc
+from signatures import generate
+
+SAMPLE = """
+#[derive(Clone)] pub struct Closed { pub name: String }
+#[non_exhaustive] pub struct Open { pub size: u8 }
+pub struct Other;
+pub enum Choice { One, Two { count: u8 } }
+pub enum Level { Low, High }
+pub const LIMIT: u8 = 1;
+pub async fn wait(name: &str) {}
+impl Closed { pub fn get(&self, key: &str) -> &str { &self.name } }
+pub trait Port: Send { fn send(&self, byte: u8); fn flush(&self) {} }
+#[doc(hidden)] pub use Closed as Former;
+"""
+
+
+@pytest.fixture(scope="module")
+def errors(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("sample")
+    library = ["sample.rs", "--edition=2024", "--crate-type=lib"]
+    (directory / "sample.rs").write_text(SAMPLE)
+    crate = rustdoc.run(library, directory, dict(os.environ))
+    (directory / "checks.rs").write_text(generate("sample", {"sample": crate}))
+
+    def compile_against(old, new):
+        assert old in SAMPLE
+        (directory / "sample.rs").write_text(SAMPLE.replace(old, new))
+        rustc = ["rustc", "--emit=metadata", "-Awarnings"]
+        subprocess.run([*rustc, *library], cwd=directory, check=True)
+        checks = [*rustc, "checks.rs", *library[1:], "--extern=sample=libsample.rmeta"]
+        return subprocess.run(checks, cwd=directory, capture_output=True, text=True).stderr
+
+    return compile_against
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("pub size: u8", "pub size: u8, pub more: u8"),
+        ("fn flush(&self) {}", "fn flush(&self) {} fn close(&self) {}"),
+        ("pub struct Other;", "mod moved { pub struct Renamed; } pub use moved::Renamed as Other;"),
+    ],
+)
+def test_a_compatible_change_compiles(errors, old, new):
+    assert errors(old, new) == ""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "error"),
+    [
+        ("pub name: String", "pub name: String, pub more: u8", "E0027"),
+        ("pub name: String", "pub name: String, more: u8", "inaccessible fields"),
+        ("pub name: String", "pub name: Box<String>", "E0308"),
+        ("#[derive(Clone)]", "#[derive(Clone)] #[non_exhaustive]", "E0638"),
+        ("#[derive(Clone)]", "", "E0277"),
+        ("pub size: u8", "pub size: u8, shared: std::rc::Rc<u8>", "E0277"),
+        ("pub struct Other;", "pub struct Other {}", "E0423"),
+        ("One,", "One, Three,", "E0004"),
+        ("count: u8", "count: u8, more: u8", "E0027"),
+        ("Low, High", "High, Low", "E0080"),
+        ("LIMIT: u8", "LIMIT: u16", "E0308"),
+        ("wait(name: &str)", "wait(name: &'static str)", "E0521"),
+        ("&str) {}", "&str) { let held = std::rc::Rc::new(1); async {}.await; }", "cannot be sent"),
+        ("(&self, key: &str) -> &str", "<'a>(&'a self, key: &'a str) -> &'a str", "E0621"),
+        ("fn flush(&self) {}", "fn flush(&self);", "E0046"),
+        ("fn flush(&self) {}", "", "E0407"),
+        ("byte: u8", "byte: u16", "E0053"),
+        ("Port: Send", "Port: Send + Sync", "E0277"),
+        ("pub use Closed as Former", "pub use Other as Former", "ambiguous"),
+        ("#[doc(hidden)] pub use Closed as Former;", "", "E0432"),
+    ],
+)
+def test_a_breaking_change_does_not_compile(errors, old, new, error):
+    assert error in errors(old, new)
