@@ -18,21 +18,20 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::{CommandFactory, Parser};
+use rialto_node_task::cdi::{CDI_DIRECTORIES, CdiGpus};
 use rialto_protocol::model::app::is_dns_label;
 use rialto_protocol::model::network::OverflowRange;
 use rialto_protocol::model::{Range, Resources};
 
-pub use crate::executor::devices::DeviceClass;
-pub use crate::executor::images::{Host, Registries};
-pub use crate::executor::network::Overlay;
-pub use crate::executor::userns::Remap;
-use crate::executor::{CDI_DIRECTORIES, CdiGpus};
 use crate::machine;
 pub use attributes::Gpus;
-pub(crate) use attributes::check_label;
 pub use bootstrap::Bootstrap;
 pub use generate::generate;
 pub use layer::Layer;
+pub use rialto_node_images::{Host, Registries};
+pub use rialto_node_network::Overlay;
+pub use rialto_node_task::devices::DeviceClass;
+pub use rialto_node_task::userns::Remap;
 pub use size::Size;
 pub use values::{
     Address, Advertise, Cpus, ExecutorKind, LogFormat, OptionalOverflow, TaskRange, TimeLimit, UsernsRemap,

@@ -1,8 +1,11 @@
 //! Writes the daemon's log to standard error, as text or as one JSON object per line.
 
+mod targets;
+
 use std::fmt;
 use std::io::{IsTerminal, stderr};
 
+use rialto_node_base::sys::process::wall_ms;
 use rialto_protocol::base::time::rfc3339;
 use serde_json::Value;
 use tracing::field::{Field, Visit};
@@ -14,14 +17,14 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 use crate::config::LogFormat;
-use crate::executor::process::wall_ms;
 
 /// The log filter unless `RIALTO_LOG` is set. It quiets libraries that are verbose at the info level.
 const FILTER: &str = "info,automerge=warn,hickory_proto=warn,libp2p_swarm=warn,netlink_packet_route=error";
 
 /// Installs the process's logger. It must be called only once.
 pub fn start(format: LogFormat) {
-    let filter = EnvFilter::try_from_env("RIALTO_LOG").unwrap_or_else(|_| EnvFilter::new(FILTER));
+    let chosen = std::env::var("RIALTO_LOG").ok().and_then(|text| targets::filter(&text));
+    let filter = chosen.unwrap_or_else(|| EnvFilter::new(FILTER));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).with_target(false);
     match format {
         LogFormat::Text => log.fmt_fields(debug_fn(text_field).delimited(" ")).with_ansi(stderr().is_terminal()).init(),
@@ -62,7 +65,8 @@ where
 {
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let metadata = event.metadata();
-        let mut line = JsonLine::new(&metadata.level().as_str().to_ascii_lowercase(), metadata.target());
+        let mut line =
+            JsonLine::new(&metadata.level().as_str().to_ascii_lowercase(), &targets::released(metadata.target()));
         event.record(&mut line);
         writeln!(out, "{line}")
     }

@@ -10,6 +10,8 @@ use nix::net::if_::InterfaceFlags;
 use rialto_protocol::model::Resources;
 use rialto_protocol::model::resources::DISK_BYTES;
 
+pub use rialto_node_base::host::host_name;
+
 use crate::config::Config;
 
 /// The host keeps a tenth of its memory for itself, up to this limit.
@@ -51,11 +53,6 @@ fn memory_bytes() -> u64 {
     let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = total.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
     kib.unwrap_or(0) << 10
-}
-
-/// Returns the host name.
-pub fn host_name() -> String {
-    nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default()
 }
 
 /// Whether the process runs as root.
@@ -160,19 +157,6 @@ fn ticks(stat: &str) -> Option<(u64, u64)> {
     let all = ticks.iter().sum();
     let idle: u64 = ticks.get(3..5)?.iter().sum();
     Some((all - idle, all))
-}
-
-/// New tasks need this many free bytes, or this fraction of the disk if that is less.
-const DISK_BYTES_MIN: u64 = 64 << 20;
-const DISK_PART_MIN: u64 = 20;
-
-/// Whether the disk that holds `path` is so full that a new task would soon fail, or has no inode left.
-pub(crate) fn is_disk_full(path: &std::path::Path) -> bool {
-    nix::sys::statvfs::statvfs(path).is_ok_and(|disk| {
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        let lacks_inodes = disk.files() > 0 && disk.files_available() == 0;
-        lacks_inodes || bytes(disk.blocks_available()) < DISK_BYTES_MIN.min(bytes(disk.blocks()) / DISK_PART_MIN)
-    })
 }
 
 #[cfg(test)]

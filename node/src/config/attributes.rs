@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use crate::executor::devices::DeviceClass;
+use rialto_node_base::labels::{NAME_MAX, VALUE_MAX, check_label, check_value, short};
+use rialto_node_task::devices::DeviceClass;
 use rialto_protocol::model::Resources;
 use rialto_protocol::model::constraint::GPU_MODEL;
 use rialto_protocol::model::host_namespace::HostNamespace;
@@ -16,10 +17,6 @@ use serde::de::{Deserialize, Deserializer, Error};
 const ALLOWANCES_MAX: usize = 64;
 /// Maximum number of labels per machine. Every peer stores them all.
 pub const LABELS_MAX: usize = rialto_protocol::model::limits::MACHINE_LABELS_MAX;
-/// Maximum length of a label or resource name, in bytes.
-const NAME_MAX: usize = 63;
-/// Maximum length of a label value, in bytes.
-const VALUE_MAX: usize = 255;
 /// Maximum number of countable resources per machine, excluding GPUs.
 pub const RESOURCES_MAX: usize = 32;
 /// Maximum count of one resource.
@@ -169,30 +166,6 @@ pub fn labels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<(String,
     Ok(read.into_iter().collect())
 }
 
-/// Validates one label.
-pub fn check_label(key: &str, value: &str) -> Result<(), String> {
-    let sound = |c: char| c.is_ascii_alphanumeric() || "._-/".contains(c);
-    if !(1..=NAME_MAX).contains(&key.len()) || !key.chars().all(sound) {
-        let key = short(key);
-        return Err(format!(
-            "{key:?} is not a valid label name; use key=value with a key of at most {NAME_MAX} letters, digits and \
-             ._-/"
-        ));
-    }
-    check_value(value).map_err(|reason| format!("the label {key} {reason}"))
-}
-
-fn check_value(value: &str) -> Result<(), String> {
-    if value.len() > VALUE_MAX {
-        return Err(format!("is {} bytes long, which exceeds the limit of {VALUE_MAX}", value.len()));
-    }
-    // A constraint cannot express these characters.
-    match value.chars().find(|c| c.is_control() || *c == '|') {
-        Some(c) => Err(format!("contains {c:?}, which no constraint can match")),
-        None => Ok(()),
-    }
-}
-
 /// Collects the labels, including the GPU model. A key must not have two different values.
 pub fn all_labels(given: Vec<(String, String)>, gpus: Option<&Gpus>) -> Result<BTreeMap<String, String>, String> {
     let model = gpus.and_then(|gpus| gpus.model.clone()).map(|model| (GPU_MODEL.to_string(), model));
@@ -225,8 +198,4 @@ pub fn all_resources(given: Vec<(String, u64)>, gpus: Option<&Gpus>) -> Result<R
     }
     (0..gpus.map_or(0, |gpus| gpus.count)).for_each(|gpu| resources.set(format!("{GPU_PREFIX}{gpu}"), GPU_WHOLE));
     Ok(resources)
-}
-
-fn short(text: &str) -> String {
-    text.chars().take(64).collect()
 }

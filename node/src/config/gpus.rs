@@ -1,9 +1,9 @@
 //! Adds the GPUs that the machine's CDI specifications describe to its configuration.
 
+use rialto_node_task::cdi::CdiGpus;
 use rialto_protocol::model::resources::{GPU_PREFIX, GPU_WHOLE, GPUS};
 
 use super::Config;
-use crate::executor::CdiGpus;
 
 impl Config {
     /// Detects the GPUs, unless `gpu` is 0 or a device class describes them. Configured counts and labels stay.

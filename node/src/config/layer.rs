@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
+use rialto_node_network::Overlay;
+use rialto_node_task::devices::DeviceClass;
 use serde::Deserialize;
 
 use super::attributes::{self, Gpus};
@@ -12,8 +14,6 @@ use super::values::{
     Address, Advertise, Cpus, ExecutorKind, LogFormat, OptionalOverflow, TaskRange, TimeLimit, UsernsRemap,
 };
 use super::{Bootstrap, ConfigError, Flags, Registries, Size};
-use crate::executor::devices::DeviceClass;
-use crate::executor::network::Overlay;
 
 /// The settings from one source: flags, environment variables or the file.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, Deserialize)]

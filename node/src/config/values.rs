@@ -3,11 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
+use rialto_node_task::userns::Remap;
 use rialto_protocol::model::Range;
 use rialto_protocol::model::network::OverflowRange;
 use serde::{Deserialize, Deserializer};
-
-use crate::executor::userns::Remap;
 
 /// The executor that runs tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Deserialize)]

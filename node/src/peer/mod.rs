@@ -14,6 +14,23 @@ use std::time::Duration;
 
 use rialto_locks::node_id;
 use rialto_locks_service::LogError;
+use rialto_node_api as api;
+use rialto_node_api::{Forward, LocalInfo};
+use rialto_node_base::identity::{ClusterMembership, Identity, IdentityError};
+use rialto_node_base::invitation::TokenError;
+use rialto_node_base::verify::verify;
+use rialto_node_driver as driver;
+use rialto_node_driver::Ended;
+use rialto_node_driver::counters::Counters;
+use rialto_node_driver::events::EventLog;
+use rialto_node_driver::handle::Handle;
+use rialto_node_driver::ports::Ports;
+use rialto_node_driver::store::{Store, StoreError};
+use rialto_node_executor::deadlines::Deadlines;
+use rialto_node_images::{Fetch, PullElection};
+use rialto_node_mesh as mesh;
+use rialto_node_mesh::{Mesh, MeshError, MeshEvent};
+use rialto_node_network::Network;
 use rialto_protocol::Restored;
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
@@ -22,22 +39,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::api::{self, Forward, LocalInfo};
 use crate::config::{Config, LogFormat};
-use crate::driver::counters::Counters;
-use crate::driver::ports::Ports;
-use crate::driver::{self, Ended};
-use crate::events::EventLog;
-use crate::executor::deadlines::Deadlines;
-use crate::executor::images::{Fetch, PullElection};
-use crate::executor::network::Network;
-use crate::handle::Handle;
-use crate::identity::{ClusterMembership, Identity, IdentityError};
-use crate::invitation::TokenError;
-use crate::mesh::{self, Mesh, MeshError, MeshEvent};
 use crate::signals::{Signals, Stop};
-use crate::store::{Store, StoreError};
-use crate::verify::verify;
 
 use adapters::containers::ContainersForApi;
 use adapters::images::{FetchByMesh, ImagesForApi};
@@ -58,7 +61,6 @@ pub use lifecycle::shutdown::{end_orphans, orphans};
 use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown};
 use services::host_monitor::Describe;
 use services::image_stores::ImageStores;
-pub(crate) use services::key_spaces::key_space_of;
 use services::leases::LeaseManager;
 use services::locks::{Locks, VoterFinder};
 use services::secrets::SecretManager;
@@ -448,8 +450,8 @@ impl Peer {
     }
 }
 
-fn names(images: &crate::executor::images::Images) -> Vec<String> {
-    let of = |store: &crate::executor::images::Images| {
+fn names(images: &rialto_node_images::Images) -> Vec<String> {
+    let of = |store: &rialto_node_images::Images| {
         let stored = |name: &str| rialto_protocol::model::namespace::qualify(store.namespace(), name);
         let names = store.list().into_iter().map(|image| image.name);
         names

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use rialto_node_api as api;
+use rialto_node_api::Duplex;
+use rialto_node_driver::handle::Handle;
+use rialto_node_executor::{Sessions, Usage};
 use rialto_protocol::base::ids::{ClaimId, VolumeId};
 use rialto_protocol::model::Volume;
-
-use crate::api::{self, Duplex};
-use crate::executor::{Sessions, Usage};
-use crate::handle::Handle;
 
 /// The API's access to containers. `None` if this machine runs no containers.
 pub struct ContainersForApi(pub Option<Sessions>);

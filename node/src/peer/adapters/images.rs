@@ -7,6 +7,16 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use rialto_node_api as api;
+use rialto_node_api::{Blob, ByteStream, Forward, ImageError, Imported, Manifest, Reclaimed};
+use rialto_node_api::{InNamespace, fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller, query_gate};
+use rialto_node_driver::handle::Handle;
+use rialto_node_images as store;
+use rialto_node_images::gate::{Decision, Query};
+use rialto_node_images::{
+    Bytes, Config, Coordinator, Digest, Fetch, Freed, ImageInfo, Images, LayerAt, Login, LookupError, Naming,
+    PullElection, Pulling,
+};
 use rialto_protocol::api::{ImageConfig, LayerRow, LoginBody};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
@@ -20,14 +30,6 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 use tokio_util::sync::CancellationToken;
 
 use super::network::Opener;
-use crate::api::{self, Blob, ByteStream, Forward, ImageError, Imported, Manifest, Reclaimed};
-use crate::api::{InNamespace, fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller, query_gate};
-use crate::executor::images::gate::{Decision, Query};
-use crate::executor::images::{
-    self as store, Bytes, Config, Coordinator, Digest, Fetch, Freed, ImageInfo, Images, LayerAt, Login, LookupError,
-    Naming, PullElection, Pulling,
-};
-use crate::handle::Handle;
 
 /// Interval between checks for low disk space.
 const RELIEVE_EVERY: Duration = Duration::from_secs(60);
@@ -362,7 +364,7 @@ impl Coordinator for FetchByMesh {
                 self.handle.read(move |brain, now| brain.view(now).nearest(ring, COORDINATORS_MAX)).await?;
             for coordinator in coordinators {
                 if coordinator == self.me {
-                    return Some(self.turns.gate.handle(query, std::time::Instant::now()));
+                    return Some(self.turns.gate().handle(query, std::time::Instant::now()));
                 }
                 if let Ok(decision) = query_gate(&self.forward, coordinator, &query).await {
                     return Some(decision);

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use rialto_node_api as api;
+use rialto_node_base::identity::random;
+use rialto_node_base::invitation::{Invitation, Secret};
 use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
 
-use crate::api;
-use crate::identity::random;
-use crate::invitation::{Invitation, Secret};
 use crate::peer::services::host_monitor::Describe;
 
 /// Creates invitations with this peer as the inviter.

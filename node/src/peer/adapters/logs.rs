@@ -4,12 +4,12 @@ use std::io;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
+use rialto_node_api as api;
+use rialto_node_api::{Chunk, LogRange, LogStream};
+use rialto_node_driver::handle::Handle;
+use rialto_node_executor::logs::{LogStore, Output, Stream as From};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::Executor;
-
-use crate::api::{self, Chunk, LogRange, LogStream};
-use crate::executor::logs::{LogStore, Output, Stream as From};
-use crate::handle::Handle;
 
 /// Maximum size of a chunk.
 const CHUNK_BYTES_MAX: usize = 64 << 10;

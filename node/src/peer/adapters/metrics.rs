@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
-
-use crate::api::{Metric, MetricSource, metric_catalog as metric};
-use crate::mesh::Mesh;
+use rialto_node_api::{Metric, MetricSource, metric_catalog as metric};
+use rialto_node_mesh::Mesh;
 
 /// The source of the metrics that do not come from the brain.
 pub struct NodeMetrics(pub Mesh);

@@ -1,10 +1,9 @@
 //! Implements the traits of the API and the driver with the real executor and mesh.
 //!
-//! `containers`, `images` and `logs` wrap the executor. `network` and `metrics` wrap the mesh. `events` exposes the
-//! event log, and `inviter` creates join tokens.
+//! `containers`, `images` and `logs` wrap the executor. `network` and `metrics` wrap the mesh. `inviter` creates
+//! join tokens.
 
 pub mod containers;
-mod events;
 pub mod images;
 pub mod inviter;
 pub mod logs;

@@ -6,6 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::Router;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use rialto_node_api as api;
+use rialto_node_driver::handle::Handle;
+use rialto_node_driver::ports::Network;
+use rialto_node_mesh::{Mesh, MeshEvent, Packet};
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::{MoveId, PeerId};
 use rialto_protocol::effect::Reply;
@@ -16,10 +20,6 @@ use rialto_protocol::wire::Message;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::api;
-use crate::driver::ports::Network;
-use crate::handle::Handle;
-use crate::mesh::{Mesh, MeshEvent, Packet};
 use crate::peer::services::locks::Locks;
 use crate::peer::services::volume_moves::Transfers;
 

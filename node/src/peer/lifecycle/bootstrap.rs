@@ -3,6 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use rialto_locks::node_id;
+use rialto_node_base::identity::{ClusterMembership, Identity, random};
+use rialto_node_base::invitation::Invitation;
+use rialto_node_driver::clock;
+use rialto_node_driver::handle::Handle;
+use rialto_node_driver::store::Store;
 use rialto_protocol::api::{App, has_ended};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::{TaskFilter, View};
@@ -10,13 +15,8 @@ use rialto_protocol::{Brain, Config as BrainConfig, FORGET_AFTER_MS};
 
 use super::data_dir::DataDir;
 use crate::config::Config;
-use crate::driver::clock;
-use crate::handle::Handle;
-use crate::identity::{ClusterMembership, Identity, random};
-use crate::invitation::Invitation;
 use crate::peer::PeerError;
 use crate::peer::warnings::{Warnings, warn};
-use crate::store::Store;
 
 /// The name of the ledger file in the data directory.
 pub const LEDGER_FILE: &str = "ledger.redb";
@@ -163,9 +163,9 @@ mod tests {
     use tokio::sync::{mpsc, watch};
 
     use crate::config::Environment;
-    use crate::handle::Call;
-    use crate::invitation::Secret;
-    use crate::updates::Updates;
+    use rialto_node_base::invitation::Secret;
+    use rialto_node_driver::handle::Call;
+    use rialto_node_driver::updates::Updates;
 
     fn config(data: &Path, join: Option<&Invitation>) -> Config {
         let mut args = vec!["rialtod".to_string(), "--data".into(), data.display().to_string()];

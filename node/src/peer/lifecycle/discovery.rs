@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use rialto_node_mesh::Mesh;
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
 use super::join::retry_delay;
 use crate::config::Bootstrap;
-use crate::mesh::Mesh;
 
 /// Timeout for resolving one name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,20 +3,26 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use rialto_node_base::sys::delegation::parent_cgroup;
+use rialto_node_base::sys::kernel::check_kernel;
+use rialto_node_base::sys::probe::probe;
+use rialto_node_driver::ports::Tasks;
+use rialto_node_executor as executor;
+use rialto_node_executor::deadlines::Deadlines;
+use rialto_node_executor::logs::LogStore;
+use rialto_node_executor::{Executor, ExecutorEvent, HostResources, Sessions};
+use rialto_node_images::{Fetch, Images, Logins, Settings};
+use rialto_node_network as network;
+use rialto_node_network::Network;
+use rialto_node_task::host_image::exposed_directory;
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::{Executor as Described, TaskSpec};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use super::data_dir::DataDir;
 use crate::config::{Config, ExecutorKind};
-use crate::driver::ports::Tasks;
-use crate::executor::deadlines::Deadlines;
-use crate::executor::images::{Fetch, Images, Logins, Settings};
-use crate::executor::logs::LogStore;
-use crate::executor::network::{self, Network};
-use crate::executor::{self, Command, Executor, ExecutorEvent, HostResources, Sessions};
 use crate::peer::services::secrets::SecretManager;
 use crate::peer::warnings::{Warnings, warn};
 
@@ -101,8 +107,8 @@ fn containers(
     warnings: &Warnings,
     deps: ExecutorDeps,
 ) -> Result<(Executor, Option<Network>), String> {
-    executor::probe()?;
-    if let Err(message) = executor::check_kernel() {
+    probe()?;
+    if let Err(message) = check_kernel() {
         tracing::warn!("{message}");
     }
     let logins: Arc<dyn Logins> = secrets.clone();
@@ -122,8 +128,8 @@ fn containers(
     let private = config.api_tls_files.iter().map(|files| &files.key).chain([&config.socket]);
     let config = executor::Config {
         data: data_dir.path().into(),
-        prefix: format!("{}/{}", executor::parent_cgroup(), &me.hex()[..12]),
-        hide: private.filter_map(|file| executor::exposed_directory(file)).collect(),
+        prefix: format!("{}/{}", parent_cgroup(), &me.hex()[..12]),
+        hide: private.filter_map(|file| exposed_directory(file)).collect(),
         network: network.clone(),
         provisions,
         remap: config.userns_remap,
@@ -167,28 +173,6 @@ pub async fn carry(mut reports: mpsc::Receiver<ExecutorEvent>, logs: Option<LogS
         if events.send(event).await.is_err() {
             return;
         }
-    }
-}
-
-impl Tasks for Executor {
-    fn start(&self, claim: ClaimId, spec: Arc<TaskSpec>) {
-        self.order(Command::Start { claim, spec });
-    }
-
-    fn stop(&self, claim: ClaimId, grace_ms: u64) {
-        self.order(Command::Stop { claim, grace_ms });
-    }
-
-    fn forget(&self, claim: ClaimId) {
-        self.order(Command::Forget { claim });
-    }
-
-    fn prepare(&self, job: ClaimId, spec: Arc<TaskSpec>) -> Option<oneshot::Receiver<Result<(), String>>> {
-        self.prepare_ahead(job, spec)
-    }
-
-    fn discard(&self, job: ClaimId) {
-        self.discard_job(job);
     }
 }
 

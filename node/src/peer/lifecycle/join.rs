@@ -8,6 +8,10 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use rialto_node_base::identity::ClusterMembership;
+use rialto_node_base::invitation::{Invitation, alternatives};
+use rialto_node_base::verify::proved;
+use rialto_node_mesh::{HelloError, Mesh, OpenError};
 use rialto_protocol::base::codec::decode;
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::ledger::index::Admission;
@@ -16,11 +20,7 @@ use rialto_protocol::ledger::record::{Kind, Stored};
 use super::data_dir::DataDir;
 use super::discovery;
 use crate::config::{Bootstrap, Config};
-use crate::identity::ClusterMembership;
-use crate::invitation::{Invitation, alternatives};
-use crate::mesh::{HelloError, Mesh, OpenError};
 use crate::peer::PeerError;
-use crate::verify::proved;
 
 /// How long one member may take to respond before the next one is asked too.
 const NEXT_MEMBER: Duration = Duration::from_secs(2);
@@ -200,9 +200,10 @@ mod tests {
     use rialto_protocol::view::InvitationRoute;
     use tokio::sync::mpsc;
 
-    use crate::identity::Identity;
-    use crate::invitation::Secret;
-    use crate::mesh::{self, MeshEvent};
+    use rialto_node_base::identity::Identity;
+    use rialto_node_base::invitation::Secret;
+    use rialto_node_mesh as mesh;
+    use rialto_node_mesh::MeshEvent;
 
     const NONCE: [u8; 16] = [9; 16];
 

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use rialto_node_base::invitation::Invitation;
+use rialto_node_mesh as mesh;
+use rialto_node_mesh::Mesh;
 use rialto_protocol::base::ids::PeerId;
 
 use super::bootstrap::{self, StartMode};
@@ -9,8 +12,6 @@ use super::data_dir::DataDir;
 use super::integrity;
 use super::join::Joining;
 use crate::config::Config;
-use crate::invitation::Invitation;
-use crate::mesh::{self, Mesh};
 use crate::peer::PeerError;
 use crate::peer::warnings::Warnings;
 

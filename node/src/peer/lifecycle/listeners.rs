@@ -4,6 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
+use rialto_node_api as api;
+use rialto_node_api::Token;
+use rialto_node_api::certificates::CurrentCertificates;
+use rialto_node_dns::Dns;
+use rialto_node_driver::handle::Handle;
+use rialto_node_network::Sources;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::listeners::Listeners as MachineListeners;
 use tokio::net::{TcpListener, UnixListener};
@@ -11,12 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::data_dir::DataDir;
-use crate::api::{self, Token};
-use crate::certificates::CurrentCertificates;
 use crate::config::Config;
-use crate::dns::Dns;
-use crate::executor::network::Sources;
-use crate::handle::Handle;
 use crate::peer::PeerError;
 use crate::peer::services::addresses::over_ipv4;
 use crate::peer::services::secrets::SecretManager;

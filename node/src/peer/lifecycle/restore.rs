@@ -14,6 +14,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rialto_locks::node_id;
+use rialto_node_api::backup::{Backup, BackupError, Envelope, FILE_BYTES_MAX, PlainSecret, ShippedFiles, passphrase};
+use rialto_node_base::identity::{ClusterMembership, Identity, random};
+use rialto_node_base::sealing::SecretKey;
+use rialto_node_driver::clock;
+use rialto_node_driver::store::{Done, Job, Store};
+use rialto_node_images::Images;
 use rialto_protocol::api::BACKUP_PASSPHRASE_VARIABLE;
 use rialto_protocol::backup::Founding;
 use rialto_protocol::base::ids::KeyId;
@@ -24,12 +30,6 @@ use tokio::sync::mpsc;
 
 use super::bootstrap::LEDGER_FILE;
 use super::data_dir::DataDir;
-use crate::backup::{Backup, BackupError, Envelope, FILE_BYTES_MAX, PlainSecret, ShippedFiles, passphrase};
-use crate::driver::clock;
-use crate::executor::images::Images;
-use crate::identity::{ClusterMembership, Identity, random};
-use crate::sealing::SecretKey;
-use crate::store::{Done, Job, Store};
 
 /// Exists while a restore is in progress. Contains the backup's ID.
 const RESTORING_FILE: &str = "restoring";

@@ -6,6 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_driver::clock;
+use rialto_node_driver::handle::Handle;
+use rialto_node_executor as executor;
+use rialto_node_executor::deadlines::Deadlines;
+use rialto_node_executor::{Command, Executor, HostResources};
+use rialto_node_images::Images;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::Mode;
@@ -14,11 +20,6 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::service_manager::extend_stop_timeout;
-use crate::driver::clock;
-use crate::executor::deadlines::Deadlines;
-use crate::executor::images::Images;
-use crate::executor::{self, Command, Executor, HostResources};
-use crate::handle::Handle;
 
 /// How long an announced restart may take before the tasks are replaced.
 const BACK_WITHIN_MS: u64 = 60_000;

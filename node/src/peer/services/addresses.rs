@@ -4,12 +4,12 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
+use rialto_node_driver::handle::Handle;
+use rialto_node_network::Sources;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::listeners::Listeners;
 use tokio::time::sleep;
 
-use crate::executor::network::Sources;
-use crate::handle::Handle;
 use crate::machine;
 
 /// Interval between checks of the machine's interfaces.

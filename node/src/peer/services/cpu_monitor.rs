@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use rialto_node_driver::handle::Handle;
+use rialto_node_executor::{Sessions, UsageSample};
 use rialto_protocol::Event;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
-
-use crate::executor::{Sessions, UsageSample};
-use crate::handle::Handle;
 
 /// The interval between measurements.
 const INTERVAL: Duration = Duration::from_secs(3);

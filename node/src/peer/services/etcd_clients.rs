@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use rialto_locks::{KeySpace, RequestError};
 use rialto_locks_service::{Slot, etcd};
+use rialto_node_network::{Gateway, Source, Sources};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::locks::{BACKOFF, CLIENT, Locks, REQUEST_TIMEOUT};
-use crate::executor::network::{Gateway, Source, Sources};
 
 /// Delay before retrying a failed bind.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);

@@ -5,6 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::host::is_disk_full;
+use rialto_node_driver::handle::Handle;
+use rialto_node_images::platform;
 use rialto_protocol::Event;
 use rialto_protocol::event::{Description, Request};
 use rialto_protocol::model::constraint::ARCHITECTURE;
@@ -14,8 +17,6 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use crate::config::Config;
-use crate::executor::images::platform;
-use crate::handle::Handle;
 use crate::machine::{self, Load};
 
 /// Interval between measurements.
@@ -87,7 +88,7 @@ pub async fn measure(
             () = disk_change(&describe.config.data, disk_full) => {}
         }
         each();
-        disk_full = machine::is_disk_full(&describe.config.data);
+        disk_full = is_disk_full(&describe.config.data);
         let measured = Event::Measured { load_millis: load.look(), images: images(), disk_full };
         if events.send(measured).await.is_err() {
             return;
@@ -109,7 +110,7 @@ pub async fn measure(
 async fn disk_change(data: &Path, was_full: bool) {
     loop {
         tokio::time::sleep(DISK_INTERVAL).await;
-        if machine::is_disk_full(data) != was_full {
+        if is_disk_full(data) != was_full {
             return;
         }
     }

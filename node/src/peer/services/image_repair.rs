@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_driver::handle::Handle;
+use rialto_node_images::{Fetch, Images};
 use rialto_protocol::api::ImageRow;
 use rialto_protocol::base::ids::PeerId;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-
-use crate::executor::images::{Fetch, Images};
-use crate::handle::Handle;
 
 /// The delay of the first verification, which leaves the disk to starting tasks, and the interval of the others.
 const VERIFY_AFTER: Duration = Duration::from_secs(10);

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_driver::handle::Handle;
+use rialto_node_images::{Fetch, Images};
 use rialto_protocol::base::ids::PeerId;
 use tokio_util::sync::CancellationToken;
 
 use super::{image_repair, shipped, short_names};
-use crate::executor::images::{Fetch, Images};
-use crate::handle::Handle;
 use crate::peer::adapters::images::{FetchByMesh, announce, collect, relieve};
 
 /// The dependencies of the background work.

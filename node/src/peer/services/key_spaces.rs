@@ -1,29 +1,16 @@
-//! Maps namespaces to key spaces of the lock group, names a key space on a stream to a voter, and deletes the key spaces
-//! of removed namespaces.
+//! Names a key space of the lock group on a stream to a voter, and deletes the key spaces of removed namespaces.
 
 use std::io;
 use std::time::Duration;
 
 use rialto_locks::KeySpace;
-use rialto_protocol::model::app::NAMESPACE;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::sleep;
 
 use super::locks::{IN_NAMESPACE, Locks};
-use crate::handle::Handle;
 
 /// The interval at which the leader looks for the key spaces of removed namespaces.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Returns the key space of a namespace, or `None` if this peer knows no such namespace.
-pub(crate) async fn key_space_of(handle: &Handle, namespace: &str) -> Option<KeySpace> {
-    if namespace == NAMESPACE {
-        return Some(KeySpace::default());
-    }
-    let name = namespace.to_owned();
-    let incarnation = handle.read(move |brain, now| brain.view(now).namespace(&name).map(|found| found.incarnation));
-    Some(KeySpace::of(namespace, incarnation.await??.into()))
-}
 
 /// The bytes that precede the type of a stream for this key space. There are none for `default`.
 pub(super) fn preamble(space: &KeySpace) -> Vec<u8> {
@@ -72,6 +59,8 @@ impl Locks {
 
 #[cfg(test)]
 mod tests {
+    use rialto_protocol::model::app::NAMESPACE;
+
     use super::*;
 
     #[tokio::test]

@@ -7,6 +7,7 @@ use rialto_locks::kv::RequestError;
 use rialto_locks_service::Group;
 use rialto_locks_service::once::Claimed;
 use rialto_locks_service::queue::{QueuePosition, queue};
+use rialto_node_mesh::PeerStream;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::lease::{LockRequest, LockResponse};
 use rialto_protocol::permits::{PermitRequest, Permits};
@@ -16,7 +17,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::locks::{LEASE, Locks, REQUEST_TIMEOUT};
-use crate::mesh::PeerStream;
 
 /// Maximum size of a request or response.
 const BYTES_MAX: u64 = 64 << 10;

@@ -10,6 +10,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rialto_locks::KeySpace;
+use rialto_node_api::key_space_of;
+use rialto_node_driver::clock;
+use rialto_node_driver::ports::Leases;
+use rialto_node_executor::deadlines::Deadlines;
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::lease::{LeaseAction, LeaseRenewer, LockRequest, LockResponse, Need};
@@ -20,11 +24,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::key_spaces::key_space_of;
 use super::locks::Locks;
-use crate::driver::clock;
-use crate::driver::ports::Leases;
-use crate::executor::deadlines::Deadlines;
 
 /// Timeout for revoking leases at shutdown. Leases that remain expire by themselves.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,12 +10,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use rialto_locks::node_id;
 use rialto_locks::replica::Integrity;
+use rialto_node_mesh::PeerStream;
 use rialto_protocol::base::ids::PeerId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
 use super::locks::{ETCD_ADDRESS, Locks, REQUEST_TIMEOUT};
-use crate::mesh::PeerStream;
 use crate::peer::warnings::{Warnings, warn};
 
 /// The interval between queries for the members' etcd addresses, which change only when a peer restarts.

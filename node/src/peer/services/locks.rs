@@ -12,6 +12,10 @@ use futures::future::BoxFuture;
 use rialto_locks::voters::{Candidate, PeerStatus, SETTLED_MS_MIN};
 use rialto_locks::{KeySpace, RequestError, node_id};
 use rialto_locks_service::{Group, LogError, Settings, Transport, start};
+use rialto_node_api::Voters;
+use rialto_node_base::identity::random;
+use rialto_node_driver::handle::Handle;
+use rialto_node_mesh::{Mesh, PeerStream};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
 use rialto_protocol::rights::{RightsRequest, RightsResponse};
@@ -23,10 +27,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::key_spaces::{preamble, read_preamble};
 use super::lock_monitor::ClientUrls;
-use crate::api::Voters;
-use crate::handle::Handle;
-use crate::identity::random;
-use crate::mesh::{Mesh, PeerStream};
 
 /// Maximum number of messages queued for one peer. Excess messages are dropped and later resent.
 const QUEUE_MAX: usize = 512;

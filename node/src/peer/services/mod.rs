@@ -13,7 +13,7 @@
 //! - `tls` issues or reloads the certificates of the TLS listener.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
 //!   hash checks.
-//! - `etcd_clients` serves the etcd API, and `key_spaces` maps namespaces to the lock group's stores.
+//! - `etcd_clients` serves the etcd API, and `key_spaces` names and deletes the stores of namespaces.
 //! - `leases` holds the leases that tasks need, and `lease_rpc` sends their requests to a voter.
 //! - `rights` stores the rights under hard limits in the lock group, and `permits` the permits of disruption budgets.
 

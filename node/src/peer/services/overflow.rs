@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use rialto_node_driver::handle::Handle;
+use rialto_node_network::Network;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::network::OverflowRange;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-
-use crate::executor::network::Network;
-use crate::handle::Handle;
 
 /// Interval between checks of the machine's routes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -7,6 +7,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use rialto_node_api as api;
+use rialto_node_base::identity::{Identity, random};
+use rialto_node_base::sealing::{SealError, SecretKey};
+use rialto_node_driver::handle::Handle;
+use rialto_node_executor::Unseal;
+use rialto_node_images::{Login, Logins};
 use rialto_protocol::api::LoginBody;
 use rialto_protocol::base::ids::KeyId;
 use rialto_protocol::effect::RequestError;
@@ -15,13 +21,6 @@ use rialto_protocol::model::access::Scope;
 use rialto_protocol::model::secret::{KeyMaintenance, Seal, Sealed, Secret, login_name};
 use rialto_protocol::model::tls::RootName;
 use tokio_util::sync::CancellationToken;
-
-use crate::api;
-use crate::executor::Unseal;
-use crate::executor::images::{Login, Logins};
-use crate::handle::Handle;
-use crate::identity::{Identity, random};
-use crate::sealing::{SealError, SecretKey};
 
 /// Retry delay after key maintenance fails.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);

@@ -7,14 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_driver::handle::Handle;
+use rialto_node_images::{Fetch, Images};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::app::registry_of;
 use rialto_protocol::model::{PullPolicy, ServiceSpec};
 use rialto_protocol::view::View;
 use tokio_util::sync::CancellationToken;
-
-use crate::executor::images::{Fetch, Images};
-use crate::handle::Handle;
 
 /// The interval between checks. The registry's back-off applies in addition.
 const INTERVAL: Duration = Duration::from_secs(5);

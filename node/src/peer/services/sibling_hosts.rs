@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_driver::handle::Handle;
+use rialto_node_driver::updates::Scope;
+use rialto_node_executor::Sessions;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::view::AppHosts;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-
-use crate::executor::Sessions;
-use crate::handle::Handle;
-use crate::updates::Scope;
 
 /// The minimum interval between updates. Many tasks may start at once.
 const INTERVAL: Duration = Duration::from_millis(50);

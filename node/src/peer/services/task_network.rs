@@ -5,17 +5,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_dns::Dns;
+use rialto_node_driver::handle::Handle;
+use rialto_node_driver::updates::Scope;
+use rialto_node_network::{Network, Reconciler, Separation};
 use rialto_protocol::model::listeners::Listeners;
 use rialto_protocol::model::network::Subnet;
 use rialto_protocol::view::network::{AppNet, Machines};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-
-use crate::dns::Dns;
-use crate::executor::network::{Network, Reconciler, Separation};
-use crate::handle::Handle;
-use crate::updates::Scope;
 
 /// Interval between checks that the kernel's state has not drifted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -7,6 +7,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use rialto_node_api::certificates::{CertificateError, Certificates, Root};
+use rialto_node_base::identity::random;
+use rialto_node_driver::handle::Handle;
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::tls::{RootName, TlsListener};
@@ -15,10 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::secrets::{SecretError, SecretManager};
-use crate::certificates::{CertificateError, Certificates, Root};
 use crate::config::{CertificateFiles, Config};
-use crate::handle::Handle;
-use crate::identity::random;
 use crate::machine;
 use crate::peer::warnings::{self, Warnings};
 

@@ -7,6 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use rialto_node_api::{Peers, open_transfer};
+use rialto_node_driver::handle::Handle;
+use rialto_node_task::transfer::{Source, on_thread};
+use rialto_node_task::volumes::VolumeStore;
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::{MoveId, PeerId, VolumeId};
 use rialto_protocol::model::volume_move::{Transfer, TransferReport};
@@ -14,11 +18,6 @@ use tokio::runtime;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
-
-use crate::api::{Peers, open_transfer};
-use crate::executor::VolumeStore;
-use crate::executor::transfer::{Source, on_thread};
-use crate::handle::Handle;
 
 /// The interval between reports of a pass's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);

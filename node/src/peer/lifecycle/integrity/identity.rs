@@ -5,6 +5,9 @@ use std::fs;
 use std::io;
 use std::sync::Arc;
 
+use rialto_node_base::identity::{CLUSTER_FILE, ClusterMembership, Identity, IdentityError, KEY_FILE};
+use rialto_node_base::verify::proved;
+use rialto_node_driver::store::Store;
 use rialto_protocol::base::codec::decode;
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::ledger::index::Admission;
@@ -12,13 +15,10 @@ use rialto_protocol::ledger::record::{Kind, Stored};
 use rialto_storage::state_file;
 
 use super::{IntegrityError, rejoin_remedy};
-use crate::identity::{CLUSTER_FILE, ClusterMembership, Identity, IdentityError, KEY_FILE};
 use crate::peer::PeerError;
 use crate::peer::lifecycle::bootstrap::LEDGER_FILE;
 use crate::peer::lifecycle::data_dir::DataDir;
 use crate::peer::warnings::{Warnings, warn};
-use crate::store::Store;
-use crate::verify::proved;
 
 /// Checks that the key and the membership belong together. Corrects one flipped bit in the key, and rebuilds a damaged
 /// membership from the ledger.

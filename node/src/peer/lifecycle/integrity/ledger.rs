@@ -4,22 +4,23 @@
 
 use std::time::Duration;
 
+use rialto_node_base::identity::{ClusterMembership, Identity};
+use rialto_node_base::invitation::Invitation;
+use rialto_node_base::verify::{proved, verify};
+use rialto_node_driver::clock;
+use rialto_node_driver::store::{OpenFailure, Store, StoreError};
+use rialto_node_mesh as mesh;
+use rialto_node_mesh::{Mesh, MeshEvent};
 use rialto_protocol::Restored;
 use rialto_protocol::brain::{LedgerRepair, RepairError};
 use rialto_storage::database::keep_damaged;
 
 use super::{IntegrityError, is_lost, rejoin_remedy, restore_remedy};
 use crate::config::Config;
-use crate::driver::clock;
-use crate::identity::{ClusterMembership, Identity};
-use crate::invitation::Invitation;
-use crate::mesh::{self, Mesh, MeshEvent};
 use crate::peer::PeerError;
 use crate::peer::lifecycle::bootstrap::{LEDGER_FILE, brain_config};
 use crate::peer::lifecycle::data_dir::DataDir;
 use crate::peer::warnings::{Warnings, warn};
-use crate::store::{OpenFailure, Store, StoreError};
-use crate::verify::{proved, verify};
 
 /// The longest interval between two polls of a repair.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 
 use rialto_locks::node_id;
 use rialto_locks_service::LogError;
+use rialto_node_driver::store::Store;
 use rialto_protocol::Restored;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::ledger::record::Kind;
@@ -26,7 +27,6 @@ use super::data_dir::DataDir;
 use crate::config::Config;
 use crate::peer::PeerError;
 use crate::peer::warnings::{Warnings, warn};
-use crate::store::Store;
 
 /// Holds the version of the directory's format. It is written once the databases exist, so it also shows that a missing
 /// database was lost.

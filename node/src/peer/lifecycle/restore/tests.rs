@@ -1,5 +1,6 @@
 //! Tests of restoring a backup into a data directory.
 
+use rialto_node_api::backup::{Key, Origin};
 use rialto_protocol::base::ids::{ChangeId, PeerId};
 use rialto_protocol::event::{Description, Request};
 use rialto_protocol::ledger::record::Signature;
@@ -8,7 +9,6 @@ use rialto_protocol::view::View;
 use rialto_protocol::{Brain, Config, Effect, Event, FORGET_AFTER_MS, Now, Restored, compose};
 
 use super::*;
-use crate::backup::{Key, Origin};
 
 const PASSPHRASE: &str = "correct horse";
 const TAKEN_AT: u64 = 1_780_000_000_000;

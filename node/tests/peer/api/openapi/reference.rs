@@ -17,7 +17,7 @@ pub fn render(document: &Value) -> String {
     let contents = contents.map(|name| format!("[{name}](#{})", name.to_lowercase().replace(' ', "-")));
     let mut blocks = vec![
         "# API reference".to_string(),
-        format!("<!-- Generated from node/src/api/routes/table.rs. Regenerate with: {REGENERATE} -->"),
+        format!("<!-- Generated from node/api/src/routes/table.rs. Regenerate with: {REGENERATE} -->"),
         INTRODUCTION.into(),
         format!("Contents: {}", join(contents, " · ")),
     ];

@@ -1,0 +1,295 @@
+//! App endpoints: list, deploy, scale, restart, roll back, remove and wait.
+//!
+//! - `validate` checks app specs and names.
+//! - `resolve` pins image names to digests before a deploy, and `missing_images` rejects names that do not exist.
+//! - `rollouts` controls rolling updates, and `runs` starts one-off runs.
+//! - `revisions` compares the revisions of an app, and `schedules` lists its next runs.
+//! - `events` streams an app's events, and `explain` reports why its tasks are pending.
+
+mod architectures;
+pub mod events;
+pub mod explain;
+mod missing_images;
+pub mod resolve;
+pub mod revisions;
+pub mod rollouts;
+pub mod runs;
+pub mod schedules;
+pub mod validate;
+
+use axum::Json;
+use rialto_protocol::api::credentials::masked_conflict;
+use rialto_protocol::api::{
+    App, Apps, CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, Tasks, TypedHistory,
+};
+use rialto_protocol::effect::Reply;
+use rialto_protocol::event::Request;
+use rialto_protocol::model::app::registry_of;
+use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
+use rialto_protocol::view::View;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::Shared;
+use crate::http::error::Problem;
+use crate::http::extract::{self, NoOptions, Options, Segment, change_id, switch};
+use crate::tasks::progress::{Target, is_finished, is_running};
+use crate::tasks::{Until, wait as wait_for};
+use validate::{check_app_name, check_replicas, check_service_name, check_spec};
+
+/// The pseudo-image that runs the host's own programs. Every machine has it.
+pub const HOST: &str = "host";
+
+pub async fn list(api: Shared) -> Result<Json<Envelope<Apps>>, Problem> {
+    api.answer(|view| Ok(Apps { apps: view.apps() })).await
+}
+
+pub async fn one(api: Shared, Segment(name): Segment) -> Result<Json<Envelope<App>>, Problem> {
+    api.answer(move |view| view.app(&name).ok_or_else(|| not_an_app(view, &name))).await
+}
+
+pub async fn deploy(
+    api: Shared,
+    Segment(app): Segment,
+    _: Options<NoOptions>,
+    extract::Json(body): extract::Json<DeployBody>,
+) -> Result<Json<Envelope<Changed>>, Problem> {
+    check_app_name(&app)?;
+    check_spec(&body.spec)?;
+    let DeployBody { change, spec, resolve, asked } = body;
+    let change = change_id(&change)?;
+    let mut lookups = resolve::Lookups::new();
+    let (spec, remarks) = match asked {
+        true => api.check_policy(&spec).await.map(|()| (spec, Vec::new()))?,
+        false => api.resolved(&app, spec, resolve, &mut lookups).await?,
+    };
+    api.check_images(&app, &spec, lookups).await?;
+    let spec = api.with_architectures(&app, spec).await?;
+    api.check_bind_mounts(&spec).await?;
+    let mut answer = api.change(Request::Deploy { change, author: api.user(), app, spec }).await?;
+    answer.0.data.remarks = remarks;
+    Ok(answer)
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeOptions {
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(required, regex(pattern = CHANGE_PATTERN))]
+    change: Option<String>,
+}
+
+pub async fn remove(
+    api: Shared,
+    Segment(app): Segment,
+    Options(options): Options<ChangeOptions>,
+) -> Result<Json<Envelope<Changed>>, Problem> {
+    check_app_name(&app)?;
+    let change = options.change.ok_or_else(|| {
+        Problem::invalid("removing an app requires a change id, which makes retries safe")
+            .at("change")
+            .hint("add ?change= followed by 32 hexadecimal digits")
+    })?;
+    match api.change(Request::Remove { change: change_id(&change)?, author: api.user(), app: app.clone() }).await {
+        Err(problem) if problem.body().code == ErrorCode::NotFound => Err(api
+            .read(move |view| if view.is_open_framework(&app) { not_an_app(view, &app) } else { problem })
+            .await?),
+        result => result,
+    }
+}
+
+pub async fn scale(
+    api: Shared,
+    Segment(app): Segment,
+    _: Options<NoOptions>,
+    extract::Json(body): extract::Json<ScaleBody>,
+) -> Result<Json<Envelope<Changed>>, Problem> {
+    check_app_name(&app)?;
+    check_replicas(body.replicas)?;
+    if let Some(service) = &body.service {
+        check_service_name(service)?;
+    }
+    let ScaleBody { change, service, replicas } = body;
+    let change = change_id(&change)?;
+    api.change(Request::Scale { change, author: api.user(), app, service, replicas }).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestartOptions {
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(regex(pattern = CHANGE_PATTERN))]
+    change: String,
+    /// Limits the request to one service. The default is all services of the app.
+    service: Option<String>,
+}
+
+/// `POST /v1/apps/{app}/restart`: restarts the tasks of one service or of all. It is recorded as an ordinary change.
+pub async fn restart(
+    api: Shared,
+    Segment(app): Segment,
+    Options(RestartOptions { change, service }): Options<RestartOptions>,
+) -> Result<Json<Envelope<Changed>>, Problem> {
+    check_app_name(&app)?;
+    if let Some(service) = &service {
+        check_service_name(service)?;
+    }
+    let change = change_id(&change)?;
+    api.change(Request::Renew { change, author: api.user(), app, service }).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HistoryOptions {
+    /// Adds earlier generations and the steward's bookkeeping.
+    #[serde(default, deserialize_with = "switch")]
+    all: bool,
+    /// Masks the values in `conflicts` that look like credentials.
+    #[serde(default, deserialize_with = "switch")]
+    masked: bool,
+}
+
+pub async fn history(
+    api: Shared,
+    Segment(app): Segment,
+    Options(HistoryOptions { all, masked }): Options<HistoryOptions>,
+) -> Result<Json<Envelope<TypedHistory>>, Problem> {
+    let mut history = api.answer(move |view| view.typed_history(&app, all).ok_or_else(|| no_such_app(&app))).await?;
+    if masked {
+        history.0.data.conflicts.iter_mut().for_each(|conflict| *conflict = masked_conflict(conflict));
+    }
+    Ok(history)
+}
+
+pub async fn rollback(
+    api: Shared,
+    Segment(app): Segment,
+    _: Options<NoOptions>,
+    extract::Json(body): extract::Json<RollbackBody>,
+) -> Result<Json<Envelope<Changed>>, Problem> {
+    check_app_name(&app)?;
+    let RollbackBody { change, to } = body;
+    let is_beginning = (4..=32).contains(&to.len()) && to.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if !is_beginning {
+        return Err(Problem::invalid("a revision must be the first 4 to 32 hexadecimal digits of its id").at("to"));
+    }
+    let change = change_id(&change)?;
+    api.change(Request::Rollback { change, author: api.user(), app, to: to.to_ascii_lowercase() }).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WaitOptions {
+    /// Limits the request to one service. The default is all services of the app.
+    service: Option<String>,
+    /// The condition to wait for.
+    until: Until,
+    /// The maximum wait. Default: 60 s.
+    timeout_ms: Option<u64>,
+}
+
+pub async fn wait(
+    api: Shared,
+    Segment(app): Segment,
+    Options(options): Options<WaitOptions>,
+) -> Result<Json<Envelope<Tasks>>, Problem> {
+    let WaitOptions { service, until, timeout_ms } = options;
+    let (asked, meant) = (app.clone(), service.clone());
+    let placement_error = api.read(move |view| {
+        let mut spec = view.app(&asked)?.spec;
+        // A service with no replicas needs no machine.
+        spec.services.retain(|name, spec| spec.replicas > 0 && meant.as_ref().is_none_or(|service| service == name));
+        placement_error(view, &spec)
+    });
+    if let Some(problem) = placement_error.await? {
+        return Err(problem);
+    }
+    let target = Target::Tasks { app: app.clone(), service: service.clone(), slot: None };
+    let found = wait_for(&api, &app, timeout_ms, |seen| {
+        let has = |app: &&AppSpec| service.as_ref().is_none_or(|service| app.services.contains_key(service));
+        let Some(app) = seen.app.as_deref().filter(has) else { return Some(None) };
+        let done = match until {
+            Until::Running => is_running(&target, app, &seen.rows),
+            Until::Finished => is_finished(&target, Some(app), &seen.rows),
+        };
+        done.then(|| Some(seen.rows.iter().filter(|row| target.means(row)).cloned().collect()))
+    });
+    let tasks = found.await?.ok_or_else(|| match &service {
+        Some(service) => Problem::not_found(format!("service {app}.{service}")).at("service"),
+        None => no_such_app(&app),
+    })?;
+    api.answer(move |view| Ok(Tasks { tasks, remarks: view.remarks() })).await
+}
+
+/// Returns the reason why no known machine could ever run the app, if there is one.
+pub fn placement_error(view: View<'_>, spec: &AppSpec) -> Option<Problem> {
+    if let Some(short) = view.unplaceable(spec) {
+        let problem = Problem::new(ErrorCode::Unplaceable, format!("no machine can ever run this app: {short}"));
+        return Some(problem.at("spec").hint("lower the requirements, or add a machine that meets them"));
+    }
+    let images = view.images();
+    // The machine that runs the task checks whether the registry has the image.
+    let is_there = |service: &ServiceSpec| {
+        let (image, pulls) = (&service.image, service.pull != PullPolicy::Never);
+        image == HOST
+            || (pulls && registry_of(image).is_some())
+            || images.iter().any(|row| is_same_image(&row.name, image))
+    };
+    let missing = spec.services.iter().find(|(_, service)| !is_there(service));
+    missing.map(|(name, service)| {
+        Problem::new(ErrorCode::Unplaceable, format!("no machine has the image {}", service.image))
+            .at(format!("spec.services.{name}.image"))
+            .hint(
+                "add it with `rialto image import` or `rialto image pull`, or include its registry in the name \
+                 (HOST/NAME)",
+            )
+    })
+}
+
+/// Compares image names, treating `web` and `web:latest` as equal.
+fn is_same_image(one: &str, other: &str) -> bool {
+    let (one, other) = (one.strip_suffix(":latest").unwrap_or(one), other.strip_suffix(":latest").unwrap_or(other));
+    one == other
+}
+
+pub fn no_such_app(name: &str) -> Problem {
+    Problem::not_found(format!("app {name}")).at("app")
+}
+
+/// Like [`no_such_app`], with a hint if a framework has the name.
+fn not_an_app(view: View<'_>, name: &str) -> Problem {
+    match view.is_open_framework(name) {
+        true => no_such_app(name).hint(format!("{name} is a framework; see `rialto framework --help`")),
+        false => no_such_app(name),
+    }
+}
+
+impl Shared {
+    /// Rejects a spec with a bind mount that no machine allows.
+    pub async fn check_bind_mounts(&self, spec: &AppSpec) -> Result<(), Problem> {
+        let spec = spec.clone();
+        let Some((service, why)) = self.read(move |view| view.unallowed_folder(&spec)).await? else { return Ok(()) };
+        let problem = Problem::new(ErrorCode::Unplaceable, why).at(format!("spec.services.{service}.container.mounts"));
+        Err(problem.hint("allow the bind mount with 'allow' in a machine's rialtod.toml"))
+    }
+
+    /// Sends a document change to the brain and waits for the reply.
+    pub async fn change(&self, request: Request) -> Result<Json<Envelope<Changed>>, Problem> {
+        match self.request(request).await? {
+            Reply::Changed { app, copies, changed } => {
+                self.answer_with(Changed {
+                    app: app.name,
+                    generation: app.generation,
+                    copies,
+                    changed,
+                    remarks: Vec::new(),
+                })
+                .await
+            }
+            other => {
+                tracing::error!(?other, "unexpected reply from the brain to an app change");
+                Err(Problem::new(ErrorCode::Internal, "unexpected internal reply to the app change"))
+            }
+        }
+    }
+}

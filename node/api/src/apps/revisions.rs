@@ -1,0 +1,57 @@
+//! `GET /v1/apps/{app}/history/{revision}`: the changes that one revision made, and those that restoring it would make.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use rialto_protocol::api::plan::{Plan, plan};
+use rialto_protocol::api::{Envelope, ErrorCode, credentials};
+use rialto_protocol::model::AppSpec;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::Shared;
+use crate::http::error::Problem;
+use crate::http::extract::{NoOptions, Options, Segments};
+
+/// The response of `GET /v1/apps/{app}/history/{revision}`. Values that look like credentials are masked.
+#[derive(Serialize, JsonSchema)]
+pub struct RevisionDetail {
+    /// The difference from the state that the revision's author saw.
+    changes: Plan,
+    /// The changes that a rollback to this revision would make now.
+    rollback: Plan,
+    /// The specification of each service at this revision.
+    services: BTreeMap<String, Value>,
+}
+
+pub async fn one(
+    api: Shared,
+    Segments(app, revision): Segments,
+    _: Options<NoOptions>,
+) -> Result<Json<Envelope<RevisionDetail>>, Problem> {
+    let permit = api.follower()?;
+    let missing = Problem::not_found(format!("revision {revision} of app {app}")).at("revision");
+    let name = app.clone();
+    let (stored, current) = api.read(move |view| (view.stored_revision(&name, &revision), view.app(&name))).await?;
+    let stored = stored.ok_or(missing)?;
+    // Rebuilding a long history takes time, so it happens outside the brain's thread.
+    let detail = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        let (before, after) = stored.specs()?;
+        let masked = |from: Option<&AppSpec>| {
+            let mut found = plan(&app, from, &after);
+            credentials::mask_plan(&mut found);
+            found
+        };
+        let services = after.services.iter();
+        let services = services.map(|(name, service)| (name.clone(), credentials::masked_json("", json!(service))));
+        Some(RevisionDetail {
+            changes: masked(before.as_ref()),
+            rollback: masked(current.as_ref().map(|current| &current.spec)),
+            services: services.collect(),
+        })
+    });
+    let unreadable = || Problem::new(ErrorCode::Conflict, "this peer cannot read the revision").at("revision");
+    api.answer_with(detail.await.ok().flatten().ok_or_else(unreadable)?).await
+}

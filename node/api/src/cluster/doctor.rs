@@ -1,0 +1,209 @@
+//! `GET /v1/doctor`: checks the host and this peer for common problems.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::Json;
+use rialto_node_base::sys::process::mask;
+use rialto_node_dns as dns;
+use rialto_node_network::{Network, RoutingFaults};
+use rialto_protocol::api::{Check, Doctor, Envelope, listed};
+use rialto_protocol::view::SubnetUsage;
+
+use crate::http::error::Problem;
+use crate::{Api, Shared};
+
+/// The paths and addresses of this peer that the doctor endpoint checks.
+#[derive(Clone, Debug)]
+pub struct LocalInfo {
+    /// The data directory.
+    pub data: PathBuf,
+    /// The mesh's listen address.
+    pub listen: SocketAddr,
+    /// The configured DNS address, or `None` if DNS is disabled.
+    pub dns_wanted: Option<SocketAddr>,
+    /// The bound DNS address, or `None` if DNS is disabled or the bind failed.
+    pub dns: Option<SocketAddr>,
+}
+
+/// Timeout for probing this peer's DNS server.
+const DNS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Less free space than this in the data directory causes a warning.
+const DISK_BYTES_LOW: u64 = 1 << 30;
+/// The start of 2025, in Unix milliseconds. A clock that shows an earlier time is wrong.
+const CLOCK_EARLIEST: u64 = 1_735_689_600_000;
+
+pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
+    let data = api.here.data.clone();
+    let local = tokio::task::spawn_blocking(move || vec![privileges(), kernel(), cgroups(), disk(&data)]);
+    let mut checks = local.await.unwrap_or_default();
+    let (me, listen) = (api.me.hex(), api.here.listen);
+    let seen = api.handle.read(move |brain, now| {
+        let machines = brain.view(now).machines();
+        let row = machines.iter().find(|row| row.id == me).cloned();
+        let down: Vec<String> = machines.into_iter().filter(|row| row.state == "down").map(|row| row.name).collect();
+        (now.wall, row, down, brain.view(now).subnet_usage())
+    });
+    let (wall, row, down, usage) = seen.await.ok_or_else(Problem::going_down)?;
+    checks.push(clock(wall));
+    checks.push(match row {
+        Some(row) if row.state == "no-executor" => {
+            check("executor", Finding::Failed, row.reason.unwrap_or_else(|| "this machine cannot run tasks".into()))
+        }
+        Some(row) => check("executor", Finding::Ok, format!("this machine is {} and can run tasks", row.state)),
+        None => check("executor", Finding::Warning, "this machine is not in the ledger yet"),
+    });
+    checks.push(match &down[..] {
+        [] => check("peers", Finding::Ok, format!("listening on {listen}; no machine is down")),
+        names => check("peers", Finding::Warning, format!("listening on {listen}; down: {}", names.join(", "))),
+    });
+    checks.extend(usage.map(subnets));
+    checks.extend(api.network.as_ref().map(routing));
+    checks.push(check_dns(&api).await);
+    for warning in api.warnings.lock().expect("the lock is not poisoned").iter() {
+        checks.push(check("warning", Finding::Warning, warning));
+    }
+    api.answer_with(Doctor { checks }).await
+}
+
+#[derive(Clone, Copy)]
+enum Finding {
+    Ok,
+    Warning,
+    Failed,
+}
+
+fn check(name: &str, finding: Finding, text: impl Into<String>) -> Check {
+    let result = match finding {
+        Finding::Ok => "ok",
+        Finding::Warning => "warning",
+        Finding::Failed => "failed",
+    };
+    Check { name: name.into(), result: result.into(), text: text.into() }
+}
+
+fn privileges() -> Check {
+    if !nix::unistd::geteuid().is_root() {
+        return check(
+            "rights",
+            Finding::Failed,
+            "not root: this peer can join and serve the API, but cannot run containers",
+        );
+    }
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let effective = mask(&status, "CapEff").unwrap_or_default();
+    // Bit numbers are from capabilities(7). Mounts and namespaces require `CAP_SYS_ADMIN`.
+    let missing: Vec<&str> = [("CAP_SYS_ADMIN", 21), ("CAP_NET_ADMIN", 12), ("CAP_SYS_RESOURCE", 24)]
+        .into_iter()
+        .filter(|(_, bit)| effective >> bit & 1 == 0)
+        .map(|(name, _)| name)
+        .collect();
+    match &missing[..] {
+        [] => check("rights", Finding::Ok, "root, with all required capabilities"),
+        missing if missing.contains(&"CAP_SYS_ADMIN") => {
+            check("rights", Finding::Failed, format!("root without {}", missing.join(", ")))
+        }
+        missing => check("rights", Finding::Warning, format!("root without {}", missing.join(", "))),
+    }
+}
+
+fn kernel() -> Check {
+    match rialto_node_base::sys::kernel::check_kernel() {
+        Ok(text) => check("kernel", Finding::Ok, text),
+        Err(text) => check("kernel", Finding::Failed, text),
+    }
+}
+
+/// Checks for the three cgroup controllers that limit tasks, on cgroup v2 or v1.
+fn cgroups() -> Check {
+    let v2 = std::fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").unwrap_or_default();
+    let v1 = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let on_v2 = |name: &str| v2.split_whitespace().any(|controller| controller == name);
+    let on_v1 = |name: &str| {
+        v1.lines().filter_map(|line| line.split(':').nth(1)).any(|list| list.split(',').any(|one| one == name))
+    };
+    let missing: Vec<&str> =
+        ["cpu", "memory", "pids"].into_iter().filter(|name| !on_v2(name) && !on_v1(name)).collect();
+    let version = if v2.trim().is_empty() { "v1" } else { "v2" };
+    if missing.is_empty() {
+        check("cgroups", Finding::Ok, format!("cpu, memory and pids controllers on cgroup {version}"))
+    } else {
+        check("cgroups", Finding::Failed, format!("missing cgroup controllers: {}", missing.join(", ")))
+    }
+}
+
+fn disk(data: &Path) -> Check {
+    match nix::sys::statvfs::statvfs(data) {
+        Ok(stat) => {
+            let free = stat.blocks_available() * stat.fragment_size();
+            let finding = if free < DISK_BYTES_LOW { Finding::Warning } else { Finding::Ok };
+            check("disk", finding, format!("{} MiB free in {}", free >> 20, data.display()))
+        }
+        Err(error) => check("disk", Finding::Failed, format!("cannot read {}: {error}", data.display())),
+    }
+}
+
+/// Checks that the clock is plausible and that the kernel reports it as synchronized.
+fn clock(wall: u64) -> Check {
+    if wall < CLOCK_EARLIEST {
+        return check("clock", Finding::Failed, "the clock is years behind");
+    }
+    // SAFETY: an all-zero `timex` requests no change, and the kernel only fills it in.
+    let state = unsafe {
+        let mut timex: nix::libc::timex = std::mem::zeroed();
+        nix::libc::adjtimex(&mut timex)
+    };
+    match state {
+        nix::libc::TIME_ERROR => check("clock", Finding::Warning, "the clock is not synchronized; run an NTP client"),
+        state if state < 0 => {
+            check("clock", Finding::Warning, "cannot read the clock's synchronization status from the kernel")
+        }
+        _ => check("clock", Finding::Ok, "the clock is synchronized"),
+    }
+}
+
+fn subnets(usage: SubnetUsage) -> Check {
+    match usage.warning {
+        Some(warning) => check("subnets", Finding::Warning, format!("{}; {warning}", usage.summary)),
+        None => check("subnets", Finding::Ok, usage.summary),
+    }
+}
+
+/// Describes the paths to the tasks of other machines.
+fn routing(network: &Network) -> Check {
+    let (links, RoutingFaults { tunnelled, silent }) = (network.links(), network.routing_faults());
+    let direct = links.iter().filter(|link| link.path == "direct").count();
+    let mut text = format!("other machines: {direct} by direct routes, {} through VXLAN", links.len() - direct);
+    if !tunnelled.is_empty() {
+        text += &format!("; fell back to VXLAN because direct routing fails to {}", listed(tunnelled));
+    }
+    if silent.is_empty() {
+        return check("routing", Finding::Ok, text);
+    }
+    text += &format!(
+        "; neither path answers probes to {}: upgrade rialtod there, or allow ICMP echo requests from the task range \
+         and UDP 4789, or start both peers with --overlay always",
+        listed(silent)
+    );
+    check("routing", Finding::Warning, text)
+}
+
+async fn check_dns(api: &Api) -> Check {
+    let address = match (api.here.dns, api.here.dns_wanted) {
+        (Some(address), _) => address,
+        (None, None) => return check("dns", Finding::Ok, "disabled by --dns none"),
+        (None, Some(wanted)) => {
+            let text = format!(
+                "not running: cannot bind {wanted}; free the address and restart the peer, or choose another \
+                     with --dns"
+            );
+            return check("dns", Finding::Failed, text);
+        }
+    };
+    match tokio::time::timeout(DNS_TIMEOUT, dns::probe(address)).await {
+        Ok(Ok(())) => check("dns", Finding::Ok, format!("responding on {address}")),
+        Ok(Err(error)) => check("dns", Finding::Failed, format!("query to {address} failed: {error}")),
+        Err(_) => check("dns", Finding::Failed, format!("query to {address} timed out")),
+    }
+}

@@ -1,0 +1,53 @@
+//! The endpoint that confirms a machine's changed hardware.
+
+use axum::body::Body;
+use axum::http::{Method, Request};
+use axum::response::{IntoResponse, Response};
+use rialto_protocol::event;
+use rialto_protocol::view::Eligible;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::Shared;
+use crate::http::error::Problem;
+use crate::http::extract::{NoOptions, Options, Segment};
+use crate::http::principal::Identity;
+
+/// The response to a confirmation.
+#[derive(Serialize, JsonSchema)]
+pub struct Confirmed {
+    machine: String,
+    /// Whether the hardware had changed and was not confirmed yet.
+    changed: bool,
+}
+
+/// The request is forwarded to the machine, which is the only writer of its hardware record.
+pub async fn confirm(
+    api: Shared,
+    identity: Identity,
+    Segment(name): Segment,
+    _: Options<NoOptions>,
+) -> Result<Response, Problem> {
+    let asked = name.clone();
+    let found = api.handle.read(move |brain, now| {
+        let (peer, row) = brain.view(now).find_machine(&asked, Eligible::Up)?;
+        Ok::<_, Problem>((peer, row, brain.view(now).unconfirmed_hardware(&peer).is_some()))
+    });
+    let (peer, row, changed) = found.await.ok_or_else(Problem::going_down)??;
+    if peer == api.me {
+        api.handle.request(event::Request::ConfirmHardware).await?;
+        return Ok(api.answer_with(Confirmed { machine: row.name, changed }).await?.into_response());
+    }
+    if let Identity::Peer(_) = identity {
+        // The calling peer resolved the name differently. Its request is never forwarded again.
+        return Err(Problem::not_found(format!("local machine {name}")).at("machine"));
+    }
+    if matches!(row.state.as_str(), "down" | "left") {
+        let message = format!("{} is {}; start it, or run the command on that machine", row.name, row.state);
+        return Err(Problem::unreachable(&row.name, message));
+    }
+    let request = Request::builder().method(Method::POST).uri(format!("/v1/machines/{}/confirm", peer.hex()));
+    let request = request.body(Body::empty()).map_err(|error| Problem::invalid(error.to_string()))?;
+    let answer = api.peers.call(peer, request).await;
+    answer.map_err(|error| Problem::unreachable(&row.name, format!("{} cannot be reached: {error}", row.name)))
+}

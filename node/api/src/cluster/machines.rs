@@ -1,0 +1,215 @@
+//! Cluster and machine endpoints: health, version, status, drain and removal.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::http::{Method, Request};
+use axum::response::{IntoResponse, Response};
+use rialto_protocol::api::{DISK_FAULT, Dependents, Envelope, ErrorCode, MachineRow, Machines, TypedStatus};
+use rialto_protocol::base::ids::{InvitationId, PeerId};
+use rialto_protocol::event;
+use rialto_protocol::view::{Eligible, View};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Shared;
+use crate::http::error::Problem;
+use crate::http::extract::{NoOptions, Options, Segment, switch};
+use crate::http::principal::Identity;
+use crate::http::validity::catch_up;
+
+/// The health check fails if the brain does not respond within this time.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The response of `GET /v1/healthz`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct Health {
+    pub status: String,
+}
+
+/// The response of `GET /v1/version`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct Version {
+    pub version: String,
+    /// The highest supported version of the peer protocol.
+    pub protocol: u32,
+    pub machine: String,
+}
+
+/// The response to a drain or undrain request.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct Drained {
+    pub machine: String,
+    pub draining: bool,
+}
+
+pub async fn healthz(api: Shared) -> Result<Json<Envelope<Health>>, Problem> {
+    let answer = async {
+        match super::disk::fault(&api).await {
+            Some(fault) => Err(Problem::new(ErrorCode::Internal, fault).at(DISK_FAULT)),
+            None => api.answer_with(Health { status: "ok".into() }).await,
+        }
+    };
+    let late = |_| Problem::new(ErrorCode::Busy, "the peer did not respond in time");
+    let answer = tokio::time::timeout(HEALTH_TIMEOUT, answer).await.map_err(late).flatten();
+    answer.map_err(|problem| problem.with_status(axum::http::StatusCode::SERVICE_UNAVAILABLE))
+}
+
+pub async fn version(api: Shared) -> Result<Json<Envelope<Version>>, Problem> {
+    let version = env!("CARGO_PKG_VERSION").to_string();
+    let protocol = rialto_protocol::wire::PROTOCOL;
+    api.answer_with(Version { version, protocol, machine: api.machine.clone() }).await
+}
+
+pub async fn status(api: Shared) -> Result<Json<Envelope<TypedStatus>>, Problem> {
+    let mut warnings = super::disk::warnings(&api).await;
+    // The other warnings of this machine can name objects of any namespace.
+    let is_admin = api.caller.is_cluster_admin;
+    if is_admin {
+        warnings.extend(super::disk::unrecorded_volumes(&api).await);
+        warnings.extend(api.warnings.lock().expect("the lock is not poisoned").clone());
+    }
+    let refused = api.refused.lock().expect("the lock is not poisoned").clone();
+    let network = api.network.clone();
+    api.answer(move |view| {
+        let mut typed = if is_admin { view.typed_status() } else { view.namespace_status() };
+        let status = &mut typed.status;
+        status.warnings.extend(warnings);
+        if let Some(network) = network {
+            status.warnings.extend(network.troubles().into_iter().filter(|_| is_admin));
+            status.links = network.links();
+        }
+        for (kind, count) in refused {
+            *status.refused.entry(kind).or_default() += count;
+        }
+        Ok(typed)
+    })
+    .await
+}
+
+pub async fn list(api: Shared) -> Result<Json<Envelope<Machines>>, Problem> {
+    let me = api.me.hex();
+    api.answer(move |view| {
+        let mut machines = view.machines();
+        for machine in &mut machines {
+            machine.this = machine.id == me;
+        }
+        Ok(Machines { machines })
+    })
+    .await
+}
+
+pub async fn drain(
+    api: Shared,
+    identity: Identity,
+    Segment(machine): Segment,
+    _: Options<NoOptions>,
+) -> Result<Response, Problem> {
+    set_draining(&api, identity, machine, true).await
+}
+
+pub async fn undrain(
+    api: Shared,
+    identity: Identity,
+    Segment(machine): Segment,
+    _: Options<NoOptions>,
+) -> Result<Response, Problem> {
+    set_draining(&api, identity, machine, false).await
+}
+
+/// The response to overriding the mass-failure guard.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct Unfrozen {
+    /// The number of replacements that were held back, as seen by this peer.
+    pub released: u32,
+}
+
+pub async fn unfreeze(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Unfrozen>>, Problem> {
+    let held = api.handle.read(|brain, now| brain.view(now).status().holding_back);
+    let released = held.await.ok_or_else(Problem::going_down)?;
+    api.request(event::Request::Unfreeze).await?;
+    api.answer_with(Unfrozen { released }).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveOptions {
+    /// Removes the machine even if it is up.
+    #[serde(default, deserialize_with = "switch")]
+    force: bool,
+    /// For a stolen key: the last sequence number whose records stay valid.
+    last: Option<u64>,
+}
+
+/// The response to removing a machine.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct Removed {
+    pub machine: String,
+    pub id: String,
+    /// The ids of the invitations that the removal revoked.
+    pub revoked: Vec<String>,
+    /// The machine's `dependents` before the removal, and `warnings` about the invitations that survive it.
+    #[serde(flatten)]
+    pub affected: Dependents,
+}
+
+pub async fn remove(
+    api: Shared,
+    Segment(name): Segment,
+    Options(RemoveOptions { force, last }): Options<RemoveOptions>,
+) -> Result<Json<Envelope<Removed>>, Problem> {
+    catch_up(&api.handle).await?;
+    let found = api.handle.read(move |brain, now| {
+        let view = brain.view(now);
+        let (peer, row) = removal_target(view, &name, force || last.is_some())?;
+        let revoked = view.revoked_by_removal(&peer).iter().map(InvitationId::hex).collect();
+        Ok::<_, Problem>((
+            peer,
+            Removed { machine: row.name, id: row.id, revoked, affected: view.machine_dependents(&peer) },
+        ))
+    });
+    let (peer, removed) = found.await.ok_or_else(Problem::going_down)??;
+    api.request(event::Request::Depart { peer, force, last }).await?;
+    api.answer_with(removed).await
+}
+
+/// Finds the machine to remove, by name or by id prefix.
+///
+/// After a reinstall, two machines share a name. Without `force`, only the one that is down can be removed, so the name
+/// selects it. A machine that has left matches only by id.
+pub fn removal_target(view: View<'_>, name: &str, force: bool) -> Result<(PeerId, MachineRow), Problem> {
+    let found = view.find_machine(name, if force { Eligible::Any } else { Eligible::Removable });
+    let rows = view.machines();
+    let mut named = rows.iter().filter(|row| row.name == name).peekable();
+    let is_by_id = found.as_ref().is_ok_and(|(_, row)| row.name != name);
+    if named.peek().is_some() && named.all(|row| row.state == "left") && !is_by_id {
+        let problem = Problem::new(ErrorCode::NotFound, format!("{name} has already left the cluster")).at("machine");
+        return Err(problem.hint("refer to it by its id, which `rialto machine ls -o json` shows"));
+    }
+    Ok(found?)
+}
+
+/// Starts or ends a drain. The request is forwarded to the machine, which is the only writer of its record.
+async fn set_draining(api: &Shared, identity: Identity, name: String, on: bool) -> Result<Response, Problem> {
+    let asked = name.clone();
+    let found = api.handle.read(move |brain, now| brain.view(now).find_machine(&asked, Eligible::Up));
+    let (peer, row) = found.await.ok_or_else(Problem::going_down)??;
+    if peer == api.me {
+        api.handle.request(event::Request::Drain { on }).await?;
+        return Ok(api.answer_with(Drained { machine: row.name, draining: on }).await?.into_response());
+    }
+    if let Identity::Peer(_) = identity {
+        // The calling peer resolved the name differently. Its request is never forwarded again.
+        return Err(Problem::not_found(format!("local machine {name}")).at("machine"));
+    }
+    if matches!(row.state.as_str(), "down" | "left") {
+        let message = format!("{} is {}; only the machine itself can start or end its drain", row.name, row.state);
+        return Err(Problem::unreachable(&row.name, message));
+    }
+    let action = if on { "drain" } else { "undrain" };
+    let request = Request::builder().method(Method::POST).uri(format!("/v1/machines/{}/{action}", peer.hex()));
+    let request = request.body(Body::empty()).map_err(|error| Problem::invalid(error.to_string()))?;
+    let answer = api.peers.call(peer, request).await;
+    answer.map_err(|error| Problem::unreachable(&row.name, format!("{} cannot be reached: {error}", row.name)))
+}

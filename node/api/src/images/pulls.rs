@@ -1,0 +1,265 @@
+//! Pulls, removes and garbage-collects images.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::http::{Method, Request as HttpRequest};
+use axum::response::Response;
+use futures::stream::{self, StreamExt};
+use rialto_protocol::api::{Envelope, ErrorCode, Freed, FreedRow, LayerRow, PullLine};
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::event::Request;
+use rialto_protocol::model::access::{Role, Scope};
+use rialto_protocol::model::namespace::{qualify, unqualify};
+use rialto_protocol::view::View;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::MissedTickBehavior;
+
+use super::{Reclaimed, announce_image, check_new_name, check_room};
+use crate::Shared;
+use crate::http::error::Problem;
+use crate::http::extract::{NoOptions, Options, Segment, switch};
+use crate::http::forward::encode;
+use crate::http::ndjson::{Lines, stream_of};
+use crate::http::principal::Identity;
+
+/// Interval between progress lines for a layer.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of machines that delete concurrently, and the timeout for each.
+const DELETING_MAX: usize = 32;
+const DELETE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Maximum size of another machine's response.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// A machine of the cluster.
+pub struct Machine {
+    pub peer: PeerId,
+    name: String,
+}
+
+/// `POST /v1/images/{name}/pull`: pulls an image to this machine and streams the progress.
+pub async fn pull(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> Result<Response, Problem> {
+    check_new_name(&name)?;
+    check_room(&api).await?;
+    let permit = api.follower()?;
+    let (me, whole) = (api.me, api.images.whole_name(&name));
+    let looked = api.read(move |view| {
+        // A name that no machine has refers to the default registry.
+        let name = whole.filter(|_| !view.has_image(&name)).unwrap_or(name);
+        (holders_of(&view, &name), name)
+    });
+    let (holders, name) = looked.await?;
+    let holders = holders.into_iter().map(|machine| machine.peer).filter(|peer| *peer != me).collect();
+    let (lines, body) = Lines::open();
+    tokio::spawn(stream_pull(api, name, holders, lines, permit));
+    Ok(stream_of(body))
+}
+
+/// Runs the pull and streams its progress. If the client disconnects, the pull is cancelled and the data received so
+/// far is kept.
+async fn stream_pull(api: Shared, name: String, holders: Vec<PeerId>, lines: Lines, _permit: OwnedSemaphorePermit) {
+    let (progress_tx, mut progress) = watch::channel(Vec::new());
+    let mut pulling = api.images.pull(name, holders, progress_tx);
+    let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut seen: Vec<LayerRow> = Vec::new();
+    let done = loop {
+        tokio::select! {
+            done = &mut pulling => break done,
+            _ = ticks.tick() => if !send_layer_changes(&mut progress, &mut seen, &lines).await {
+                return;
+            },
+            () = lines.closed() => return,
+            () = api.closing.cancelled() => {
+                send(&lines, &PullLine::Failed(Problem::going_down().into_body())).await;
+                return;
+            }
+        }
+    };
+    drop(pulling);
+    send_layer_changes(&mut progress, &mut seen, &lines).await;
+    let last = match done {
+        Ok(image) => announce_image(&api, image).await,
+        Err(error) => Err(error.into()),
+    };
+    send(&lines, &last.map_or_else(|problem| PullLine::Failed(problem.into_body()), PullLine::Pulled)).await;
+}
+
+/// Sends a line for each layer whose progress has changed.
+async fn send_layer_changes(
+    progress: &mut watch::Receiver<Vec<LayerRow>>,
+    seen: &mut Vec<LayerRow>,
+    lines: &Lines,
+) -> bool {
+    let now = progress.borrow_and_update().clone();
+    for (number, layer) in now.iter().enumerate() {
+        if seen.get(number) != Some(layer) && !send(lines, &PullLine::Layer(layer.clone())).await {
+            return false;
+        }
+    }
+    *seen = now;
+    true
+}
+
+async fn send(lines: &Lines, line: &PullLine) -> bool {
+    let Ok(mut bytes) = serde_json::to_vec(line) else { return true };
+    bytes.push(b'\n');
+    lines.send_raw(bytes.into()).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveOptions {
+    /// Removes the image from this machine only.
+    #[serde(default, deserialize_with = "switch")]
+    here: bool,
+    /// Removes the image even if an app uses it.
+    #[serde(default, deserialize_with = "switch")]
+    force: bool,
+}
+
+/// `DELETE /v1/images/{name}`: removes an image from every machine that has it.
+pub async fn remove(
+    api: Shared,
+    identity: Identity,
+    Segment(name): Segment,
+    Options(RemoveOptions { here, force }): Options<RemoveOptions>,
+) -> Result<Json<Envelope<Freed>>, Problem> {
+    check_new_name(&name)?;
+    if here {
+        let row = announce_removed(&api, remove_here(&api, name).await?).await?;
+        return api.answer_with(Freed { machines: vec![row] }).await;
+    }
+    // Only users may fan out. A peer must contact each machine itself.
+    identity.require_client()?;
+    let asked = name.clone();
+    let found = api.read(move |view| (holders_of(&view, &asked), view.image_dependents(&asked)));
+    let (holders, users) = found.await?;
+    if !force && !users.dependents.is_empty() {
+        let user = users.names();
+        return Err(Problem::new(ErrorCode::Conflict, format!("the image {name} is in use by {user}"))
+            .at("image")
+            .hint("remove the app first, or force the removal"));
+    }
+    if holders.is_empty() {
+        return Err(Problem::not_found(format!("image {name}")).at("image"));
+    }
+    let path = format!("/v1/images/{}?here=true", encode(&name));
+    everywhere(&api, holders, Method::DELETE, &path, || remove_here(&api, name.clone())).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CollectOptions {
+    /// Acts on this machine only.
+    #[serde(default, deserialize_with = "switch")]
+    here: bool,
+    /// Also evicts images that no task has used for this long.
+    unused_ms: Option<u64>,
+}
+
+/// `POST /v1/blobs/gc`: garbage-collects images on every machine.
+pub async fn collect(
+    api: Shared,
+    identity: Identity,
+    Options(CollectOptions { here, unused_ms }): Options<CollectOptions>,
+) -> Result<Json<Envelope<Freed>>, Problem> {
+    let unused_for = unused_ms.map(Duration::from_millis);
+    if here {
+        let row = announce_removed(&api, api.images.collect(unused_for).await?).await?;
+        return api.answer_with(Freed { machines: vec![row] }).await;
+    }
+    // Only users may fan out. A peer must contact each machine itself.
+    identity.require_client()?;
+    let all = api.read(|view| {
+        let keeping = view.machines().into_iter().filter(|row| !matches!(row.state.as_str(), "down" | "left"));
+        keeping.filter_map(|row| Some(machine(&view, PeerId::from_hex(&row.id)?))).collect::<Vec<_>>()
+    });
+    let all = all.await?;
+    let unused = unused_ms.map(|ms| format!("&unused_ms={ms}")).unwrap_or_default();
+    let path = format!("/v1/blobs/gc?here=true{unused}");
+    everywhere(&api, all, Method::POST, &path, || api.images.collect(unused_for)).await
+}
+
+/// Runs an operation on the given machines: `own` locally, and the HTTP request on the others.
+async fn everywhere<'a, F>(
+    api: &'a Shared,
+    machines: Vec<Machine>,
+    method: Method,
+    path: &str,
+    own: impl Fn() -> F,
+) -> Result<Json<Envelope<Freed>>, Problem>
+where
+    F: Future<Output = Result<Reclaimed, crate::ImageError>> + 'a,
+{
+    let asked = machines.into_iter().map(|Machine { peer, name }| {
+        let (own, method) = (&own, method.clone());
+        async move {
+            let row = if peer == api.me {
+                match own().await {
+                    Ok(freed) => announce_removed(api, freed).await,
+                    Err(error) => Err(error.into()),
+                }
+            } else {
+                call_peer(api, peer, method, path).await
+            };
+            row.unwrap_or_else(|problem| FreedRow {
+                machine: name,
+                images: Vec::new(),
+                bytes: 0,
+                error: Some(problem.into_body().message),
+            })
+        }
+    });
+    let machines: Vec<FreedRow> = stream::iter(asked).buffered(DELETING_MAX).collect().await;
+    api.answer_with(Freed { machines }).await
+}
+
+async fn call_peer(api: &Shared, peer: PeerId, method: Method, path: &str) -> Result<FreedRow, Problem> {
+    let failed = |why: String| Problem::new(ErrorCode::Unreachable, why);
+    let request = HttpRequest::builder().method(method).uri(path).body(Body::empty());
+    let request = request.map_err(|error| failed(error.to_string()))?;
+    let response = api.peers.call_within(DELETE_TIMEOUT, peer, request).await;
+    let response = response.map_err(|error| failed(error.to_string()))?;
+    if !response.status().is_success() {
+        return Err(crate::http::forward::error_response(response).await);
+    }
+    let bytes = axum::body::to_bytes(response.into_body(), ANSWER_BYTES_MAX).await;
+    let bytes = bytes.map_err(|error| failed(error.to_string()))?;
+    let answer: Envelope<Freed> = serde_json::from_slice(&bytes).map_err(|error| failed(error.to_string()))?;
+    answer.data.machines.into_iter().next().ok_or_else(|| failed("the response does not list the freed images".into()))
+}
+
+/// Removes an image from this machine, and returns its stored name.
+async fn remove_here(api: &Shared, name: String) -> Result<Reclaimed, crate::ImageError> {
+    let mut reclaimed = api.images.remove(name).await?;
+    reclaimed.images.iter_mut().for_each(|(name, _)| *name = qualify(api.namespace(), name));
+    Ok(reclaimed)
+}
+
+/// Records in the ledger that this machine no longer has the images with these stored names.
+async fn announce_removed(api: &Shared, reclaimed: Reclaimed) -> Result<FreedRow, Problem> {
+    let mut images = Vec::with_capacity(reclaimed.images.len());
+    for (stored, digest) in reclaimed.images {
+        let (namespace, name) = unqualify(&stored);
+        let (bytes, layers, present, brought) = (0, Vec::new(), false, false);
+        let request = Box::new(Request::Image { name: name.into(), digest, bytes, layers, present, brought });
+        api.handle.request(Request::Scoped { scope: Scope::new(namespace, api.user(), Role::Admin), request }).await?;
+        images.push(if namespace == api.namespace() { name.into() } else { format!("{name} in {namespace}") });
+    }
+    Ok(FreedRow { machine: api.machine.clone(), images, bytes: reclaimed.bytes, error: None })
+}
+
+/// Returns the machines that have the named image.
+pub fn holders_of(view: &View<'_>, image: &str) -> Vec<Machine> {
+    let mut machines: Vec<Machine> = view.image_holders(image).iter().map(|(peer, _)| machine(view, *peer)).collect();
+    machines.sort_by(|one, other| one.name.cmp(&other.name));
+    machines
+}
+
+fn machine(view: &View<'_>, peer: PeerId) -> Machine {
+    Machine { peer, name: view.name_of(&peer) }
+}

@@ -1,0 +1,283 @@
+//! The HTTP API under `/v1/` and `/metrics`. Every peer serves it to users and, over the mesh, to other peers.
+//!
+//! This crate is internal to `rialto-node`, which re-exports its released items.
+//!
+//! A peer fills in a [`State`], builds the [`router`] and serves it on a Unix socket ([`serve_socket`]), optionally on
+//! TCP ([`serve_tcp`]), and on each stream that another peer opens ([`serve_stream`]).
+//!
+//! The transport and the token determine the caller, and one middleware checks it against the request's row in the
+//! route table. A successful response is a [`rialto_protocol::api::Envelope`], and an error is a
+//! [`rialto_protocol::api::ErrorBody`]. A request that only another machine can serve is forwarded to it through
+//! [`Peers`], together with its caller.
+//!
+//! When `closing` is cancelled, the listeners close, streaming clients are notified, and open requests get five seconds
+//! to finish.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `routes` | The route table, with the access that each route needs |
+//! | `openapi` | The description of the routes, derived from their handlers |
+//! | `http` | Listeners, authentication, authorization, extractors, errors and forwarding |
+//! | `namespaces` | Namespaces, their quotas and their policies |
+//! | `tokens` | Users' tokens |
+//! | `shared` | The handlers' access to the brain, confined to the caller's namespace |
+//! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
+//! | `compose` | Plans and deploys of uploaded Compose files |
+//! | `frameworks` | Frameworks, their groups, named tasks and events |
+//! | `tasks` | Task listings, logs, sessions and resource usage |
+//! | `images` | Image import, pull and transfer; registry credentials |
+//! | `files` | Copies of shipped content, and the placement of volumes before a deploy |
+//! | `locks` | The lock group, its sessions and its queues |
+//! | `cluster` | Machines, invitations, status, backups, rebalancing, local events and doctor |
+//! | `backup` | The format and encryption of backup files |
+//! | `certificates` | The cluster's TLS roots and the listener's certificates |
+//! | `metrics` | Metrics and service discovery for Prometheus |
+//! | `usage` | Each namespace's allocation and measured use |
+//! | `dashboard` | The dashboard's files, its overview and its forecasts |
+//! | `foresee` | The request and the result of a forecast, and the child process that computes it |
+//! | `dependents` | The users of an object that is about to be removed |
+//! | `docker` | The read-only part of the Docker Engine API |
+//! | `volumes`, `volume_moves`, `secrets` | Volumes, their moves, and secrets |
+
+mod apps;
+pub mod backup;
+pub mod certificates;
+mod cluster;
+mod compose;
+mod dashboard;
+mod dependents;
+mod docker;
+mod files;
+pub mod foresee;
+mod frameworks;
+mod hard_limits;
+mod http;
+mod images;
+mod locks;
+mod metrics;
+mod namespaces;
+mod openapi;
+mod routes;
+mod secrets;
+mod shared;
+mod tasks;
+mod tokens;
+mod usage;
+mod volume_moves;
+mod volumes;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use axum::extract::{FromRequestParts, Request};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::middleware::from_fn_with_state;
+use axum::{Json, Router};
+use rialto_node_driver::handle::Handle;
+use rialto_node_images::PullElection;
+use rialto_node_network::Network;
+use rialto_protocol::api::Envelope;
+use rialto_protocol::base::ids::PeerId;
+use serde::Serialize;
+use tokio_util::sync::CancellationToken;
+
+pub use apps::validate::check_spec;
+pub use cluster::doctor::LocalInfo;
+pub use cluster::events::Events;
+pub use cluster::invitations::{Invitation, Inviter};
+pub use http::auth::Transport;
+pub use http::caller::Credential;
+pub use http::error::Problem;
+pub use http::forward::{CallError, Duplex, Forward, Open, Peers};
+pub use http::listeners::serve_tls;
+pub use http::listeners::{bind_socket, serve_socket, serve_stream, serve_tcp};
+pub use http::principal::{Identity, Permission};
+pub use http::token::{TOKEN_FILE, Token};
+pub use http::workloads::serve_workloads;
+pub use images::gate::query_gate;
+pub use images::peer_fetch::InNamespace;
+pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
+pub use images::{Blob, ByteStream, ImageError, Images, Imported, Manifest, Reclaimed};
+pub use locks::key_space::key_space_of;
+pub use locks::proxy::Voters;
+pub use metrics::catalog as metric_catalog;
+pub use metrics::{Metric, MetricKind, MetricSource, metrics_reference};
+pub use openapi::openapi;
+pub use rialto_protocol::base::time::rfc3339;
+pub use routes::routes;
+pub use secrets::SecretStore;
+pub use tasks::logs::store::{Chunk, LogRange, LogStream, Logs};
+pub use tasks::sessions::Containers;
+pub use tokens::with_token_signer;
+pub use volume_moves::open_transfer;
+
+use http::auth::Authenticator;
+use http::authorize::Authorizer;
+use http::caller::{Caller, OnBehalf};
+use http::followers::Followers;
+use http::validity::Validity;
+use tasks::watch::Watches;
+
+/// The API's dependencies, provided by the peer.
+pub struct State {
+    pub handle: Handle,
+    pub me: PeerId,
+    /// The machine's name.
+    pub machine: String,
+    pub logs: Arc<dyn Logs>,
+    pub containers: Arc<dyn Containers>,
+    pub images: Arc<dyn Images>,
+    /// Elects the peer that pulls a blob, for the blobs that this machine coordinates.
+    pub turns: Arc<PullElection>,
+    pub events: Arc<dyn Events>,
+    pub secrets: Arc<dyn SecretStore>,
+    pub inviter: Arc<dyn Inviter>,
+    pub peers: Arc<dyn Peers>,
+    /// The paths and addresses that `doctor` checks.
+    pub here: LocalInfo,
+    /// Warnings for `status` and `doctor`, one sentence each.
+    pub warnings: Arc<Mutex<Vec<String>>>,
+    /// The task network, if tasks have their own addresses. It supplies warnings and routes for `status`.
+    pub network: Option<Network>,
+    /// Counts of rejected input, by kind.
+    pub refused: Arc<Mutex<BTreeMap<String, u64>>>,
+    /// The source of mesh and process metrics.
+    pub metered: Arc<dyn MetricSource>,
+    /// This peer's lock group replica, or `None` if it failed to start.
+    pub locks: Option<rialto_locks_service::Group>,
+    /// Finds the voters that lock requests are forwarded to.
+    pub voters: Arc<dyn Voters>,
+    /// The token that TCP clients must present. Without one, TCP requests cannot authenticate.
+    pub token: Option<Token>,
+    /// Cancelled when the peer shuts down.
+    pub closing: CancellationToken,
+}
+
+/// The peer's [`State`] plus the API's own state.
+struct Api {
+    state: State,
+    watches: Watches,
+    meter: usage::Meter,
+    history: usage::history::History,
+    overview_pace: dashboard::overview::Pace,
+    /// Held while a forecast runs.
+    forecasting: tokio::sync::Mutex<()>,
+    last_measurement: metrics::LastMeasurement,
+    requests: Arc<metrics::Requests>,
+    validity: Arc<Validity>,
+    followers: Followers,
+    uploads: compose::Slots,
+    docker: docker::Cache,
+    resolved_images: frameworks::ResolvedImages,
+    /// Held from reading a namespace until writing it, so that concurrent changes at this peer lose nothing.
+    namespace_edits: tokio::sync::Mutex<()>,
+}
+
+impl std::ops::Deref for Api {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.state
+    }
+}
+
+impl Api {
+    /// Wraps data that is already known in a response.
+    async fn answer_with<T: Send + Serialize + 'static>(&self, data: T) -> Result<Json<Envelope<T>>, Problem> {
+        let seen = self.handle.read(|brain, now| (now.wall, brain.view(now).members_seen()));
+        let (as_of, members_seen) = seen.await.ok_or_else(Problem::going_down)?;
+        Ok(Json(Envelope { as_of, members_seen, data }))
+    }
+}
+
+/// The handlers' state, with the caller of the request.
+#[derive(Clone)]
+struct Shared {
+    /// The image store of the caller's namespace. It hides [`State::images`], which is that of the default namespace.
+    images: Arc<dyn Images>,
+    api: Arc<Api>,
+    caller: Arc<Caller>,
+    /// Sends requests to other peers on the caller's behalf. It hides [`State::peers`], which acts for this peer.
+    peers: Arc<dyn Peers>,
+}
+
+impl Shared {
+    fn new(api: Arc<Api>, caller: Arc<Caller>) -> Self {
+        let peers = Arc::new(OnBehalf { peers: api.peers.clone(), caller: caller.clone() });
+        Self { images: api.images.clone(), api, caller, peers }
+    }
+
+    /// Completes with the reason when the caller's token or task ends.
+    async fn caller_ended(&self) -> Problem {
+        http::lifetime::ended(&self.caller, &self.validity).await
+    }
+}
+
+impl std::ops::Deref for Shared {
+    type Target = Arc<Api>;
+
+    fn deref(&self) -> &Arc<Api> {
+        &self.api
+    }
+}
+
+impl FromRequestParts<Shared> for Shared {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
+        let caller = parts.extensions.get::<Arc<Caller>>().unwrap_or(&shared.caller);
+        let mut api = Shared::new(shared.api.clone(), caller.clone());
+        if api.namespace() != rialto_protocol::model::app::NAMESPACE {
+            let unsupported = || Problem::invalid("this peer's image store does not support namespaces");
+            api.images = api.images.in_namespace(api.namespace()).ok_or_else(unsupported)?;
+        }
+        Ok(api)
+    }
+}
+
+/// Builds the router of one peer. Must be called within a tokio runtime.
+pub fn router(state: State) -> Router {
+    let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
+    let validity = Arc::new(Validity::new(state.handle.clone()));
+    let watches = Watches::new(state.handle.clone());
+    let api = Arc::new(Api {
+        state,
+        watches,
+        meter: usage::Meter::default(),
+        history: Default::default(),
+        overview_pace: Default::default(),
+        forecasting: Default::default(),
+        last_measurement: Default::default(),
+        requests: Default::default(),
+        validity: validity.clone(),
+        followers: Followers::default(),
+        uploads: compose::Slots::default(),
+        docker: docker::Cache::default(),
+        resolved_images: Default::default(),
+        namespace_edits: Default::default(),
+    });
+    tokio::spawn(usage::history::sample_every_minute(Arc::downgrade(&api)));
+    let requests = api.requests.clone();
+    let api = Shared::new(api, Arc::new(Caller::anonymous()));
+    let (routes, mut rules) = routes::build(&api);
+    let routes = docker::add_routes(dashboard::assets::add_routes(routes), &mut rules);
+    let authorizer = Arc::new(Authorizer { rules, validity: validity.clone() });
+    routes
+        .method_not_allowed_fallback(wrong_method)
+        .fallback(unknown_path)
+        .layer(from_fn_with_state(authorizer, http::authorize::authorize))
+        .layer(from_fn_with_state(api.clone(), http::stamp::stamp))
+        .with_state(api)
+        .layer(from_fn_with_state((authenticator, validity), http::auth::authenticate))
+        .layer(from_fn_with_state(requests, metrics::measure))
+}
+
+async fn unknown_path(request: Request) -> Problem {
+    Problem::not_found(request.uri().path()).at("path")
+}
+
+async fn wrong_method(request: Request) -> Problem {
+    let message = format!("{} does not support the method {}", request.uri().path(), request.method());
+    Problem::invalid(message).at("method").with_status(StatusCode::METHOD_NOT_ALLOWED)
+}

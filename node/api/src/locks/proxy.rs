@@ -1,0 +1,65 @@
+//! Forwards lock requests from a non-voting peer to a voter of the lock group.
+
+use axum::body::{Body, to_bytes};
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures::future::BoxFuture;
+use rialto_protocol::api::ErrorCode;
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::rights::{RightsRequest, RightsResponse};
+
+use crate::Shared;
+use crate::http::error::Problem;
+use crate::http::extract::BODY_BYTES_MAX;
+use crate::http::forward::error_response;
+use crate::http::principal::Identity;
+
+/// Finds the voters of the lock group.
+pub trait Voters: Send + Sync + 'static {
+    /// Returns the voters that can be found, which may be none.
+    fn find(&self) -> BoxFuture<'_, Vec<PeerId>>;
+
+    /// Sends a request about the rights under a hard limit to a voter. An error is a message for users.
+    fn rights(&self, _request: RightsRequest) -> BoxFuture<'_, Result<RightsResponse, String>> {
+        Box::pin(async { Err("no voter is known".into()) })
+    }
+}
+
+/// Middleware that serves a request locally on a voter, and otherwise forwards it to one.
+pub async fn proxy_to_voter(api: Shared, request: Request, next: Next) -> Response {
+    if api.locks.as_ref().is_some_and(|locks| locks.told().votes()) {
+        return next.run(request).await;
+    }
+    over(&api, request).await.unwrap_or_else(IntoResponse::into_response)
+}
+
+async fn over(api: &Shared, request: Request) -> Result<Response, Problem> {
+    if let Some(Identity::Peer(_)) = request.extensions().get::<Identity>() {
+        // Never forward a peer's request again. The caller tries its other voters.
+        return Err(Problem::new(ErrorCode::Busy, "this peer is not a voter of the lock group").at(&api.machine));
+    }
+    let (head, body) = request.into_parts();
+    let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| Problem::invalid(error.to_string()).at("body"))?;
+    let mut why = "no voter is known".to_owned();
+    for voter in api.voters.find().await.into_iter().filter(|voter| *voter != api.me) {
+        let again = Request::builder().method(head.method.clone()).uri(head.uri.clone()).body(Body::from(body.clone()));
+        let again = again.map_err(|error| Problem::invalid(error.to_string()))?;
+        match api.peers.call(voter, again).await {
+            // It is no longer a voter, or it is shutting down.
+            Ok(response) if response.status() == StatusCode::TOO_MANY_REQUESTS => {
+                let problem = error_response(response).await;
+                if problem.body().place.as_deref() == Some(super::sessions::FULL) {
+                    return Err(problem);
+                }
+                why = format!("the last voter tried is busy: {}", problem.body().message);
+            }
+            Ok(response) => return Ok(response),
+            Err(error) => why = error.to_string(),
+        }
+    }
+    let message = format!("no voter of the lock group can be reached: {why}");
+    Err(Problem::new(ErrorCode::Unreachable, message)
+        .hint("list the voters by running `rialto locks status` on another peer"))
+}

@@ -1,0 +1,65 @@
+//! Collects the metrics that belong to a namespace: those of its quota, its services and its tasks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rialto_protocol::api::UsageRow;
+use rialto_protocol::model::Claim;
+use rialto_protocol::view::monitoring::ServiceCounts;
+
+use super::scrape::Scrape;
+use super::{catalog as metric, tasks};
+use crate::Api;
+use crate::http::error::Problem;
+
+/// Adds the metrics of the namespace `only`, or of all.
+pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>) -> Result<(), Problem> {
+    let measured = api.last_measurement.refresh(api).await;
+    let state = api.handle.read(move |brain, now| {
+        let (view, is_meant) = (brain.view(now), |name: &str| only.as_deref().is_none_or(|only| only == name));
+        // A task that keeps crashing has no live claim for most of the time.
+        let claims = [view.own_live_claims(), view.own_restarting_claims()].concat();
+        (view.usage(is_meant).namespaces, view.stewarded_services(is_meant), claims, now.wall)
+    });
+    let (namespaces, services, claims, wall) = state.await.ok_or_else(Problem::going_down)?;
+    let mut claims_of: BTreeMap<String, Vec<Arc<Claim>>> = BTreeMap::new();
+    for claim in claims {
+        claims_of.entry(claim.task.app.namespace.clone()).or_default().push(claim);
+    }
+    for row in &namespaces {
+        collect_quota(scrape, row);
+        // A namespace has no series on a machine that runs none of its tasks.
+        if let Some(claims) = claims_of.get(&row.namespace) {
+            tasks::collect(scrape, &row.namespace, claims, &measured, wall);
+        }
+    }
+    services.iter().for_each(|service| collect_service(scrape, service));
+    Ok(())
+}
+
+fn collect_quota(scrape: &mut Scrape, row: &UsageRow) {
+    let namespace = row.namespace.as_str();
+    for (metric, amounts) in [
+        (&metric::NAMESPACE_ALLOCATED, &row.allocated),
+        (&metric::NAMESPACE_GUARANTEED, &row.guaranteed),
+        (&metric::NAMESPACE_LIMIT, &row.limit),
+    ] {
+        for (resource, amount) in &amounts.0 {
+            scrape.add(metric, &[resource, namespace], *amount as f64);
+        }
+    }
+    scrape.add(&metric::NAMESPACE_SHARE, &[namespace], row.share);
+    scrape.add(&metric::NAMESPACE_WEIGHT, &[namespace], row.weight.into());
+    scrape.add(&metric::NAMESPACE_PENDING, &[namespace], row.pending_tasks as f64);
+}
+
+fn collect_service(scrape: &mut Scrape, counts: &ServiceCounts) {
+    for (state, count) in [
+        ("pending", counts.pending),
+        ("starting", counts.starting),
+        ("ready", counts.ready),
+        ("unhealthy", counts.unhealthy),
+    ] {
+        scrape.add(&metric::SERVICE_TASKS, &[&counts.namespace, &counts.app, &counts.service, state], count.into());
+    }
+}

@@ -1,0 +1,198 @@
+//! Shares app snapshots among waiting requests, with one read of the brain per change.
+//!
+//! One task waits for changes and then snapshots all affected apps in a single read, so a thousand waiting requests
+//! cost one read. Snapshots are numbered on the brain's thread. A new watcher takes its own first snapshot and never
+//! receives an older one.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use rialto_node_driver::handle::Handle;
+use rialto_node_driver::updates::Scope;
+use rialto_protocol::api::TaskRow;
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::AppSpec;
+use rialto_protocol::model::namespace::{qualify, unqualify};
+use rialto_protocol::view::explain::Subject;
+use rialto_protocol::view::{ClaimAt, TaskFilter, View};
+use rialto_protocol::{Brain, Now};
+use tokio::sync::{Notify, watch};
+use tokio::task::AbortHandle;
+
+use super::progress::{has_ended, is_wanted};
+
+/// A snapshot of one app.
+#[derive(Clone, Debug, Default)]
+pub struct AppSnapshot {
+    /// The app's spec. `None` if the app does not exist.
+    pub app: Option<Arc<AppSpec>>,
+    /// The task rows, including those of earlier generations, newest first.
+    pub rows: Vec<TaskRow>,
+    /// The claims, newest generation and newest attempt first.
+    pub claims: Vec<ClaimAt>,
+    /// The claims of a single run that have ended without any output.
+    pub silent: Vec<ClaimId>,
+    /// Whether the name is that of an open framework, which may add tasks at any time.
+    pub is_framework: bool,
+    /// The snapshot's sequence number.
+    pub at: u64,
+}
+
+/// The name to watch for the tasks that `name` selects. That is their app, but only the named part of a framework,
+/// whose other tasks may change thousands of times a second.
+pub fn scope_of(view: View<'_>, name: &str) -> String {
+    if view.is_open_framework(app_of(name)) { view.full_task_name(name) } else { app_of(name).into() }
+}
+
+fn app_of(name: &str) -> &str {
+    name.split_once('.').map_or(name, |(app, _)| app)
+}
+
+impl AppSnapshot {
+    fn of(view: View<'_>, name: &str, at: u64) -> Self {
+        let Subject { app, service, slot } = Subject::of(name);
+        let is_framework = view.is_open_framework(&app);
+        let filter = TaskFilter { app: Some(app), service, slot, all: true };
+        let claims = view.claims(name);
+        let mut rows = view.tasks(&filter);
+        let app = view.app_spec(app_of(name));
+        let of_run = claims.iter().filter(|_| app.as_ref().is_some_and(|spec| spec.single_run));
+        let silent = of_run.filter(|claim| view.is_silent(claim)).map(|claim| claim.claim).collect();
+        let absent: HashSet<String> =
+            claims.iter().filter(|claim| !claim.reachable).map(|claim| claim.claim.hex()).collect();
+        for row in rows.iter_mut().filter(|row| row.claim.as_ref().is_some_and(|claim| absent.contains(claim))) {
+            // Do not wait for a task that is no longer desired and whose machine is unreachable.
+            row.lost |= !is_framework && !has_ended(row) && !is_wanted(row, app.as_deref());
+        }
+        if rows.len() > 1 {
+            // Attempt numbers restart in each generation, so sort the rows by the order of the claims.
+            let places: HashMap<&Option<String>, usize> =
+                claims.iter().map(|claim| &claim.row.claim).zip(0..).collect();
+            rows.sort_by_cached_key(|row| places.get(&row.claim).copied().unwrap_or(usize::MAX));
+        }
+        Self { app, rows, claims, silent, is_framework, at }
+    }
+}
+
+type Latest = Option<Arc<AppSnapshot>>;
+
+/// The registry of watched apps.
+pub struct Watches {
+    inner: Arc<Inner>,
+    task: AbortHandle,
+}
+
+struct Inner {
+    handle: Handle,
+    /// By qualified app name.
+    apps: Mutex<BTreeMap<String, watch::Sender<Latest>>>,
+    snapshots: Arc<AtomicU64>,
+    /// Notified when a watcher is added.
+    subscribed: Notify,
+}
+
+/// A subscription to one app.
+#[derive(Clone)]
+pub struct Watcher {
+    /// The latest snapshot received.
+    pub seen: Arc<AppSnapshot>,
+    latest: watch::Receiver<Latest>,
+}
+
+impl Watcher {
+    /// Waits for a newer snapshot. Returns `false` if the peer is shutting down.
+    pub async fn changed(&mut self) -> bool {
+        loop {
+            if self.latest.changed().await.is_err() {
+                return false;
+            }
+            if let Some(updates) = self.latest.borrow_and_update().clone().filter(|updates| updates.at > self.seen.at) {
+                self.seen = updates;
+                return true;
+            }
+        }
+    }
+}
+
+impl Watches {
+    /// Starts the task that takes the snapshots.
+    pub fn new(handle: Handle) -> Self {
+        let inner = Inner { handle, apps: Mutex::default(), snapshots: Arc::default(), subscribed: Notify::new() };
+        let inner = Arc::new(inner);
+        let task = tokio::spawn(inner.clone().run()).abort_handle();
+        Self { inner, task }
+    }
+
+    /// Subscribes to an app, or to a name from [`scope_of`]. Returns `None` if the peer is shutting down.
+    pub async fn watch(&self, namespace: &str, app: &str) -> Option<Watcher> {
+        let app = qualify(namespace, app);
+        let latest = {
+            let mut apps = self.inner.apps.lock().expect("the lock is not poisoned");
+            let sender = apps.entry(app.clone()).or_insert_with(|| watch::channel(None).0);
+            sender.subscribe()
+        };
+        self.inner.subscribed.notify_one();
+        // This one-time read uses `read` instead of `watch`, so that it does not delay change notifications.
+        let mut snapshots = self.inner.handle.read(self.inner.snapshot_reader(vec![app])).await?;
+        snapshots.pop().map(|seen| Watcher { seen: Arc::new(seen), latest })
+    }
+}
+
+impl Drop for Watches {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Inner {
+    /// Returns a closure that snapshots the apps with these qualified names.
+    fn snapshot_reader(&self, apps: Vec<String>) -> impl FnOnce(&Brain, Now) -> Vec<AppSnapshot> + Send + use<> {
+        let snapshots = self.snapshots.clone();
+        move |brain, now| {
+            let at = snapshots.fetch_add(1, Ordering::Relaxed) + 1;
+            let apps = apps.iter().map(|stored| unqualify(stored));
+            apps.map(|(namespace, app)| AppSnapshot::of(brain.view(now).in_namespace(namespace), app, at)).collect()
+        }
+    }
+
+    async fn run(self: Arc<Self>) {
+        let mut changes = self.handle.changes();
+        let mut last_count = 0;
+        loop {
+            let (scope, count) = {
+                let updates = changes.borrow_and_update();
+                (updates.since(last_count), updates.count())
+            };
+            last_count = count;
+            let (idle, affected) = self.watched(&scope);
+            if !affected.is_empty() {
+                let Some(snapshots) = self.handle.watch(self.snapshot_reader(affected.clone())).await else { break };
+                self.publish(affected, snapshots);
+            }
+            tokio::select! {
+                // A new watcher has its own first snapshot and needs only later changes.
+                () = self.subscribed.notified() => {}
+                changed = changes.changed(), if !idle => if changed.is_err() { break },
+            }
+        }
+        // Closing the channels notifies the remaining watchers of the shutdown.
+        self.apps.lock().expect("the lock is not poisoned").clear();
+    }
+
+    /// Returns whether there are no watchers, and the watched apps that `scope` affects.
+    fn watched(&self, scope: &Scope) -> (bool, Vec<String>) {
+        let mut apps = self.apps.lock().expect("the lock is not poisoned");
+        apps.retain(|_, sender| sender.receiver_count() > 0);
+        (apps.is_empty(), apps.keys().filter(|app| scope.holds(app_of(app))).cloned().collect())
+    }
+
+    fn publish(&self, watched: Vec<String>, snapshots: Vec<AppSnapshot>) {
+        let apps = self.apps.lock().expect("the lock is not poisoned");
+        for (app, now) in watched.iter().zip(snapshots) {
+            if let Some(sender) = apps.get(app) {
+                sender.send_replace(Some(Arc::new(now)));
+            }
+        }
+    }
+}

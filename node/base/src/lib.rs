@@ -1,0 +1,19 @@
+//! The parts of the daemon that all its other crates share.
+//!
+//! This crate is internal to `rialto-node`, which re-exports its released items.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`identity`], [`invitation`], [`verify`], [`sealing`] | Keys, join tokens, signatures and secret encryption |
+//! | [`sys`] | Linux interfaces: cgroups, pidfds and extended attributes |
+//! | [`host`], [`labels`] | The host's name and disks; the rules for a machine's labels |
+//! | [`instruments`] | The counters and histograms behind the metrics |
+
+pub mod host;
+pub mod identity;
+pub mod instruments;
+pub mod invitation;
+pub mod labels;
+pub mod sealing;
+pub mod sys;
+pub mod verify;

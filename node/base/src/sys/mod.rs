@@ -1,0 +1,19 @@
+//! Wrappers around Linux interfaces.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `cgroup` | The cgroup hierarchies |
+//! | `delegation` | The cgroup subtree that systemd provides for tasks |
+//! | `process` | Process identity, pidfds and clocks |
+//! | `probe`, `kernel` | Checks that this host can run containers |
+//! | `remove_tree` | Deletes directory trees of any depth |
+//! | `sparse`, `xattr` | Copies sparse files and extended attributes |
+
+pub mod cgroup;
+pub mod delegation;
+pub mod kernel;
+pub mod probe;
+pub mod process;
+pub mod remove_tree;
+pub mod sparse;
+pub mod xattr;

@@ -1,0 +1,32 @@
+//! Implements the driver's port for tasks with the executor.
+
+use std::sync::Arc;
+
+use rialto_node_executor::{Command, Executor};
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::TaskSpec;
+use tokio::sync::oneshot;
+
+use crate::ports::Tasks;
+
+impl Tasks for Executor {
+    fn start(&self, claim: ClaimId, spec: Arc<TaskSpec>) {
+        self.order(Command::Start { claim, spec });
+    }
+
+    fn stop(&self, claim: ClaimId, grace_ms: u64) {
+        self.order(Command::Stop { claim, grace_ms });
+    }
+
+    fn forget(&self, claim: ClaimId) {
+        self.order(Command::Forget { claim });
+    }
+
+    fn prepare(&self, job: ClaimId, spec: Arc<TaskSpec>) -> Option<oneshot::Receiver<Result<(), String>>> {
+        self.prepare_ahead(job, spec)
+    }
+
+    fn discard(&self, job: ClaimId) {
+        self.discard_job(job);
+    }
+}

@@ -1,0 +1,106 @@
+//! The handle through which the API, DNS and mesh admission reach the brain's thread.
+
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::effect::{Reply, RequestError};
+use rialto_protocol::event::Request;
+use rialto_protocol::{Brain, Now};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::updates::Updates;
+
+/// A closure that reads the brain's current state.
+pub type ReadFn = Box<dyn FnOnce(&Brain, Now) + Send>;
+
+/// A request or read that a [`Handle`] sends to the driver.
+pub enum Call {
+    /// A request. The brain may reply much later.
+    Request(Request, oneshot::Sender<Result<Reply, RequestError>>),
+    /// A read of the current state.
+    Read(ReadFn),
+    /// A watcher's read. Its cost delays the next change notification.
+    Watch(ReadFn),
+}
+
+/// A cheaply cloneable handle to the brain's thread.
+#[derive(Clone)]
+pub struct Handle {
+    calls: mpsc::Sender<Call>,
+    changes: watch::Receiver<Updates>,
+}
+
+impl Handle {
+    /// Creates a handle from the driver's channels.
+    pub fn new(calls: mpsc::Sender<Call>, changes: watch::Receiver<Updates>) -> Self {
+        Self { calls, changes }
+    }
+
+    /// Sends a request and waits for the reply.
+    pub async fn request(&self, request: Request) -> Result<Reply, RequestError> {
+        let (answer, answered) = oneshot::channel();
+        self.calls.send(Call::Request(request, answer)).await.map_err(|_| RequestError::Busy)?;
+        answered.await.unwrap_or(Err(RequestError::Busy))
+    }
+
+    /// Sends a request and returns once the brain has received it, without waiting for durability.
+    pub async fn tell(&self, request: Request) {
+        let (answer, _) = oneshot::channel();
+        if self.calls.send(Call::Request(request, answer)).await.is_ok() {
+            // Calls are processed in order.
+            self.read(|_, _| ()).await;
+        }
+    }
+
+    /// Runs a closure on the brain's thread. Returns `None` if the peer is shutting down.
+    pub async fn read<T: Send + 'static>(&self, reader: impl FnOnce(&Brain, Now) -> T + Send + 'static) -> Option<T> {
+        self.reader(reader, Call::Read).await
+    }
+
+    /// Like [`Handle::read`], for callers that read again after every change.
+    pub async fn watch<T: Send + 'static>(&self, reader: impl FnOnce(&Brain, Now) -> T + Send + 'static) -> Option<T> {
+        self.reader(reader, Call::Watch).await
+    }
+
+    async fn reader<T: Send + 'static>(
+        &self,
+        reader: impl FnOnce(&Brain, Now) -> T + Send + 'static,
+        kind: impl FnOnce(ReadFn) -> Call,
+    ) -> Option<T> {
+        let (answer, answered) = oneshot::channel();
+        let reader = Box::new(move |brain: &Brain, now: Now| drop(answer.send(reader(brain, now))));
+        self.calls.send(kind(reader)).await.ok()?;
+        answered.await.ok()
+    }
+
+    /// Waits until a machine is removed from the cluster. Returns `false` if this peer shuts down first.
+    pub async fn departure(&self, peer: PeerId) -> bool {
+        loop {
+            let changed = self.cluster_change();
+            match self.watch(move |brain, now| brain.view(now).has_departed(&peer)).await {
+                Some(false) => {}
+                has_gone => return has_gone.is_some(),
+            }
+            // A change that affects only apps cannot remove a machine.
+            if !changed.await {
+                return false;
+            }
+        }
+    }
+
+    /// Completes at the first change after this call that affects more than apps, such as a change to a machine or a
+    /// namespace. It yields `false` if the brain stops first.
+    #[doc(hidden)]
+    pub fn cluster_change(&self) -> impl Future<Output = bool> + Send + use<> {
+        let (mut changes, calls) = (self.changes.borrow().cluster_changes(), self.calls.clone());
+        async move {
+            tokio::select! {
+                changed = changes.changed() => changed.is_ok(),
+                () = calls.closed() => false,
+            }
+        }
+    }
+
+    /// Returns a channel that signals changes to user-visible state.
+    pub fn changes(&self) -> watch::Receiver<Updates> {
+        self.changes.clone()
+    }
+}

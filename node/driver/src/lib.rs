@@ -1,0 +1,286 @@
+//! Runs the [`Brain`] on its own thread: feeds it events and performs its effects.
+//!
+//! This crate is internal to `rialto-node`, which re-exports its released items.
+//!
+//! There are four inputs: durability reports from the store, [`Event`]s from the mesh and the executor, [`Call`]s from
+//! the API, and the brain's own deadline. The driver drains the queued input, performs the effects in order, and only
+//! then waits again. It checks the deadline after draining, so a peer that was paused reads its neighbours' heartbeats
+//! before it suspects them. It also starts a flush only then, so that one commit serves all the drained input.
+//! The effects of that input are performed together too, so the threads that receive them wake once.
+//!
+//! The driver verifies signatures only for messages that the brain reports as new, so duplicates cost no cryptography.
+//!
+//! [`ports`] defines the outputs and `perform` dispatches effects to them. `pending` tracks requests, `changes`
+//! notifies watchers, [`counters`] counts rejected input, [`clock`] reads the time, and `wait` blocks the thread.
+//! `executor_port` connects the executor.
+//!
+//! Other threads reach the brain through [`handle`], and follow it through [`updates`] and [`events`]. [`store`] keeps the
+//! ledger on disk.
+
+mod changes;
+pub mod clock;
+pub mod counters;
+pub mod events;
+mod executor_port;
+pub mod handle;
+mod pending;
+mod perform;
+pub mod ports;
+pub mod store;
+pub mod updates;
+mod wait;
+
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use rialto_protocol::{Brain, Config, Event, Output, Restored};
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::handle::{Call, Handle};
+use crate::store::{Done, Store, StoreError};
+use crate::updates::Updates;
+
+use changes::Changes;
+use pending::Pending;
+use ports::Ports;
+use wait::Waiter;
+
+/// Maximum number of mesh and executor events queued for the brain. Senders wait when the queue is full.
+pub const EVENTS_QUEUED_MAX: usize = 1_024;
+/// Maximum number of requests and reads queued for the brain. Callers wait when the queue is full.
+const CALLS_QUEUED_MAX: usize = 1_024;
+/// Maximum number of inputs taken from each queue before the deadline is checked.
+const BATCH_MAX: usize = 512;
+/// Maximum number of inputs taken from one queue in a row. Similar inputs run the same code, which is then cached.
+const TURN_MAX: usize = 32;
+/// How long effects wait for further input to be drained. The time is checked after each round of turns.
+const EFFECTS_WAIT: Duration = Duration::from_millis(4);
+
+/// The reason why the brain's thread ended.
+#[derive(Debug)]
+pub enum Ended {
+    /// The peer requested the stop.
+    Stopped,
+    /// The identity was retired and must not write again.
+    Retired(String),
+    /// The disk is full or broken.
+    StoreFailed(StoreError),
+}
+
+/// The driver's input channels. They are created first, because the mesh and the executor need them before the brain
+/// exists.
+pub struct Channels {
+    /// Sends requests and reads.
+    pub handle: Handle,
+    /// Sends events. Send [`Event::Received`] with `verified: false`; the driver verifies it.
+    pub events: mpsc::Sender<Event>,
+    receivers: Receivers,
+}
+
+/// The driver's ends of the channels.
+struct Receivers {
+    events: mpsc::Receiver<Event>,
+    calls: mpsc::Receiver<Call>,
+    changes: watch::Sender<Updates>,
+}
+
+impl Channels {
+    pub fn new() -> Self {
+        let (events, events_in) = mpsc::channel(EVENTS_QUEUED_MAX);
+        let (calls, calls_in) = mpsc::channel(CALLS_QUEUED_MAX);
+        let (changes, changes_seen) = watch::channel(Updates::default());
+        let receivers = Receivers { events: events_in, calls: calls_in, changes };
+        Self { handle: Handle::new(calls, changes_seen), events, receivers }
+    }
+
+    /// Starts the brain on its thread. The returned channel yields the reason why it ended. If the channel closes
+    /// without a value, the brain has panicked and the process must exit, because its state can no longer be trusted.
+    pub fn start(
+        self,
+        config: Config,
+        restored: Restored,
+        store: Store,
+        ports: Ports,
+        stop: CancellationToken,
+    ) -> tokio::sync::oneshot::Receiver<Ended> {
+        let (ended, has_ended) = tokio::sync::oneshot::channel();
+        let (done, done_in) = mpsc::unbounded_channel();
+        let writer = store.start(ports.sign.clone(), done);
+        let receivers = self.receivers;
+        let runtime = tokio::runtime::Handle::try_current().ok();
+        std::thread::Builder::new()
+            .name("brain".into())
+            .stack_size(4 << 20)
+            .spawn(move || {
+                // The ports may spawn tasks.
+                let _entered = runtime.as_ref().map(tokio::runtime::Handle::enter);
+                let (brain, first) = Brain::open(config, restored, clock::now());
+                let mut driver = Driver {
+                    brain,
+                    ports,
+                    writer,
+                    preparations: FuturesUnordered::new(),
+                    outputs: first,
+                    pending: Pending::default(),
+                    changes: Changes::new(receivers.changes),
+                };
+                let why = driver.run(receivers.events, receivers.calls, done_in, stop);
+                // Flush the store before reporting the end.
+                drop(driver);
+                let _ = ended.send(why);
+            })
+            .expect("the thread can be spawned");
+        has_ended
+    }
+}
+
+impl Default for Channels {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// The brain with its outputs.
+struct Driver {
+    brain: Brain,
+    ports: Ports,
+    writer: crate::store::Writer,
+    /// The results of preparations. A discarded one yields no event.
+    preparations: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
+    /// The outputs that have not been performed yet, in order.
+    outputs: Vec<Output>,
+    pending: Pending,
+    changes: Changes,
+}
+
+impl Driver {
+    fn run(
+        &mut self,
+        mut events: mpsc::Receiver<Event>,
+        mut calls: mpsc::Receiver<Call>,
+        mut done: mpsc::UnboundedReceiver<Done>,
+        stop: CancellationToken,
+    ) -> Ended {
+        if let Err(end) = self.perform() {
+            return end;
+        }
+        let waiter = Waiter::new();
+        loop {
+            let timeout = self.timeout();
+            let input = async {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return Err(Ended::Stopped),
+                    report = done.recv() => self.on_durable(report.unwrap_or_else(writer_is_gone))?,
+                    Some(result) = self.preparations.next() => result.into_iter().for_each(|event| self.take(event)),
+                    Some(event) = events.recv() => self.on_event(event),
+                    Some(call) = calls.recv() => self.on_call(call),
+                }
+                Ok(())
+            };
+            let taken = waiter.wait(timeout, input).unwrap_or(Ok(()));
+            let drained = taken.and_then(|()| self.drain(&mut events, &mut calls, &mut done));
+            if drained.is_ok() && self.brain.next_deadline().is_some_and(|at| at <= clock::now().ms) {
+                self.wake();
+            }
+            if let Err(end) = self.perform().and(drained) {
+                return end;
+            }
+            self.changes.publish();
+        }
+    }
+
+    /// The time until the brain's deadline or the next notification of watchers.
+    fn timeout(&self) -> Option<Duration> {
+        // The clock rounds down to milliseconds, so the wait is never too short.
+        let brain = self.brain.next_deadline().map(|at| Duration::from_millis(at.saturating_sub(clock::now().ms)));
+        let watchers = self.changes.due().map(|due| due.saturating_duration_since(Instant::now()));
+        brain.into_iter().chain(watchers).min()
+    }
+
+    /// Drains the queues round-robin, so that none starves another.
+    fn drain(
+        &mut self,
+        events: &mut mpsc::Receiver<Event>,
+        calls: &mut mpsc::Receiver<Call>,
+        done: &mut mpsc::UnboundedReceiver<Done>,
+    ) -> Result<(), Ended> {
+        let mut performed_at = Instant::now();
+        for _ in 0..BATCH_MAX / TURN_MAX {
+            for report in turn(|| done.try_recv().ok()) {
+                self.on_durable(report)?;
+            }
+            turn(|| events.try_recv().ok()).for_each(|event| self.on_event(event));
+            turn(|| calls.try_recv().ok()).for_each(|call| self.on_call(call));
+            if done.is_empty() && events.is_empty() && calls.is_empty() {
+                break;
+            }
+            if performed_at.elapsed() >= EFFECTS_WAIT {
+                self.perform()?;
+                performed_at = Instant::now();
+            }
+        }
+        Ok(())
+    }
+
+    fn on_durable(&mut self, report: Done) -> Result<(), Ended> {
+        match report {
+            Done::Committed { commit, signatures } => self.take(Event::Committed { commit, signatures }),
+            Done::Stored { token } => self.take(Event::Stored { token }),
+            Done::Failed(error) => return Err(Ended::StoreFailed(error)),
+        }
+        Ok(())
+    }
+
+    /// Handles an event. A duplicate message is not verified but is still delivered, because it shows which links are
+    /// redundant.
+    fn on_event(&mut self, event: Event) {
+        let event = match event {
+            Event::Received { from, message, .. } => {
+                let verified =
+                    self.brain.holds_all_of(&message) || self.brain.is_news(&message) && (self.ports.verify)(&message);
+                Event::Received { from, message, verified }
+            }
+            other => other,
+        };
+        self.take(event);
+    }
+
+    fn on_call(&mut self, call: Call) {
+        match call {
+            Call::Read(reader) => reader(&self.brain, clock::now()),
+            Call::Watch(reader) => {
+                let begun = Instant::now();
+                reader(&self.brain, clock::now());
+                self.changes.record_read(begun.elapsed());
+            }
+            Call::Request(request, answer) => {
+                if let Some(id) = self.pending.add(answer) {
+                    self.take(Event::Request { id, request });
+                }
+            }
+        }
+    }
+
+    fn take(&mut self, event: Event) {
+        self.outputs.append(&mut self.brain.step_queued(clock::now(), event.into()));
+    }
+
+    /// Does the work that is due, which includes the flush of what the drained input has written.
+    fn wake(&mut self) {
+        self.outputs.append(&mut self.brain.step(clock::now(), Event::Woke.into()));
+    }
+}
+
+/// The inputs of one queue's turn.
+fn turn<T>(next: impl FnMut() -> Option<T>) -> impl Iterator<Item = T> {
+    std::iter::from_fn(next).take(TURN_MAX)
+}
+
+/// The writer outlives the driver, unless it has panicked.
+fn writer_is_gone() -> Done {
+    Done::Failed(StoreError::Write("the writer thread panicked".into()))
+}

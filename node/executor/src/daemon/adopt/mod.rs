@@ -1,0 +1,274 @@
+//! Adopts the tasks that an earlier run of the daemon left behind.
+//!
+//! The daemon reconnects to each shim that is still running. For a task whose shim is gone, it determines how the task
+//! ended.
+
+mod damage;
+mod orphans;
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use rialto_node_base::sys::cgroup::Hierarchies;
+use rialto_node_base::sys::process::{Pidfd, Process, boot_id, wall_ms};
+use rialto_node_base::sys::remove_tree::remove_tree;
+use rialto_node_task::dir::{Exit, TaskDir, VERSION};
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::event::TaskReport;
+use rialto_protocol::model::Health;
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use super::health::Check;
+use super::messages::ExecutorEvent;
+use super::port_readiness;
+use super::shim_client::ShimClient;
+use super::task_table::{Phase, StopRequest};
+use crate::daemon::supervisor::Supervisor;
+
+/// The exit code for SIGKILL. A container that dies with its shim ends with this code.
+const KILLED: i32 = 128 + 9;
+
+struct Adopted {
+    claim: ClaimId,
+    stop_requests: watch::Receiver<StopRequest>,
+    report: TaskReport,
+    /// A connection to the shim, if the shim is still running.
+    shim: Option<std::os::unix::net::UnixStream>,
+    ended: bool,
+}
+
+/// Adds every task found on disk to the task table before returning, and reports the tasks in the background.
+pub(super) fn adopt(supervisor: &Arc<Supervisor>) -> io::Result<()> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(supervisor.tasks())?.flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        match ClaimId::from_hex(&name) {
+            Some(claim) => found.extend(inspect(supervisor, claim)),
+            // The previous run ended while it was removing this entry.
+            None => drop(remove_tree(&entry.path())),
+        }
+    }
+    let background = supervisor.clone();
+    supervisor.job(async move {
+        if let Some(network) = &background.config.network {
+            let live = found.iter().filter(|left| left.shim.is_some()).map(|left| left.claim).collect();
+            if let Err(error) = network.sweep(&live).await {
+                warn!(%error, "cannot remove the network interfaces of ended tasks");
+            }
+        }
+        let count = found.len();
+        let ended: Vec<_> = found.iter().filter(|left| left.shim.is_none()).map(|left| left.claim).collect();
+        for left in found {
+            resume(&background, left).await;
+        }
+        if count > 0 {
+            info!(alive = count - ended.len(), ended = ended.len(), "adopted tasks from the previous run");
+        }
+        orphans::end(&background).await;
+        background.emit(ExecutorEvent::Found).await;
+        // Clean up last: it is slow for tasks that wrote a lot, and the cluster is waiting for the exit reports.
+        for claim in ended {
+            clear(&background, claim).await;
+        }
+    });
+    Ok(())
+}
+
+fn inspect(supervisor: &Arc<Supervisor>, claim: ClaimId) -> Option<Adopted> {
+    let dir = supervisor.dir(claim);
+    damage::report_corrections(&dir);
+    let exit = dir.read_exit().ok();
+    let shim_info = dir.read_shim_info().ok();
+    // A successful connection shows that the shim is alive, without waiting for a response.
+    let shim = dir.connect().ok();
+    let (phase, report) = match (&exit, &shim, &shim_info) {
+        // The shim may still be cleaning up. The daemon completes the cleanup for it.
+        (Some(exit), ..) => (Phase::Ended, exit.report()),
+        (_, Some(_), Some(shim_info)) if shim_info.started_at.is_some() => {
+            let plan = dir.read_plan().ok();
+            let started_at = shim_info.started_at.unwrap_or_default();
+            let health = match plan.as_ref().map(|plan| (plan, Check::of(plan))) {
+                Some((_, Some(_))) => dir.read_health().unwrap_or(Health::Starting),
+                Some((plan, None)) => port_readiness::first(plan, started_at),
+                None => Health::None,
+            };
+            let image_digest = plan.and_then(|plan| plan.digest());
+            (Phase::Live, TaskReport::Running { image_digest, started_at, health, ailment: None })
+        }
+        (_, Some(_), _) => (Phase::Starting, TaskReport::Starting),
+        (None, None, Some(_)) => (Phase::Live, TaskReport::Starting),
+        (None, None, None) if damage::unknown_outcome(&dir).is_some() => (Phase::Live, TaskReport::Starting),
+        // The shim never started, so the task can be started again from scratch.
+        (None, None, None) => {
+            let _ = dir.remove();
+            return None;
+        }
+    };
+    let ended = phase == Phase::Ended;
+    let shim = shim.filter(|_| !ended);
+    let stop_requests = supervisor.table.enter(claim, phase, report.clone()).ok()?;
+    if shim.is_some() {
+        damage::stop_if_damaged(supervisor, claim, phase == Phase::Live);
+        supervisor.restore_workload(claim);
+    }
+    Some(Adopted { claim, stop_requests, report, shim, ended })
+}
+
+async fn resume(supervisor: &Arc<Supervisor>, left: Adopted) {
+    let Adopted { claim, stop_requests, report, shim, ended } = left;
+    match shim.map(ShimClient::over) {
+        Some(Ok(shim)) => {
+            supervisor.emit(ExecutorEvent::Task { claim, report }).await;
+            let job_supervisor = supervisor.clone();
+            supervisor.job(async move { job_supervisor.supervise(claim, shim, stop_requests, None).await });
+        }
+        Some(Err(error)) => warn!(%claim, %error, "cannot connect to the task's shim"),
+        None if ended => {
+            // The shim may have died between recording the exit and cleaning up.
+            let exit = supervisor.conclude(claim).await;
+            supervisor.emit(ExecutorEvent::Task { claim, report: exit.report() }).await;
+        }
+        None => {
+            let exit = supervisor.conclude(claim).await;
+            supervisor.table.record(claim, Phase::Ended, &exit.report());
+            supervisor.emit(ExecutorEvent::Task { claim, report: exit.report() }).await;
+        }
+    }
+}
+
+/// Deletes the files that only a running task needs. A task that was forgotten meanwhile no longer owns its directory.
+async fn clear(supervisor: &Supervisor, claim: ClaimId) {
+    if supervisor.table.phase(claim) == Some(Phase::Ended) {
+        let dir = supervisor.dir(claim);
+        let _ = supervisor.runtime.spawn_blocking(move || dir.clear()).await;
+    }
+}
+
+/// Kills any remaining process of a task and returns how the task ended. The shim is already gone or is killed here.
+///
+/// Files left from an earlier boot are not deleted.
+pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies) -> Exit {
+    let written = dir.read_exit().ok().or_else(|| {
+        let exit = damage::unknown_outcome(dir)?;
+        warn!("{}", exit.reason.as_deref().unwrap_or_default());
+        record_exit(dir, &exit);
+        Some(exit)
+    });
+    let shim_info = dir.read_shim_info().ok();
+    let same_boot = shim_info.as_ref().is_some_and(|shim_info| boot_id().is_ok_and(|boot| boot == shim_info.boot_id));
+    if !same_boot && (shim_info.is_some() || written.is_some()) {
+        return written.unwrap_or_else(|| {
+            let exit = Exit::failed("the machine restarted while the task was running");
+            record_exit(dir, &exit);
+            exit
+        });
+    }
+    if shim_info.as_ref().is_some_and(|shim_info| serves_another_dir(shim_info.shim, dir)) {
+        return written.unwrap_or_else(|| {
+            let exit = Exit::failed("the data directory was copied while the task was running");
+            record_exit(dir, &exit);
+            exit
+        });
+    }
+    if let Some(shim_info) = &shim_info {
+        // Killing the shim kills the container's first process, which in turn kills all others.
+        let processes = [Some(shim_info.shim), shim_info.init];
+        for pidfd in processes.into_iter().flatten().filter_map(|process| process.open()) {
+            pidfd.kill();
+        }
+    }
+    let oom_killed = match dir.read_plan() {
+        Ok(plan) => {
+            let oom_killed = hierarchies.oom_kills(&plan.cgroup) > 0;
+            clear_cgroup(hierarchies, &plan.cgroup);
+            oom_killed
+        }
+        Err(_) => false,
+    };
+    // The shim may have recorded the exit just before it died.
+    if let Some(exit) = dir.read_exit().ok().or(written) {
+        dir.clear();
+        return exit;
+    }
+    let exit = match shim_info.and_then(|shim_info| shim_info.started_at) {
+        Some(_) => Exit {
+            version: VERSION,
+            exit_code: Some(KILLED),
+            oom_killed,
+            expired: false,
+            ended_at: wall_ms(),
+            reason: Some("the task's shim process was killed".into()),
+        },
+        None => Exit::failed(shim_failure(dir)),
+    };
+    record_exit(dir, &exit);
+    dir.clear();
+    exit
+}
+
+/// Whether a live shim has its own task directory, of which `dir` is only a copy. Its task must be left alone.
+fn serves_another_dir(shim: Process, dir: &TaskDir) -> bool {
+    let inode = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
+    let own_dir = || {
+        let line = fs::read(format!("/proc/{}/cmdline", shim.pid)).ok()?;
+        let path = line.strip_suffix(b"\0")?.rsplit(|byte| *byte == 0).next()?;
+        // The shim may see other mounts than this process.
+        let root = format!("/proc/{}/{}/", shim.pid, if path.starts_with(b"/") { "root" } else { "cwd" });
+        inode(Path::new(OsStr::from_bytes(&[root.as_bytes(), path].concat())))
+    };
+    Process::of(shim.pid) == Some(shim) && own_dir().is_some_and(|own| Some(own) != inode(dir.path()))
+}
+
+/// Kills every process left in a task's cgroup and removes the cgroup.
+fn clear_cgroup(hierarchies: &Hierarchies, cgroup: &str) {
+    for pid in hierarchies.processes(cgroup) {
+        Pidfd::of(pid).iter().for_each(Pidfd::kill);
+    }
+    if hierarchies.remove(cgroup) {
+        hierarchies.remove_parents(cgroup);
+    } else {
+        warn!(cgroup, "cannot remove the task's cgroup");
+    }
+}
+
+fn record_exit(dir: &TaskDir, exit: &Exit) {
+    if let Err(error) = dir.write_exit(exit) {
+        warn!(%error, "cannot record the task's exit");
+    }
+}
+
+/// Builds a failure reason from the shim's standard error.
+fn shim_failure(dir: &TaskDir) -> String {
+    const CHARS_MAX: usize = 500;
+    let stderr = fs::read(dir.stderr_path()).unwrap_or_default();
+    let stderr = String::from_utf8_lossy(&stderr);
+    match stderr.trim() {
+        "" => "the task's shim process exited before it created the container".into(),
+        text => format!("the task's shim process failed: {}", text.chars().take(CHARS_MAX).collect::<String>()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rialto_node_base::sys::process::Process;
+    use rialto_node_task::dir::ShimInfo;
+
+    #[test]
+    fn after_a_reboot_the_exit_is_known_before_files_are_deleted() {
+        let data = tempfile::tempdir().unwrap();
+        let dir = TaskDir::at(data.path());
+        let shim = Process { pid: 1, start_time: 0 };
+        let shim_info = ShimInfo { version: VERSION, boot_id: "another".into(), shim, init: None, started_at: None };
+        dir.write_shim_info(&shim_info).unwrap();
+        fs::create_dir(dir.path().join("upper")).unwrap();
+        let exit = conclude(&dir, &Hierarchies::find().unwrap());
+        assert!(exit.exit_code.is_none() && dir.path().join("upper").exists());
+    }
+}

@@ -1,0 +1,164 @@
+//! The part of the executor that runs in the daemon.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `config`, `messages` | Settings, commands and events |
+//! | `supervisor` | One job per task: prepares the image, starts the shim, follows it to the exit |
+//! | `prepare` | Obtains a replacement's image, secrets and mounts ahead of its start |
+//! | `task_table` | The phase, last report and stop request of each task |
+//! | `shipped` | Mounts the content that ships with an app |
+//! | `fork_client` | Starts shims through the fork server |
+//! | `parent_cgroups` | Removes the parents of the tasks' cgroups when no task needs them |
+//! | `shim_client` | The client side of a shim's control socket |
+//! | `adopt` | Takes over the tasks of an earlier run |
+//! | `health`, `port_readiness` | Health checks, and readiness of tasks without a check |
+//! | `deadlines` | Lease deadlines on their way to shims |
+//! | `sessions`, `logs`, `stats` | Exec, attach and copy; logs; resource usage |
+//! | `docker_socket` | The socket of the read-only Docker API |
+//! | `etc`, `name_files` | The files that tasks see in `/etc` |
+//! | `workload` | The API sockets of tasks with a workload identity |
+//! | `null` | An executor that runs nothing |
+
+mod adopt;
+pub(super) mod config;
+pub mod deadlines;
+mod docker_socket;
+mod etc;
+mod fork_client;
+mod health;
+mod health_tls;
+pub mod logs;
+pub(super) mod messages;
+mod name_files;
+mod null;
+mod parent_cgroups;
+mod port_readiness;
+mod prepare;
+pub(super) mod sessions;
+mod shim_client;
+mod shipped;
+pub(super) mod stats;
+mod supervisor;
+mod task_table;
+pub(super) mod workload;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rialto_node_images::{Fetch, Images};
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::TaskSpec;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use config::Config;
+use logs::LogStore;
+use messages::{Command, ExecutorEvent};
+use sessions::Sessions;
+use supervisor::Supervisor;
+
+/// Runs tasks. Dropping it leaves the containers running, so that the next executor can adopt them.
+pub struct Executor(Kind);
+
+enum Kind {
+    Container(Arc<Supervisor>),
+    Null(mpsc::UnboundedSender<Command>),
+}
+
+impl Executor {
+    /// Creates an executor that runs tasks in containers and adopts existing ones. Call it within a Tokio runtime.
+    pub fn container(
+        config: Config,
+        images: Images,
+        fetch: Arc<dyn Fetch>,
+        reports: mpsc::Sender<ExecutorEvent>,
+    ) -> io::Result<Self> {
+        let supervisor = Arc::new(Supervisor::new(config, images, fetch, reports)?);
+        adopt::adopt(&supervisor)?;
+        Ok(Self(Kind::Container(supervisor)))
+    }
+
+    /// Creates an executor that only simulates tasks. Call it within a Tokio runtime.
+    pub fn null(reports: mpsc::Sender<ExecutorEvent>) -> Self {
+        // The market limits this machine's claims, which bounds the queue.
+        let (commands, received) = mpsc::unbounded_channel();
+        tokio::spawn(null::run(received, reports));
+        Self(Kind::Null(commands))
+    }
+
+    /// Submits a command. It is executed in the background.
+    pub fn order(&self, order: Command) {
+        match &self.0 {
+            Kind::Container(supervisor) => supervisor.order(order),
+            // The null executor ends when its report receiver is dropped; commands no longer matter then.
+            Kind::Null(commands) => drop(commands.send(order)),
+        }
+    }
+
+    /// Starts a job that prepares a task, and returns the channel for its result. The null executor has nothing to
+    /// prepare and returns `None`.
+    #[doc(hidden)]
+    pub fn prepare_ahead(&self, job: ClaimId, spec: Arc<TaskSpec>) -> Option<oneshot::Receiver<Result<(), String>>> {
+        match &self.0 {
+            Kind::Container(supervisor) => Some(supervisor.prepare_ahead(job, spec)),
+            Kind::Null(_) => None,
+        }
+    }
+
+    /// Cancels a preparation job, or releases its image.
+    #[doc(hidden)]
+    pub fn discard_job(&self, job: ClaimId) {
+        if let Kind::Container(supervisor) = &self.0 {
+            supervisor.preparations.discard(job);
+        }
+    }
+
+    /// Returns the task logs, or `None` for the null executor.
+    pub fn logs(&self) -> Option<LogStore> {
+        match &self.0 {
+            Kind::Container(supervisor) => Some(supervisor.logs()),
+            Kind::Null(_) => None,
+        }
+    }
+
+    /// Returns the image store, or `None` for the null executor.
+    pub fn images(&self) -> Option<&Images> {
+        match &self.0 {
+            Kind::Container(supervisor) => Some(&supervisor.images),
+            Kind::Null(_) => None,
+        }
+    }
+
+    /// Returns whether no task is starting or running.
+    pub fn is_idle(&self) -> bool {
+        match &self.0 {
+            Kind::Container(supervisor) => supervisor.table.alive().is_empty(),
+            Kind::Null(_) => true,
+        }
+    }
+
+    /// Returns the handle for container sessions, or `None` for the null executor.
+    pub fn sessions(&self) -> Option<Sessions> {
+        match &self.0 {
+            Kind::Container(supervisor) => Some(Sessions(supervisor.clone())),
+            Kind::Null(_) => None,
+        }
+    }
+
+    /// Stops every task and waits until the last container is gone.
+    pub async fn stop_all(&self, grace_ms: u64) {
+        if let Kind::Container(supervisor) = &self.0 {
+            supervisor.stop_all(Instant::now() + Duration::from_millis(grace_ms)).await;
+        }
+    }
+}
+
+impl Drop for Executor {
+    fn drop(&mut self) {
+        if let Kind::Container(supervisor) = &self.0 {
+            supervisor.quit.cancel();
+            supervisor.parent_cgroups.remove();
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Removes the parents of the tasks' cgroups some time after the last task has ended.
+//!
+//! A shim leaves them in place if the daemon watches it. On cgroup v1, each lone task would otherwise create and remove
+//! them in every hierarchy.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use rialto_node_base::sys::cgroup::Hierarchies;
+use tokio_util::task::AbortOnDropHandle;
+
+/// How long the parents stay after a task's end.
+const KEPT: Duration = Duration::from_secs(2);
+
+pub(super) struct ParentCgroups {
+    hierarchies: Arc<Hierarchies>,
+    /// The path of an imaginary task's cgroup.
+    child: String,
+    timer: Mutex<Option<AbortOnDropHandle<()>>>,
+}
+
+impl ParentCgroups {
+    /// `prefix` is the cgroup that holds those of the tasks.
+    pub fn new(hierarchies: Arc<Hierarchies>, prefix: &str) -> Self {
+        Self { hierarchies, child: format!("{}/task", prefix.trim_matches('/')), timer: Mutex::default() }
+    }
+
+    /// Restarts the timer. Call it within a Tokio runtime.
+    pub fn task_ended(&self) {
+        let (hierarchies, child) = (self.hierarchies.clone(), self.child.clone());
+        let timer = tokio::spawn(async move {
+            tokio::time::sleep(KEPT).await;
+            tokio::task::spawn_blocking(move || hierarchies.remove_parents(&child));
+        });
+        *self.timer.lock().unwrap_or_else(PoisonError::into_inner) = Some(AbortOnDropHandle::new(timer));
+    }
+
+    /// Removes the parents at once, unless a task uses them.
+    pub fn remove(&self) {
+        self.hierarchies.remove_parents(&self.child);
+    }
+}
+
+/// The connections to the shims are closed by now. A shim that still has its cgroup removes the parents itself.
+impl Drop for ParentCgroups {
+    fn drop(&mut self) {
+        self.remove();
+    }
+}

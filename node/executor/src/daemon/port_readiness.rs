@@ -1,0 +1,140 @@
+//! Readiness of tasks that have no health check.
+//!
+//! Such a task receives traffic only once it listens on its ports; earlier connections would be refused. The check
+//! reads the kernel's socket tables and never connects to the task.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rialto_node_base::sys::process::{Process, wall_ms};
+use rialto_node_task::dir::{Image, Plan};
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::Health;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::health::HealthStatus;
+use crate::daemon::supervisor::Supervisor;
+
+/// After this time a task counts as ready anyway: the app file may name a port that the task never opens.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The initial and the maximum polling interval.
+const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(200)];
+/// While a task has no TCP socket, the interval is its age divided by this number. Such polls are cheap.
+const POLLS_PER_AGE: u32 = 16;
+/// The socket state `LISTEN` in `/proc/net/tcp`.
+const LISTEN: &str = "0A";
+
+/// Returns the ports to wait for. There are none if the service or its image defines or disables a health check.
+pub fn ports(plan: &Plan) -> &[u16] {
+    let image = match &plan.image {
+        Image::Host => None,
+        Image::Layers(layers) => layers.health.as_ref(),
+    };
+    let mut tests = plan.container.health.iter().chain(image).filter_map(|health| health.test.as_ref());
+    if tests.next().is_some() { &[] } else { &plan.listens }
+}
+
+/// Returns the health to report before the first poll.
+pub fn first(plan: &Plan, started_at: u64) -> Health {
+    match ports(plan) {
+        [] => Health::None,
+        _ if left(started_at).is_zero() => Health::None,
+        _ => Health::Starting,
+    }
+}
+
+/// Polls until the task listens, the timeout expires or the receiver is dropped.
+pub fn watch(
+    supervisor: &Arc<Supervisor>,
+    claim: ClaimId,
+    plan: &Plan,
+    started_at: u64,
+) -> Option<watch::Receiver<HealthStatus>> {
+    let ports = ports(plan).to_vec();
+    if first(plan, started_at) == Health::None {
+        return None;
+    }
+    let dir = supervisor.dir(claim);
+    let (sender, receiver) = watch::channel(HealthStatus::from(Health::Starting));
+    supervisor.job(async move {
+        let ([shortest, longest], began) = (POLL_INTERVALS, Instant::now());
+        let (end, mut backoff, mut init) = (began + left(started_at), shortest, None);
+        while Instant::now() < end && !sender.is_closed() {
+            init = init.or_else(|| dir.read_shim_info().ok()?.init);
+            if let Some(init) = init.filter(|init| used_tables(*init).next().is_some()) {
+                if listens(init, &ports) {
+                    break;
+                }
+                backoff = longest.min(backoff * 2);
+            }
+            sleep((began.elapsed() / POLLS_PER_AGE).clamp(backoff, longest)).await;
+        }
+        let _ = sender.send(Health::None.into());
+    });
+    Some(receiver)
+}
+
+fn left(started_at: u64) -> Duration {
+    LISTEN_TIMEOUT.saturating_sub(Duration::from_millis(wall_ms().saturating_sub(started_at)))
+}
+
+/// Returns whether every port in `ports` has a listener in the network namespace of `init`.
+fn listens(init: Process, ports: &[u16]) -> bool {
+    let open: Vec<u16> = used_tables(init).flat_map(|name| listening(&read(init, name))).collect();
+    // Verify the process last: its PID may have been reused while the tables were read.
+    ports.iter().all(|port| open.contains(port)) && Process::of(init.pid) == Some(init)
+}
+
+/// Returns the names of the socket tables that may have entries. Reading even an empty one takes milliseconds, because
+/// the kernel visits a hash table that all network namespaces share.
+fn used_tables(init: Process) -> impl Iterator<Item = &'static str> {
+    let tables = [("tcp", "sockstat", "TCP: inuse 0 "), ("tcp6", "sockstat6", "TCP6: inuse 0\n")];
+    tables.into_iter().filter_map(move |(table, counters, unused)| {
+        let counters = read(init, counters);
+        (!counters.is_empty() && !counters.contains(unused)).then_some(table)
+    })
+}
+
+fn read(init: Process, name: &str) -> String {
+    std::fs::read_to_string(format!("/proc/{}/net/{name}", init.pid)).unwrap_or_default()
+}
+
+/// Returns the listening ports in a socket table. The kernel's `proc_net_tcp.rst` describes the format.
+fn listening(table: &str) -> Vec<u16> {
+    let port = |line: &str| {
+        let mut fields = line.split_ascii_whitespace().skip(1);
+        let (local, _, state) = (fields.next()?, fields.next()?, fields.next()?);
+        (state == LISTEN).then(|| u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok())?
+    };
+    table.lines().filter_map(port).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listening_ports_are_parsed_from_the_socket_table() {
+        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid\n   \
+            0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0\n   \
+            1: 0100007F:1F91 0100007F:1F90 01 00000000:00000000 00:00000000 00000000     0\n   \
+            2: 00000000000000000000000000000000:0050 00000000000000000000000000000000:0000 0A 0:0 0:0 0\n   \
+            3: nonsense\n";
+        assert_eq!(listening(table), [8080, 80]);
+    }
+
+    #[test]
+    fn a_port_is_ready_while_it_has_a_listener() {
+        let me = Process::of(std::process::id() as i32).unwrap();
+        let held = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = held.local_addr().unwrap().port();
+        assert!(listens(me, &[port]));
+        assert!(
+            !listens(Process { start_time: me.start_time + 1, ..me }, &[port]),
+            "another process with the same PID"
+        );
+        drop(held);
+        assert!(!listens(me, &[port]));
+    }
+}

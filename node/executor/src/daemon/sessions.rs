@@ -1,0 +1,159 @@
+//! The daemon's side of exec, attach and copy sessions, and its operations on volumes.
+//!
+//! The daemon starts `rialtod enter` and returns the connection to the caller. It does not interpret the traffic.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::Arc;
+
+use rialto_node_task::control::CHECK_FLAG;
+use rialto_node_task::volumes::VOLUME_FLAG;
+use rialto_protocol::base::ids::{ClaimId, VolumeId};
+use tokio::net::UnixStream;
+use tokio::sync::{Semaphore, oneshot};
+
+use super::stats::{self, Usage};
+use super::task_table::Phase;
+use crate::daemon::supervisor::Supervisor;
+
+/// Opens sessions with the tasks of this machine.
+#[derive(Clone)]
+pub struct Sessions(pub(super) Arc<Supervisor>);
+
+impl Sessions {
+    /// Starts a process that serves one exec or copy session in a container, and returns a connection to it.
+    ///
+    /// The process exits when the connection closes. Fails with `NotFound` if the task is not on this machine.
+    pub async fn enter(&self, claim: ClaimId) -> io::Result<UnixStream> {
+        self.check(claim)?;
+        enter(&self.0, claim)
+    }
+
+    /// Returns a connection to the standard streams of the container's first process.
+    pub async fn attach(&self, claim: ClaimId) -> io::Result<UnixStream> {
+        self.check(claim)?;
+        let dir = self.0.dir(claim);
+        let stream = tokio::task::spawn_blocking(move || dir.connect()).await.map_err(io::Error::other)??;
+        stream.set_nonblocking(true)?;
+        let stream = UnixStream::from_std(stream)?;
+        super::shim_client::begin_attach(&stream).await?;
+        Ok(stream)
+    }
+
+    /// Starts a process that serves one copy from or to a volume, and returns a connection to it.
+    ///
+    /// `name` is the volume's name. `user` is the task that uses the volume, if any.
+    pub fn copy_volume(&self, id: VolumeId, name: &str, user: Option<&str>) -> io::Result<UnixStream> {
+        // A volume that no task has used yet has no directory, so create it.
+        let dir = self.0.volumes.around(id, name)?;
+        spawn(&self.0, &[VOLUME_FLAG.as_ref(), dir.as_os_str(), user.unwrap_or_default().as_ref()])
+    }
+
+    /// Sets or clears a volume's deletion mark. If the daemon stops during the deletion, its next run finds the mark.
+    pub async fn mark_volume(&self, id: VolumeId, leaving: bool) -> io::Result<()> {
+        let store = self.0.volumes.clone();
+        tokio::task::spawn_blocking(move || store.mark(id, leaving)).await.map_err(io::Error::other)?
+    }
+
+    /// Deletes the data of a removed volume. This may take long, and it continues if the future is dropped.
+    pub async fn remove_volume(&self, id: VolumeId) -> io::Result<()> {
+        // Leave the other blocking threads to starting tasks.
+        static DELETING: Semaphore = Semaphore::const_new(2);
+        let store = self.0.volumes.clone();
+        let (sender, receiver) = oneshot::channel();
+        tokio::spawn(async move {
+            let permit = DELETING.acquire().await;
+            tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                if let Err(Err(error)) = sender.send(store.remove(id)) {
+                    tracing::warn!(%error, "cannot delete the data of a volume");
+                }
+            });
+        });
+        receiver.await.map_err(io::Error::other)?
+    }
+
+    /// Completes the volume deletions and cleanups that earlier runs left unfinished.
+    ///
+    /// The work runs on a detached thread, and shutdown does not wait for it. `known` returns the existing volumes, or
+    /// `None` if they cannot be determined.
+    pub fn sweep_volumes<K>(&self, known: impl FnOnce() -> K + Send + 'static)
+    where
+        K: Future<Output = Option<BTreeSet<VolumeId>>>,
+    {
+        let (store, runtime) = (self.0.volumes.clone(), self.0.runtime.clone());
+        std::thread::spawn(move || {
+            if let Err(error) = store.sweep(|| runtime.block_on(known())) {
+                tracing::warn!(%error, "cannot delete leftover volume data");
+            }
+        });
+    }
+
+    /// Returns a volume's size in bytes, its number of files and its path.
+    pub async fn measure_volume(&self, id: VolumeId) -> io::Result<(u64, u64, PathBuf)> {
+        // Limit concurrency: a client may give up and retry while a scan is still running.
+        static MEASURING: Semaphore = Semaphore::const_new(2);
+        let permit = MEASURING.acquire().await.map_err(io::Error::other)?;
+        let store = self.0.volumes.clone();
+        let measured = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            let path = store.data(id);
+            let (bytes, files) = if path.is_dir() { store.measure(id)? } else { (0, 0) };
+            Ok((bytes, files, path))
+        });
+        measured.await.map_err(io::Error::other)?
+    }
+
+    /// Returns the resource usage of all running tasks.
+    pub async fn usage(&self) -> Vec<Usage> {
+        let supervisor = self.0.clone();
+        tokio::task::spawn_blocking(move || stats::read_all(&supervisor)).await.unwrap_or_default()
+    }
+
+    /// Returns the resource usage of those of these tasks that are running.
+    #[doc(hidden)]
+    pub async fn usage_of(&self, claims: BTreeSet<ClaimId>) -> Vec<Usage> {
+        let supervisor = self.0.clone();
+        tokio::task::spawn_blocking(move || stats::read_some(&supervisor, claims)).await.unwrap_or_default()
+    }
+
+    fn check(&self, claim: ClaimId) -> io::Result<()> {
+        match self.0.table.phase(claim) {
+            Some(Phase::Live) => Ok(()),
+            Some(Phase::Starting) => Err(io::Error::new(io::ErrorKind::NotConnected, "the task has not started yet")),
+            Some(Phase::Ended) => Err(io::Error::new(io::ErrorKind::NotConnected, "the task has ended")),
+            None => Err(io::Error::new(io::ErrorKind::NotFound, "this machine has no such task")),
+        }
+    }
+}
+
+/// Starts `rialtod enter` for a task. The process inherits its end of the connection.
+pub(super) fn enter(supervisor: &Supervisor, claim: ClaimId) -> io::Result<UnixStream> {
+    spawn(supervisor, &[supervisor.dir(claim).path().as_os_str()])
+}
+
+/// Like [`enter`], but closing the connection kills the command and all its descendants.
+pub(super) fn enter_for_check(supervisor: &Supervisor, claim: ClaimId) -> io::Result<UnixStream> {
+    spawn(supervisor, &[supervisor.dir(claim).path().as_os_str(), CHECK_FLAG.as_ref()])
+}
+
+fn spawn(supervisor: &Supervisor, arguments: &[&OsStr]) -> io::Result<UnixStream> {
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+    ours.set_nonblocking(true)?;
+    let mut process = tokio::process::Command::new(&supervisor.config.shim)
+        .arg0("rialto-enter")
+        .arg("enter")
+        .args(arguments)
+        .env_clear()
+        .current_dir("/")
+        .stdin(OwnedFd::from(theirs))
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
+    supervisor.runtime.spawn(async move { process.wait().await });
+    UnixStream::from_std(ours)
+}

@@ -1,0 +1,83 @@
+//! Backs up and restores a volume as a tar archive, without entering a container.
+//!
+//! A backup includes the owners and permissions of the files and of the volume itself. A restore replaces the whole
+//! content once the complete archive has arrived.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use nix::unistd::syncfs;
+use rialto_node_task::mounts;
+use rialto_node_task::volumes::{DATA, RESTORING, lock_restore};
+use rialto_protocol::api::ErrorCode;
+use rialto_protocol::api::session::{Failed, Frame, Open};
+
+use super::copy::{self, Owners};
+use super::frames::Connection;
+use super::{broken, failed};
+
+/// Serves one backup or restore. `volume` is the directory that contains `data`. `user` is the task that uses the
+/// volume, if the daemon knows one.
+pub fn serve(volume: &Path, user: &str, connection: &mut Connection) -> Result<i32, Failed> {
+    let invalid = |message: String| failed(ErrorCode::Invalid, message);
+    match connection.receive_first() {
+        Ok(Frame::Open(Open::Read { path })) if path == "/" => {
+            let data = File::open(volume.join(DATA)).map_err(broken("cannot access the volume"))?;
+            copy::read_whole(&data, connection)?;
+            // A deletion renames the directory first, and the backup skips files that vanish.
+            if !volume.join(DATA).exists() {
+                return Err(failed(ErrorCode::Conflict, "the volume was moved or removed during the backup"));
+            }
+        }
+        Ok(Frame::Open(Open::Write { path, .. })) if path == "/" => restore(volume, user, connection)?,
+        Ok(_) => return Err(invalid("a volume can only be read or written as a whole; use the path /".into())),
+        Err(error) => return Err(invalid(error.to_string())),
+    }
+    Ok(0)
+}
+
+/// Extracts the archive next to the volume's data and swaps the two atomically. An earlier failure leaves the volume
+/// unchanged.
+fn restore(volume: &Path, user: &str, connection: &mut Connection) -> Result<(), Failed> {
+    let wrong = broken("cannot access the volume");
+    let busy = || {
+        failed(
+            ErrorCode::Conflict,
+            "a move or a restore of this volume is already in progress; wait until it has finished",
+        )
+    };
+    let _lock = lock_restore(volume).map_err(&wrong)?.ok_or_else(busy)?;
+    let in_use = || {
+        let user = if user.is_empty() { "a task" } else { user };
+        failed(ErrorCode::Conflict, format!("the volume is in use by {user}; scale its service to 0 first"))
+    };
+    // Check now, so that the archive is not uploaded in vain.
+    mounts::alone(volume).map_err(&wrong)?.ok_or_else(in_use)?;
+    let staging = volume.join(RESTORING);
+    mounts::clear(&staging).map_err(&wrong)?;
+    let restored = unpack(volume, &staging, connection).and_then(|()| {
+        let _held = mounts::alone(volume).map_err(&wrong)?.ok_or_else(in_use)?;
+        swap(volume, &staging).map_err(&wrong)
+    });
+    // This is either a partial extraction or the volume's previous content.
+    let _ = mounts::clear(&staging);
+    restored
+}
+
+fn unpack(volume: &Path, staging: &Path, connection: &mut Connection) -> Result<(), Failed> {
+    let wrong = broken("cannot access the volume");
+    fs::create_dir(staging).map_err(&wrong)?;
+    // Keep the volume's own owner and mode, unless the archive has an entry for it.
+    let (now, new) = (File::open(volume.join(DATA)).map_err(&wrong)?, File::open(staging).map_err(&wrong)?);
+    mounts::set_metadata(&now, None, &new).map_err(&wrong)?;
+    copy::write(&new, "/", Owners::Kept, connection)
+}
+
+fn swap(volume: &Path, staging: &Path) -> io::Result<()> {
+    // Sync first, so that a power loss leaves either the old or the complete new content.
+    syncfs(File::open(staging)?)?;
+    renameat2(AT_FDCWD, staging, AT_FDCWD, &volume.join(DATA), RenameFlags::RENAME_EXCHANGE)?;
+    File::open(volume)?.sync_all()
+}

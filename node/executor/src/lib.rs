@@ -1,0 +1,55 @@
+//! Runs tasks in containers.
+//!
+//! This crate is internal to `rialto-node`, which re-exports its released items.
+//!
+//! Each container belongs to a *shim*: a small process that keeps running when the daemon stops. The daemon never calls
+//! the container library itself.
+//!
+//! # Usage
+//!
+//! [`Executor::container`] creates the executor and adopts the tasks of earlier runs. [`Executor::null`] creates one
+//! that only simulates tasks.
+//!
+//! [`Executor::order`] submits a [`Command`] without waiting, and repeating a command is harmless. The executor reports
+//! [`ExecutorEvent`]s: first the adopted tasks, then [`ExecutorEvent::Found`], then every change.
+//!
+//! - `Start` for a known task, or `Stop` for an ended one, repeats the task's last report.
+//! - `Stop` for an unknown task reports `Failed`.
+//! - An ended task keeps its log until `Forget`.
+//! - [`Executor::stop_all`] stops every task. Dropping the executor stops none.
+//!
+//! # Modules
+//!
+//! The code runs in three processes, all started from the `rialtod` binary. The three process modules do not import each
+//! other. The task directory, the image store and the task network are crates of their own.
+//!
+//! | Module | Runs in | Purpose |
+//! |---|---|---|
+//! | `oci` | shim | Creates the container; `enter` shares its limits, filters and init loop |
+//! | `shim` | `rialtod shim` | Owns one container; see [`shim_main`]. A fork server starts these processes |
+//! | `enter` | `rialtod enter` | Serves one exec or copy session; see [`enter_main`] |
+//! | `daemon` | daemon | Supervises shims; implements [`Executor`] |
+//!
+//! # Files in `DATA/executor`
+//!
+//! | Path | Content |
+//! |---|---|
+//! | `tasks/CLAIM/` | The plan, state, log and control socket of one task |
+//! | `images/` | The image store |
+//! | `etc/` | The copy of the host's `/etc` for tasks of the image `host` |
+//! | `bench/` | An empty mount point for each shim's private staging directory |
+
+mod daemon;
+mod enter;
+mod oci;
+mod shim;
+
+pub use daemon::config::{Config, HostResources, Unseal};
+pub use daemon::messages::{Command, ExecutorEvent};
+pub use daemon::sessions::Sessions;
+pub use daemon::stats::Usage;
+pub use daemon::stats::UsageSample;
+pub use daemon::workload::{WorkloadApi, WorkloadSocket};
+pub use daemon::{Executor, deadlines, logs};
+pub use enter::enter_main;
+pub use shim::shim_main;

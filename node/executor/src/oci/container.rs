@@ -1,0 +1,378 @@
+//! Creates one container with libcontainer.
+//!
+//! Only a shim may call this module: the library forks and changes the working directory of the whole process.
+
+use std::collections::HashMap;
+use std::fs;
+use std::io::{self, PipeWriter, Write};
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::Arc;
+
+use libcontainer::container::builder::ContainerBuilder;
+use libcontainer::oci_spec::OciSpecError;
+use libcontainer::oci_spec::runtime as oci;
+use libcontainer::syscall::syscall::SyscallType;
+use rialto_node_base::sys::cgroup::Hierarchies;
+use rialto_node_base::sys::process::Pidfd;
+use rialto_node_task::dir::{Plan, TaskDir};
+use rialto_node_task::mounts::PreparedMounts;
+use rialto_node_task::passwd::User;
+use rialto_node_task::userns::Users;
+use rialto_protocol::model::container::Seccomp;
+use rialto_protocol::model::host_namespace::HostNamespace;
+
+use super::compiled_profile::Filters;
+use super::hybrid_cgroups::HybridCgroups;
+use super::program::Program;
+use super::unknown_calls::Filter;
+use super::{cdi, compiled_profile, device_bpf, mount_table, spec};
+
+/// The reason why a container could not be created. Nothing of it remains.
+#[derive(Debug, thiserror::Error)]
+pub enum ContainerError {
+    #[error("invalid OCI configuration: {0}")]
+    Spec(#[from] OciSpecError),
+    #[error("{0}")]
+    Build(String),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// The settings of a container's first process that are not in the plan.
+pub struct Process {
+    pub arguments: Vec<String>,
+    pub environment: Vec<String>,
+    pub working_dir: String,
+    pub user: User,
+}
+
+/// The container's ends of its standard streams.
+pub struct Streams {
+    pub stdin: OwnedFd,
+    pub stdout: OwnedFd,
+    pub stderr: OwnedFd,
+}
+
+/// A container whose first process is waiting to start.
+pub struct Created {
+    container: libcontainer::container::Container,
+    /// The other end of [`Program::release`].
+    release: Option<PipeWriter>,
+}
+
+impl Created {
+    /// Returns the PID of the first process.
+    pub fn pid(&self) -> Option<i32> {
+        self.container.pid().map(|pid| pid.as_raw())
+    }
+
+    /// Starts the first process.
+    pub fn start(&mut self) -> Result<(), ContainerError> {
+        match self.release.take() {
+            Some(mut release) => Ok(release.write_all(&[0])?),
+            None => self.container.start().map_err(flatten_error),
+        }
+    }
+}
+
+/// Creates a container whose root file system is `root`.
+#[expect(clippy::too_many_arguments, reason = "a container combines everything that the shim has prepared")]
+pub fn create(
+    dir: &TaskDir,
+    plan: &Plan,
+    hierarchies: &Hierarchies,
+    root: &Path,
+    prepared: &PreparedMounts,
+    users: Option<&Users>,
+    process: Process,
+    streams: Streams,
+) -> Result<Created, ContainerError> {
+    set_network(plan)?;
+    let mut oci_config = describe(plan, hierarchies, root, prepared, users, process)?;
+    // Exec sessions read this copy to apply the same restrictions.
+    dir.write_oci_config(&oci_config)?;
+    let (profile, unknown_calls) = match take_profile(plan, &mut oci_config) {
+        Some(Filters { profile, unknown_calls }) => (Some(profile), Some(unknown_calls)),
+        None => (None, oci_config.linux().as_ref().and_then(|linux| Filter::for_profile(linux.seccomp().as_ref()?))),
+    };
+    // Without `no_new_privs`, loading a filter needs a capability.
+    let borrows_sys_admin =
+        unknown_calls.is_some() && plan.container.gains_privileges && lend_sys_admin(&mut oci_config);
+    // A hook may need the host's view of the cgroups.
+    let hybrid = HybridCgroups::of(hierarchies, &plan.cgroup).filter(|_| oci_config.hooks().is_none());
+    let limits = hybrid.as_ref().and_then(|_| oci_config.linux_mut().as_mut()?.resources_mut().take());
+    oci_config.save(plan.bench.join("config.json"))?;
+    // A hook must not run before the container is complete.
+    let starts_early = profile.is_some() && oci_config.hooks().is_none();
+    let (wait, release) = starts_early.then(io::pipe).transpose()?.unzip();
+    let program = Program {
+        shim: Arc::new(Pidfd::of(std::process::id() as i32)?.0),
+        init: plan.has_init(),
+        terminal: plan.container.tty,
+        profile,
+        unknown_calls,
+        borrows_sys_admin,
+        release: wait.map(Arc::new),
+    };
+    let builder = ContainerBuilder::new(plan.claim.clone(), SyscallType::default())
+        .with_root_path(plan.bench.join("state"))
+        .map_err(flatten_error)?
+        .with_executor(program)
+        .with_stdin(streams.stdin)
+        .with_stdout(streams.stdout)
+        .with_stderr(streams.stderr)
+        .as_init(&plan.bench)
+        .with_systemd(false);
+    let build = || {
+        let mut container = builder.build().map_err(flatten_error)?;
+        if starts_early {
+            container.start().map_err(flatten_error)?;
+        }
+        Ok(Created { container, release })
+    };
+    let Some((cgroups, limits)) = hybrid.zip(limits) else { return build() };
+    let created = cgroups.within(build)??;
+    cgroups.limit(&limits)?;
+    Ok(created)
+}
+
+/// Removes the default seccomp profile from `config` and returns its compiled form, which the caller must load.
+///
+/// Returns `None` and leaves the profile to the library in every other case. That includes a task without
+/// `no_new_privs`, whose profile must be loaded before the library drops capabilities.
+fn take_profile(plan: &Plan, config: &mut oci::Spec) -> Option<Filters> {
+    if plan.container.seccomp != Seccomp::Default || plan.container.gains_privileges {
+        return None;
+    }
+    let linux = config.linux_mut().as_mut()?;
+    let filters = compiled_profile::filters(linux.seccomp().as_ref()?, plan.seccomp_cache.as_ref()?).ok()?;
+    linux.set_seccomp(None);
+    Some(filters)
+}
+
+/// Adds `CAP_SYS_ADMIN` to the effective and permitted sets of the first process. Returns whether it was missing.
+///
+/// The bounding set stays unchanged, so no program can keep the capability across `execve`.
+fn lend_sys_admin(config: &mut oci::Spec) -> bool {
+    let Some(process) = config.process_mut() else { return false };
+    let Some(mut capabilities) = process.capabilities().clone() else { return false };
+    let mut held = capabilities.permitted().clone().unwrap_or_default();
+    let was_missing = held.insert(oci::Capability::SysAdmin);
+    capabilities.set_effective(Some(held.clone())).set_permitted(Some(held));
+    process.set_capabilities(Some(capabilities));
+    was_missing
+}
+
+/// Restricts device access on cgroup v2, where the library does not. Call it before the container starts.
+///
+/// If the kernel rejects the BPF program, a container without `MKNOD` may still run: it has only its own device files.
+pub fn restrict_devices(plan: &Plan, hierarchies: &Hierarchies) -> Result<(), ContainerError> {
+    let Some(cgroup) = hierarchies.alone(&plan.cgroup, "devices").filter(|_| !plan.container.privileged) else {
+        return Ok(());
+    };
+    let makes_devices = plan.container.cap_add.iter().any(|name| name == "MKNOD" || name == "ALL");
+    match device_bpf::attach(&cgroup, &spec::device_rules(&plan.container)?) {
+        Err(error) if makes_devices => {
+            let why = "the task has the capability MKNOD, but this kernel cannot restrict its device access";
+            Err(io::Error::new(error.kind(), format!("{why}: {error}")).into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Flattens the library's error, whose cause appears only in its sources.
+fn flatten_error(error: libcontainer::error::LibcontainerError) -> ContainerError {
+    let mut text = error.to_string();
+    let mut source = std::error::Error::source(&error);
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        source = cause.source();
+    }
+    ContainerError::Build(text)
+}
+
+fn describe(
+    plan: &Plan,
+    hierarchies: &Hierarchies,
+    root: &Path,
+    prepared: &PreparedMounts,
+    users: Option<&Users>,
+    process: Process,
+) -> Result<oci::Spec, ContainerError> {
+    use oci::LinuxNamespaceType as Namespace;
+    let own = spec::namespaces(&plan.container).map(|kind| oci::LinuxNamespaceBuilder::default().typ(kind).build());
+    // Join an existing user namespace: the library would need systemd to create one.
+    let of_users =
+        users.map(|users| oci::LinuxNamespaceBuilder::default().typ(Namespace::User).path(users.path()).build());
+    let owned = |paths: &[&str]| paths.iter().map(|path| path.to_string()).collect::<Vec<_>>();
+    let privileged = plan.container.privileged;
+    let mut devices = if users.is_some() { Vec::new() } else { spec::devices(&plan.container)? };
+    // Skip devices below a mount. The library would create them inside the mount, or fail if they exist there.
+    devices.retain(|device| !prepared.mounts.iter().any(|mounted| device.path().starts_with(&mounted.at)));
+    let mut linux = oci::LinuxBuilder::default()
+        .namespaces(of_users.into_iter().chain(own).collect::<Result<Vec<_>, _>>()?)
+        .cgroups_path(&plan.cgroup)
+        .resources(resources(plan, hierarchies)?)
+        .devices(devices)
+        .sysctl(
+            plan.container.sysctls.clone().into_iter().filter(|(name, _)| !of_network(name)).collect::<HashMap<_, _>>(),
+        )
+        .masked_paths(owned(if privileged {
+            &[]
+        } else {
+            &[
+                "/proc/acpi",
+                "/proc/asound",
+                "/proc/interrupts",
+                "/proc/kcore",
+                "/proc/keys",
+                "/proc/latency_stats",
+                "/proc/sched_debug",
+                "/proc/scsi",
+                "/proc/timer_list",
+                "/proc/timer_stats",
+                "/sys/devices/virtual/powercap",
+                "/sys/firmware",
+            ]
+        }))
+        .readonly_paths(owned(if privileged {
+            &[]
+        } else {
+            &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"]
+        }))
+        .build()?;
+    if linux.sysctl().as_ref().is_some_and(HashMap::is_empty) {
+        // The library would mount a procfs for them.
+        linux.set_sysctl(None);
+    }
+    linux.set_seccomp(spec::calls(&plan.container, plan.remap.is_some())?);
+    let mut spec = oci::SpecBuilder::default()
+        .version("1.0.2")
+        .root(oci::RootBuilder::default().path(root).readonly(plan.container.read_only).build()?)
+        .hostname(&plan.hostname)
+        .mounts(mount_table::prepare(plan, hierarchies, root, prepared, users)?)
+        .process(first_process(plan, process)?)
+        .linux(linux)
+        .build()?;
+    spec.set_hooks(cdi::hooks(&plan.cdi)?);
+    if plan.container.host_namespaces.contains(&HostNamespace::Uts) {
+        spec.set_hostname(None).set_domainname(None);
+    }
+    Ok(spec)
+}
+
+fn of_network(name: &str) -> bool {
+    name.starts_with("net.")
+}
+
+/// Applies the task's network sysctls. The shim runs in the task's network namespace and has the necessary
+/// capabilities.
+fn set_network(plan: &Plan) -> Result<(), ContainerError> {
+    for (name, value) in plan.container.sysctls.iter().filter(|(name, _)| of_network(name)) {
+        let wrong = |why: String| ContainerError::Build(format!("cannot set sysctl {name}: {why}"));
+        if plan.uses_host_network() {
+            return Err(wrong("the task uses the host network".into()));
+        }
+        let file = Path::new("/proc/sys").join(name.replace('.', "/"));
+        fs::write(file, value).map_err(|error| wrong(error.to_string()))?;
+    }
+    Ok(())
+}
+
+fn first_process(plan: &Plan, process: Process) -> Result<oci::Process, ContainerError> {
+    let user = oci::UserBuilder::default()
+        .uid(process.user.uid)
+        .gid(process.user.gid)
+        .additional_gids(process.user.groups)
+        .build()?;
+    let limits = spec::rlimits(&plan.container)?;
+    if plan.remap.is_some() {
+        limits.iter().try_for_each(spec::raise)?;
+    }
+    let mut built = oci::ProcessBuilder::default()
+        .terminal(false)
+        .args(process.arguments)
+        .env(process.environment)
+        .cwd(process.working_dir)
+        .capabilities(spec::capabilities(&plan.container, process.user.uid == 0, plan.remap.is_some())?)
+        .rlimits(limits)
+        .user(user)
+        .no_new_privileges(true)
+        .build()?;
+    if plan.container.gains_privileges {
+        // Only if the field is absent does the library load the seccomp filter before it drops capabilities.
+        built.set_no_new_privileges(None);
+    }
+    Ok(built)
+}
+
+fn resources(plan: &Plan, hierarchies: &Hierarchies) -> Result<oci::LinuxResources, ContainerError> {
+    let limits = &plan.limits;
+    const PERIOD_US: u64 = 100_000;
+    // The kernel's minimum quota is 1 ms.
+    const QUOTA_US_MIN: u64 = 1_000;
+    let mut resources = oci::LinuxResourcesBuilder::default()
+        .devices(spec::device_rules(&plan.container)?)
+        .pids(oci::LinuxPidsBuilder::default().limit(limits.pids.min(i64::MAX as u64) as i64).build()?);
+    // The cgroup v2 files to write directly.
+    let mut files = HashMap::new();
+    if let Some(bytes) = limits.memory_bytes {
+        let bytes = bytes.min(i64::MAX as u64) as i64;
+        let mut memory = oci::LinuxMemoryBuilder::default().limit(bytes);
+        // Allow no swap beyond the limit. Setting a swap limit fails on a kernel without swap accounting.
+        match hierarchies.counts_swap(&plan.cgroup) {
+            // cgroup v2 limits swap separately. The library treats a swap limit of zero as unset, so write the file
+            // directly.
+            true if hierarchies.is_unified() => {
+                files.insert("memory.swap.max".to_owned(), "0".to_owned());
+            }
+            // cgroup v1 limits memory and swap together.
+            true => memory = memory.swap(bytes),
+            false => {}
+        }
+        resources = resources.memory(memory.build()?);
+    }
+    let mut cpu = oci::LinuxCpuBuilder::default();
+    if let Some(millis) = limits.cpu_millis {
+        let quota = millis.saturating_mul(PERIOD_US / 1000).clamp(QUOTA_US_MIN, i64::MAX as u64) as i64;
+        cpu = cpu.period(PERIOD_US).quota(quota);
+    }
+    match limits.reserved_cpu_millis {
+        // The library's conversion from shares to a weight is not linear, so it would distort the proportions.
+        Some(millis) if hierarchies.is_unified() => {
+            files.insert("cpu.weight".to_owned(), cpu_weight(millis).to_string());
+        }
+        Some(millis) => cpu = cpu.shares(cpu_shares(millis)),
+        None => {}
+    }
+    if !files.is_empty() {
+        resources = resources.unified(files);
+    }
+    Ok(resources.cpu(cpu.build()?).build()?)
+}
+
+/// Converts a reservation to `cpu.weight` of cgroup v2. One core has the kernel's default weight.
+fn cpu_weight(millis: u64) -> u64 {
+    (millis / 10).clamp(1, 10_000)
+}
+
+/// Converts a reservation to `cpu.shares` of cgroup v1. One core has the kernel's default shares.
+fn cpu_shares(millis: u64) -> u64 {
+    (millis.saturating_mul(1_024) / 1_000).clamp(2, 262_144)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpu_weights_are_proportional_within_the_kernels_range() {
+        let millis = [1, 500, 1_000, 1_400, u64::MAX];
+        assert_eq!(millis.map(cpu_weight), [1, 50, 100, 140, 10_000]);
+        assert_eq!(millis.map(cpu_shares), [2, 512, 1_024, 1_433, 262_144]);
+    }
+}

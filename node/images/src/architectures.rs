@@ -1,0 +1,71 @@
+//! Asks an image's registry for which CPU architectures the image is built.
+
+use std::collections::BTreeSet;
+
+use futures::StreamExt;
+use serde::Deserialize;
+
+use super::Images;
+use super::blob::Digest;
+use super::fetch::Sources;
+use super::manifest::{BlobRef, Manifest, is_index};
+use super::throttle::{Purpose, Throttled};
+
+/// The fields that an index entry's platform and an image's configuration have in common.
+#[derive(Deserialize)]
+struct Platform {
+    architecture: String,
+    os: String,
+}
+
+impl Images {
+    /// Returns the Linux architectures of an image, or `None` if no registry reveals them. Without a digest, the name
+    /// is resolved first.
+    #[doc(hidden)]
+    pub async fn architectures(&self, name: &str, digest: Option<&str>) -> Option<BTreeSet<String>> {
+        let sources = Sources::new(self, name, &[], &(), Purpose::Lookup).await.ok()?;
+        for registry in &sources.registries {
+            if let Some(platforms) = platforms(registry, digest.and_then(Digest::parse)).await {
+                let linux = platforms.into_iter().filter(|platform| platform.os == "linux");
+                return Some(linux.map(|platform| platform.architecture).collect());
+            }
+        }
+        None
+    }
+}
+
+async fn platforms(registry: &Throttled, digest: Option<Digest>) -> Option<Vec<Platform>> {
+    #[derive(Deserialize)]
+    struct Index {
+        manifests: Vec<Entry>,
+    }
+    #[derive(Deserialize)]
+    struct Entry {
+        platform: Option<Platform>,
+    }
+    let digest = match digest {
+        Some(digest) => digest,
+        None => registry.resolve().await.ok()?,
+    };
+    let document = registry.manifest(&digest).await.ok()?;
+    if is_index(&document) {
+        // An entry without a platform may be for any architecture, so the result is then unknown.
+        let index: Index = serde_json::from_slice(&document).ok()?;
+        return index.manifests.into_iter().map(|entry| entry.platform).collect();
+    }
+    let config = configuration(registry, &Manifest::read(&document).ok()?.config).await?;
+    Some(vec![serde_json::from_slice(&config).ok()?])
+}
+
+/// Downloads and verifies an image's configuration. Parsing the manifest has already limited its size.
+async fn configuration(throttled: &Throttled, config: &BlobRef) -> Option<Vec<u8>> {
+    let (_, mut chunks) = throttled.registry.blob(&config.digest, 0).await.ok()?;
+    let mut bytes = Vec::new();
+    while let Some(chunk) = chunks.next().await {
+        bytes.extend_from_slice(&chunk.ok()?);
+        if bytes.len() as u64 > config.bytes {
+            return None;
+        }
+    }
+    (Digest::of(&bytes) == config.digest).then_some(bytes)
+}

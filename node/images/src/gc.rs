@@ -1,0 +1,367 @@
+//! Garbage-collects blobs and layers that no image name, running task or lease refers to, and evicts images when the
+//! disk is low on space.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use rialto_node_task::dir::{Image, TaskDir};
+use rialto_protocol::model::shipped::is_shipped;
+
+use super::blob::Digest;
+use super::layer_sums::DAMAGED;
+use super::layers::possible_names;
+use super::manifest::{Config, Manifest};
+use super::name::check_name;
+use super::resolve::Resolved;
+use super::{Entry, ImageError, ImageInfo, Images, Incoming, Origin, Reference};
+
+/// The store leaves a tenth of the disk free, up to this many bytes.
+const FREE_BYTES_MAX: u64 = 10 << 30;
+/// The estimated disk usage of an image, compressed and unpacked together, as a multiple of its compressed size.
+const SIZE_FACTOR: u64 = 4;
+/// A partial download is deleted after this long without progress.
+const PARTIAL_FOR: Duration = Duration::from_secs(86_400);
+
+/// The result of a garbage collection.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Freed {
+    /// The images whose names were removed.
+    pub images: Vec<ImageInfo>,
+    /// The disk space that was freed.
+    pub bytes: u64,
+}
+
+impl Freed {
+    fn and(mut self, other: Freed) -> Freed {
+        self.images.extend(other.images);
+        Freed { bytes: self.bytes + other.bytes, ..self }
+    }
+}
+
+/// Protects blobs and layers from garbage collection until it is dropped.
+pub struct Lease {
+    images: Images,
+    number: u64,
+}
+
+/// Blobs and layers to keep, by file name.
+#[derive(Clone, Default)]
+pub(super) struct Needed {
+    blobs: BTreeSet<String>,
+    layers: BTreeSet<String>,
+}
+
+/// The active leases.
+#[derive(Default)]
+pub(super) struct Leases {
+    last: u64,
+    out: BTreeMap<u64, Needed>,
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.images.leases().out.remove(&self.number);
+    }
+}
+
+impl Images {
+    fn leases(&self) -> MutexGuard<'_, Leases> {
+        self.0.leases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Leases an image's blobs, and also its unpacked layers if `config` is given.
+    pub(super) fn lease(&self, documents: &[Digest], manifest: &Manifest, config: Option<&Config>) -> Lease {
+        let mut needed = Needed::default();
+        needed.add(documents, manifest, config);
+        self.lease_of(needed)
+    }
+
+    /// Leases one blob.
+    pub(super) fn lease_blob(&self, digest: &Digest) -> Lease {
+        self.lease_of(Needed { blobs: BTreeSet::from([digest.hex()]), ..Default::default() })
+    }
+
+    fn lease_of(&self, needed: Needed) -> Lease {
+        let mut leases = self.leases();
+        leases.last += 1;
+        let number = leases.last;
+        leases.out.insert(number, needed);
+        drop(leases);
+        Lease { images: self.clone(), number }
+    }
+
+    /// Removes an image name and the data that only it needed. Returns `None` if the name does not exist.
+    ///
+    /// A running task keeps its blobs and layers until it ends.
+    pub fn remove(&self, name: &str) -> Result<Option<Freed>, ImageError> {
+        check_name(name)?;
+        let Some(info) = self.get(name) else { return Ok(None) };
+        self.drop_name(&info.name)?;
+        let swept = self.sweep(PARTIAL_FOR)?;
+        Ok(Some(Freed { images: vec![info], bytes: 0 }.and(swept)))
+    }
+
+    /// Deletes unreferenced blobs and layers.
+    ///
+    /// With `unused_for`, it also removes images that no task has used for that long and that can be pulled again.
+    pub fn collect(&self, unused_for: Option<Duration>) -> Result<Freed, ImageError> {
+        let mut freed = Freed::default();
+        if let Some(unused_for) = unused_for {
+            let now = SystemTime::now();
+            self.note_use(now);
+            for (used, info) in self.droppable() {
+                if now.duration_since(used).unwrap_or_default() >= unused_for {
+                    self.drop_name(&info.name)?;
+                    freed.images.push(info);
+                }
+            }
+        }
+        Ok(freed.and(self.sweep(PARTIAL_FOR)?))
+    }
+
+    /// Tries to free enough disk space for `bytes` more bytes.
+    ///
+    /// It deletes unreferenced data first, then evicts images that can be pulled again, least recently used first. The
+    /// space may still be insufficient afterwards.
+    pub fn relieve(&self, bytes: u64) -> Result<Freed, ImageError> {
+        if !self.is_short_of(bytes)? {
+            return Ok(Freed::default());
+        }
+        let mut freed = self.sweep(Duration::ZERO)?;
+        for (_, info) in self.droppable() {
+            if !self.is_short_of(bytes)? {
+                break;
+            }
+            self.drop_name(&info.name)?;
+            freed.images.push(info);
+            freed = freed.and(self.sweep(Duration::ZERO)?);
+        }
+        let (images, bytes) = (freed.images.len(), freed.bytes);
+        tracing::info!(images, bytes, "disk space is low; evicted unused image data");
+        Ok(freed)
+    }
+
+    /// Frees space for an image's missing blobs. Fails if even the compressed layers do not fit.
+    pub(super) fn free_space_for(&self, manifest: &Manifest) -> Result<(), ImageError> {
+        let blobs = manifest.blobs().filter(|blob| !self.has_blob(&blob.digest));
+        // An image may contain the same layer twice.
+        let missing: BTreeMap<&Digest, u64> = blobs.map(|blob| (&blob.digest, blob.bytes)).collect();
+        let bytes: u64 = missing.values().sum();
+        self.relieve(bytes.saturating_mul(SIZE_FACTOR))?;
+        let begun = |digest: &&Digest| fs::metadata(self.partial_file(digest)).map_or(0, |found| found.len());
+        let to_come = bytes.saturating_sub(missing.keys().map(begun).sum());
+        let (free, _) = self.disk_bytes()?;
+        if free < to_come {
+            return Err(ImageError::Missing(format!(
+                "not enough disk space: the download needs {to_come} bytes and {free} are free"
+            )));
+        }
+        Ok(())
+    }
+
+    fn is_short_of(&self, bytes: u64) -> io::Result<bool> {
+        let (free, all) = self.disk_bytes()?;
+        let spare = self.0.free_bytes_min.unwrap_or((all / 10).min(FREE_BYTES_MAX));
+        Ok(free < bytes.saturating_add(spare))
+    }
+
+    /// Returns the free and the total bytes of the disk.
+    fn disk_bytes(&self) -> io::Result<(u64, u64)> {
+        let disk = nix::sys::statvfs::statvfs(&self.0.dir)?;
+        let unit = disk.fragment_size();
+        Ok((disk.blocks_available() * unit, disk.blocks() * unit))
+    }
+
+    pub(super) fn drop_name(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(self.name_file(name)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let _ = fs::remove_file(self.writable_copy(name));
+        File::open(self.path("names"))?.sync_all()?;
+        self.notify_change();
+        Ok(())
+    }
+
+    /// Returns the images that no task is using and that can be pulled again, least recently used first.
+    fn droppable(&self) -> Vec<(SystemTime, ImageInfo)> {
+        let running: BTreeSet<String> = self.running().into_iter().map(|(digest, _)| digest).collect();
+        let droppable = self.names().into_iter().filter_map(|name| {
+            let (used, Entry { info, origin }) = (self.last_use(&name)?, self.entry(&name)?);
+            let comes_again = match origin {
+                _ if is_shipped(&info.name) => false,
+                Origin::Import => false,
+                Origin::Registry(_) => true,
+                // This copy is stored by digest because an import has its name. The machine that imported it keeps the
+                // original.
+                Origin::Peer if info.name.contains('@') => true,
+                Origin::Peer => {
+                    let endpoints = Reference::parse(&info.name).and_then(|name| self.0.registries.endpoints(&name));
+                    endpoints.is_ok_and(|endpoints| !endpoints.is_empty())
+                }
+            };
+            (comes_again && !running.contains(&info.digest)).then_some((used, info))
+        });
+        let mut droppable: Vec<_> = droppable.collect();
+        droppable.sort_by(|(one, a), (other, b)| (one, &a.name).cmp(&(other, &b.name)));
+        droppable
+    }
+
+    /// Marks the images of running tasks as used now, however long ago the tasks started.
+    fn note_use(&self, now: SystemTime) {
+        let running: BTreeSet<String> = self.running().into_iter().map(|(digest, _)| digest).collect();
+        for info in self.list().iter().filter(|info| running.contains(&info.digest)) {
+            self.date(&info.name, now);
+        }
+    }
+
+    /// Returns the digest and the layers of each image of a task that has not ended.
+    fn running(&self) -> Vec<(String, Vec<String>)> {
+        let tasks = fs::read_dir(&self.0.tasks).into_iter().flatten().flatten();
+        let made_of = tasks.filter_map(|task| {
+            let dir = TaskDir::at(task.path());
+            let plan = dir.read_plan().ok().filter(|_| dir.read_exit().is_err())?;
+            Some(plan.step_images.into_iter().chain([plan.image]))
+        });
+        let layers_of = |image| match image {
+            Image::Layers(image) => Some((image.digest, image.layers)),
+            Image::Host => None,
+        };
+        made_of.flatten().filter_map(layers_of).collect()
+    }
+
+    /// Deletes unreferenced blobs and layers, and partial downloads older than `partial_for`.
+    fn sweep(&self, partial_for: Duration) -> Result<Freed, ImageError> {
+        let incoming = self.incoming()?;
+        {
+            // While the lock is held, no new lease can be taken and every existing one is visible.
+            let leases = self.leases();
+            let needed = self.needed(&leases);
+            // Until a damaged name is restored, any blob or layer may belong to its image.
+            if self.damaged_names().is_empty() {
+                self.set_aside("blobs/sha256", &needed.blobs, &incoming)?;
+                self.set_aside("layers", &needed.layers, &incoming)?;
+            }
+            self.delete_partials(partial_for, &leases)?;
+        }
+        Ok(Freed { images: Vec::new(), bytes: bytes_below(incoming.path()) })
+    }
+
+    fn needed(&self, leases: &Leases) -> Needed {
+        let mut needed = Needed::default();
+        for lease in leases.out.values() {
+            needed.blobs.extend(lease.blobs.iter().cloned());
+            needed.layers.extend(lease.layers.iter().cloned());
+        }
+        for (digest, layers) in self.running() {
+            needed.layers.extend(layers);
+            // The task may have to restart after its image has lost its name.
+            let resolved = Digest::parse(&digest).and_then(|digest| self.resolved(&digest));
+            if let Some(Resolved { digests, manifest }) = resolved {
+                needed.add(&digests, &manifest, None);
+            }
+        }
+        // A running task may have mounted a layer before it was found to be damaged.
+        let layers = fs::read_dir(self.path("layers")).into_iter().flatten().flatten();
+        for name in layers.filter_map(|layer| layer.file_name().into_string().ok()) {
+            if name.split_once(DAMAGED).is_some_and(|(original, _)| needed.layers.contains(original)) {
+                needed.layers.insert(name);
+            }
+        }
+        for digest in self.list().iter().filter_map(|info| Digest::parse(&info.digest)) {
+            let Some(Resolved { digests, manifest }) = self.resolved(&digest) else { continue };
+            needed.add(&digests, &manifest, self.config_of(&manifest).ok().as_ref());
+        }
+        needed
+    }
+
+    /// Moves unreferenced entries into `incoming`, which deletes them when it is dropped.
+    fn set_aside(&self, dir: &str, needed: &BTreeSet<String>, incoming: &Incoming) -> io::Result<()> {
+        let aside = incoming.path().join(dir.replace('/', "-"));
+        fs::create_dir(&aside)?;
+        for entry in fs::read_dir(self.path(dir))?.flatten() {
+            let name = entry.file_name();
+            if !name.to_str().is_some_and(|name| needed.contains(name)) {
+                fs::rename(entry.path(), aside.join(&name))?;
+                let _ = fs::remove_file(self.path("unsettled").join(&name));
+                self.forget_sum(&name.to_string_lossy());
+            }
+        }
+        Ok(())
+    }
+
+    fn delete_partials(&self, partial_for: Duration, leases: &Leases) -> io::Result<()> {
+        let downloads = self.0.downloads.lock().unwrap_or_else(PoisonError::into_inner);
+        for entry in fs::read_dir(self.path("partial"))?.flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let download = Digest::from_hex(&name).and_then(|digest| downloads.get(&digest));
+            // An active download holds its `Download`, and one that is about to start holds a lease.
+            let is_used = download.is_some_and(|download| Arc::strong_count(download) > 1)
+                || leases.out.values().any(|lease| lease.blobs.contains(&name));
+            let age = |found: Metadata| SystemTime::now().duration_since(found.modified().ok()?).ok();
+            let is_old = entry.metadata().ok().and_then(age).is_some_and(|age| age >= partial_for);
+            if is_old && !is_used {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Needed {
+    /// Adds an image. `documents` are the digests of the manifest and of the indexes that lead to it.
+    fn add(&mut self, documents: &[Digest], manifest: &Manifest, config: Option<&Config>) {
+        self.blobs.extend(documents.iter().map(Digest::hex));
+        self.blobs.extend(manifest.blobs().map(|blob| blob.digest.hex()));
+        self.layers.extend(config.iter().flat_map(|config| possible_names(&config.layers)).flatten());
+    }
+}
+
+/// Returns the disk usage of a directory, including files that have hard links elsewhere.
+fn bytes_below(dir: &Path) -> u64 {
+    let mut dirs: Vec<PathBuf> = vec![dir.to_owned()];
+    let mut bytes = 0;
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            let Ok(found) = entry.metadata() else { continue };
+            bytes += found.blocks() * 512;
+            if found.is_dir() {
+                dirs.push(entry.path());
+            }
+        }
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Settings;
+
+    #[test]
+    fn a_partial_blob_is_kept_while_it_is_in_use() {
+        let data = tempfile::tempdir().unwrap();
+        // Require more free space than any disk has.
+        let settings = Settings { free_bytes_min: Some(u64::MAX), ..Default::default() };
+        let images = Images::with(data.path(), settings).unwrap();
+        let digest = Digest::of(b"whole");
+        let stays = || {
+            fs::write(images.partial_file(&digest), b"wh").unwrap();
+            images.relieve(0).unwrap();
+            images.partial_file(&digest).exists()
+        };
+        let download = images.download_state(&digest);
+        assert!(stays());
+        drop(download);
+        assert!(!stays(), "no download uses it any more");
+        let lease = images.lease_blob(&digest);
+        assert!(stays());
+        drop(lease);
+        assert!(!stays());
+    }
+}

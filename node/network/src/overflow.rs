@@ -1,0 +1,68 @@
+//! This machine's side of the overflow range: the check for conflicts, and the ranges that the network covers.
+
+use std::sync::{MutexGuard, PoisonError};
+
+use rialto_protocol::model::Ranges;
+use rialto_protocol::model::network::{Block, OverflowRange, OverflowSetting};
+
+use super::{BRIDGE, Network, TUNNEL};
+
+#[derive(Default)]
+pub(super) struct Overflow {
+    /// The configured range, unless it overlaps a network of this machine.
+    free: Option<OverflowRange>,
+    /// The range, once a machine has a subnet in it.
+    in_use: Option<OverflowRange>,
+}
+
+impl Network {
+    /// Treats clients in `range` as unknown tasks until the first reconciliation. Call it before any server starts:
+    /// the tasks of an earlier run may have addresses there, and must not pass as other hosts.
+    #[doc(hidden)]
+    pub fn expect_overflow(&self, range: Option<OverflowRange>) {
+        self.0.sources.set_ranges(Ranges::new(self.range(), range));
+    }
+
+    /// Compares the configured range with this machine's networks and routes.
+    #[doc(hidden)]
+    pub async fn check_overflow(&self, range: Option<OverflowRange>) -> OverflowSetting {
+        let mut conflict = None;
+        if let Some(range) = range {
+            let is_own = |link: &str| link.starts_with(BRIDGE) || link.starts_with(TUNNEL);
+            conflict = self.0.netlink.foreign_route(range.block(), is_own).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot compare the overflow range with this machine's routes");
+                None
+            });
+        }
+        self.overflow().free = range.filter(|_| conflict.is_none());
+        OverflowSetting::new(range, conflict)
+    }
+
+    /// Returns the ranges that the rules cover.
+    pub(super) fn ranges(&self) -> Ranges {
+        Ranges::new(self.range(), self.overflow().in_use)
+    }
+
+    /// Returns the ranges in which a task that starts now may find other tasks during its life.
+    pub(super) fn future_ranges(&self) -> Ranges {
+        let overflow = self.overflow();
+        Ranges::new(self.range(), overflow.in_use.or(overflow.free))
+    }
+
+    pub(super) fn set_ranges(&self, ranges: Ranges) {
+        self.overflow().in_use = ranges.overflow();
+        self.0.sources.set_ranges(ranges);
+    }
+
+    fn overflow(&self) -> MutexGuard<'_, Overflow> {
+        self.0.overflow.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the nftables expression that matches the addresses of these blocks.
+pub(super) fn any_of(blocks: impl Iterator<Item = Block>) -> String {
+    match &blocks.map(|block| block.to_string()).collect::<Vec<_>>()[..] {
+        [one] => one.clone(),
+        all => format!("{{ {} }}", all.join(", ")),
+    }
+}

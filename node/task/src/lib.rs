@@ -1,0 +1,30 @@
+//! The state and resources of one task. The daemon, the shim and `rialtod enter` share this code.
+//!
+//! This crate is internal to `rialto-node`, which re-exports its released items.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `dir` | The task directory and its state files |
+//! | `control` | The protocol of the shim's control socket |
+//! | `fork_request` | The protocol of the fork server |
+//! | `start_gate` | Holds a shim back until the task's network is ready |
+//! | `log_file` | The log format |
+//! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
+//! | `host_image` | The host directories that the image `host` shows |
+//! | `devices`, `cdi` | Device assignment; GPUs and their drivers from CDI specifications |
+//! | `passwd`, `userns` | Users of an image; user namespace remapping |
+//! | `transfer` | Copies a volume to another machine |
+
+pub mod cdi;
+pub mod control;
+pub mod devices;
+pub mod dir;
+pub mod fork_request;
+pub mod host_image;
+pub mod log_file;
+pub mod mounts;
+pub mod passwd;
+pub mod start_gate;
+pub mod transfer;
+pub mod userns;
+pub mod volumes;
