@@ -1,4 +1,4 @@
-# make build        rialtod and rialto in target/release, with the shipping profile
+# make build        rialtod and its link rialto in target/release, with the shipping profile
 # make install      copy them and the systemd unit into /usr/local: make build && sudo make install
 # make deb          a Debian package of them in target/deb (ARCH=arm64 cross-builds)
 # make demo         three machines in network namespaces, an app, a machine failure and the replacement (KEEP=1 keeps them)
@@ -33,6 +33,8 @@ DEB_DIR = $(TARGET_DIR)/deb
 
 # Builds the named programs with the shipping profile.
 release = cargo build --release --workspace $(addprefix --bin ,$(1))
+# rialtod is the CLI under the name rialto. The link is a hard one, because tasks may bind-mount it.
+link-cli = ln -f $(1)/rialtod $(1)/rialto
 # The Rust target of ARCH, and the directory of its programs.
 triple = $(shell scripts/cross $(ARCH) target)
 programs = $(if $(filter $(NATIVE_ARCH),$(ARCH)),$(TARGET),$(TARGET_DIR)/$(triple)/release)
@@ -41,30 +43,31 @@ programs = $(if $(filter $(NATIVE_ARCH),$(ARCH)),$(TARGET),$(TARGET_DIR)/$(tripl
 .PHONY: deb package-test setup setup-build setup-demo clean
 
 build: setup-build
-	cargo build --release -p rialto-node -p rialto-cli
+	cargo build --release -p rialto-node
+	$(call link-cli,$(TARGET))
 
 # This target builds nothing, because root may have no Rust toolchain.
 install:
-	@test -x $(TARGET)/rialtod && test -x $(TARGET)/rialto || \
-	  { echo "rialtod or rialto is missing in $(TARGET); run make build first" >&2; exit 1; }
+	@test -x $(TARGET)/rialtod || { echo "rialtod is missing in $(TARGET); run make build first" >&2; exit 1; }
 	install -D -m 755 $(TARGET)/rialtod $(DESTDIR)/usr/local/bin/rialtod
-	install -D -m 755 $(TARGET)/rialto $(DESTDIR)/usr/local/bin/rialto
+	$(call link-cli,$(DESTDIR)/usr/local/bin)
 	install -D -m 644 packaging/rialtod.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod.service
 	install -D -m 644 packaging/rialtod-tasks.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod-tasks.service
 
 deb: setup-build
 ifeq ($(ARCH),$(NATIVE_ARCH))
-	cargo build --locked --release -p rialto-node -p rialto-cli
+	cargo build --locked --release -p rialto-node
 else
 	@scripts/setup cross $(ARCH)
-	scripts/cross $(ARCH) cargo build --locked --release -p rialto-node -p rialto-cli
+	scripts/cross $(ARCH) cargo build --locked --release -p rialto-node
 endif
+	$(call link-cli,$(programs))
 	scripts/third-party-licenses $(triple) >$(programs)/third-party-licenses
 	scripts/build-deb --arch $(ARCH) --licenses $(programs)/third-party-licenses $(programs) $(DEB_DIR)
 
 demo: setup-demo
-	cargo build --profile demo --no-default-features -p rialto-node -p rialto-cli -p rialto-chaos \
-	  --bin rialtod --bin rialto --bin demo
+	cargo build --profile demo --no-default-features -p rialto-node -p rialto-chaos --bin rialtod --bin demo
+	$(call link-cli,$(TARGET_DIR)/demo)
 	$(TARGET_DIR)/demo/demo $(if $(KEEP),--keep)
 
 check: setup
@@ -121,7 +124,8 @@ bench: setup build
 	cargo test --release --workspace --test peer -- --ignored --nocapture
 
 bench-locks: setup
-	$(call release,rialtod rialto bench-locks)
+	$(call release,rialtod bench-locks)
+	$(call link-cli,$(TARGET))
 	$(TARGET)/bench-locks $(BENCH)
 
 openb: setup

@@ -1,5 +1,6 @@
-//! The entry point of `rialtod`. It selects a role: a task's shim, a container session, a forecast, the generator of
-//! the manual page and completions, a stop request to a running peer, a request to join a cluster, or the peer itself.
+//! The entry point of `rialtod`. Under the name `rialto` it is the CLI. Otherwise it selects a role: a task's shim, a
+//! container session, a forecast, the generator of the manual page and completions, a stop request to a running peer, a
+//! request to join a cluster, or the peer itself.
 
 mod allocator;
 
@@ -27,9 +28,15 @@ const USAGE: u8 = 2;
 const NEEDS_OPERATOR: u8 = 3;
 
 fn main() -> ExitCode {
-    look_for_system_programs();
     let mut args = std::env::args_os();
-    let role = args.nth(1);
+    // The name decides first, because both programs have a command `foresee`.
+    if args.next().is_some_and(|name| !is_daemon(Path::new(&name))) {
+        // Only Rialto's own processes avoid huge pages, and the CLI starts programs of the user.
+        let _ = nix::sys::prctl::set_thp_disable(false);
+        return rialto_cli::main();
+    }
+    look_for_system_programs();
+    let role = args.next();
     // Dispatch these first: they must stay single-threaded and do not read the peer's configuration.
     if role.as_ref().is_some_and(|role| role == "shim") {
         executor::shim_main(args);
@@ -86,6 +93,13 @@ fn main() -> ExitCode {
             if needs_operator(&error) { NEEDS_OPERATOR } else { FAILED }.into()
         }
     }
+}
+
+/// Whether the program was started as the daemon or as one of its helpers. Any other name selects the CLI, so that a
+/// renamed copy of `rialto` never starts a peer.
+fn is_daemon(program: &Path) -> bool {
+    let name = program.file_name().unwrap_or_default().to_string_lossy();
+    name.contains("rialtod") || name == "rialto-shim" || name == "rialto-enter"
 }
 
 /// Adds the directories of `nft` and `iptables` to `PATH`, which lacks them after a plain `su`.

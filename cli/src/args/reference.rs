@@ -9,7 +9,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory};
 use super::Args;
 use super::help::{CHILD_EXIT, CHILD_EXIT_CODES, EXIT_CODES, HEADINGS, VARIABLES};
 
-const REGENERATE: &str = "RIALTO_WRITE=1 cargo test -p rialto-cli --bin rialto reference";
+const REGENERATE: &str = "RIALTO_WRITE=1 cargo test --workspace --lib reference";
 
 fn page() -> String {
     let mut root = Args::command();

@@ -8,4 +8,5 @@ mod driver;
 mod executor;
 mod images;
 mod mesh;
+mod program;
 mod store;

@@ -1,0 +1,24 @@
+//! The roles that the program `rialtod` takes by its name.
+
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+fn output(name: &str, args: &[&str]) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_rialtod")).arg0(name).args(args).output().unwrap();
+    assert!(output.status.success(), "{name} {args:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn the_name_selects_the_daemon_or_the_cli() {
+    for (name, program) in [
+        ("rialtod", "rialtod"),
+        ("/opt/rialto/rialtod.new", "rialtod"),
+        ("rialto", "rialto"),
+        ("/opt/rialtod/rialto", "rialto"),
+        ("r", "rialto"),
+    ] {
+        assert_eq!(output(name, &["--version"]).split(' ').next(), Some(program), "{name}");
+    }
+    assert!(output("rialto", &["foresee", "--help"]).contains("Usage: rialto foresee"));
+}
