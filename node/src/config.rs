@@ -4,12 +4,15 @@
 //! All three sources parse into a [`Layer`], so each setting is declared once. A variable uses the same parser as its
 //! flag. The submodules `values`, `size`, `bootstrap` and `attributes` parse individual settings. `generate` writes the
 //! manual page and the completion scripts.
+//!
+//! [`Settings`] wraps [`Config`], and takes all new settings.
 
 mod attributes;
 mod bootstrap;
 mod generate;
 mod gpus;
 mod layer;
+mod settings;
 mod size;
 mod values;
 
@@ -28,10 +31,13 @@ pub use attributes::Gpus;
 pub use bootstrap::Bootstrap;
 pub use generate::generate;
 pub use layer::Layer;
+use layer::{Addition, Layers};
 pub use rialto_node_images::{Host, Registries};
 pub use rialto_node_network::Overlay;
 pub use rialto_node_task::devices::DeviceClass;
 pub use rialto_node_task::userns::Remap;
+use settings::Added;
+pub use settings::Settings;
 pub use size::Size;
 pub use values::{
     Address, Advertise, Cpus, ExecutorKind, LogFormat, OptionalOverflow, TaskRange, TimeLimit, UsernsRemap,
@@ -145,15 +151,7 @@ pub struct Environment<'a> {
 impl Config {
     /// Reads the flags, the variables and the file. `args` starts with the program name.
     pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Config, ConfigError> {
-        let flags = Flags::try_parse_from(args)?.layer;
-        let stop_other = flags.stop_tasks.is_some();
-        let variables = Layer::of_variables(environment.variable)?;
-        let early = flags.or(variables);
-        let file = match &early.config {
-            Some(path) => Layer::of_file(path, true)?,
-            None => Layer::of_file(&default_config(environment), false)?,
-        };
-        Ok(Config { stop_other, ..early.or(file).resolve(environment)? })
+        Ok(Settings::read(args, environment)?.config)
     }
 }
 
@@ -165,9 +163,9 @@ impl Config {
     about = "The daemon of Rialto, a masterless container scheduler. Run one on each machine.",
     after_help = EXAMPLES
 )]
-struct Flags {
+struct Flags<A: Addition> {
     #[command(flatten)]
-    layer: Layer,
+    layers: Layers<A>,
 }
 
 const EXAMPLES: &str = "\
@@ -206,7 +204,7 @@ pub fn without_token(args: &[String]) -> Option<(Vec<String>, String)> {
 
 /// Returns the clap command, for generating reference pages and completions.
 pub fn command() -> clap::Command {
-    Flags::command()
+    Flags::<Added>::command()
 }
 
 impl Layer {

@@ -16,15 +16,25 @@ use tracing_subscriber::fmt::format::{Writer, debug_fn};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-use crate::config::LogFormat;
+use crate::config::{LogFormat, Settings};
 
+/// The variable that holds the log filter.
+pub(crate) const FILTER_VARIABLE: &str = "RIALTO_LOG";
 /// The log filter unless `RIALTO_LOG` is set. It quiets libraries that are verbose at the info level.
 const FILTER: &str = "info,automerge=warn,hickory_proto=warn,libp2p_swarm=warn,netlink_packet_route=error";
 
 /// Installs the process's logger. It must be called only once.
 pub fn start(format: LogFormat) {
-    let chosen = std::env::var("RIALTO_LOG").ok().and_then(|text| targets::filter(&text));
-    let filter = chosen.unwrap_or_else(|| EnvFilter::new(FILTER));
+    install(format, std::env::var(FILTER_VARIABLE).ok().as_deref());
+}
+
+/// Like [`start`], with the format and the filter of `settings`.
+pub fn start_with(settings: &Settings) {
+    install(settings.config.log_format, settings.log_filter.as_deref());
+}
+
+fn install(format: LogFormat, filter: Option<&str>) {
+    let filter = filter.and_then(targets::filter).unwrap_or_else(|| EnvFilter::new(FILTER));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).with_target(false);
     match format {
         LogFormat::Text => log.fmt_fields(debug_fn(text_field).delimited(" ")).with_ansi(stderr().is_terminal()).init(),

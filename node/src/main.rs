@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use rialto_node::config::{Config, ConfigError, Environment, without_token};
+use rialto_node::config::{Config, ConfigError, Environment, Settings, without_token};
 use rialto_node::invitation::{Invitation, TOKEN_CHARS_MAX};
 use rialto_node::peer::data_dir::{self, DataDir, DataDirError};
 use rialto_node::peer::{PeerError, RestoreError, end_orphans, orphans};
@@ -64,8 +64,8 @@ fn main() -> ExitCode {
     }
     let variable = |name: &str| std::env::var(name).ok();
     let environment = Environment { variable: &variable, is_root: machine::is_root(), host_name: machine::host_name() };
-    let config = match Config::read(&args, &environment) {
-        Ok(config) => config,
+    let settings = match Settings::read(&args, &environment) {
+        Ok(settings) => settings,
         Err(ConfigError::Flag(error)) => {
             let code = if error.use_stderr() { USAGE } else { DONE };
             let _ = error.print();
@@ -76,16 +76,16 @@ fn main() -> ExitCode {
             return USAGE.into();
         }
     };
-    let log_format = config.log_format;
-    if let Some(Err(error)) = config.join.as_deref().map(Invitation::parse) {
+    let log_format = settings.config.log_format;
+    if let Some(Err(error)) = settings.config.join.as_deref().map(Invitation::parse) {
         logging::report_fatal(log_format, &format!("--join: {error}"));
         return USAGE.into();
     }
-    logging::start(log_format);
+    logging::start_with(&settings);
     if let Err(error) = hidden {
         tracing::warn!(%error, "the --join token is visible to every user of this machine; pass it in RIALTO_JOIN instead");
     }
-    let outcome = if only_joins { join(config) } else { run(config) };
+    let outcome = if only_joins { join(settings.config) } else { run(settings) };
     match outcome {
         Ok(()) => DONE.into(),
         Err(error) => {
@@ -139,7 +139,8 @@ fn needs_operator(error: &anyhow::Error) -> bool {
         )
 }
 
-fn run(config: Config) -> anyhow::Result<()> {
+fn run(settings: Settings) -> anyhow::Result<()> {
+    let config = &settings.config;
     if config.stop_other {
         return stop_other(&config.data);
     }
@@ -149,7 +150,7 @@ fn run(config: Config) -> anyhow::Result<()> {
     // SAFETY: the process has one thread.
     unsafe { std::env::remove_var(BACKUP_PASSPHRASE_VARIABLE) };
     peer::restore(config.restore.as_deref(), &dir, passphrase)?;
-    Ok(wait_for(peer::run(config, dir))??)
+    Ok(wait_for(peer::run_with(settings, dir))??)
 }
 
 /// Joins the cluster of the token on standard input, and prints the machine's id.

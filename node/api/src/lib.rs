@@ -74,6 +74,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::middleware::from_fn_with_state;
 use axum::{Json, Router};
+use rialto_node_base::identity::Identity as PeerKey;
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::PullElection;
 use rialto_node_network::Network;
@@ -152,6 +153,26 @@ pub struct State {
     pub token: Option<Token>,
     /// Cancelled when the peer shuts down.
     pub closing: CancellationToken,
+}
+
+/// All dependencies of the API. [`State`] is released and cannot gain fields, so new ones go here.
+#[non_exhaustive]
+pub struct Setup {
+    state: State,
+    token_key: Option<PeerKey>,
+}
+
+impl From<State> for Setup {
+    fn from(state: State) -> Self {
+        Self { state, token_key: None }
+    }
+}
+
+impl Setup {
+    /// Lets the API create tokens. `key` must be the peer's identity.
+    pub fn signing_tokens(self, key: PeerKey) -> Self {
+        Self { token_key: Some(key), ..self }
+    }
 }
 
 /// The peer's [`State`] plus the API's own state.
@@ -238,6 +259,11 @@ impl FromRequestParts<Shared> for Shared {
 
 /// Builds the router of one peer. Must be called within a tokio runtime.
 pub fn router(state: State) -> Router {
+    router_with(state.into())
+}
+
+/// Like [`router`], with the dependencies that [`State`] lacks.
+pub fn router_with(Setup { state, token_key }: Setup) -> Router {
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
@@ -263,14 +289,18 @@ pub fn router(state: State) -> Router {
     let (routes, mut rules) = routes::build(&api);
     let routes = docker::add_routes(dashboard::assets::add_routes(routes), &mut rules);
     let authorizer = Arc::new(Authorizer { rules, validity: validity.clone() });
-    routes
+    let router = routes
         .method_not_allowed_fallback(wrong_method)
         .fallback(unknown_path)
         .layer(from_fn_with_state(authorizer, http::authorize::authorize))
         .layer(from_fn_with_state(api.clone(), http::stamp::stamp))
         .with_state(api)
         .layer(from_fn_with_state((authenticator, validity), http::auth::authenticate))
-        .layer(from_fn_with_state(requests, metrics::measure))
+        .layer(from_fn_with_state(requests, metrics::measure));
+    match token_key {
+        Some(key) => with_token_signer(router, key),
+        None => router,
+    }
 }
 
 async fn unknown_path(request: Request) -> Problem {

@@ -18,8 +18,9 @@ use super::address_cache::AddressCache;
 use super::behaviour::OpenRequest;
 use super::counters::{Counters, LogLimits, Traffic};
 use super::inquiry::InvitationLookup;
+use super::notice::Sink;
 use super::outbox::Outbox;
-use super::{MeshEvent, OpenError};
+use super::{MeshNotice, OpenError};
 
 /// Maximum number of addresses tried per peer.
 const ADDRESSES_MAX: usize = 16;
@@ -53,8 +54,6 @@ pub(super) struct Shared {
     /// Whether new lock group streams are allowed.
     pub locks_allowed: watch::Sender<bool>,
     pub outboxes: Mutex<HashMap<PeerId, Arc<Outbox>>>,
-    /// The highest protocol version of each machine whose join request is being decided.
-    pub joining: Mutex<HashMap<PeerId, u32>>,
     /// Set once the brain runs.
     pub invitations: OnceLock<InvitationLookup>,
     pub counters: Counters,
@@ -62,7 +61,7 @@ pub(super) struct Shared {
     pub outgoing: Traffic,
     pub incoming: Traffic,
     pub log_limits: LogLimits,
-    pub events: mpsc::Sender<MeshEvent>,
+    pub events: Sink,
     pub opens: mpsc::Sender<Open>,
     pub identifies: mpsc::Sender<Identify>,
     pub runtime: Handle,
@@ -123,9 +122,8 @@ impl Shared {
     }
 
     /// Sends an event to the driver, waiting while its queue is full.
-    pub(super) async fn emit(&self, event: MeshEvent) {
-        // Sending fails only during shutdown.
-        let _ = self.events.send(event).await;
+    pub(super) async fn emit(&self, notice: impl Into<MeshNotice>) {
+        self.events.send(notice.into()).await;
     }
 
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {

@@ -18,7 +18,7 @@ use super::access::{StreamKind, StreamPermit};
 use super::context::Shared;
 use super::frames::framed;
 use super::inquiry::{self, Inquiry};
-use super::{MeshEvent, OpenError};
+use super::{MeshNotice, OpenError};
 
 /// Timeout for the whole exchange. The inviter responds once the admission is durable.
 const HELLO_MAX: Duration = Duration::from_secs(15);
@@ -148,11 +148,7 @@ async fn respond(shared: &Shared, from: PeerId, request: &[u8]) -> Result<Answer
         return timeout(READ_MAX, inquiry::respond(shared, from, inquiry)).await.unwrap_or_else(|_| Err(BUSY.into()));
     }
     let hello = wire::decode::<Hello>(request).map_err(|error| format!("cannot parse the join request: {error}"))?;
-    let joining = || shared.joining.lock().expect("the lock is not poisoned");
-    joining().insert(from, hello.versions.iter().copied().max().unwrap_or(0));
-    let decision = decide(shared, from, hello).await;
-    joining().remove(&from);
-    let chain = decision?;
+    let chain = decide(shared, from, hello).await?;
     shared.counters.hello_admitted.add(1);
     tracing::info!(peer = %from, "admitted a machine by invitation");
     Ok(Answer::Admitted { chain })
@@ -171,6 +167,7 @@ pub(super) fn check_cluster(shared: &Shared, theirs: ClusterId) -> Result<(), St
 }
 
 async fn decide(shared: &Shared, from: PeerId, hello: Hello) -> Result<Vec<Arc<Stored>>, String> {
+    let protocol = hello.versions.iter().copied().max().unwrap_or(0);
     let spoken = wire::PROTOCOL_MIN..=wire::PROTOCOL;
     if !hello.versions.iter().any(|version| spoken.contains(version)) {
         return Err(format!("this peer supports protocol versions {spoken:?}, not {:?}", hello.versions));
@@ -178,7 +175,7 @@ async fn decide(shared: &Shared, from: PeerId, hello: Hello) -> Result<Vec<Arc<S
     check_cluster(shared, hello.cluster)?;
     let (reply, answer) = oneshot::channel();
     let (cluster, invitation, secret_hash) = (hello.cluster, hello.invitation, hello.secret.hash());
-    shared.emit(MeshEvent::Hello { from, cluster, invitation, secret_hash, reply }).await;
+    shared.emit(MeshNotice::Join { from, cluster, invitation, secret_hash, protocol, reply }).await;
     match timeout(HELLO_MAX - Duration::from_secs(1), answer).await {
         Ok(Ok(decided)) => decided,
         _ => Err(BUSY.into()),

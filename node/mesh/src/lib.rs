@@ -21,6 +21,7 @@
 //! - `outbox` has one sending task per peer, and `inbox` has one reading task per inbound stream.
 //! - `access` holds the allow list and stream limits, and `hello` and `inquiry` implement joining.
 //! - `address_cache` persists working addresses, and `context` holds the shared state.
+//! - `notice` wraps [`MeshEvent`] for the daemon.
 //! - `address`, `backoff`, `counters`, `frames` and `stream` are small helpers.
 
 mod access;
@@ -34,6 +35,7 @@ mod frames;
 mod hello;
 mod inbox;
 mod inquiry;
+mod notice;
 mod outbox;
 mod stream;
 mod swarm;
@@ -58,11 +60,13 @@ pub use address_cache::cached_members;
 pub use counters::{Flow, MeshCounters};
 pub use frames::Packet;
 pub use hello::{HelloError, HelloResponse};
+pub use notice::MeshNotice;
 pub use stream::PeerStream;
 
 use access::{AccessControl, StreamKind};
 use context::{Directory, Shared};
 use inquiry::InvitationLookup;
+use notice::Sink;
 use outbox::Outbox;
 
 /// Maximum number of events queued for the driver. Reading pauses while the queue is full.
@@ -147,6 +151,17 @@ impl Mesh {
     /// from peers pauses while it is full.
     pub async fn start(config: Config) -> Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError> {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
+        Ok((Self::listen(config, Sink::Events(events)).await?, receiver))
+    }
+
+    /// Like [`Mesh::start`], but it also reports what a [`MeshEvent`] cannot express.
+    #[doc(hidden)]
+    pub async fn start_with_notices(config: Config) -> Result<(Mesh, mpsc::Receiver<MeshNotice>), MeshError> {
+        let (notices, receiver) = mpsc::channel(EVENTS_MAX);
+        Ok((Self::listen(config, Sink::Notices(notices)).await?, receiver))
+    }
+
+    async fn listen(config: Config, events: Sink) -> Result<Mesh, MeshError> {
         let (opens, to_open) = mpsc::channel(OPENS_MAX);
         let (identifies, to_identify) = mpsc::channel(OPENS_MAX);
         let shared = Arc::new(Shared {
@@ -160,7 +175,6 @@ impl Mesh {
             expulsion: Notify::new(),
             locks_allowed: watch::Sender::new(true),
             outboxes: Mutex::default(),
-            joining: Mutex::default(),
             invitations: OnceLock::new(),
             counters: counters::Counters::default(),
             outgoing: counters::Traffic::default(),
@@ -180,7 +194,7 @@ impl Mesh {
         let swarm = TaskTracker::new();
         swarm.spawn(task.run());
         swarm.close();
-        Ok((Mesh { shared, swarm, listening: Arc::new(listening) }, receiver))
+        Ok(Mesh { shared, swarm, listening: Arc::new(listening) })
     }
 
     /// Returns this peer's id.
@@ -196,12 +210,6 @@ impl Mesh {
     /// Sets the cluster after joining, which lets this peer admit others.
     pub fn set_cluster(&self, cluster: ClusterId) {
         *self.shared.cluster.write().expect("the lock is not poisoned") = Some(cluster);
-    }
-
-    /// The highest protocol version of a joining machine, while its [`MeshEvent::Hello`] awaits the reply.
-    #[doc(hidden)]
-    pub fn joining_protocol(&self, peer: &PeerId) -> Option<u32> {
-        self.shared.joining.lock().expect("the lock is not poisoned").get(peer).copied()
     }
 
     /// Replaces the allow list and the members' advertised addresses (`IP:PORT`). It applies immediately, also to open

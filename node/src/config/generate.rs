@@ -2,12 +2,11 @@
 
 use std::io::{self, Write};
 
-use clap::CommandFactory;
 use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
-use super::{EXAMPLES, Flags};
+use super::{EXAMPLES, command};
 
 const FILES: &[(&str, &str)] = &[
     ("/etc/rialto/rialtod.toml", "The configuration file. The installed copy describes every setting."),
@@ -24,14 +23,14 @@ pub fn generate(kind: &str, out: &mut dyn Write) -> io::Result<()> {
     let shell: Shell = kind.parse().map_err(|_| io::Error::other("expected man, bash, zsh or fish"))?;
     // The generator panics if it cannot write.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Flags::command(), "rialtod", &mut script);
+    clap_complete::generate(shell, &mut command(), "rialtod", &mut script);
     out.write_all(&script)
 }
 
 fn man_page(out: &mut dyn Write) -> io::Result<()> {
     let version = concat!("Rialto ", env!("CARGO_PKG_VERSION"));
     // The date stays empty, so that the page is reproducible.
-    let man = Man::new(Flags::command()).title("RIALTOD").section("8").date("\"\"");
+    let man = Man::new(command()).title("RIALTOD").section("8").date("\"\"");
     let man = man.source(version).manual("Rialto Manual");
     man.render_title(out)?;
     man.render_name_section(out)?;

@@ -8,12 +8,15 @@ use clap::Parser;
 use rialto_node_network::Overlay;
 use rialto_node_task::devices::DeviceClass;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use toml::Spanned;
+use toml::de::{DeTable, Deserializer};
 
 use super::attributes::{self, Gpus};
 use super::values::{
     Address, Advertise, Cpus, ExecutorKind, LogFormat, OptionalOverflow, TaskRange, TimeLimit, UsernsRemap,
 };
-use super::{Bootstrap, ConfigError, Flags, Registries, Size};
+use super::{Added, Bootstrap, ConfigError, Flags, Registries, Size};
 
 /// The settings from one source: flags, environment variables or the file.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, Deserialize)]
@@ -142,8 +145,10 @@ pub struct Layer {
     pub config: Option<PathBuf>,
 }
 
-/// For each variable: its name without `RIALTO_`, its flag, and whether it is a list.
-const VARIABLES: &[(&str, &str, bool)] = &[
+/// A variable's name without `RIALTO_`, its flag, and whether it is a list.
+pub(super) type Variable = (&'static str, &'static str, bool);
+
+const VARIABLES: &[Variable] = &[
     ("DATA", "data", false),
     ("NAME", "name", false),
     ("LISTEN", "listen", false),
@@ -182,30 +187,12 @@ const VARIABLES: &[(&str, &str, bool)] = &[
 impl Layer {
     /// Reads the `RIALTO_*` variables, each with its flag's parser. An empty variable counts as unset.
     pub fn of_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<Layer, ConfigError> {
-        let mut all = Layer::default();
-        for (name, flag, is_list) in VARIABLES {
-            let name = format!("RIALTO_{name}");
-            let Some(value) = variable(&name).filter(|value| !value.is_empty()) else { continue };
-            let parts = if *is_list { value.split(',').collect() } else { vec![value.as_str()] };
-            let mut args = vec!["rialtod".to_owned()];
-            args.extend(parts.iter().map(|part| format!("--{flag}={}", part.trim())));
-            let one = Flags::try_parse_from(args)
-                .map_err(|error| ConfigError::Variable { reason: reason(&error), variable: name })?;
-            all = all.or(one.layer);
-        }
-        all.stop_tasks = stop_tasks(variable)?;
-        Ok(all)
+        Ok(Layers::<Added>::of_variables(variable)?.released)
     }
 
     /// Reads a configuration file. A missing file is an error only if it is `required`.
     pub fn of_file(path: &Path, required: bool) -> Result<Layer, ConfigError> {
-        let failed = |reason: String| ConfigError::File { file: path.into(), reason };
-        let text = match std::fs::read_to_string(path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound && !required => return Ok(Layer::default()),
-            Err(error) => return Err(failed(error.to_string())),
-        };
-        toml::from_str(&text).map_err(|error| failed(error.to_string()))
+        Ok(Layers::<Added>::of_file(path, required)?.released)
     }
 
     /// Merges two layers. Settings in `self` override those in `lower`.
@@ -248,6 +235,68 @@ impl Layer {
             stop_tasks: self.stop_tasks.or(lower.stop_tasks),
             config: self.config.or(lower.config),
         }
+    }
+}
+
+/// The settings from one source that [`Layer`] has no fields for.
+pub(super) trait Addition: clap::Args + Default + DeserializeOwned {
+    const VARIABLES: &[Variable];
+    /// The top-level keys in the configuration file.
+    const KEYS: &[&str];
+
+    /// Merges two layers. Settings in `self` override those in `lower`.
+    fn or(self, lower: Self) -> Self;
+}
+
+/// All settings from one source.
+#[derive(Debug, Default, clap::Args)]
+pub(super) struct Layers<A: Addition> {
+    #[command(flatten)]
+    pub released: Layer,
+    #[command(flatten)]
+    pub added: A,
+}
+
+impl<A: Addition> Layers<A> {
+    pub fn of_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, ConfigError> {
+        let mut all = Self::default();
+        for (name, flag, is_list) in VARIABLES.iter().chain(A::VARIABLES) {
+            let name = format!("RIALTO_{name}");
+            let Some(value) = variable(&name).filter(|value| !value.is_empty()) else { continue };
+            let parts = if *is_list { value.split(',').collect() } else { vec![value.as_str()] };
+            let mut args = vec!["rialtod".to_owned()];
+            args.extend(parts.iter().map(|part| format!("--{flag}={}", part.trim())));
+            let one = Flags::try_parse_from(args)
+                .map_err(|error| ConfigError::Variable { reason: reason(&error), variable: name })?;
+            all = all.or(one.layers);
+        }
+        all.released.stop_tasks = stop_tasks(variable)?;
+        Ok(all)
+    }
+
+    pub fn of_file(path: &Path, required: bool) -> Result<Self, ConfigError> {
+        let failed = |reason: String| ConfigError::File { file: path.into(), reason };
+        let text = match std::fs::read_to_string(path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound && !required => return Ok(Self::default()),
+            Err(error) => return Err(failed(error.to_string())),
+        };
+        Self::of_toml(&text).map_err(|mut error| {
+            error.set_input(Some(&text));
+            failed(error.to_string())
+        })
+    }
+
+    /// Gives each layer its own keys. `serde(flatten)` would accept unknown keys and lose the lines of errors.
+    fn of_toml(text: &str) -> Result<Self, toml::de::Error> {
+        let mut released = DeTable::parse(text)?;
+        let added = A::KEYS.iter().filter_map(|key| released.get_mut().remove_entry(*key)).collect();
+        let added = A::deserialize(Deserializer::from(Spanned::<DeTable<'_>>::new(released.span(), added)))?;
+        Ok(Self { released: Layer::deserialize(Deserializer::from(released))?, added })
+    }
+
+    pub fn or(self, lower: Self) -> Self {
+        Self { released: self.released.or(lower.released), added: self.added.or(lower.added) }
     }
 }
 

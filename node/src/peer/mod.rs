@@ -1,6 +1,6 @@
 //! Assembles a peer from its data directory, identity, store, brain, mesh, executor and API.
 //!
-//! [`run`] covers the peer's whole lifetime. `lifecycle` has the startup and shutdown steps, `adapters` connects the
+//! [`run_with`] covers the peer's whole lifetime. `lifecycle` has the startup and shutdown steps, `adapters` connects the
 //! components to each other, and `services` has the background tasks. `warnings` collects problems for `rialto status`.
 
 mod adapters;
@@ -29,7 +29,7 @@ use rialto_node_driver::store::{Store, StoreError};
 use rialto_node_executor::deadlines::Deadlines;
 use rialto_node_images::{Fetch, PullElection};
 use rialto_node_mesh as mesh;
-use rialto_node_mesh::{Mesh, MeshError, MeshEvent};
+use rialto_node_mesh::{Mesh, MeshError, MeshNotice};
 use rialto_node_network::Network;
 use rialto_protocol::Restored;
 use rialto_protocol::base::ids::{ClusterId, PeerId};
@@ -39,7 +39,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::config::{Config, LogFormat};
+use crate::config::{Config, LogFormat, Settings};
 use crate::signals::{Signals, Stop};
 
 use adapters::containers::ContainersForApi;
@@ -118,11 +118,16 @@ pub enum PeerError {
 /// Time that open requests get to finish during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a peer until it receives a stop signal or fails.
+/// Like [`run_with`], with the default of every setting that [`Config`] lacks.
 pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
+    run_with(config.into(), data_dir).await
+}
+
+/// Runs a peer until it receives a stop signal or fails.
+pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerError> {
     let mut signals = Signals::listen().map_err(PeerError::Signals)?;
     let warnings = Warnings::default();
-    let config = config.with_detected_gpus();
+    let config = settings.config.with_detected_gpus();
     config.cdi_gpus.warnings().iter().for_each(|sentence| warnings::warn(&warnings, sentence.clone()));
     integrity::check_identity(&data_dir, &warnings)?;
     let mode = bootstrap::start_mode(&config, &data_dir)?;
@@ -147,7 +152,7 @@ pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
     };
     let mesh =
         mesh::Config { identity: identity.clone(), listen: config.listen, cluster, data: data_dir.path().into() };
-    let (mesh, mesh_events) = Mesh::start(mesh).await?;
+    let (mesh, mesh_events) = Mesh::start_with_notices(mesh).await?;
     let (membership, is_new) = match mode {
         StartMode::Member { membership, invitation, .. } => {
             invitation.into_iter().for_each(|invitation| join::find_inviter(&mesh, invitation));
@@ -190,7 +195,7 @@ pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
 /// The network resources that are acquired before the peer starts.
 struct Sockets {
     mesh: Mesh,
-    mesh_events: mpsc::Receiver<MeshEvent>,
+    mesh_events: mpsc::Receiver<MeshNotice>,
     listeners: Listeners,
     warnings: Warnings,
 }
@@ -314,7 +319,7 @@ impl Peer {
         listeners.start_tls(&handle, &secrets, warnings.clone(), &closing).await;
         let workload_sockets = sessions.as_ref().and_then(|sessions| sessions.workload_sockets());
         let logs = LogsForApi { store: logs, described, handle: handle.clone() };
-        let router = api::router(api::State {
+        let state = api::State {
             handle: handle.clone(),
             me,
             machine: config.name.clone(),
@@ -335,8 +340,8 @@ impl Peer {
             voters: Arc::new(VoterFinder(locks.clone())),
             token: listeners.token(),
             closing: closing.clone(),
-        });
-        let router = api::with_token_signer(router, token_key);
+        };
+        let router = api::router_with(api::Setup::from(state).signing_tokens(token_key));
         tokio::spawn(adapters::network::carry(
             mesh.clone(),
             mesh_events,

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use rialto_node_api as api;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::ports::Network;
-use rialto_node_mesh::{Mesh, MeshEvent, Packet};
+use rialto_node_mesh::{Mesh, MeshEvent, MeshNotice, Packet};
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::{MoveId, PeerId};
 use rialto_protocol::effect::Reply;
@@ -102,7 +102,7 @@ impl Network for Net {
 /// Dispatches mesh events to the brain, the API and the lock group until the mesh stops.
 pub async fn carry(
     mesh: Mesh,
-    mut mesh_events: mpsc::Receiver<MeshEvent>,
+    mut mesh_events: mpsc::Receiver<MeshNotice>,
     events: mpsc::Sender<Event>,
     handle: Handle,
     router: Router,
@@ -116,11 +116,11 @@ pub async fn carry(
     }));
     while let Some(event) = mesh_events.recv().await {
         let event = match event {
-            MeshEvent::Link { peer, up } => Event::Link { peer, up },
-            MeshEvent::Message { from, message } => Event::Received { from, message, verified: false },
-            // The mesh has already counted and logged it.
-            MeshEvent::Malformed { .. } => continue,
-            MeshEvent::ApiStream { from, stream } => {
+            MeshNotice::Event(MeshEvent::Link { peer, up }) => Event::Link { peer, up },
+            MeshNotice::Event(MeshEvent::Message { from, message }) => {
+                Event::Received { from, message, verified: false }
+            }
+            MeshNotice::Event(MeshEvent::ApiStream { from, stream }) => {
                 let (handle, router, closing) = (handle.clone(), router.clone(), closing.clone());
                 tokio::spawn(async move {
                     if is_member(&handle, from).await {
@@ -132,7 +132,7 @@ pub async fn carry(
                 });
                 continue;
             }
-            MeshEvent::LocksStream { from, stream } => {
+            MeshNotice::Event(MeshEvent::LocksStream { from, stream }) => {
                 let handle = handle.clone();
                 if let Some(locks) = locks.clone() {
                     tokio::spawn(async move {
@@ -143,11 +143,16 @@ pub async fn carry(
                 }
                 continue;
             }
-            MeshEvent::Hello { from, cluster, invitation, secret_hash, reply } => {
+            MeshNotice::Join { from, cluster, invitation, secret_hash, protocol, reply } => {
                 let request = Request::Admit { key: from, cluster, invitation, secret_hash };
-                let (handle, protocol) = (handle.clone(), mesh.joining_protocol(&from));
+                let handle = handle.clone();
                 tokio::spawn(async move {
-                    if let Some(refusal) = protocol_refusal(&handle, protocol).await {
+                    // The request has timed out in the queue, and must not use up the invitation.
+                    if reply.is_closed() {
+                        return;
+                    }
+                    let refusal = handle.read(move |brain, now| brain.view(now).protocol_refusal(protocol));
+                    if let Some(refusal) = refusal.await.flatten() {
                         let _ = reply.send(Err(refusal));
                         return;
                     }
@@ -161,18 +166,14 @@ pub async fn carry(
                 });
                 continue;
             }
+            // The mesh has already counted and logged a malformed message.
+            _ => continue,
         };
         // Sending fails only after the brain has stopped, which ends the peer.
         if events.send(event).await.is_err() {
             return;
         }
     }
-}
-
-/// The reason why a joining machine's protocol version is unacceptable. `protocol` is `None` if its request timed out.
-async fn protocol_refusal(handle: &Handle, protocol: Option<u32>) -> Option<String> {
-    let Some(protocol) = protocol else { return Some("the join request timed out; try again".into()) };
-    handle.read(move |brain, now| brain.view(now).protocol_refusal(protocol)).await.flatten()
 }
 
 /// A removed peer may still connect to learn of its removal, but it gets no other service.
