@@ -29,8 +29,8 @@ use output::Output;
 
 /// Runs the command of this process's arguments. The programs `rialto` and `rialtod` are its only callers.
 #[doc(hidden)]
-pub fn main() -> ExitCode {
-    let args = match args::parse() {
+pub fn main(version: &'static str) -> ExitCode {
+    let args = match args::parse(version) {
         Ok(args) => args,
         Err(error) => {
             // If printing fails, the exit code still reports the error.

@@ -5,7 +5,7 @@
 mod allocator;
 
 use std::ffi::{CString, NulError};
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 use std::process::ExitCode;
@@ -17,6 +17,8 @@ use rialto_node::peer::data_dir::{self, DataDir, DataDirError};
 use rialto_node::peer::{PeerError, RestoreError, end_orphans, orphans};
 use rialto_node::{executor, logging, machine, peer, signals};
 use rialto_protocol::api::BACKUP_PASSPHRASE_VARIABLE;
+
+const VERSION: &str = rialto_version::version!();
 
 /// Exit code for success.
 const DONE: u8 = 0;
@@ -33,7 +35,7 @@ fn main() -> ExitCode {
     if args.next().is_some_and(|name| !is_daemon(Path::new(&name))) {
         // Only Rialto's own processes avoid huge pages, and the CLI starts programs of the user.
         let _ = nix::sys::prctl::set_thp_disable(false);
-        return rialto_cli::main();
+        return rialto_cli::main(VERSION);
     }
     look_for_system_programs();
     let role = args.next();
@@ -66,6 +68,11 @@ fn main() -> ExitCode {
     let environment = Environment { variable: &variable, is_root: machine::is_root(), host_name: machine::host_name() };
     let settings = match Settings::read(&args, &environment) {
         Ok(settings) => settings,
+        // The library knows the version, but not the commit.
+        Err(ConfigError::Flag(error)) if error.kind() == clap::error::ErrorKind::DisplayVersion => {
+            let _ = writeln!(io::stdout(), "rialtod {VERSION}");
+            return DONE.into();
+        }
         Err(ConfigError::Flag(error)) => {
             let code = if error.use_stderr() { USAGE } else { DONE };
             let _ = error.print();

@@ -67,9 +67,9 @@ pub(super) const VARIABLES: &[(&str, &str)] = &[
 /// The width of an argument's long help, which clap indents by ten columns.
 const LONG_HELP_COLUMNS: usize = 90;
 
-/// Parses the command line of this process.
-pub fn parse() -> Result<Args, clap::Error> {
-    let mut command = command();
+/// Parses the command line of this process. `--version` prints `version`.
+pub fn parse(version: &'static str) -> Result<Args, clap::Error> {
+    let mut command = command().version(version);
     let mut matches = command.try_get_matches_from_mut(std::env::args_os())?;
     Args::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
 }

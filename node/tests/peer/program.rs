@@ -22,3 +22,12 @@ fn the_name_selects_the_daemon_or_the_cli() {
     }
     assert!(output("rialto", &["foresee", "--help"]).contains("Usage: rialto foresee"));
 }
+
+#[test]
+fn both_programs_print_their_version_and_commit() {
+    let text = output("rialto", &["--version"]);
+    let rest = text.strip_prefix(concat!("rialto ", env!("CARGO_PKG_VERSION"), " (commit ")).expect(&text);
+    let commit = rest.strip_suffix(")\n").expect(&text);
+    assert!(commit == "unknown" || commit.len() == 8 && u32::from_str_radix(commit, 16).is_ok(), "{text}");
+    assert_eq!(output("rialtod", &["-V"]), text.replace("rialto", "rialtod"));
+}
