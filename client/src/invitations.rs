@@ -19,7 +19,7 @@ impl Client {
     ) -> Result<Envelope<IssuedInvitation>, Error> {
         let body = match uses {
             Some(uses) => json!({ "ttl_seconds": ttl.as_secs(), "uses": uses }),
-            // A peer of release 0.1.0 rejects this body, because it has no count.
+            // A peer of protocol 2 rejects this body, because it has no count.
             None => json!({ "ttl_seconds": ttl.as_secs(), "reusable": true }),
         };
         self.call_json(Call::with(Method::POST, "/v1/invitations", &body)).await

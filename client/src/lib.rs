@@ -51,6 +51,6 @@ pub fn new_change() -> ChangeId {
     ChangeId(uuid::Uuid::now_v7().into_bytes())
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use session::{SessionReader as Hearing, SessionWriter as Saying};

@@ -1,6 +1,6 @@
 //! Directs a client's requests to one namespace.
 //!
-//! A peer of release 0.1.0 ignores `?namespace=` on some routes and would act on `default`. The client therefore checks
+//! A peer of protocol 2 ignores `?namespace=` on some routes and would act on `default`. The client therefore checks
 //! each peer's version before its first request to that peer.
 
 use std::sync::{Arc, Mutex, PoisonError};

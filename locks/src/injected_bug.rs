@@ -13,14 +13,14 @@ pub enum InjectedBug {
     HastyPromise,
     /// A follower acknowledges a write before it has applied the write itself.
     EarlyAck,
-    /// A replica takes no part in hash checks, like a replica of release 0.1.0.
+    /// A replica takes no part in hash checks, like a replica of protocol 2.
     IgnoreHashes,
     /// A replica serves the reads of every key space from the default one.
     SharedKeys,
 }
 
 impl InjectedBug {
-    /// The bugs of release 0.1.0.
+    /// The bugs of release 0a461c7.
     pub const ALL: [InjectedBug; 4] = *Self::EVERY.first_chunk().unwrap();
     /// Every bug. Add new ones at the end.
     pub const EVERY: &[InjectedBug] = &[
@@ -47,6 +47,6 @@ impl InjectedBug {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use InjectedBug as Plant;

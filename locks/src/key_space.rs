@@ -7,7 +7,7 @@ const INTERNAL: &str = "_rialto";
 
 /// Names a store with its own keys, leases, revisions and history.
 ///
-/// The default value names the store of the namespace `default`, which is the only one that release 0.1.0 knows. No
+/// The default value names the store of the namespace `default`, which is the only one that release 0a461c7 knows. No
 /// other key space may be used while the cluster has a peer of that release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeySpace {

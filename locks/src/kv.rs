@@ -215,7 +215,7 @@ pub enum Op {
     Put(Put),
     Delete(Delete),
     Txn(Txn),
-    /// An outermost transaction with wider limits. Replicas of release 0.1.0 would skip its whole log entry, so it must
+    /// An outermost transaction with wider limits. Replicas of protocol 2 would skip its whole log entry, so it must
     /// not be written while the cluster has one.
     LargeTxn(Txn),
     /// Creates a lease.
@@ -233,7 +233,7 @@ pub enum Op {
         revision: i64,
     },
     /// Applies an operation to another key space. Like [`Op::LargeTxn`], this and the following operations are unknown
-    /// to release 0.1.0.
+    /// to release 0a461c7.
     In {
         space: KeySpace,
         op: Box<Op>,
@@ -370,7 +370,7 @@ pub enum RequestError {
     NotLeader,
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use OpResult as Answer;
 #[doc(hidden)]

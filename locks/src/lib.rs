@@ -50,7 +50,7 @@ pub fn node_id(identity: &[u8; 32]) -> u64 {
     u64::from_be_bytes(first).max(1)
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use injected_bug as plant;
 #[doc(hidden)]

@@ -555,6 +555,6 @@ impl Replica {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use RESPONSE_TIMEOUT_MS as ANSWER_MS_MAX;

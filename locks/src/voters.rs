@@ -120,7 +120,7 @@ fn rank(candidate: Option<&&Candidate>) -> (u64, u64) {
     candidate.map_or((u64::MAX, 0), |one| (one.since_ms, one.node))
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use PeerStatus as Standing;
 #[doc(hidden)]

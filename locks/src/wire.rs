@@ -31,7 +31,7 @@ pub enum Body {
     Anew,
     /// The leader's response to a forwarded request.
     Told { id: u64, answer: Result<Applied, RequestError> },
-    /// The hash of the sender's store after the log entry whose context is `round`. Replicas of release 0.1.0 cannot
+    /// The hash of the sender's store after the log entry whose context is `round`. Replicas of protocol 2 cannot
     /// decode this message and drop it.
     Hash {
         #[serde(with = "serde_bytes")]
@@ -40,7 +40,7 @@ pub enum Body {
         hash: [u8; 32],
     },
     /// With `true`, a follower offers to slow its ticks, and the leader tells it to. With `false`, any member returns
-    /// the others to normal ticks. Replicas of release 0.1.0 cannot decode this message and drop it.
+    /// the others to normal ticks. Replicas of protocol 2 cannot decode this message and drop it.
     Rest(bool),
 }
 
@@ -80,7 +80,7 @@ impl Envelope {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use ENVELOPE_BYTES_MAX as PARCEL_BYTES_MAX;
 #[doc(hidden)]

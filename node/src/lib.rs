@@ -31,6 +31,6 @@ pub mod signals;
 
 pub use released::{api, dns, driver, events, executor, handle, identity, invitation, mesh, store, updates, verify};
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use updates as news;

@@ -200,7 +200,7 @@ pub struct Note {
     pub text: String,
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{BadInput as Bad, RequestError as Refusal};
 #[doc(hidden)]

@@ -236,6 +236,6 @@ pub struct Description {
     pub network: Option<Range>,
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use crate::base::time::Now;

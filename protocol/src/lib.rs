@@ -71,7 +71,7 @@ pub use brain::{Brain, Config, FORGET_AFTER_MS, Restored};
 pub use effect::{Effect, Output};
 pub use event::{Event, Input};
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use api::{plan, session};
 #[doc(hidden)]

@@ -22,7 +22,7 @@ use redb::{Builder, ReadableDatabase, ReadableTable, TableDefinition, TableError
 
 use backend::VerifyingBackend;
 
-/// One row, which counts the calls of [`Database::commit`]. Release 0.1.0 neither creates nor changes it.
+/// One row, which counts the calls of [`Database::commit`]. Release 0a461c7 neither creates nor changes it.
 const COMMITS: TableDefinition<(), u64> = TableDefinition::new("commits");
 
 /// The errors with which Linux reports an unreadable sector or a failed file system checksum: `EIO`, `EBADMSG` and
@@ -108,7 +108,7 @@ impl Database {
         Ok(Self { inner, file: Some(file), is_legacy: commits == 0 })
     }
 
-    /// Whether no transaction had been committed through this type when the file was opened. Release 0.1.0 verified no
+    /// Whether no transaction had been committed through this type when the file was opened. Release 0a461c7 verified no
     /// pages, so a file that it wrote may contain damaged rows under valid checksums.
     pub fn is_legacy(&self) -> bool {
         self.is_legacy

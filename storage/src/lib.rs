@@ -4,7 +4,7 @@
 //! - [`state_file`]: a small file with a checksum.
 //! - [`write_ahead_log`]: a log that makes small writes durable before they reach a database.
 //!
-//! Release 0.1.0 can read the first two kinds of file, and their modules read the files of that release.
+//! Release 0a461c7 can read the first two kinds of file, and their modules read the files of that release.
 
 pub mod database;
 pub mod state_file;

@@ -2,7 +2,7 @@
 //!
 //! The checksum is a CRC-64/XZ of the content. It follows the content as a newline, 64 characters that are a space for
 //! 0 and a tab for 1, and another newline. A JSON file therefore stays valid for programs that know nothing of the
-//! checksum, such as the running shims of release 0.1.0.
+//! checksum, such as the running shims of release 0a461c7.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};

@@ -50,6 +50,6 @@ impl Action {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use Action as Act;

@@ -27,7 +27,7 @@ mod world;
 pub use faults::FaultKind;
 pub use world::{Outcome, Settings, run};
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use faults::FaultKind as Only;
 #[doc(hidden)]

@@ -131,7 +131,7 @@ impl Disk {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use Completion as Then;
 

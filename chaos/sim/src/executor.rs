@@ -302,6 +302,6 @@ fn ending(spec: &TaskSpec) -> Option<(u64, i32)> {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use ContainerStep as Course;

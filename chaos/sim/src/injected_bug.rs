@@ -304,7 +304,7 @@ impl InjectedBug {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub const PLANTS: [(&str, InjectedBug, &str, &str); 32] = *INJECTED_BUGS.first_chunk().unwrap();
 #[doc(hidden)]

@@ -77,7 +77,7 @@ pub use run::{Outcome, Settings, run};
 pub use scenario::Scenario;
 pub use world::World;
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use injected_bug as plants;
 #[doc(hidden)]

@@ -231,6 +231,6 @@ impl Machine {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use Requester as Asker;

@@ -155,6 +155,6 @@ impl Network {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use NetworkConditions as Weather;

@@ -280,7 +280,7 @@ impl Oracle {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use AllowedStates as Possible;
 #[doc(hidden)]

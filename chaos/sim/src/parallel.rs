@@ -63,6 +63,6 @@ pub fn run_many(
     failed.into_inner()
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use SeedResult as Ran;

@@ -71,7 +71,7 @@ impl SimRng {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use SimRng as Dice;
 

@@ -179,7 +179,7 @@ fn ms(seconds: f64) -> u64 {
     (seconds * 1000.0) as u64
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use ScenarioStep as Line;
 #[doc(hidden)]

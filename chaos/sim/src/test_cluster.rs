@@ -192,6 +192,6 @@ pub fn service(replicas: u32, cpu_millis: u64) -> ServiceSpec {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use TestCluster as Town;

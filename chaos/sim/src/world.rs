@@ -558,6 +558,6 @@ impl World {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use Response as Answer;

@@ -179,7 +179,7 @@ impl Machine {
         for (name, _) in std::env::vars_os().filter(|(name, _)| ours(&name.to_string_lossy())) {
             command.env_remove(name);
         }
-        // With the default, tests would lose their images on a host whose disk is nearly full. Release 0.1.0 ignores
+        // With the default, tests would lose their images on a host whose disk is nearly full. Release 0a461c7 ignores
         // the variable.
         command.env("RIALTO_EVICT_IMAGES_BELOW", "1m");
         let (dns, dns_port) = self.dns();

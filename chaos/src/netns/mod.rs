@@ -87,6 +87,6 @@ impl LabError {
 /// The result of a lab operation.
 pub type Result<T> = std::result::Result<T, LabError>;
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use {Failover as Death, NetworkHandle as Entrance};

@@ -59,7 +59,7 @@ fn only_the_pairs_whose_direct_route_fails_use_vxlan() {
     let mut lab = Lab::new(3).unwrap();
     lab.filter_sources(0, 1).unwrap();
     lab.filter_sources(0, 2).unwrap();
-    // The third machine does not answer through the tunnel, like a peer of release 0.1.0.
+    // The third machine does not answer through the tunnel, like a peer of protocol 2.
     nft(lab.machine(2), BLOCK_VXLAN);
     lab.found().unwrap();
     lab.import_web(0).unwrap();

@@ -27,7 +27,7 @@ impl<'a> Removal<'a> {
     pub async fn warn(self, client: &Client) -> Result<bool, Failure> {
         let found = match client.dependents(self.kind, self.name, self.machine, self.force).await {
             Ok(answer) => answer.data,
-            // A peer of release 0.1.0 lacks the route. If the object is missing, the removal itself reports that.
+            // A peer of protocol 2 lacks the route. If the object is missing, the removal itself reports that.
             Err(error) if error.code() == Some(ErrorCode::NotFound) => Dependents::default(),
             Err(Error::Unreadable { .. }) => Dependents::default(),
             Err(error) => return Err(error.into()),

@@ -29,7 +29,7 @@ pub async fn invite(client: &Client, out: Output, invite: Invite) -> Result<(), 
 async fn create(client: &Client, out: Output, invite: &Invite) -> Result<(), Failure> {
     let uses = (!invite.reusable).then_some(invite.uses);
     let issued = match client.create_invitation(invite.ttl, uses).await {
-        // A peer of release 0.1.0 lacks the listing, and reports a reusable invitation as a body without a count.
+        // A peer of protocol 2 lacks the listing, and reports a reusable invitation as a body without a count.
         Err(error) if invite.reusable && error.code().is_some() && client.invitations().await.is_err() => {
             let failure = Failure::new(Exit::Refused, "the peer does not support reusable invitations");
             return Err(failure.hint("upgrade rialtod on every machine, or omit --reusable"));

@@ -88,7 +88,7 @@ pub async fn explain_closed<T>(client: &Client, mut result: Result<T, Failure>) 
     result
 }
 
-/// Converts an error. A peer of release 0.1.0 lacks these routes.
+/// Converts an error. A peer of protocol 2 lacks these routes.
 fn failure(error: Error) -> Failure {
     match &error {
         Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {

@@ -47,7 +47,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns a member's name and its client URLs.
     fn directory(&self, node: u64) -> (String, Vec<String>);
 
-    /// Checks that no peer of release 0.1.0 is in the cluster or can join it. The error explains to a user why
+    /// Checks that no peer of protocol 2 is in the cluster or can join it. The error explains to a user why
     /// `feature` is not available.
     fn require_upgraded_peers(&self, feature: &'static str) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move { Err(format!("{feature} is not supported by this lock group")) })
@@ -250,7 +250,7 @@ impl Group {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use GroupStatus as Told;
 #[doc(hidden)]

@@ -265,7 +265,7 @@ impl Drop for Abandon {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use QueueEntry as Taken;
 #[doc(hidden)]

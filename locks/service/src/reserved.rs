@@ -86,7 +86,7 @@ impl Group {
     pub async fn permit_leases(&self, leases: Vec<i64>) -> Result<(), Rejection> {
         let mut reserved = leases.iter().copied().find(|id| LEASES.contains(id));
         if reserved.is_none() && !leases.is_empty() {
-            // A task that release 0.1.0 started has a lease with an arbitrary ID, which only its key identifies.
+            // A task that release 0a461c7 started has a lease with an arbitrary ID, which only its key identifies.
             let look = self.look_at_store(move |store| {
                 leases
                     .into_iter()

@@ -4,7 +4,7 @@
 //! members. A replica whose hash differs from that of a majority of the voters has *diverged*. It serves no client and
 //! does not lead until a leader from that majority has sent it a snapshot. It keeps its log and its vote meanwhile.
 //!
-//! The marker is a read, so replicas of release 0.1.0 apply it without effect. They send no hash.
+//! The marker is a read, so replicas of protocol 2 apply it without effect. They send no hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,7 +103,7 @@ impl Replica {
         }
         let mebibytes = self.store.total(|store| store.size().1 + store.history_bytes()) as u64 >> 20;
         let interval_ms = HASH_CHECK_MS + mebibytes * MS_PER_MIB;
-        // A follower steps in only if the leader starts no checks, as a leader of release 0.1.0 does not.
+        // A follower steps in only if the leader starts no checks, as a leader of protocol 2 does not.
         let wait_ms = if self.consensus.is_leader() { interval_ms } else { 2 * interval_ms };
         if (self.hashes.requested && elapsed_ms < wait_ms) || self.other_members().is_empty() {
             return;

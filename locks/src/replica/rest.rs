@@ -1,7 +1,7 @@
 //! The rest of an unused group, which saves the CPU time of idle peers.
 //!
 //! A resting replica performs one tick in forty, so heartbeats and elections slow down together. Safety never depends on
-//! ticks. A group rests only if it has no lease and every member has offered to, which a replica of release 0.1.0 never
+//! ticks. A group rests only if it has no lease and every member has offered to, which a replica of protocol 2 never
 //! does. A request, an election, a lost message, a machine's failure or a silent leader ends the rest on all members.
 
 use std::collections::BTreeMap;

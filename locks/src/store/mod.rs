@@ -62,7 +62,7 @@ pub struct Store {
     leases: BTreeMap<i64, Lease>,
     history: History,
     live_bytes: usize,
-    /// Not encoded while it is empty, so that the store has the bytes and the hash that release 0.1.0 gives it.
+    /// Not encoded while it is empty, so that the store has the bytes and the hash that release 0a461c7 gives it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     spaces: BTreeMap<KeySpace, Store>,
 }

@@ -112,7 +112,7 @@ mod tests {
 
         store.apply(&remove).unwrap();
         assert_eq!(store.apply(&put("", 0).within(&team)), Err(RequestError::EmptyKey));
-        assert_eq!(store.encode(), [&b"\xa5"[..], empty].concat(), "the encoding of release 0.1.0");
+        assert_eq!(store.encode(), [&b"\xa5"[..], empty].concat(), "the encoding of release 0a461c7");
     }
 
     #[test]

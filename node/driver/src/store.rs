@@ -165,7 +165,7 @@ impl Store {
         make(path, contents).map_err(|error| StoreError::Open { path: path.into(), reason: error.to_string() })
     }
 
-    /// Whether only release 0.1.0 has written the file. It may then hold damaged records under valid checksums.
+    /// Whether only release 0a461c7 has written the file. It may then hold damaged records under valid checksums.
     #[doc(hidden)]
     pub fn is_legacy(&self) -> bool {
         self.database.is_legacy()

@@ -64,7 +64,7 @@ impl Images {
         let (started, layer) = (Instant::now(), self.path("layers").join(name));
         let compared = fs::read(self.sum_file(name)).map(|stored| sum_of(&layer).map(|sum| sum.as_bytes() == stored));
         match compared {
-            // Release 0.1.0 unpacked this layer.
+            // Release 0a461c7 unpacked this layer.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return self.record_sum(name),
             Ok(Ok(true)) => {
                 self.verified().insert(name.to_owned(), started);

@@ -29,7 +29,7 @@ fn imported() -> Origin {
 enum NameFile {
     Absent,
     Damaged,
-    /// The file has a correctable error, or release 0.1.0 wrote it without a checksum.
+    /// The file has a correctable error, or release 0a461c7 wrote it without a checksum.
     Readable(Entry),
     Intact(Entry),
 }

@@ -52,7 +52,7 @@ pub(super) async fn locate(
             addresses.truncate(ADDRESSES_MAX);
             Ok(Invitation { addresses, ..invitation.clone() })
         }
-        // Release 0.1.0 cannot parse an inquiry, and rejects it like this too.
+        // Release 0a461c7 cannot parse an inquiry, and rejects it like this too.
         Answer::Refused { reason } => Err(HelloError::Refused(reason)),
         Answer::Member { .. } | Answer::Admitted { .. } => {
             Err(HelloError::Malformed("it does not prove that the peer belongs to the token's cluster".into()))

@@ -267,7 +267,7 @@ impl Mesh {
     }
 
     /// Sends a message back on every link stream that a member has opened. Unlike [`Mesh::send`], this reaches each
-    /// daemon that uses the member's identity. A peer of release 0.1.0 closes the stream in response.
+    /// daemon that uses the member's identity. A peer of protocol 2 closes the stream in response.
     #[doc(hidden)]
     pub fn respond(&self, to: PeerId, packet: Packet) {
         if !self.outbox(&to).is_some_and(|outbox| outbox.respond(packet)) {

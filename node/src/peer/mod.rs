@@ -467,6 +467,6 @@ fn names(images: &rialto_node_images::Images) -> Vec<String> {
     images.with_others().iter().flat_map(of).collect()
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use data_dir as folder;

@@ -74,7 +74,7 @@ pub struct Plan {
     pub container: Container,
     /// The filtered copy of the host's `/etc`.
     pub etc: PathBuf,
-    /// The directory with the task's `hostname`, `hosts` and `resolv.conf`. Release 0.1.0 wrote none for a task on the
+    /// The directory with the task's `hostname`, `hosts` and `resolv.conf`. Release 0a461c7 wrote none for a task on the
     /// host network.
     #[serde(default)]
     pub names: Option<PathBuf>,
@@ -511,7 +511,7 @@ mod tests {
         fs::write(&path, text.replace(r#""exit_code":0"#, r#""exit_code":3"#)).unwrap();
         assert!(dir.read_exit().unwrap_err().to_string().contains("exit.json is damaged"));
         fs::write(&path, text.trim_end()).unwrap();
-        assert_eq!(dir.read_exit().unwrap(), exit, "release 0.1.0 writes no checksum");
+        assert_eq!(dir.read_exit().unwrap(), exit, "release 0a461c7 writes no checksum");
     }
 
     #[test]

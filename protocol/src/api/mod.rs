@@ -156,7 +156,7 @@ impl ErrorCode {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use {
     BlobDownloader as BlobTurn, Envelope as Answer, ImageConfig as ImageSays, LockEntry as LockPlace,

@@ -325,7 +325,7 @@ pub fn volume_notes(app: &str, spec: &AppSpec, volumes: Option<&[VolumeRow]>) ->
     spec.services.iter().flat_map(of).collect()
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use TaskAction as Fate;
 

@@ -1,4 +1,4 @@
-//! Responses that extend those of release 0.1.0 with typed fields, so that clients need not match messages.
+//! Responses that extend those of release 0a461c7 with typed fields, so that clients need not match messages.
 //!
 //! Each type serializes as the released response plus new fields. Each also deserializes from a released peer's
 //! response, and then derives the new fields from the text.
@@ -64,7 +64,7 @@ impl From<ReceivedRevision> for TypedRevision {
     }
 }
 
-/// The start of the warning about held replacements. The CLI of release 0.1.0 matches it, so it must not change.
+/// The start of the warning about held replacements. The CLI of release 0a461c7 matches it, so it must not change.
 pub(crate) const HOLD_PREFIX: &str = "holding back ";
 
 /// The response of `GET /v1/status`: a [`Status`] that identifies its warning about held replacements.
@@ -104,7 +104,7 @@ impl From<ReceivedStatus> for TypedStatus {
     }
 }
 
-/// Finds the warning about held replacements in a response from release 0.1.0, which does not identify it.
+/// Finds the warning about held replacements in a response from release 0a461c7, which does not identify it.
 fn find_legacy_hold(status: &Status) -> Option<HoldWarning> {
     // Other warnings can start with a user-supplied name, so the count must agree.
     let start = format!("{HOLD_PREFIX}{} replacement", status.holding_back);

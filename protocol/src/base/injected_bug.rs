@@ -108,6 +108,6 @@ pub enum InjectedBug {
     CopyBeforeExit,
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::InjectedBug as Plant;

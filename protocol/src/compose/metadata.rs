@@ -23,7 +23,7 @@ pub fn container_labels(
                     let scope = reader.scope_of(at).clone();
                     load::env_file(reader, source, false, &|name| scope.variable(name), &mut all);
                 }
-                // Release 0.1.0 accepted an app file without its label files.
+                // Release 0a461c7 accepted an app file without its label files.
                 Err(error) => {
                     reader.warn(
                         at,

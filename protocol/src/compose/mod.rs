@@ -133,7 +133,7 @@ impl fmt::Display for Problem {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use crate::model::limits::{CONSTRAINTS_MAX, PORTS_MAX, REPLICAS_MAX, SERVICES_MAX, is_image_name};
 #[doc(hidden)]

@@ -22,7 +22,7 @@ struct Parsed {
 
 /// Parses the ports of a service.
 ///
-/// Up to [`PORTS_MAX`] ports get an entry each, which peers of release 0.1.0 understand. More ports stay ranges.
+/// Up to [`PORTS_MAX`] ports get an entry each, which peers of protocol 2 understand. More ports stay ranges.
 pub fn read(reader: &mut Reader, node: Node, path: &str) -> Vec<PortSpec> {
     let place = node.place;
     let mut ports: Vec<PortSpec> = Vec::new();

@@ -104,7 +104,7 @@ fn reserved_lease_of(claim: &ClaimId) -> i64 {
     RESERVED_LEASES.start + lease_of(claim) % (RESERVED_LEASES.end - RESERVED_LEASES.start)
 }
 
-/// The lease ID of a claim whose task was started by release 0.1.0.
+/// The lease ID of a claim whose task was started by release 0a461c7.
 pub fn lease_of(claim: &ClaimId) -> i64 {
     let mut first = [0; 8];
     first.copy_from_slice(&blake3::hash(&claim.0).as_bytes()[..8]);
@@ -136,7 +136,7 @@ pub enum LockRequest {
         lease: i64,
     },
     /// Renews the lease of a lock's holder. The response is `Gone` also if the lease lives but its key for the lock was
-    /// deleted. Voters of release 0.1.0 do not know this request.
+    /// deleted. Voters of protocol 2 do not know this request.
     RenewHeld {
         name: String,
         lease: i64,
@@ -201,7 +201,7 @@ pub enum LockResponse {
     },
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{
     LeaseAction as Act, LeaseRenewer as Keeper, LeaseReport as Word, LockRequest as Ask, LockResponse as Answer,

@@ -44,7 +44,7 @@ enum Phase {
 pub struct LeaseRenewer {
     need: Need,
     lease: i64,
-    /// The ID to try if a running task's lease is not found, because release 0.1.0 may have started the task.
+    /// The ID to try if a running task's lease is not found, because release 0a461c7 may have started the task.
     earlier_lease: Option<i64>,
     phase: Phase,
     /// The request in flight, and when it was sent.

@@ -1,4 +1,4 @@
-//! Stores the classification and other facts about a change in its record, in fields that release 0.1.0 ignores.
+//! Stores the classification and other facts about a change in its record, in fields that release 0a461c7 ignores.
 
 use serde::{Deserialize, Serialize};
 

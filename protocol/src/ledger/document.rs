@@ -552,7 +552,7 @@ fn genesis(app: &AppId) -> Change {
     })
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::EditorId as Hand;
 

@@ -36,7 +36,7 @@ pub use document::{ChangeValue, Document, Edit};
 pub use owner::{Owner, Responder};
 pub use replica::Ledger;
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::Responder as Teller;
 #[doc(hidden)]

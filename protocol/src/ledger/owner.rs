@@ -439,6 +439,6 @@ impl Owner {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::Responder as Teller;

@@ -83,7 +83,7 @@ fn place(seq: u64) -> u16 {
     (seq % SPAN) as u16
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::PurgeMarker as Forgotten;
 

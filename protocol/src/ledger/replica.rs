@@ -329,7 +329,7 @@ impl Ledger {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::MergeResult as Taken;
 

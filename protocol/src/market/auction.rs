@@ -346,7 +346,7 @@ pub fn free_share(capacity: &Resources, used: &Resources) -> u64 {
     capacity.0.iter().map(share).min().unwrap_or(0)
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::SCORED_MAX as WEIGHED;
 

@@ -334,6 +334,6 @@ pub struct Images<'a> {
     pub name: &'a str,
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{BidResponse as Answer, LocalClaim as Mine, NetworkAllocation as Doors};

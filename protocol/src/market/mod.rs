@@ -14,7 +14,7 @@ pub mod bidder;
 pub(crate) mod penalties;
 pub mod reasons;
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use crate::model::{constraint, rank};
 #[doc(hidden)]

@@ -43,6 +43,6 @@ impl AuctionResponses {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{AuctionResponses as Answers, FilterReason as PassedOver};

@@ -576,6 +576,6 @@ impl Membership {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::Action as Order;

@@ -52,7 +52,7 @@ pub(crate) struct ChangeClass {
     pub by_steward: bool,
 }
 
-/// Classifies a change from release 0.1.0, which stored and served only an author and a summary.
+/// Classifies a change from release 0a461c7, which stored and served only an author and a summary.
 ///
 /// This is the only code that may match the text of a summary. It looks only at the fixed words that the release put
 /// first, because user-supplied text, such as the name of a variable, can follow them. The release never gives a user

@@ -114,7 +114,7 @@ pub fn cycle<'a>(depends_on: impl Fn(&str) -> Option<&'a Dependencies>, services
     None
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::RequestedRun as Asked;
 

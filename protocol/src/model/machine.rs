@@ -48,7 +48,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The OCI name of the CPU architecture, such as `amd64`. Machines of release 0.1.0 report none.
+    /// The OCI name of the CPU architecture, such as `amd64`. Machines of protocol 2 report none.
     pub fn architecture(&self) -> Option<&str> {
         self.labels.get(ARCHITECTURE).map(|name| oci_architecture(name))
     }
@@ -104,6 +104,6 @@ impl ClockReport {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::ClockReport as Vitals;

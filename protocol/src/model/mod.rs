@@ -74,7 +74,7 @@ pub use singleton::{Guard, Singleton};
 pub use task::{Claim, ClaimState, Outcome, PortBinding, TaskSpec};
 pub use volume::{Mounts, Volume};
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{
     ClockReport as Vitals, RequestedRun as Asked, RolloutCommand as OrderWord, RolloutRequest as RolloutOrder,

@@ -103,7 +103,7 @@ pub enum OnHeal {
     KeepReplacement,
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::ServiceRef as Other;
 

@@ -98,7 +98,7 @@ impl PortSpec {
         Some(HostPorts { ip: self.host_ip, following: self.following, ..HostPorts::one(self.host?, &self.protocol) })
     }
 
-    /// Whether the entry is one port on all addresses, the only form that release 0.1.0 knows.
+    /// Whether the entry is one port on all addresses, the only form that release 0a461c7 knows.
     pub(crate) fn is_plain(&self) -> bool {
         self.host_ip.is_none() && self.following == 0
     }

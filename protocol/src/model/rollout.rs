@@ -224,6 +224,6 @@ pub struct Progress {
     pub turn: u64,
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{RolloutCommand as OrderWord, RolloutRequest as RolloutOrder};

@@ -224,7 +224,7 @@ pub fn instant_of(slot: &str) -> Option<u64> {
     u64::try_from(at.as_millisecond()).ok()
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{ParsedSchedule as Instants, ScheduleCache as Read};
 

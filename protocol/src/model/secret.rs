@@ -151,7 +151,7 @@ pub fn registry_fault(registry: &str) -> Option<String> {
         .then(|| format!("invalid registry '{}': use HOST or HOST:PORT", registry.chars().take(99).collect::<String>()))
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{KeyMaintenance as Duty, canonical_registry as registry_asked};
 

@@ -84,7 +84,7 @@ pub fn names(claims: &[&Claim]) -> Vec<ClaimId> {
     claims.iter().map(|claim| claim.id).collect()
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::is_preemptible as is_prey;
 

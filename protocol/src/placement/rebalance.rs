@@ -200,7 +200,7 @@ fn service_of(task: &Movable) -> (String, String) {
     (qualify(&task.task.app.namespace, &task.task.app.name), task.task.service.clone())
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::MachineLoad as Place;
 

@@ -163,7 +163,7 @@ fn priced(room: &FreeResources, demand: &Demand, mix: &Mix, before: u64, gpus: V
     placement
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{Demand as Ask, FreeResources as Room};
 

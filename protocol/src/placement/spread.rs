@@ -92,6 +92,6 @@ impl SpreadCounts {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::SpreadCounts as Crowd;

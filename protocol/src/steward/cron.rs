@@ -273,7 +273,7 @@ pub fn run_id(app: &crate::base::ids::AppId, service: &str, run: &str) -> String
     crate::base::ids::hex(&blake3::hash(name.as_bytes()).as_bytes()[..16])
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::ClockStability as Steady;
 

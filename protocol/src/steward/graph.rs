@@ -99,7 +99,7 @@ pub fn own_slots(spec: &ServiceSpec) -> Vec<String> {
     array::slots(None, spec.replicas).collect()
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::Dependency as Other;
 

@@ -521,7 +521,7 @@ fn hold_back(work: &Work<'_>, count: Count, plan: &mut Plan) {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::ClusterState as Sight;
 

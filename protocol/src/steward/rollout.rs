@@ -486,7 +486,7 @@ fn has_failed(spec: &ServiceSpec, back: bool, entry: &ClaimEntry) -> bool {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{RolloutInput as Scene, RolloutTimers as Watch};
 #[doc(hidden)]

@@ -105,6 +105,6 @@ impl View<'_> {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use crate::model::app::STEWARD;

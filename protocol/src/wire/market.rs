@@ -313,7 +313,7 @@ impl std::fmt::Display for NackReason {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::AwardResult as Verdict;
 #[doc(hidden)]

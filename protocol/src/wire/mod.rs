@@ -37,7 +37,7 @@ pub const PROTOCOL: u32 = 3;
 pub const PROTOCOL_MIN: u32 = 1;
 /// The first protocol version that understands purge markers.
 pub const PROTOCOL_FORGETS: u32 = 2;
-/// The first protocol version after release 0.1.0. `docs/clusters/upgrades.md` lists the features that need it.
+/// The first protocol version after release 0a461c7. `docs/clusters/upgrades.md` lists the features that need it.
 pub const PROTOCOL_SAFETY: u32 = 3;
 /// The idle timeout of a stream that is not a persistent link, in ms.
 ///
@@ -282,7 +282,7 @@ impl StopReason {
 
     /// Returns the reason for which a claim was stopped, if it is one that scheduling depends on.
     ///
-    /// A claim stores its reason only as text, and peers of release 0.1.0 read and write that text. These texts
+    /// A claim stores its reason only as text, and peers of protocol 2 read and write that text. These texts
     /// are therefore part of the wire format. This is the only code that may match them.
     pub(crate) fn of_claim(claim: &crate::model::Claim) -> Option<Self> {
         Self::from_legacy_text(claim.reason.as_deref()?)
@@ -357,7 +357,7 @@ impl<'de> Deserialize<'de> for Shape {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::Incoming as Came;
 #[doc(hidden)]

@@ -99,7 +99,7 @@ pub fn foresee_watched(
     simulation::Simulation::begin(snapshot, what_if, lived_ms)?.forecast_changes(what_if)
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use NewMachines as Newcomers;
 #[doc(hidden)]

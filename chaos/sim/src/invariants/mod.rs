@@ -323,7 +323,7 @@ impl Invariants {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use FREED_LAST as ROOM;
 #[doc(hidden)]

@@ -38,6 +38,6 @@ impl UnauthorizedStop {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use UnauthorizedStop as Usurped;

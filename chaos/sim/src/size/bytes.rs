@@ -108,7 +108,7 @@ impl MessageSizer {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use MessageSizer as Scales;
 

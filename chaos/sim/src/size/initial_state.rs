@@ -220,6 +220,6 @@ fn claim(app: &AppId, service: &ServiceSpec, slot: usize, port: u16, wall: u64, 
     (claim, spec)
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use InitialState as Standing;

@@ -425,6 +425,6 @@ fn for_each_parallel<T: Send>(all: &mut [T], work: &(impl Fn(&mut T) + Sync)) {
     rayon_core::join(|| for_each_parallel(some, work), || for_each_parallel(others, work));
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use LargeCluster as Crowd;

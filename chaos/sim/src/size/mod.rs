@@ -17,7 +17,7 @@ pub use initial_state::InitialState;
 pub use large_cluster::LargeCluster;
 pub use tally::Tally;
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use initial_state as standing;
 #[doc(hidden)]

@@ -48,7 +48,7 @@ fn a_changed_secret_rolls_out_once_whatever_the_clocks_show() {
     assert_eq!(deploy(&mut cluster), [6, 2]);
 }
 
-/// Without recorded versions, as for a revision that release 0.1.0 wrote, timestamps decide.
+/// Without recorded versions, as for a revision that release 0a461c7 wrote, timestamps decide.
 #[test]
 fn a_revision_without_versions_restarts_only_for_a_later_secret() {
     let mut cluster = TestCluster::new(2, 3);

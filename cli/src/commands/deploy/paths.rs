@@ -208,7 +208,7 @@ impl LocalPaths {
         let seeded = self.seeds.keys().cloned().collect();
         let machines: Vec<(String, Option<String>)> = match client.place_volumes(app, spec.clone(), seeded).await {
             Ok(answer) => answer.data.machines.into_iter().map(|(volume, machine)| (volume, Some(machine))).collect(),
-            // A peer of release 0.1.0 does not place volumes, so it stores them itself.
+            // A peer of protocol 2 does not place volumes, so it stores them itself.
             Err(error) if error.code() == Some(ErrorCode::NotFound) => {
                 self.seeds.keys().map(|volume| (volume.clone(), None)).collect()
             }

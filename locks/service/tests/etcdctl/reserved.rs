@@ -12,7 +12,7 @@ const PERMISSION_DENIED: i32 = 7;
 async fn clients_can_read_but_not_change_reserved_keys_and_leases() {
     let cluster = TestCluster::new().await;
     let (server, group) = (cluster.listeners[1], cluster.wires.lock().unwrap()[&1].clone());
-    // The second lease has an ID outside the reserved range, like one that release 0.1.0 granted.
+    // The second lease has an ID outside the reserved range, like one that release 0a461c7 granted.
     let leases = [LEASES.start + 1, 77];
     for lease in leases {
         group.grant_as(lease, 600).await.unwrap();

@@ -47,7 +47,7 @@ impl Credential {
         Self { ended: Some(ended), ..Self::new(Authority::Task(scope)) }
     }
 
-    /// Reads the credential that a peer forwarded. A peer sends none if it acts for itself or is of release 0.1.0.
+    /// Reads the credential that a peer forwarded. A peer sends none if it acts for itself or is of release 0a461c7.
     pub(super) fn forwarded(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
         let Some(value) = headers.get(CALLER_HEADER) else { return Ok(None) };
         let forwarded = URL_SAFE_NO_PAD.decode(value.as_bytes()).ok().and_then(|bytes| decode(&bytes).ok());

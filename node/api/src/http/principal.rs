@@ -35,7 +35,7 @@ pub enum Identity {
     Peer(PeerId),
 }
 
-/// The permissions of release 0.1.0. The router does not use them; its route table states who may call each route.
+/// The permissions of release 0a461c7. The router does not use them; its route table states who may call each route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
     /// Read listings, status, documents, events and checks.

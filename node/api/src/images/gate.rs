@@ -25,7 +25,7 @@ pub async fn decide(
     api.answer_with(api.turns.gate().handle(query, Instant::now())).await
 }
 
-/// Sends a query to the peer that keeps the gate. A peer of release 0.1.0 rejects it.
+/// Sends a query to the peer that keeps the gate. A peer of protocol 2 rejects it.
 pub async fn query_gate(peers: &dyn Peers, coordinator: PeerId, query: &Query) -> Result<Decision, CallError> {
     let body = Body::from(serde_json::to_vec(query).map_err(io::Error::from)?);
     let request = Request::post("/v1/registries/gate").header(header::CONTENT_TYPE, "application/json");

@@ -30,7 +30,7 @@ impl Peers for InNamespace {
         mut request: Request<Body>,
     ) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
         Box::pin(async move {
-            // Peers of release 0.1.0 reject the parameter.
+            // Peers of protocol 2 reject the parameter.
             if self.namespace != NAMESPACE {
                 let separator = if request.uri().query().is_some() { '&' } else { '?' };
                 let uri = format!("{}{separator}namespace={}", request.uri(), encode(&self.namespace));

@@ -151,7 +151,7 @@ fn owner(path: &Path) -> io::Result<i32> {
     Ok(String::from_utf8_lossy(&text).trim().parse().unwrap_or(0))
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{DataDir as Folder, DataDirError as FolderError};
 

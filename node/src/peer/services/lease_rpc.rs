@@ -82,7 +82,7 @@ impl Locks {
 
     async fn lease_request_at(&self, voter: PeerId, ask: &LockRequest) -> io::Result<LeaseResult> {
         match (ask, self.send_lease_request(voter, ask).await) {
-            // A voter of release 0.1.0 closes the stream on this request. It can only renew without checking the key.
+            // A voter of protocol 2 closes the stream on this request. It can only renew without checking the key.
             (LockRequest::RenewHeld { lease, .. }, Err(error)) if error.kind() != io::ErrorKind::TimedOut => {
                 self.send_lease_request(voter, &LockRequest::Renew { lease: *lease }).await
             }

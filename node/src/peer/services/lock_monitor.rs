@@ -38,7 +38,7 @@ impl ClientUrls {
         self.of_members.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned().into_iter().collect()
     }
 
-    /// Responds to a peer's query. The response is empty if the etcd API is off, as it is from release 0.1.0.
+    /// Responds to a peer's query. The response is empty if the etcd API is off, as it is from release 0a461c7.
     pub(super) async fn send_own(&self, mut stream: PeerStream) -> io::Result<()> {
         stream.write_all(self.own.get().map(SocketAddr::to_string).unwrap_or_default().as_bytes()).await?;
         stream.shutdown().await
@@ -103,7 +103,7 @@ impl Locks {
         stream.flush().await?;
         let mut address = String::new();
         match stream.take(ADDRESS_BYTES_MAX).read_to_string(&mut address).await {
-            // A peer of release 0.1.0 drops the stream.
+            // A peer of protocol 2 drops the stream.
             Err(error) if error.kind() != io::ErrorKind::ConnectionReset => Err(error),
             _ => Ok(address.parse().ok()),
         }

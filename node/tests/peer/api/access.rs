@@ -249,7 +249,7 @@ async fn every_route_admits_cluster_administrators_and_only_public_routes_admit_
             assert_eq!(refusal(&issuer, request).await, None, "{case}");
         }
         assert_eq!(refusal(&issuer, row.request(None).extension(Transport::Socket("root"))).await, None, "{case}");
-        // A peer of release 0.1.0 names no caller.
+        // A peer of protocol 2 names no caller.
         let from_peer = row.request(None).extension(Transport::Mesh(PeerId([7; 32])));
         assert_eq!(refusal(&issuer, from_peer).await.is_none(), row.is_for_peers, "{case} from a peer");
         let stranger = forwarded(row.request(None), &token, "default").header("host", "localhost");

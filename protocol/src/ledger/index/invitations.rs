@@ -59,7 +59,7 @@ pub(crate) struct Cutoff {
     pub seq: u64,
 }
 
-/// The value of an `admission` record with the field that release 0.1.0 lacks. It decodes as an
+/// The value of an `admission` record with the field that release 0a461c7 lacks. It decodes as an
 /// [`Admission`](super::Admission) too, and the reverse.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct InvitedAdmission {
@@ -128,7 +128,7 @@ pub(crate) struct Invitations {
 }
 
 impl Invitations {
-    /// The lowest cutoff of a removed peer. A removal by release 0.1.0 has none.
+    /// The lowest cutoff of a removed peer. A removal by release 0a461c7 has none.
     pub fn cutoff(&self, peer: &PeerId) -> Option<u64> {
         self.cutoffs.get(peer).map(|(_, cutoff)| cutoff.seq).min()
     }

@@ -590,7 +590,7 @@ fn entry<'a, K: Ord + Clone, V: Default>(map: &'a mut BTreeMap<K, V>, key: &K) -
     map.get_mut(key).expect("the key was just inserted")
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{
     DecodedValue as Reading, LedgerIndex as Readings, ReceivedClockReport as Heard, SuspicionRecord as Verdict,

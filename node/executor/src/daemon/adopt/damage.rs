@@ -28,7 +28,7 @@ pub(super) fn report_corrections(dir: &TaskDir) {
 /// Stops a running task if a file that its supervision depends on is damaged.
 pub(super) fn stop_if_damaged(supervisor: &Supervisor, claim: ClaimId, has_started: bool) {
     let dir = supervisor.dir(claim);
-    // A shim of release 0.1.0 that is still starting may have written only a part of the configuration.
+    // A shim of release 0a461c7 that is still starting may have written only a part of the configuration.
     let config = dir.read_oci_config::<IgnoredAny>().err().filter(|_| has_started);
     if let Some(error) = first_damage([dir.read_plan().err(), dir.read_shim_info().err(), config]) {
         warn!(%claim, "{error}; stopping the task so that it is replaced");

@@ -33,7 +33,7 @@ use crate::peer::warnings::{Warnings, warn};
 pub const FORMAT_FILE: &str = "format";
 /// Exists if the last start ended at a damaged file. Contains the message.
 pub const DAMAGED_FILE: &str = "damaged";
-/// The current format. Format 1, of release 0.1.0, has no [`FORMAT_FILE`], commit marks or checksums. It is converted
+/// The current format. Format 1, of release 0a461c7, has no [`FORMAT_FILE`], commit marks or checksums. It is converted
 /// as its files are written.
 const FORMAT: u32 = 2;
 
