@@ -49,4 +49,4 @@ class PublicItems:
             elif "module" in (source := crate["index"].get(str(use["id"]), {"inner": {}}))["inner"]:
                 self._visit_children(crate, source, path, is_hidden, parents)
             else:
-                raise ValueError(f"{path} re-exports {use['source']}::*, which is not a module of the same crate")
+                raise ValueError(f"{path} re-exports {use['source']}::*; re-export these items by name")

@@ -8,7 +8,6 @@ dependencies again.
 
 import json
 import os
-import re
 import subprocess
 import sys
 import tempfile
@@ -61,7 +60,7 @@ def checkout(commit: str) -> Iterator[Path]:
 
 
 def _pruned(crate: Json) -> Json:
-    """Removes comments, this machine's file names, unused paths and each type's copies of blanket impls."""
+    """Removes comments, this machine's file names and each type's copies of blanket impls."""
     index = crate["index"]
     copies = {item["id"] for item in index.values() if item["inner"].get("impl", {}).get("blanket_impl")}
     for copy in copies:
@@ -74,8 +73,6 @@ def _pruned(crate: Json) -> Json:
         for key in ("impls", "implementations"):
             if isinstance(inner, dict) and key in inner:
                 inner[key] = [impl for impl in inner[key] if impl not in copies]
-    used = set(re.findall(r'"id": (\d+)', json.dumps(index)))
-    crate["paths"] = {key: path for key, path in crate["paths"].items() if key in used}
     for external in crate["external_crates"].values():
         external.update(html_root_url=None, path="")
     return crate

@@ -51,37 +51,44 @@ def pinned_paths(signatures: str) -> set[str]:
     return {path for paths in re.findall(r"^pin!\(([\w:#= ]+) \{", signatures, re.M) for path in paths.split(" = ")}
 
 
-def is_allowed(finding: Finding, public: set[str], pinned: set[str]) -> bool:
+def is_allowed(finding: Finding, released: PublicItems, current: PublicItems, pinned: set[str]) -> bool:
     """Tells whether the finding is about an item that the tool cannot see, and that a compile check pins."""
     subject = re.match(r"(?:\w+ )?([\w:]+)(?:, previously)? in file ", finding.message)
     if not subject or not _ALLOWED_LINTS.fullmatch(finding.lint):
         return False
-    # Some lints give only the item's name. Then every item of that name needs a check.
-    paths = {path for path in public if f"::{path}".endswith(f"::{subject[1]}")}
+    paths = {subject[1]}
+    if "::" not in subject[1]:
+        # Some lints give only the old or new name of a definition. Then every item of that name needs a check.
+        items = [item for side in (released, current) for item in side.paths.items()]
+        paths = {path for (_, definition), found in items if definition.endswith(f"::{subject[1]}") for path in found}
+        paths &= {path for found in released.paths.values() for path in found}
     return bool(paths) and paths <= pinned
 
 
 def check(name: str, released: Json, current: Json, pinned: set[str]) -> tuple[list[Finding], int]:
     """Returns the breaking changes of a library, and the number of allowed findings."""
-    public = {path for paths in PublicItems({name: released}).paths.values() for path in paths}
+    before, after = PublicItems({name: released}), PublicItems({name: current})
     found = findings(released, current)
-    breaking = [finding for finding in found if not is_allowed(finding, public, pinned)]
+    breaking = [finding for finding in found if not is_allowed(finding, before, after, pinned)]
     return breaking, len(found) - len(breaking)
 
 
 def check_the_gate() -> None:
-    """Exits unless the gate rejects a new field and a missing item that has no compile check."""
+    """Exits unless the gate rejects a new field and a moved item without a pin, and allows the pinned items."""
 
     def describe(source: str) -> Json:
         with tempfile.TemporaryDirectory() as scratch:
             Path(scratch, "sample.rs").write_text(source)
             return rustdoc.run(["sample.rs", "--crate-type=lib", "--edition=2024"], Path(scratch), dict(os.environ))
 
-    released = describe("pub struct Grows { pub old: u8 } pub struct Pinned; pub struct Unpinned;")
-    current = describe(
-        "pub struct Grows { pub old: u8, pub new: u8 } pub use std::ops::{RangeFull as Pinned, RangeFull as Unpinned};"
-    )
-    pinned = pinned_paths("pin!(sample::Grows {});\npin!(sample::Pinned {});")
+    released = describe("pub struct Grows { pub old: u8 } pub struct Pinned; pub struct Unpinned; pub struct Former;")
+    current = describe("""
+        pub struct Grows { pub old: u8, pub new: u8 }
+        pub use std::ops::{RangeFull as Pinned, RangeFull as Unpinned};
+        pub struct Renamed;
+        #[doc(hidden)] pub use Renamed as Former;
+    """)
+    pinned = pinned_paths("pin!(sample::Grows {});\npin!(sample::Pinned {});\npin!(sample::Former {});")
     breaking, allowed = check("sample", released, current, pinned)
     rejected = sorted((finding.lint, finding.message.split()[1].rstrip(",")) for finding in breaking)
     if rejected != [("constructible_struct_adds_field", "Grows.new"), ("struct_missing", "sample::Unpinned")]:
