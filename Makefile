@@ -7,7 +7,7 @@
 # make test         everything that a change must pass; CI runs this
 # make lab          only the lab tests
 # make examples     the examples on real peers
-# make upgrade      upgrade a cluster from release 0.1.0 under load, one peer at a time
+# make upgrade      upgrade a cluster from each release under load, one peer at a time (RELEASES=COMMIT for one)
 # make package-test the package and `cargo install` on a clean Debian root, and the arm64 package under emulation
 # make guest        resource limits under cgroup v2, in a virtual machine (GUEST_ACCEL=kvm if available)
 # make fuzz         coverage-guided fuzzing of the parsers, a minute each (FUZZ_SECONDS, FUZZ="TARGET...")
@@ -83,8 +83,12 @@ examples:
 	@scripts/setup examples
 	cargo test --workspace --test lab -- --include-ignored --test-threads 1 lab_programs:: lab_examples
 
+RELEASES ?= $(notdir $(wildcard compat/releases/*))
 upgrade: setup
-	RIALTO_RELEASE_BIN=$$(scripts/build-release) cargo test --workspace --test upgrade -- --ignored --nocapture
+	set -e; for release in $(RELEASES); do \
+	  programs=$$(scripts/build-release $$release); \
+	  RIALTO_RELEASE_BIN=$$programs cargo test --workspace --test upgrade -- --ignored --nocapture; \
+	done
 
 package-test: setup build
 	chaos/package/lifecycle $(TARGET)

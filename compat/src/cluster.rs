@@ -14,6 +14,8 @@ use crate::http::{elements, get};
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 /// The address of the TCP API in the network namespace of each machine.
 pub const API: &str = "127.0.0.1:7401";
+/// The flags that enable the TLS API. Release 0a461c7 rejects them.
+pub const TLS_FLAGS: [&str; 2] = ["--api-tls", "0.0.0.0:7443"];
 /// The address of the etcd listener in the network namespace of each machine.
 pub const ETCD: &str = "127.0.0.1:2379";
 
@@ -51,6 +53,16 @@ pub fn bootstrap(lab: &mut Lab) -> Result<()> {
         lab.machine_mut(index).start(&["--join", &token])?;
     }
     wait_until_formed(lab)
+}
+
+/// Waits until a spawned peer responds. It outlasts the lab's own limit, because opening data takes long on a loaded host.
+pub fn wait_until_ready(machine: &mut Machine) -> Result<()> {
+    let outcome = retry("a response from the peer", || match machine.ready() {
+        Err(error) if machine.exit_code().is_none() => Err(error.into()),
+        outcome => Ok(outcome),
+    });
+    outcome??;
+    Ok(())
 }
 
 /// Waits until the first three peers see each other and all vote in the lock group.

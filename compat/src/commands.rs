@@ -23,11 +23,20 @@ use crate::facts::Facts;
 use crate::settings::SETTINGS;
 
 /// Values to try for a flag, each with the text that its help must contain. The recording keeps the first accepted one.
-const SAMPLES: [(&str, &str); 7] = [
+const SAMPLES: [(&str, &str); 16] = [
     ("<URL>", "http://peer.example:7401"),
     ("<TIME>", "30s"),
     ("<SIZE>", "512m"),
     ("<K=V>", "A=1"),
+    ("<KEY=VALUE>", "A=1"),
+    ("<DURATION>", "30s"),
+    ("<NAME=AMOUNT", "cpus=1"),
+    ("<LOWEST..HIGHEST>", "0..10"),
+    ("<https://HOST:PORT>", "https://peer.example:7443"),
+    ("<[SOURCE:]PATH", "files:/data"),
+    ("<viewer|", "viewer"),
+    ("<ROLE>", "viewer"),
+    ("<CONDITION>", "node.labels.zone==a"),
     ("", "sample"),
     ("", "1"),
     ("", "host"),
@@ -36,7 +45,7 @@ const SAMPLES: [(&str, &str); 7] = [
 /// Walks the help of both programs and returns the facts of every command.
 pub fn discover(binaries: &Binaries) -> Result<Facts> {
     let mut facts = Facts::default();
-    let mut pending = vec!["rialto".to_owned(), "rialtod".to_owned()];
+    let mut pending = vec!["rialto".to_owned(), "rialtod".to_owned(), "rialtod join".to_owned()];
     while let Some(command) = pending.pop() {
         for entry in parse_help(&probe(binaries, &format!("{command} -h"))?.ok()?.stdout) {
             facts.add(&command, entry.facts());
@@ -71,7 +80,7 @@ fn accepted_uses(binaries: &Binaries, command: &str, flag: &str, with_value: Opt
     if !possible.is_empty() {
         return Ok(possible);
     }
-    let settings = SETTINGS.iter().filter(|(name, ..)| command == "rialtod" && flag == format!("--{name}"));
+    let settings = SETTINGS.iter().filter(|(name, ..)| command.starts_with("rialtod") && flag == format!("--{name}"));
     let samples = SAMPLES.iter().filter(|(hint, _)| entry.text.contains(hint)).map(|(_, value)| *value);
     for value in settings.map(|(_, value, _)| *value).chain(samples) {
         if probe(binaries, &format!("{command} {flag} {value} --help"))?.code == 0 {
@@ -152,8 +161,8 @@ impl Entry {
                 (format!("#{position}"), vec![format!("argument #{position} {presence}{count}")])
             }
         };
-        // A default of several words, or the name of a variable, describes a value and may be reworded.
-        let is_value = |default: &&str| !default.contains([' ', '_']);
+        // A default of several words, the name of a variable or quoted text describes a value and may be reworded.
+        let is_value = |default: &&str| !default.contains([' ', '_', '`']);
         facts.extend(self.annotation("default").filter(is_value).map(|default| format!("default {name} {default}")));
         facts
     }

@@ -9,6 +9,8 @@
 //! | `paused` | A rollout that a user paused |
 //! | `reverted` | A failed deploy that the steward rolled back |
 //! | `removed` | An app that was removed |
+//!
+//! Since release 5dfb702c, a recording also has the content of [`crate::tenants`], a TLS root and a backup file.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,13 +20,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rialto_chaos::netns::{Binaries, Lab, Machine, run};
+use rialto_chaos::netns::{Binaries, Lab, Machine, run, run_within};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::cluster::{self, ETCD, TIMEOUT, retry, wait_for};
 use crate::http::{Request, elements, get, text};
 use crate::image::{GREETING, Image};
+use crate::tenants::{self, Tenants};
 
 /// The value of the secret `password`.
 pub const SECRET: &str = "correct horse battery staple";
@@ -36,6 +39,8 @@ pub const VOLUME_FILE: &str = "written by the release";
 pub const ROLLED_BACK: [&str; 5] = ["shop", "batch", "paused", "reverted", "removed"];
 
 const ARCHIVE: &str = "data.tar.gz";
+const BACKUP: &str = "cluster.backup";
+const PASSPHRASE: (&str, &str) = ("RIALTO_BACKUP_PASSPHRASE", "the passphrase of the fixture");
 const STATE: &str = "state.json";
 /// Fields that depend on the time of the request, on the placement of new tasks or on the wording of messages.
 const VOLATILE: [&str; 6] = ["as_of", "members_seen", "steward", "left_ms", "machines", "reason"];
@@ -67,6 +72,11 @@ pub struct State {
     pub etcd_first_version: Value,
     /// The spec of each app after the released `rialto rollback APP`.
     pub rollbacks: BTreeMap<String, Value>,
+    /// The credentials of the namespaces' users. Release 0a461c7 has none.
+    pub tenants: Option<Tenants>,
+    /// The responses after the release restored its backup file, by path.
+    #[serde(default)]
+    pub restored: BTreeMap<String, Value>,
 }
 
 impl State {
@@ -76,12 +86,16 @@ impl State {
     }
 }
 
-/// Records the data directories and their content into the directory `release`.
+/// Records the data directories, a backup file and their content into the directory `release`.
 pub fn record(binaries: &Binaries, release: &Path) -> Result<()> {
     let mut lab = cluster::machines(3, binaries)?;
+    lab.machine_mut(0).set_flags(&cluster::TLS_FLAGS);
     cluster::bootstrap(&mut lab)?;
     deploy_apps(&lab)?;
-    let mut state = describe(&lab)?;
+    let tenants = Some(Tenants::create(&lab)?);
+    let mut state = State { tenants, ..describe(&lab)? };
+    let mut backup = lab.machine(0).cli_command(&["backup", &release.join(BACKUP).to_string_lossy()]);
+    run_within(backup.envs([PASSPHRASE]), TIMEOUT)?.ok()?;
     // The peers stop as for an upgrade and leave their tasks running. Then the machines lose power.
     for index in 0..3 {
         ensure!(lab.machine_mut(index).stop(TIMEOUT)? == 0, "a peer did not stop cleanly");
@@ -98,10 +112,20 @@ pub fn record(binaries: &Binaries, release: &Path) -> Result<()> {
     for app in ROLLED_BACK {
         state.rollbacks.insert(app.into(), roll_back(lab.machine(0), app)?);
     }
+    drop(lab);
+
+    let mut lab = cluster::machines(1, binaries)?;
+    restore_backup(lab.machine_mut(0), release, state.recorded_at + 60)?;
+    let resources = ["volumes", "secrets", "logins"].map(|resource| format!("/v1/{resource}"));
+    for path in app_paths().chain(resources).chain(tenants::BACKED_UP.map(String::from)) {
+        let response = stable_part(get(lab.machine(0), &path)?);
+        state.restored.insert(path, response);
+    }
     Ok(fs::write(release.join(STATE), serde_json::to_string_pretty(&state)? + "\n")?)
 }
 
-/// Unpacks the recorded data directories on the first three machines, starts their peers and waits for the cluster.
+/// Unpacks the recorded data directories on the first three machines, starts their peers and waits for the cluster. On
+/// another host, the peers first confirm each other's hardware.
 ///
 /// The clocks of all peers in the lab start at `time`, in seconds since 1970, so the result does not depend on today's date.
 pub fn restore(lab: &mut Lab, release: &Path, time: i64) -> Result<()> {
@@ -115,9 +139,16 @@ pub fn restore(lab: &mut Lab, release: &Path, time: i64) -> Result<()> {
         lab.machine_mut(index).spawn(&[])?;
     }
     for index in 0..3 {
-        lab.machine_mut(index).ready()?;
+        cluster::wait_until_ready(lab.machine_mut(index))?;
     }
     cluster::wait_until_formed(lab)
+}
+
+/// Starts a new cluster from the recorded backup file. The peer's clock starts at `time`, in seconds since 1970.
+pub fn restore_backup(machine: &mut Machine, release: &Path, time: i64) -> Result<()> {
+    machine.set_clock(time - now())?;
+    machine.spawn_with_variables(&["--restore", &release.join(BACKUP).to_string_lossy()], &[PASSPHRASE])?;
+    cluster::wait_until_ready(machine)
 }
 
 /// Runs `rialto rollback` without a revision and returns the resulting spec without its service addresses.
@@ -264,17 +295,25 @@ fn describe(lab: &Lab) -> Result<State> {
     let running = machine.ps()?.into_iter().filter(|row| row.state == "running" && row.app == "shop");
     state.running = running.filter_map(|row| row.claim).collect();
 
-    let apps = ["shop", "store", "greeter", "batch", "paused", "reverted"];
-    let of_apps = apps.iter().flat_map(|app| [format!("/v1/apps/{app}"), format!("/v1/apps/{app}/history")]);
     let resources = ["volumes", "secrets", "logins", "images/tiny", "locks/queues/nightly"];
-    for path in of_apps.chain(resources.map(|resource| format!("/v1/{resource}"))) {
+    let of_tenants = tenants::BACKED_UP.into_iter().chain([tenants::LOCK]).map(String::from);
+    for path in app_paths().chain(resources.map(|resource| format!("/v1/{resource}"))).chain(of_tenants) {
         let response = stable_part(get(machine, &path)?);
         state.permanent.insert(path, response);
     }
-    for path in ["/v1/apps/removed/history?all", "/v1/tasks?app=once&all", "/v1/tasks?app=batch&all"] {
+    let tls = wait_for(machine, "/v1/tls", |body| body["root"].is_string())?;
+    state.permanent.insert("/v1/tls".into(), json!({"root": tls["root"]}));
+    for path in ["/v1/tokens?all", "/v1/apps/removed/history?all", "/v1/tasks?app=once&all", "/v1/tasks?app=batch&all"]
+    {
         state.expiring.insert(path.into(), stable_part(get(machine, path)?));
     }
     Ok(state)
+}
+
+/// Returns the paths of the specs and histories of the apps in the namespace `default`.
+fn app_paths() -> impl Iterator<Item = String> {
+    let apps = ["shop", "store", "greeter", "batch", "paused", "reverted"];
+    apps.into_iter().flat_map(|app| [format!("/v1/apps/{app}"), format!("/v1/apps/{app}/history")])
 }
 
 /// Removes the [`VOLATILE`] fields.

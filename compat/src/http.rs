@@ -40,6 +40,11 @@ impl Request {
         self
     }
 
+    /// Sets the bearer token.
+    pub fn bearer(self, token: &str) -> Self {
+        self.header("Authorization", &format!("Bearer {token}"))
+    }
+
     /// Sets the body.
     pub fn body(self, body: Vec<u8>) -> Self {
         Self { body, ..self }

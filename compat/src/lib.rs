@@ -5,6 +5,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | [`data`] | Fills, archives and restores the data directories of three peers |
+//! | [`tenants`] | Creates and checks namespaces, tokens, a hard limit, a framework and shipped content |
 //! | [`commands`], [`settings`] | Commands, flags, environment variables and configuration keys |
 //! | [`routes`] | Calls every HTTP route and describes the responses |
 //! | [`facts`] | The text format of the recordings |
@@ -18,10 +19,14 @@ pub mod http;
 pub mod image;
 pub mod routes;
 pub mod settings;
+pub mod tenants;
 
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
+
+/// The commits of the releases, oldest first. Each names a directory in [`releases`].
+pub const RELEASES: [&str; 2] = ["0a461c7", "5dfb702c"];
 
 /// Returns the directory that holds one directory of frozen files for each release.
 pub fn releases() -> PathBuf {

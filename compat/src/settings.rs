@@ -37,6 +37,16 @@ pub const SETTINGS: &[(&str, &str, &str)] = &[
     ("userns-remap", "100000:65536", r#"userns-remap = "100000:65536""#),
     ("keep-images", "7d", r#"keep-images = "7d""#),
     ("minority-hold", "forever", r#"minority-hold = "forever""#),
+    ("bootstrap", "192.0.2.2:7500", r#"bootstrap = ["192.0.2.2:7500"]"#),
+    ("restore", "/nonexistent/cluster.backup", r#"restore = "/nonexistent/cluster.backup""#),
+    ("api-tls", "192.0.2.1:7443", r#"api-tls = "192.0.2.1:7443""#),
+    ("api-tls-cert", "/nonexistent/chain.pem", r#"api-tls-cert = "/nonexistent/chain.pem""#),
+    ("api-tls-key", "/nonexistent/key.pem", r#"api-tls-key = "/nonexistent/key.pem""#),
+    ("overflow-range", "100.64.0.0/10", r#"overflow-range = "100.64.0.0/10""#),
+    ("cdi-dir", "/nonexistent/cdi", r#"cdi-dir = ["/nonexistent/cdi"]"#),
+    ("evict-images-below", "2GiB", r#"evict-images-below = "2GiB""#),
+    ("max-image-size", "1GiB", r#"max-image-size = "1GiB""#),
+    ("log-format", "json", r#"log-format = "json""#),
 ];
 
 /// Keys of the configuration file that have no flag.
@@ -48,9 +58,19 @@ const FILE_ONLY: &[&str] = &[
     r#"registries.credentials = "/nonexistent/config.json""#,
     r#"registries.host."registry.example".mirrors = ["mirror.example:5000"]"#,
     r#"registries.host."registry.example".plain-http = true"#,
+    r#"registries.host."registry.example".skip-verify = true"#,
     r#"registries.host."registry.example".ca = "/nonexistent/ca.pem""#,
     r#"registries.host."registry.example".credentials = "/nonexistent/config.json""#,
 ];
+
+/// Returns the flags without which `rialtod` rejects a setting.
+pub fn companions_of(flag: &str) -> &'static [&'static str] {
+    match flag {
+        "api-tls-cert" => &["--api-tls=192.0.2.1:7443", "--api-tls-key=/nonexistent/key.pem"],
+        "api-tls-key" => &["--api-tls=192.0.2.1:7443", "--api-tls-cert=/nonexistent/chain.pem"],
+        _ => &[],
+    }
+}
 
 /// Returns the environment variable that sets the same value as a flag of `rialtod`.
 pub fn variable_of(flag: &str) -> String {
@@ -70,11 +90,11 @@ fn observe_daemon(rialtod: &Path, directory: &Path, facts: &mut Facts) -> Result
     let file = directory.join("rialtod.toml");
     // With `--stop-tasks` and no data directory, the daemon validates its settings and exits. The flag `--join` would be
     // validated as a token, so it is not among the samples here.
-    let exit_code = |variable: Option<(&str, &str)>, toml: &str| -> Result<i32> {
+    let exit_code = |flags: &[&str], variable: Option<(&str, &str)>, toml: &str| -> Result<i32> {
         std::fs::write(&file, toml)?;
         let mut command = Command::new(rialtod);
         command.env_clear().env("RIALTO_CONFIG", &file).envs(variable);
-        command.arg("--stop-tasks").arg("--data").arg(directory.join("absent"));
+        command.arg("--stop-tasks").arg("--data").arg(directory.join("absent")).args(flags);
         Ok(run_within(&mut command, TIMEOUT)?.code)
     };
     let samples = SETTINGS.iter().filter(|(flag, ..)| *flag != "join");
@@ -83,17 +103,18 @@ fn observe_daemon(rialtod: &Path, directory: &Path, facts: &mut Facts) -> Result
         // A rejected value shows that the daemon reads the variable.
         for value in [sample, "Not Valid"] {
             let variable = variable_of(flag);
-            let code = exit_code(Some((&variable, value)), "")?;
+            let code = exit_code(companions_of(flag), Some((&variable, value)), "")?;
             facts.add("rialtod variables", [format!("{variable}={value} exits {code}")]);
         }
     }
     for (variable, value) in [("RIALTO_JOIN", "Not Valid"), ("RIALTO_CONFIG", "/nonexistent/rialtod.toml")] {
-        let code = exit_code(Some((variable, value)), "")?;
+        let code = exit_code(&[], Some((variable, value)), "")?;
         facts.add("rialtod variables", [format!("{variable}={value} exits {code}")]);
     }
     let invalid = ["unknown-key = 1", r#"join = "Not Valid""#];
-    for line in samples.map(|(_, _, line)| line).chain(FILE_ONLY).chain(&invalid) {
-        facts.add("rialtod configuration file", [format!("{line} exits {}", exit_code(None, line)?)]);
+    let others = FILE_ONLY.iter().chain(&invalid).map(|line| (&[][..], line));
+    for (flags, line) in samples.map(|(flag, _, line)| (companions_of(flag), line)).chain(others) {
+        facts.add("rialtod configuration file", [format!("{line} exits {}", exit_code(flags, None, line)?)]);
     }
     Ok(())
 }
@@ -126,6 +147,12 @@ fn observe_cli(rialto: &Path, directory: &Path, facts: &mut Facts) -> Result<()>
     child.wait()?;
     let has_token = head?.iter().any(|line| line.eq_ignore_ascii_case("authorization: Bearer sample"));
     note("RIALTO_API_TOKEN is the bearer token", has_token);
+
+    let config = directory.to_string_lossy();
+    let output = run(&[("HOME", &config), ("RIALTO_CONTEXT", "absent-context")], "status")?;
+    note("RIALTO_CONTEXT names the context", output.code != 0 && output.stderr.contains("absent-context"));
+    let output = run(&[("RIALTO_API", &api.replace("http", "https")), ("RIALTO_CA_CERT", "absent.pem")], "status")?;
+    note("RIALTO_CA_CERT names the root certificate", output.code != 0 && output.stderr.contains("absent.pem"));
 
     let app = "name: sample\nservices:\n  main: {image: host, command: 'true'}\n  \
                optional: {image: host, command: 'true', profiles: [extra]}\n";

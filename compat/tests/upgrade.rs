@@ -11,6 +11,8 @@ use nix::unistd::Pid;
 use rialto_chaos::netns::{Binaries, Lab, Machine, REPLICAS, WEB, can_build, example};
 use rialto_compat::cluster::{self, TIMEOUT, retry};
 use rialto_compat::data;
+use rialto_compat::http::get;
+use rialto_compat::tenants::{self, Tenants};
 
 /// The index of the machine that runs `wrk` and no peer.
 const OUTSIDE: usize = 3;
@@ -86,10 +88,22 @@ fn deploy_everywhere(lab: &Lab, at: usize, app: &str) {
     lab.machine(at).done(&["rm", "--yes", app]).unwrap();
 }
 
+/// Checks the namespaces through every peer, whichever version it runs.
+fn check_tenants(lab: &Lab, tenants: &Tenants, step: usize) {
+    for machine in &lab.machines()[..3] {
+        tenants.check_tokens(machine, 0).unwrap();
+        tenants.check_framework(machine, &format!("step-{step}-{}", machine.name())).unwrap();
+        tenants::check_hard_limit(machine).unwrap();
+        tenants::check_shipped_content(machine).unwrap();
+        tenants::check_replica_volumes(machine).unwrap();
+    }
+}
+
 #[test]
-#[ignore = "needs the released binaries in RIALTO_RELEASE_BIN; `make soak` runs it"]
+#[ignore = "needs the released binaries in RIALTO_RELEASE_BIN; `make upgrade` runs it"]
 fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
-    let directory = std::env::var_os("RIALTO_RELEASE_BIN").expect("set RIALTO_RELEASE_BIN to $(scripts/build-release)");
+    let directory =
+        std::env::var_os("RIALTO_RELEASE_BIN").expect("set RIALTO_RELEASE_BIN to $(scripts/build-release COMMIT)");
     if can_build().map_err(rialto_test_support::skip).is_err() || !rialto_test_support::require_program("wrk") {
         return;
     }
@@ -103,6 +117,8 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
     }
     data::etcd_put(lab.machine(0), "upgrade/key", "value").unwrap();
     data::hold_lock(lab.machine(0), "nightly").unwrap();
+    let has_namespaces = get(lab.machine(0), "/v1/version").unwrap()["protocol"].as_u64().unwrap() >= 3;
+    let tenants = has_namespaces.then(|| Tenants::create(&lab).unwrap());
     let (tasks, processes) = (attempts(lab.machine(0)), servers(&lab));
 
     let loads: Vec<Load> = lab.machines()[..3].iter().map(|target| Load::start(&lab, target)).collect();
@@ -130,6 +146,9 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
             assert_eq!(retry("the etcd keys", || data::etcd_keys(machine)).unwrap(), keys);
         }
         assert_eq!(servers(&lab), processes);
+        if let Some(tenants) = &tenants {
+            check_tenants(&lab, tenants, index);
+        }
     }
     let requests: Vec<u64> = loads.into_iter().map(Load::finish).collect();
     println!(

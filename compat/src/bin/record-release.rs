@@ -18,7 +18,7 @@ fn main() -> Result<()> {
     let [binaries, output, parts @ ..] = &arguments[..] else {
         bail!("usage: record-release BINARIES OUTPUT [data] [cli] [http]");
     };
-    let (binaries, output) = (cluster::binaries_in(Path::new(binaries))?, Path::new(output));
+    let (binaries, output) = (cluster::binaries_in(Path::new(binaries))?, &std::path::absolute(output)?);
     fs::create_dir_all(output)?;
     let all = ["data", "cli", "http"].map(String::from);
     for part in if parts.is_empty() { &all } else { parts } {

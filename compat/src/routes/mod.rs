@@ -6,9 +6,11 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `scenario` | The requests, in order |
+//! | `protocol_3` | The requests for the routes that release 5dfb702c added |
 //! | `shape` | Turns a response into facts |
 //! | `registry` | A registry that holds a download open, so that a pull can be observed |
 
+mod protocol_3;
 mod registry;
 mod scenario;
 mod shape;
@@ -26,6 +28,7 @@ use crate::http::{Request, Response};
 /// Requests that only read are repeated until their response has all facts of `expected`, because optional fields can
 /// appear late.
 pub fn observe(lab: &mut Lab, expected: &Facts) -> Result<Facts> {
+    lab.machine_mut(0).set_flags(&cluster::TLS_FLAGS);
     cluster::bootstrap(lab)?;
     let mut facts = Facts::default();
     let mut observer = Observer { machine: lab.machine(0), expected, facts: &mut facts };
@@ -52,7 +55,11 @@ impl Observer<'_> {
 
     /// Repeats `GET path` until the body satisfies `is_ready` and has all expected facts.
     fn poll(&mut self, section: &str, path: &str, is_ready: impl Fn(&Value) -> bool) -> Result<Value> {
-        let request = Request::new(&format!("GET {path}"));
+        self.repeat(section, Request::new(&format!("GET {path}")), is_ready)
+    }
+
+    /// Like [`Self::poll`], for any request that changes nothing.
+    fn repeat(&mut self, section: &str, request: Request, is_ready: impl Fn(&Value) -> bool) -> Result<Value> {
         let (facts, body) = retry(section, || {
             let (facts, body) = self.exchange(&request, 200)?;
             ensure!(is_ready(&body), "{body}");
@@ -67,6 +74,11 @@ impl Observer<'_> {
 
     fn get(&mut self, section: &str, path: &str) -> Result<Value> {
         self.poll(section, path, |_| true)
+    }
+
+    /// Drops the facts of a section that must not be pinned.
+    fn forget(&mut self, section: &str, is_dropped: impl Fn(&str) -> bool) {
+        self.facts.sections.entry(section.into()).or_default().retain(|fact| !is_dropped(fact));
     }
 
     fn exchange(&self, request: &Request, status: u16) -> Result<(Vec<String>, Value)> {

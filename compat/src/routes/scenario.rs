@@ -1,12 +1,13 @@
-//! The requests that reach every route, every error code that a test can cause, and most optional fields.
+//! The requests that reach every route of release 0a461c7, every error code that a test can cause, and most optional
+//! fields.
 
 use anyhow::{Result, anyhow};
 use rialto_chaos::netns::Lab;
 use rialto_client::new_change;
 use serde_json::{Value, json};
 
-use super::Observer;
 use super::registry::Registry;
+use super::{Observer, protocol_3};
 use crate::cluster::{API, retry, wait_for};
 use crate::http::{Request, elements, text};
 use crate::image::{GREETING, Image, digest};
@@ -43,6 +44,7 @@ pub(super) fn with_all_machines(api: &mut Observer, lab: &Lab) -> Result<()> {
     rebalance_and_rollout(api)?;
     cluster(api)?;
     errors(api)?;
+    protocol_3::with_all_machines(api)?;
     // The last part needs a volume and a log on the machine that goes down.
     let on_m3 = "services:\n  main: {image: host, init: true, command: sleep infinity, volumes: ['files:/data'], \
                  deploy: {placement: {constraints: [node.hostname == m3]}}}\nvolumes: {files: }\n";
@@ -56,6 +58,7 @@ pub(super) fn with_all_machines(api: &mut Observer, lab: &Lab) -> Result<()> {
 
 pub(super) fn with_a_machine_down(api: &mut Observer) -> Result<()> {
     api.poll("GET /v1/machines with a machine down", "/v1/machines", |body| any(&body["machines"], "state", "down"))?;
+    protocol_3::with_a_machine_down(api)?;
     api.call("error unreachable", Request::new("POST /v1/machines/m3/drain"), 502)?;
     api.call("POST /v1/machines/unfreeze", Request::new("POST /v1/machines/unfreeze"), 200)?;
     api.call("POST /v1/volumes/{name}/release", Request::new("POST /v1/volumes/stranded%2Ffiles/release"), 200)?;
@@ -65,27 +68,27 @@ pub(super) fn with_a_machine_down(api: &mut Observer) -> Result<()> {
     Ok(())
 }
 
-fn spec(yaml: &str) -> Result<Value> {
+pub(super) fn spec(yaml: &str) -> Result<Value> {
     let file = rialto_protocol::compose::parse(yaml, "compose.yaml").map_err(|problems| anyhow!("{problems:?}"))?;
     Ok(serde_json::to_value(file.spec)?)
 }
 
-fn change() -> String {
+pub(super) fn change() -> String {
     new_change().hex()
 }
 
 /// Returns a request whose JSON body has a new change ID.
-fn changing(line: &str, mut body: Value) -> Request {
+pub(super) fn changing(line: &str, mut body: Value) -> Request {
     body["change"] = change().into();
     Request::new(line).json(body)
 }
 
-fn deploy(app: &str, yaml: &str) -> Result<Request> {
+pub(super) fn deploy(app: &str, yaml: &str) -> Result<Request> {
     Ok(changing(&format!("PUT /v1/apps/{app}"), json!({"spec": spec(yaml)?})))
 }
 
 /// Returns whether an element of `rows` has a field with this value.
-fn any(rows: &Value, field: &str, value: &str) -> bool {
+pub(super) fn any(rows: &Value, field: &str, value: &str) -> bool {
     elements(rows).iter().any(|row| row[field] == value)
 }
 
@@ -157,7 +160,7 @@ fn runs(api: &mut Observer) -> Result<()> {
     let follow = changing("POST /v1/runs?follow", json!({"app": "second", "spec": spec}));
     api.stream("POST /v1/runs?follow", follow, |line| line["state"]["exit_code"].is_number())?;
     // The steward may confirm the end of the task before or after that line.
-    api.facts.sections.entry("POST /v1/runs?follow".into()).or_default().retain(|fact| !fact.contains(".done "));
+    api.forget("POST /v1/runs?follow", |fact| fact.contains(".done "));
     api.call("error conflict", changing("POST /v1/runs", json!({"app": "shop", "spec": spec})), 409)?;
     Ok(())
 }
@@ -282,7 +285,7 @@ fn cluster(api: &mut Observer) -> Result<()> {
     let invite = Request::new("POST /v1/invitations").json(json!({"ttl_seconds": 60, "uses": 1}));
     api.call("POST /v1/invitations", invite, 200)?;
     let token = std::fs::read_to_string(api.machine.data().join("api-token"))?;
-    let version = Request::new("GET /v1/version").header("Authorization", &format!("Bearer {}", token.trim()));
+    let version = Request::new("GET /v1/version").bearer(token.trim());
     api.call("GET /v1/version over TCP", version.over_tcp(API), 200)?;
     Ok(())
 }

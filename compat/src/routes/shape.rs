@@ -16,7 +16,9 @@ pub(super) fn of_head(response: &Response) -> Vec<String> {
     for name in ["content-type", "upgrade", "www-authenticate"] {
         facts.extend(response.headers.get(name).map(|value| format!("header {name}: {value}")));
     }
-    facts.extend(response.headers.contains_key("digest").then(|| "header digest".to_owned()));
+    for name in ["digest", "rialto-backup"] {
+        facts.extend(response.headers.contains_key(name).then(|| format!("header {name}")));
+    }
     facts
 }
 
@@ -38,7 +40,7 @@ pub(super) fn of_response(response: &Response, bytes: &[u8]) -> Result<(Vec<Stri
     Ok((facts, body))
 }
 
-/// Returns the path of every field, with its type unless it is null.
+/// Returns the path of every field, with its type unless it is null. A key that is a random ID appears as `{id}`.
 pub(super) fn of_json(value: &Value) -> Vec<String> {
     let mut facts = Vec::new();
     walk("$", "", value, &mut facts);
@@ -66,7 +68,10 @@ fn walk(path: &str, name: &str, value: &Value, facts: &mut Vec<String>) {
         _ if OPAQUE.contains(&name) => {}
         Value::Array(items) => items.iter().for_each(|item| walk(&format!("{path}[]"), "", item, facts)),
         Value::Object(fields) => {
-            fields.iter().for_each(|(name, field)| walk(&format!("{path}.{name}"), name, field, facts))
+            for (name, field) in fields {
+                let is_id = name.len() >= 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+                walk(&format!("{path}.{}", if is_id { "{id}" } else { name }), name, field, facts);
+            }
         }
         _ => {}
     }

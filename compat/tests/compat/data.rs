@@ -1,4 +1,4 @@
-//! Starts the current daemon on the recorded data directories and checks their content.
+//! Starts the current daemon on the recorded data directories and backup files, and checks their content.
 //!
 //! The peers' clocks are set relative to the time of the recording, so these tests pass at any date.
 
@@ -8,11 +8,14 @@ use anyhow::ensure;
 use rialto_chaos::netns::{Lab, Machine};
 use rialto_compat::cluster::{API, TIMEOUT, retry};
 use rialto_compat::data::{self, CONFIG, SECRET, State, VOLUME_FILE};
-use rialto_compat::http::{Request, get};
+use rialto_compat::http::{Request, elements, get};
 use rialto_compat::image::{self, GREETING, Image};
+use rialto_compat::{releases, tenants};
 use serde_json::{Value, json};
 
-use crate::{machines, release};
+use crate::machines;
+
+const DAY: i64 = 86_400;
 
 /// The recorded cluster, running on the current binaries.
 struct Restored {
@@ -23,10 +26,11 @@ struct Restored {
 }
 
 impl Restored {
-    fn after(seconds: i64) -> Option<Self> {
-        let (mut lab, state) = (machines(4)?, State::read(&release()).unwrap());
+    fn after(release: &str, seconds: i64) -> Option<Self> {
+        let release = releases().join(release);
+        let (mut lab, state) = (machines(4)?, State::read(&release).unwrap());
         let started_at = state.recorded_at + seconds;
-        data::restore(&mut lab, &release(), started_at).unwrap();
+        data::restore(&mut lab, &release, started_at).unwrap();
         Some(Self { lab, state, started_at })
     }
 
@@ -46,14 +50,7 @@ impl Restored {
 
     fn check_responses(&self, recorded: &BTreeMap<String, Value>) {
         for machine in self.peers() {
-            for (path, expected) in recorded {
-                retry(&format!("GET {path} at {}", machine.name()), || {
-                    let actual = get(machine, path)?;
-                    ensure!(contains(&actual, expected), "expected {expected}, found {actual}");
-                    Ok(())
-                })
-                .unwrap();
-            }
+            check_responses(machine, recorded);
         }
     }
 
@@ -63,12 +60,7 @@ impl Restored {
             let ids: BTreeMap<_, _> = machine.machines().unwrap().into_iter().map(|row| (row.name, row.id)).collect();
             assert_eq!(ids, self.state.machines);
         }
-        let bearer = format!("Bearer {}", self.state.api_token);
-        Request::new("GET /v1/status")
-            .header("Authorization", &bearer)
-            .over_tcp(API)
-            .fetch(self.lab.machine(0))
-            .unwrap();
+        Request::new("GET /v1/status").bearer(&self.state.api_token).over_tcp(API).fetch(self.lab.machine(0)).unwrap();
     }
 
     /// New tasks start and receive the recorded volume, secret, config and image.
@@ -123,11 +115,24 @@ impl Restored {
         assert!(retry("a write", || data::etcd_put(machine, "new", "value")).unwrap() > self.state.etcd_revision);
     }
 
+    fn check_tenants(&self) {
+        let Some(tenants) = &self.state.tenants else { return };
+        for machine in self.peers() {
+            tenants.check_tokens(machine, (self.started_at - self.state.recorded_at) / DAY).unwrap();
+        }
+        let machine = self.lab.machine(0);
+        tenants::check_shipped_content(machine).unwrap();
+        tenants::check_replica_volumes(machine).unwrap();
+        tenants::check_hard_limit(machine).unwrap();
+        tenants::raise_hard_limit(machine).unwrap();
+    }
+
     fn check_permanent_content(&self) {
         self.check_identities();
         self.check_responses(&self.state.permanent);
         self.check_lock_keys();
         self.check_tasks();
+        self.check_tenants();
         self.check_schedule();
     }
 
@@ -140,6 +145,17 @@ impl Restored {
         for index in 0..self.lab.len() {
             assert_eq!(self.lab.machine_mut(index).stop(TIMEOUT).unwrap(), 0);
         }
+    }
+}
+
+fn check_responses(machine: &Machine, recorded: &BTreeMap<String, Value>) {
+    for (path, expected) in recorded {
+        retry(&format!("GET {path} at {}", machine.name()), || {
+            let actual = get(machine, path)?;
+            ensure!(contains(&actual, expected), "expected {expected}, found {actual}");
+            Ok(())
+        })
+        .unwrap();
     }
 }
 
@@ -156,25 +172,66 @@ fn contains(actual: &Value, expected: &Value) -> bool {
     }
 }
 
-#[test]
-fn the_data_directories_open_a_minute_after_the_recording() {
-    let Some(mut cluster) = Restored::after(60) else { return };
+fn check_a_minute_later(release: &str) {
+    let Some(mut cluster) = Restored::after(release, 60) else { return };
     cluster.check_responses(&cluster.state.expiring);
     // The output of a finished task comes from its recorded task directory.
     let logs = cluster.lab.machine(0).done(&["logs", "once"]).unwrap();
     assert!(logs.stdout.contains("out\n") && (logs.stdout + &logs.stderr).contains("err\n"));
     cluster.check_permanent_content();
     data::ROLLED_BACK.iter().for_each(|app| cluster.check_rollback(app));
+    if let Some(tenants) = &cluster.state.tenants {
+        tenants.check_framework(cluster.lab.machine(1), "second").unwrap();
+    }
 
     cluster.lab.machine_mut(3).start(&["--join", &cluster.state.invitation]).unwrap();
     cluster.lab.machine(1).sees(4, TIMEOUT).unwrap();
     cluster.stop();
 }
 
-#[test]
-fn the_data_directories_open_a_year_after_the_recording() {
-    let Some(cluster) = Restored::after(400 * 86_400) else { return };
+fn check_a_year_later(release: &str) {
+    let Some(cluster) = Restored::after(release, 400 * DAY) else { return };
     cluster.check_permanent_content();
     cluster.check_rollback("shop");
     cluster.stop();
+}
+
+#[test]
+fn the_data_of_0a461c7_opens_a_minute_after_the_recording() {
+    check_a_minute_later("0a461c7");
+}
+
+#[test]
+fn the_data_of_0a461c7_opens_a_year_after_the_recording() {
+    check_a_year_later("0a461c7");
+}
+
+#[test]
+fn the_data_of_5dfb702c_opens_a_minute_after_the_recording() {
+    check_a_minute_later("5dfb702c");
+}
+
+#[test]
+fn the_data_of_5dfb702c_opens_a_year_after_the_recording() {
+    check_a_year_later("5dfb702c");
+}
+
+#[test]
+fn the_backup_of_5dfb702c_is_restored() {
+    let Some(mut lab) = machines(1) else { return };
+    let release = releases().join("5dfb702c");
+    let state = State::read(&release).unwrap();
+    data::restore_backup(lab.machine_mut(0), &release, state.recorded_at + 60).unwrap();
+    let machine = lab.machine(0);
+
+    assert!(!state.restored.is_empty());
+    check_responses(machine, &state.restored);
+    // A backup omits the keys that have a lease.
+    let unleased: Vec<_> = elements(&state.etcd_keys).iter().filter(|key| key["lease"].is_null()).cloned().collect();
+    assert_eq!(retry("the etcd keys", || data::etcd_keys(machine)).unwrap(), Value::Array(unleased));
+    assert!(retry("a write", || data::etcd_put(machine, "new", "value")).unwrap() > state.etcd_revision);
+    tenants::check_shipped_content(machine).unwrap();
+    tenants::check_hard_limit(machine).unwrap();
+    state.tenants.unwrap().check_tokens_are_refused(machine).unwrap();
+    assert_eq!(lab.machine_mut(0).stop(TIMEOUT).unwrap(), 0);
 }

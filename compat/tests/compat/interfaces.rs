@@ -1,24 +1,32 @@
 //! Checks that the recorded commands, settings and HTTP responses still exist.
 
+use std::collections::BTreeSet;
 use std::process::Stdio;
 
 use rialto_compat::cluster::{API, retry};
 use rialto_compat::facts::Facts;
 use rialto_compat::http::Request;
-use rialto_compat::settings::{SETTINGS, variable_of};
-use rialto_compat::{commands, routes, settings};
+use rialto_compat::settings::{SETTINGS, companions_of, variable_of};
+use rialto_compat::{RELEASES, commands, releases, routes, settings};
 use rialto_node::config::{Config, ExecutorKind, Overlay, Surroundings};
 
-use crate::{current, machines, release};
+use crate::{current, machines};
 
+/// Returns the facts that any release has in this file, so that a fact of several releases is checked once.
 fn recorded(file: &str) -> Facts {
-    Facts::read(&release().join(file)).unwrap()
+    let mut all = Facts::default();
+    for release in RELEASES {
+        for (section, facts) in Facts::read(&releases().join(release).join(file)).unwrap().sections {
+            all.add(&section, facts);
+        }
+    }
+    all
 }
 
 #[track_caller]
 fn assert_kept(recorded: &Facts, current: &Facts) {
     let missing = recorded.missing_from(current);
-    assert!(missing.is_empty(), "these facts of the release no longer hold:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "these facts of a release no longer hold:\n{}", missing.join("\n"));
 }
 
 #[test]
@@ -53,27 +61,32 @@ fn every_variable_and_configuration_key_is_still_read() {
 #[test]
 fn a_flag_its_variable_and_its_key_mean_the_same_and_the_defaults_are_unchanged() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let read = |flag: Option<String>, variable: Option<(String, &str)>, toml: &str| {
+    let read = |flags: &[&str], variable: Option<(String, &str)>, toml: &str| {
         std::fs::write(file.path(), toml).unwrap();
         let mut arguments = vec!["rialtod".to_owned(), format!("--config={}", file.path().display())];
-        arguments.extend(flag);
+        arguments.extend(flags.iter().map(|flag| flag.to_string()));
         let variable =
             |name: &str| variable.as_ref().filter(|(set, _)| set == name).map(|(_, value)| value.to_string());
         Config::read(&arguments, &Surroundings { variable: &variable, is_root: true, host_name: "host".into() })
             .unwrap()
     };
-    let default = read(None, None, "");
+    let default = read(&[], None, "");
     for (flag, value, line) in SETTINGS {
-        let by_flag = read(Some(format!("--{flag}={value}")), None, "");
+        let companions = companions_of(flag);
+        let by_flag = read(&[companions, &[&format!("--{flag}={value}")]].concat(), None, "");
         assert_ne!(by_flag, default, "--{flag}");
-        assert_eq!(read(None, Some((variable_of(flag), value)), ""), by_flag, "{}", variable_of(flag));
-        assert_eq!(read(None, None, line), by_flag, "{line}");
+        assert_eq!(read(companions, Some((variable_of(flag), value)), ""), by_flag, "{}", variable_of(flag));
+        assert_eq!(read(companions, None, line), by_flag, "{line}");
     }
     assert_eq!(default.data.to_str(), Some("/var/lib/rialto"));
     assert_eq!(default.socket.to_str(), Some("/run/rialto/rialto.sock"));
     assert_eq!((default.name.as_str(), default.listen.port()), ("host", 7400));
     assert_eq!((default.api, default.etcd, default.dns), (None, None, "127.0.0.1:7453".parse().ok()));
-    assert_eq!(default.task_range, read(Some("--task-range=10.208.0.0/12".into()), None, "").task_range);
+    assert_eq!(default.task_range, read(&["--task-range=10.208.0.0/12"], None, "").task_range);
+    let defaults =
+        ["--overflow-range=246.0.0.0/8", "--cdi-dir=/etc/cdi", "--cdi-dir=/var/run/cdi", "--log-format=text"];
+    assert_eq!(default, read(&defaults, None, ""));
+    assert!(default.api_tls.is_none() && default.bootstrap.is_empty() && default.restore.is_none());
     assert_eq!((default.overlay, default.executor), (Overlay::Auto, ExecutorKind::Container));
     assert_eq!((default.keep_images_ms, default.minority_hold_ms), (Some(32 * 86_400_000), Some(60_000)));
     assert!(default.userns_remap.is_none() && default.allow.is_empty() && !default.stop_tasks);
@@ -90,10 +103,26 @@ fn the_daemon_reads_its_api_token_and_log_filter_from_the_environment() {
     daemon.arg("--config").arg(directory.join("rialtod.toml")).args(["--executor", "null", "--api", API]);
     daemon.env("RIALTO_API_TOKEN", TOKEN).env("RIALTO_LOG", "off");
     let mut daemon = daemon.stderr(Stdio::piped()).spawn().unwrap();
-    let status = Request::new("GET /v1/status").header("Authorization", &format!("Bearer {TOKEN}")).over_tcp(API);
+    let status = Request::new("GET /v1/status").bearer(TOKEN).over_tcp(API);
     let response = retry("a response", || status.fetch(machine));
     daemon.kill().unwrap();
     let log = daemon.wait_with_output().unwrap().stderr;
     assert_eq!(String::from_utf8_lossy(&log), "");
     response.unwrap();
+}
+
+#[test]
+fn the_manual_lists_the_settings_that_a_downgrade_must_remove() {
+    // The last part of each key that the release accepts, such as `ca` for `registries.host.NAME.ca = "…"`.
+    let keys_of = |release: &str| -> BTreeSet<String> {
+        let facts = Facts::read(&releases().join(release).join("settings.txt")).unwrap();
+        let accepted = facts.sections["rialtod configuration file"].iter().filter(|fact| fact.ends_with(" exits 0"));
+        accepted.filter_map(|fact| Some(fact.split_once(" = ")?.0.rsplit('.').next()?.to_owned())).collect()
+    };
+    let added = &keys_of(RELEASES[RELEASES.len() - 1]) - &keys_of(RELEASES[0]);
+    assert!(!added.is_empty());
+    let page = std::fs::read_to_string(releases().join("../../docs/clusters/upgrades.md")).unwrap();
+    let section = page.split("\n## ").find(|section| section.starts_with("Downgrading")).unwrap();
+    let missing: Vec<_> = added.iter().filter(|key| !section.contains(&format!("`{key}`"))).collect();
+    assert!(missing.is_empty(), "the section Downgrading of docs/clusters/upgrades.md lacks {missing:?}");
 }

@@ -5,15 +5,8 @@ mod data;
 mod frozen;
 mod interfaces;
 
-use std::path::PathBuf;
-
 use rialto_chaos::netns::{Binaries, Lab, can_build};
-use rialto_compat::{cluster, releases};
-
-/// Returns the directory of the frozen files of release 0a461c7.
-fn release() -> PathBuf {
-    releases().join("0a461c7")
-}
+use rialto_compat::cluster;
 
 /// Returns the current binaries.
 fn current() -> Binaries {
