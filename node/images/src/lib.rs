@@ -76,6 +76,8 @@ use std::time::{Instant, SystemTime};
 
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_node_task::dir::{Image, Layers};
+use rialto_protocol::api::ErrorCode;
+use rialto_protocol::api::session::Failed;
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::shipped::is_shipped;
 use serde::{Deserialize, Serialize};
@@ -128,6 +130,12 @@ pub enum ImageError {
     Missing(String),
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl From<ImageError> for Failed {
+    fn from(error: ImageError) -> Self {
+        Self { code: ErrorCode::Invalid, message: error.to_string() }
+    }
 }
 
 /// A named image in the store.

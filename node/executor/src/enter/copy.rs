@@ -15,7 +15,6 @@ use nix::sys::stat::{Mode, fchmod, futimens, mkdirat, umask};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, fchownat, linkat, mkfifoat, symlinkat, unlinkat};
 use rialto_node_base::sys::{sparse, xattr};
-use rialto_node_images::ImageError;
 use rialto_node_images::tar_entries::{self, TarEntry};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
@@ -197,7 +196,7 @@ pub fn write(root: &File, path: &str, owners: Owners, connection: &mut Connectio
         Ok((!inner.as_os_str().is_empty()).then(target))
     };
     let mut archive = FrameReader { connection, held: Vec::new(), at: 0, ended: false, read_past_end: false };
-    let extract = |member: TarEntry, content: &mut dyn Read| -> Result<(), Failed> {
+    tar_entries::read(&mut archive, |member, content| {
         let Some(to) = target(&member.path)? else {
             return match owners == Owners::Kept && member.kind.is_dir() && dir == Path::new(".") {
                 true => set_metadata(root, owners, &member).map_err(|error| at("/", error)),
@@ -210,21 +209,10 @@ pub fn write(root: &File, path: &str, owners: Owners, connection: &mut Connectio
             None => put(root, &to, owners, &member, content),
         };
         put.map_err(|error| at(&format!("/{}", to.display()), error))
-    };
-    tar_entries::read(&mut archive, |member, content| extract(member, content).map_err(ExtractError))
-        .map_err(|error| error.0)?;
+    })?;
     match archive.read_past_end && owners == Owners::Kept {
         true => Err(failed(ErrorCode::Invalid, "the archive is truncated: its end marker is missing")),
         false => Ok(()),
-    }
-}
-
-/// The error of an extraction, which the tar reader can also construct.
-struct ExtractError(Failed);
-
-impl From<ImageError> for ExtractError {
-    fn from(error: ImageError) -> Self {
-        Self(failed(ErrorCode::Invalid, error.to_string()))
     }
 }
 
