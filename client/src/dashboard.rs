@@ -13,12 +13,12 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use rialto_linger::RequestBody;
 use rialto_protocol::api::{ErrorBody, ErrorCode};
 use serde::Deserialize;
 use tokio::net::TcpListener;
@@ -94,10 +94,11 @@ impl Dashboard {
             // Without this option, a line of a stream is only delayed.
             let _ = stream.set_nodelay(true);
             let proxy = self.proxy.clone();
-            let service = service_fn(move |request: Request<Incoming>| {
+            let service = service_fn(move |request: Request<RequestBody>| {
                 let proxy = proxy.clone();
                 async move { Ok::<_, Infallible>(proxy.respond(request).await.unwrap_or_else(error_response)) }
             });
+            let (stream, service) = rialto_linger::wrap(stream, service);
             let mut http = http1::Builder::new();
             http.timer(TokioTimer::new());
             tokio::spawn(async move {
@@ -110,7 +111,7 @@ impl Dashboard {
 }
 
 impl Proxy {
-    async fn respond(&self, request: Request<Incoming>) -> Result<Response<Body>, ErrorBody> {
+    async fn respond(&self, request: Request<RequestBody>) -> Result<Response<Body>, ErrorBody> {
         if !is_local(request.headers()) {
             return Err(error(ErrorCode::Denied, "the request names another host or comes from another site"));
         }
@@ -128,7 +129,7 @@ impl Proxy {
     }
 
     /// Exchanges the code for the key.
-    async fn redeem(&self, body: Incoming) -> Result<Response<Body>, ErrorBody> {
+    async fn redeem(&self, body: RequestBody) -> Result<Response<Body>, ErrorBody> {
         #[derive(Deserialize)]
         struct Offer {
             code: String,
@@ -144,7 +145,7 @@ impl Proxy {
     }
 
     /// Passes a request to the first reachable peer, and streams its response.
-    async fn forward(&self, request: Request<Incoming>) -> Result<Response<Body>, Error> {
+    async fn forward(&self, request: Request<RequestBody>) -> Result<Response<Body>, Error> {
         let (head, body) = request.into_parts();
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let mut headers = HeaderMap::new();

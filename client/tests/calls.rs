@@ -6,10 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use fake::Peer;
-use rialto_client::{Client, Endpoint, Error, Naming, RunBody, Wait, new_change};
+use rialto_client::{Client, Dashboard, Endpoint, Error, Naming, RunBody, Wait, new_change};
 use rialto_protocol::api::{ErrorCode, LogLine};
 use rialto_protocol::model::AppSpec;
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 fn client(sockets: &[&Path]) -> Client {
     Client::new(sockets.iter().map(|path| Endpoint::Socket(path.to_path_buf())).collect(), None)
@@ -152,4 +153,20 @@ async fn an_archive_is_streamed() {
     let broken = futures::stream::iter([Err(std::io::Error::other("the disk is gone"))]);
     let error = client(&[&peer.socket]).import(Naming::As("web"), broken).await.unwrap_err();
     assert_eq!(error, Error::Source("the disk is gone".into()));
+}
+
+#[tokio::test]
+async fn a_browser_that_the_dashboard_refuses_can_send_the_rest_of_its_body() {
+    let dashboard = Dashboard::bind(client(&[]), 0).await.unwrap();
+    let address = dashboard.link().split('/').nth(2).unwrap().to_owned();
+    tokio::spawn(async move { dashboard.serve().await });
+    // The body is larger than the buffers of a connection.
+    let body = vec![b' '; 32 << 20];
+    let mut stream = tokio::net::TcpStream::connect(&address).await.unwrap();
+    let head = format!("POST /v1/runs HTTP/1.1\r\nhost: {address}\r\ncontent-length: {}\r\n\r\n", body.len());
+    stream.write_all(head.as_bytes()).await.unwrap();
+    stream.write_all(&body).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 401"), "{response}");
 }

@@ -4,8 +4,9 @@
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
-use hyper::body::{Body as _, Frame, Incoming};
+use hyper::body::{Body as _, Frame};
 use hyper::{Method, Request, Response, StatusCode, header};
+use rialto_linger::RequestBody;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
@@ -21,7 +22,7 @@ const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 /// The maximum number of requests in one streaming call. All are read before the first response is sent.
 const REQUESTS_MAX: usize = 1024;
 
-pub async fn route(group: Group, request: Request<Incoming>) -> Response<Body> {
+pub async fn route(group: Group, request: Request<RequestBody>) -> Response<Body> {
     let path = request.uri().path().to_owned();
     match path.as_str() {
         "/version" => {
@@ -99,7 +100,7 @@ async fn health(group: Group) -> Response<Body> {
     }
 }
 
-async fn body_of(body: Incoming) -> Result<Bytes, Status> {
+async fn body_of(body: RequestBody) -> Result<Bytes, Status> {
     // Both the declared length and the received length are limited.
     let too_long = || Status::resource_exhausted("etcdserver: request is too large");
     if body.size_hint().lower() > REQUEST_BYTES_MAX as u64 {

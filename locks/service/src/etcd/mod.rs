@@ -33,11 +33,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
-use hyper::body::Incoming;
 use hyper::{Request, Response, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use prost::Message;
+use rialto_linger::RequestBody;
 use rialto_locks::RequestError;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
@@ -67,7 +67,7 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let client = group.clone().for_client();
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+    let service = hyper::service::service_fn(move |request: Request<RequestBody>| {
         let group = client.clone();
         let answered: BoxFuture<'static, Result<Response<Body>, Infallible>> = Box::pin(async move {
             let is_grpc = request.headers().get(header::CONTENT_TYPE);
@@ -85,6 +85,7 @@ where
         });
         answered
     });
+    let (stream, service) = rialto_linger::wrap(stream, service);
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     http.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
@@ -102,7 +103,7 @@ where
     }
 }
 
-async fn route(group: Group, request: Request<Incoming>) -> Response<Body> {
+async fn route(group: Group, request: Request<RequestBody>) -> Response<Body> {
     let path = request.uri().path().to_owned();
     match path.as_str() {
         "/etcdserverpb.KV/Range" => unary(request, |range| kv::range(group, range)).await,
@@ -167,7 +168,7 @@ fn unsupported(path: &str) -> Status {
     Status::unimplemented(format!("{path}: {why}"))
 }
 
-async fn unary<Q, A, F, T>(request: Request<Incoming>, answer: F) -> Response<Body>
+async fn unary<Q, A, F, T>(request: Request<RequestBody>, answer: F) -> Response<Body>
 where
     Q: Message + Default + 'static,
     A: Message + Default + 'static,
@@ -214,7 +215,7 @@ impl<A> Stream for ResponseStream<A> {
     }
 }
 
-async fn streaming<Q, A, F>(request: Request<Incoming>, answer: F) -> Response<Body>
+async fn streaming<Q, A, F>(request: Request<RequestBody>, answer: F) -> Response<Body>
 where
     Q: Message + Default + 'static,
     A: Message + Default + 'static,
@@ -239,7 +240,7 @@ where
     grpc.streaming(Both(answer), request).await
 }
 
-async fn observing<Q, A, F>(request: Request<Incoming>, answer: F) -> Response<Body>
+async fn observing<Q, A, F>(request: Request<RequestBody>, answer: F) -> Response<Body>
 where
     Q: Message + Default + 'static,
     A: Message + Default + 'static,

@@ -440,3 +440,16 @@ async fn a_member_with_a_corrupt_value_stops_serving_until_it_is_repaired() {
     }
     assert!(integrity.borrow().repairs > 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_can_finish_sending_a_request_that_is_too_large() {
+    let cluster = TestCluster::new().await;
+    // The body is larger than the buffers of a connection.
+    let body = vec![b' '; 32 << 20];
+    let mut stream = std::net::TcpStream::connect(cluster.listeners[0]).unwrap();
+    write!(stream, "POST /v3/kv/put HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n", body.len()).unwrap();
+    stream.write_all(&body).unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    assert!(response.contains("request is too large"), "{response}");
+}

@@ -12,10 +12,10 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{Extensions, Request};
 use axum::serve::{Listener, ListenerExt};
-use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use nix::sys::socket::{setsockopt, sockopt};
+use rialto_linger::RequestBody;
 use rialto_protocol::base::ids::PeerId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -184,11 +184,12 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let Service { router, extensions, .. } = service;
-    let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
+    let service = hyper::service::service_fn(move |mut request: Request<RequestBody>| {
         request.extensions_mut().insert(transport);
         request.extensions_mut().extend(extensions.clone());
         router.clone().oneshot(request.map(Body::new))
     });
+    let (stream, service) = rialto_linger::wrap(stream, service);
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service).with_upgrades());

@@ -4,7 +4,7 @@
 //! - `auth` authenticates requests by their transport (`principal`), the peer's API `token` or a signed token.
 //! - `validity` checks signed tokens, and `lifetime` ends the requests whose token is no longer valid.
 //! - `authorize` checks a request against its route's rule and attaches the `caller`.
-//! - `extract` and `upload` read requests.
+//! - `extract` reads requests.
 //! - `error`, `stamp` and `ndjson` build responses.
 //! - `followers` bounds the streaming and waiting requests of each namespace.
 //! - `forward` sends requests to other peers.
@@ -24,6 +24,5 @@ pub mod stamp;
 pub mod tcp_socket;
 pub mod tls;
 pub mod token;
-pub mod upload;
 pub mod validity;
 pub mod workloads;

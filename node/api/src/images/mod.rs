@@ -39,7 +39,6 @@ use crate::apps::validate::check_image_name;
 use crate::http::error::Problem;
 use crate::http::extract::{Options, Segment};
 use crate::http::principal::Identity;
-use crate::http::upload::Upload;
 
 /// The maximum number of images in a namespace other than the default one.
 const IMAGES_MAX: usize = 1_000;
@@ -178,7 +177,7 @@ pub async fn import(
     Options(ImportOptions { name, fallback }): Options<ImportOptions>,
     body: Body,
 ) -> Result<Json<Envelope<ImageRow>>, Problem> {
-    let archive = Upload::new(body);
+    let archive = body.into_data_stream().map(|chunk| chunk.map_err(std::io::Error::other));
     for name in [&name, &fallback].into_iter().flatten() {
         check_new_name(name)?;
     }

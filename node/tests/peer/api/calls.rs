@@ -12,6 +12,7 @@ use rialto_protocol::base::ids::{AppId, PeerId};
 use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::Request;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
@@ -343,6 +344,26 @@ async fn the_socket_needs_no_token_and_tcp_does() {
 }
 
 #[tokio::test]
+async fn a_refused_client_can_send_the_rest_of_its_body() {
+    let server = TestApi::new(changed);
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("rialto.sock");
+    tokio::spawn(api::serve_socket(server.router.clone(), api::bind_socket(&path).unwrap(), server.closing.clone()));
+    // The body is larger than a socket's buffer.
+    let body = vec![b' '; 8 << 20];
+    for (route, status) in [("/v1.47/services/web/update", 403), ("/v1/nosuch", 404), ("/v1/images?name=%20", 400)] {
+        let mut stream = UnixStream::connect(&path).await.unwrap();
+        let head = format!("POST {route} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n", body.len());
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stream.readable().await.unwrap();
+        stream.write_all(&body).await.expect(route);
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{route}: {response}");
+    }
+}
+
+#[tokio::test]
 async fn socket_user_is_recorded_as_the_author() {
     let server = TestApi::new(changed);
     let dir = tempfile::tempdir().unwrap();
@@ -413,7 +434,7 @@ async fn malformed_http_affects_only_its_own_connection() {
     ];
     for bytes in nonsense {
         let mut stream = TcpStream::connect(address).await.unwrap();
-        tokio::io::AsyncWriteExt::write_all(&mut stream, bytes).await.unwrap();
+        stream.write_all(bytes).await.unwrap();
     }
     let stream = TcpStream::connect(address).await.unwrap();
     let host = address.to_string();
