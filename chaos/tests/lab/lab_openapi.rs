@@ -1,7 +1,8 @@
-//! Schemathesis generates valid and invalid requests from a peer's OpenAPI description, and checks each response
-//! against it. The peer runs no containers, and its network namespace leads nowhere, so a generated name reaches nothing.
+//! Tools that read a peer's OpenAPI description. The peer runs no containers, and its network namespace leads nowhere, so
+//! a generated name reaches nothing.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, run_within};
@@ -10,36 +11,71 @@ use crate::permit;
 
 const ADDRESS: &str = "127.0.0.1:7401";
 const LIMIT: Duration = Duration::from_secs(480);
+const CLIENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab/clients");
 
-#[test]
-fn every_response_matches_the_description() {
-    // scripts/setup creates this environment in the target directory.
-    let tool = std::env::current_exe().unwrap().ancestors().nth(3).unwrap().join("python/schemathesis");
-    if !tool.join("ready").exists() {
-        return rialto_test_support::skip("schemathesis is not installed (scripts/setup)");
+/// The programs of the Python environment that scripts/setup creates in the target directory.
+fn tools() -> Option<PathBuf> {
+    let environment = std::env::current_exe().unwrap().ancestors().nth(3).unwrap().join("python/openapi");
+    if !environment.join("ready").exists() {
+        rialto_test_support::skip("the OpenAPI tools are not installed (scripts/setup)");
+        return None;
     }
-    let Some(_permit) = permit() else { return };
+    Some(environment.join("bin"))
+}
+
+/// Starts a peer and returns its API token.
+fn start() -> (Lab, String) {
     let mut lab = Lab::new(1).unwrap();
     lab.set_flags(&["--executor", "null", "--api", ADDRESS]);
     lab.found().unwrap();
-    let machine = lab.machine(0);
-    let token = std::fs::read_to_string(machine.data().join("api-token")).unwrap();
-    let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab/clients");
+    let token = std::fs::read_to_string(lab.machine(0).data().join("api-token")).unwrap();
+    (lab, token.trim().into())
+}
 
-    // Entering the machine resets the working directory, in which the tool keeps its caches.
-    let mut command = machine.inside("env");
-    command.arg("--chdir").arg(lab.folder()).arg(tool.join("bin/schemathesis"));
-    command.arg("--config-file").arg(clients.join("schemathesis.toml"));
-    command.args(["run", "--no-color", &format!("http://{ADDRESS}/v1/openapi.json")]);
-    command.args(["--header", &format!("Authorization: Bearer {}", token.trim())]);
-    command.env("SCHEMATHESIS_HOOKS", clients.join("schemathesis_hooks.py"));
-    command.env("RIALTO_API", format!("http://{ADDRESS}")).env("RIALTO_API_TOKEN", token.trim());
+/// A tool that runs on the peer's machine, in the lab's directory.
+fn beside_peer(lab: &Lab, token: &str, program: &Path) -> Command {
+    // Entering the machine resets the working directory, in which the tools keep their files.
+    let mut command = lab.machine(0).inside("env");
+    command.arg("--chdir").arg(lab.folder()).arg(program);
+    command.env("RIALTO_API", format!("http://{ADDRESS}")).env("RIALTO_API_TOKEN", token);
     command.env("no_proxy", "*").env("PYTHONDONTWRITEBYTECODE", "1").env("PYTHONHASHSEED", "0");
-    let output = run_within(&mut command, LIMIT).unwrap();
+    command
+}
+
+fn succeed(command: &mut Command) {
+    let output = run_within(command, LIMIT).unwrap();
     assert_eq!(output.code, 0, "{}{}", output.stdout, output.stderr);
     println!("{}", output.stdout);
+}
 
-    let log = machine.log();
+/// Schemathesis generates valid and invalid requests, and checks each response.
+#[test]
+fn every_response_matches_the_description() {
+    let Some(tools) = tools() else { return };
+    let Some(_permit) = permit() else { return };
+    let (lab, token) = start();
+    let mut command = beside_peer(&lab, &token, &tools.join("schemathesis"));
+    command.args(["--config-file", &format!("{CLIENTS}/schemathesis.toml")]);
+    command.args(["run", "--no-color", &format!("http://{ADDRESS}/v1/openapi.json")]);
+    command.args(["--header", &format!("Authorization: Bearer {token}")]);
+    succeed(command.env("SCHEMATHESIS_HOOKS", format!("{CLIENTS}/schemathesis_hooks.py")));
+
+    let log = lab.machine(0).log();
     assert!(!log.contains("panicked"), "{log}");
-    assert_eq!(machine.status().unwrap().machines_alive, 1);
+    assert_eq!(lab.machine(0).status().unwrap().machines_alive, 1);
+}
+
+#[test]
+fn a_generated_python_client_manages_an_app() {
+    let Some(tools) = tools() else { return };
+    let Some(_permit) = permit() else { return };
+    let (lab, token) = start();
+    let mut generate = beside_peer(&lab, &token, &tools.join("openapi-python-client"));
+    // A warning means that the client lacks a type or a response.
+    generate.args(["generate", "--fail-on-warning", "--meta", "none", "--output-path", "generated"]);
+    generate.args(["--config", &format!("{CLIENTS}/openapi-python-client.yaml")]);
+    succeed(generate.args(["--path", concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/openapi.json")]));
+
+    let mut client = beside_peer(&lab, &token, &tools.join("python"));
+    succeed(client.arg(format!("{CLIENTS}/generated_client.py")).env("PYTHONPATH", lab.folder()));
 }

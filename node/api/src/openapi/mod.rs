@@ -58,10 +58,18 @@ pub fn openapi() -> Value {
         }
         definitions.insert(name, schema);
     }
+    schemas::name_variant_fields(&mut definitions);
+    schemas::distribute_over_variants(&mut paths, &definitions);
     let tags = sections.iter().map(|section| json!({ "name": section.name, "description": section.introduction }));
     let mut document = json!({
         "openapi": "3.1.0",
-        "info": { "title": "Rialto", "version": env!("CARGO_PKG_VERSION"), "description": INTRODUCTION },
+        "info": {
+            "title": "Rialto",
+            "version": env!("CARGO_PKG_VERSION"),
+            "description": INTRODUCTION,
+            "license": { "name": env!("CARGO_PKG_LICENSE"), "identifier": env!("CARGO_PKG_LICENSE") },
+        },
+        "servers": [{ "url": "/", "description": "The peer that serves this description." }],
         "tags": tags.collect::<Vec<_>>(),
         // The Unix socket needs no token.
         "security": [{ "token": [] }, {}],

@@ -1,8 +1,9 @@
-//! Adapts the schemas that are derived from Rust types to readers who know only JSON.
+//! Adapts the schemas that are derived from Rust types to readers who know only JSON, and to client generators.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-/// Rewrites the descriptions in a document, and adds the bounds that integer formats imply.
+/// Rewrites the descriptions in a document, adds the bounds that integer formats imply, and replaces the schema `true`
+/// with its equivalent `{}`, which more tools accept.
 pub fn tidy(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(tidy),
@@ -19,9 +20,57 @@ pub fn tidy(value: &mut Value) {
                 fields.entry("minimum").or_insert(minimum.into());
                 fields.entry("maximum").or_insert(maximum.into());
             }
-            fields.values_mut().for_each(tidy);
+            for (keyword, value) in fields {
+                match (keyword.as_str(), &mut *value) {
+                    ("schema" | "items" | "x-itemSchema", schema) => spell_out_any(schema),
+                    ("properties", Value::Object(schemas)) => schemas.values_mut().for_each(spell_out_any),
+                    _ => {}
+                }
+                tidy(value);
+            }
         }
         _ => {}
+    }
+}
+
+fn spell_out_any(schema: &mut Value) {
+    if *schema == true {
+        *schema = json!({});
+    }
+}
+
+/// Gives the fields of each struct variant a definition, such as `HealthTestHttp`. Generators fail on an unnamed object
+/// within a variant.
+pub fn name_variant_fields(definitions: &mut Map<String, Value>) {
+    let mut added = Map::new();
+    for (name, schema) in definitions.iter_mut() {
+        let variants = schema.get_mut("oneOf").and_then(Value::as_array_mut).into_iter().flatten();
+        let tags = variants.filter_map(|variant| variant.get_mut("properties")?.as_object_mut()).flatten();
+        for (tag, fields) in tags.filter(|(_, fields)| fields.get("properties").is_some()) {
+            let name = format!("{name}{}", pascal_case(tag));
+            let reference = json!({ "$ref": format!("#/components/schemas/{name}") });
+            added.insert(name, std::mem::replace(fields, reference));
+        }
+    }
+    for (name, schema) in added {
+        let earlier = definitions.insert(name, schema);
+        debug_assert!(earlier.is_none(), "a variant has the name of another type: {earlier:?}");
+    }
+}
+
+fn pascal_case(snake_case: &str) -> String {
+    let words = snake_case.split('_').map(str::chars);
+    words.flat_map(|mut word| word.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(word)).collect()
+}
+
+/// Rewrites an enum in an envelope as one envelope per variant. Generators combine only objects with `allOf`.
+pub fn distribute_over_variants(value: &mut Value, definitions: &Map<String, Value>) {
+    let name = value["allOf"][0]["$ref"].as_str().and_then(|reference| reference.rsplit('/').next());
+    if let Some(variants) = name.and_then(|name| definitions.get(name)?["oneOf"].as_array()) {
+        let envelopes = variants.iter().map(|variant| json!({ "allOf": [variant, value["allOf"][1]] }));
+        *value = json!({ "oneOf": envelopes.collect::<Vec<_>>() });
+    } else if let Value::Object(fields) = value {
+        fields.values_mut().for_each(|value| distribute_over_variants(value, definitions));
     }
 }
 

@@ -8,7 +8,7 @@ use axum::http::HeaderMap;
 use axum::{Extension, Json};
 use rialto_protocol::api::session::UPGRADE;
 use schemars::JsonSchema;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Operation;
 use crate::Shared;
@@ -118,11 +118,20 @@ impl Output for Session {
     }
 }
 
+/// The schema of a response that is not JSON. Without one, a generated client discards the response.
+fn opaque_schema(media_type: &str) -> Value {
+    if media_type.contains("text") {
+        json!({ "type": "string" })
+    } else {
+        json!({ "type": "string", "format": "binary" })
+    }
+}
+
 macro_rules! opaque {
     ($($name:ty => $media_type:expr,)+) => {$(
         impl Output for $name {
             fn describe(operation: &mut Operation<'_>) {
-                operation.content($media_type, json!({}));
+                operation.content($media_type, json!({ "schema": opaque_schema($media_type) }));
             }
         }
     )+};
