@@ -41,6 +41,8 @@ finish() {
   rm -rf "$work"
 }
 trap finish EXIT
+# The host's temporary directory does not exist in an image.
+chroot() { env -u TMPDIR -u TMP -u TEMP chroot "$@"; }
 
 # What nobody reads in a container.
 slim() {
