@@ -10,7 +10,7 @@ pub struct SimRng(ChaCha8Rng);
 impl SimRng {
     /// Creates the stream for `purpose` under `seed`.
     pub fn new(seed: u64, purpose: &str) -> Self {
-        // Changing the context string would change every seed, including the regression seeds in the tests.
+        // Changing the context string would change every seed, including those that the tests name.
         let mut hash = blake3::Hasher::new_derive_key("rialto simulator dice 1");
         hash.update(&seed.to_le_bytes());
         hash.update(purpose.as_bytes());

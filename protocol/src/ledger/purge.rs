@@ -168,6 +168,17 @@ mod tests {
         let left = ledger.owner(&OWNER).unwrap().changes(0, 9);
         assert_eq!(left.map(|one| one.record.seq).collect::<Vec<_>>(), [2]);
     }
+
+    #[test]
+    fn a_number_that_a_clone_also_used_is_not_purged() {
+        let (mut ledger, _) = written(&[None, None]);
+        ledger.take_frame(&frame(2, 0, RecordKey { kind: Kind::CHANGE, id: "of the clone".into() }, vec![1]));
+        let (owner, going) = (ledger.owner(&OWNER).unwrap(), BTreeSet::from([1, 2]));
+        let (_, marker) = PurgeMarker::words(owner, &going, &going).remove(0);
+        let kept = owner.changes(0, 9).filter(|one| !marker.covers(&one.record));
+        assert_eq!(kept.map(|one| one.record.seq).collect::<Vec<_>>(), [2, 2]);
+    }
+
     /// After a disk restore, sequence number 2 is reused for a change that was made after the original was purged.
     #[test]
     fn a_newer_change_that_reuses_a_purged_number_is_kept() {

@@ -124,6 +124,16 @@ fn running_finished_and_pending_tasks_are_distinguished() {
 }
 
 #[test]
+fn a_finished_task_is_not_shown_as_its_superseded_copy() {
+    let service = work(1);
+    let outcome = Outcome { revision: service.revision(), ..former("1", 1) };
+    let brain = peer(&service, Some(outcome), vec![(ME, claim(&service, 1, ClaimState::Superseded))]);
+    let rows = brain.view(NOW).tasks(&TaskFilter { all: true, ..TaskFilter::default() });
+    let done: Vec<&str> = rows.iter().filter(|row| row.done).map(|row| row.state.as_str()).collect();
+    assert_eq!(done, ["exited"], "{rows:?}");
+}
+
+#[test]
 fn a_due_run_is_pending_once_the_steward_had_time_to_place_it() {
     // Every day at three in the afternoon; it is six minutes past.
     let schedule = Schedule { cron: "0 15 * * *".into(), since: NOW.wall - 86_400_000, ..Schedule::default() };

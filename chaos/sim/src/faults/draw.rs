@@ -7,7 +7,7 @@ use crate::rng::SimRng;
 
 /// The maximum clock drift in either direction, in parts per million.
 const DRIFT_PPM_MAX: u64 = 10_000;
-/// One seed in this many has a clone. A fixed rule leaves the regression seeds as they are.
+/// One seed in this many has a clone. A fixed rule leaves the faults of the other seeds as they are.
 const CLONE_SEEDS: u64 = 7;
 /// The maximum wall clock offset in either direction, in ms.
 const CLOCK_MS_MAX: u64 = 3_600_000;

@@ -1,9 +1,12 @@
 //! Tests cloned machines and changed hardware: which daemon keeps the identity, and what becomes of the other's records.
 
 use rialto_protocol::event::Request;
+use rialto_protocol::ledger::record::Kind;
 use rialto_protocol::model::constraint::Constraint;
 use rialto_protocol::model::volume::{Named, VolumeMount};
+use rialto_protocol::model::{AppSpec, Restart, ServiceSpec};
 use rialto_sim::invariants::convergence;
+use rialto_sim::oracle::AppEdit;
 use rialto_sim::test_cluster::{TestCluster, service};
 
 const ORIGINAL: usize = 1;
@@ -150,4 +153,47 @@ fn a_reboot_at_another_address_needs_no_confirmation() {
     cluster.world.machines[ORIGINAL].own = Some(moved);
     cluster.world.start(ORIGINAL);
     cluster.wait("the database", 8_000, |cluster| cluster.by_machine("db")[ORIGINAL] == 1);
+}
+
+/// A clone's purge markers would also cover the changes that its original wrote under the same numbers.
+#[test]
+fn a_machine_on_unconfirmed_hardware_purges_nothing() {
+    let mut cluster = with_database(7, 1);
+    cluster.world.forget_after_ms = 8_000;
+    cluster.world.machines[0].hardware = Some(77);
+    cluster.world.crash(0, true);
+    cluster.world.start(0);
+    cluster.run(5_000);
+    cluster.edit_in("default", "web", &AppEdit::Remove);
+    cluster.run(60_000);
+    let has_purged = |cluster: &TestCluster| {
+        cluster.world.machines[0].disk.records.keys().any(|(_, key)| key.kind == Kind::FORGOTTEN)
+    };
+    assert!(!has_purged(&cluster));
+    cluster.ask(Request::ConfirmHardware);
+    cluster.wait("the purge", 60_000, has_purged);
+}
+
+/// Such a daemon retires without writing its changes, so their tasks would belong to no app.
+#[test]
+fn a_daemon_that_is_unsure_of_its_identity_places_no_task() {
+    let mut cluster = TestCluster::with_spares(8, 3, 0);
+    let id = cluster.world.machines[0].id;
+    cluster.world.take_snapshot(0);
+    cluster.deploy("shop", vec![("web", service(0, 100))]);
+    cluster.run(2_000);
+    assert!(cluster.world.put_back(0));
+    cluster.world.start(0);
+    let mut runs = 0;
+    while cluster.world.machines[0].id == id {
+        runs += 1;
+        assert!(runs < 200, "the daemon has not retired");
+        let job = ServiceSpec { restart: Restart::No, ..service(1, 10) };
+        let spec = AppSpec { services: [("job".to_string(), job)].into(), single_run: true };
+        cluster.edit_in("default", &format!("run-{runs}"), &AppEdit::Deploy(spec));
+        cluster.run(100);
+    }
+    assert!(runs > 1, "the daemon retired at once");
+    cluster.run(5_000);
+    assert_eq!(cluster.world.counts.containers, 0);
 }

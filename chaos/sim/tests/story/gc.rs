@@ -202,3 +202,17 @@ fn nothing_is_purged_while_a_machine_runs_an_older_protocol() {
     cluster.wait("all peers purge the removed apps", 120_000, |world| (0..4).all(|at| changes(world, at) == 1));
     cluster.wait("all agree", 20_000, convergence::agree);
 }
+
+/// A peer with a slow clock can have an app purged before its deploy is acknowledged. The invariant `acknowledged-kept`
+/// must not take that for a lost change.
+#[test]
+fn a_disk_that_has_purged_a_change_counts_as_its_holder() {
+    let mut cluster = TestCluster::new(5, 3);
+    cluster.deploy(0, 1, "shop", false);
+    cluster.wait("a copy", 20_000, |world| changes(world, 1) > 0);
+    let mut records = cluster.0.machines[1].disk.records.clone().into_iter();
+    let (key, change) = records.find(|((_, key), _)| key.kind == Kind::CHANGE).unwrap();
+    cluster.remove(0, 2, "shop");
+    cluster.wait("the purge", 120_000, |world| !world.machines[1].disk.records.contains_key(&key));
+    assert!(cluster.0.machines[1].disk.knows(&change));
+}

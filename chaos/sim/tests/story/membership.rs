@@ -2,7 +2,7 @@
 
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
-use rialto_protocol::model::{AppSpec, Placement, Resources, ServiceSpec};
+use rialto_protocol::model::{AppSpec, Mode, Placement, Resources, ServiceSpec};
 use rialto_sim::World;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -157,4 +157,34 @@ fn a_skewed_clock_is_reported_with_its_offset() {
             }
         }
     }
+}
+
+#[test]
+fn a_machine_that_was_removed_during_a_partition_learns_of_it_and_stops_its_tasks() {
+    let mut cluster = TestCluster::new(1, 4);
+    cluster.deploy("shop", vec![("web", ServiceSpec { mode: Mode::Global, ..service(1, 100) })]);
+    cluster.wait("one task on each machine", 20_000, |cluster| cluster.running("shop") == 4);
+    cluster.cut_off(3);
+    cluster.world.depart(3);
+    cluster.run(30_000);
+    assert_eq!(cluster.by_machine("shop"), [1, 1, 1, 1]);
+    cluster.world.network.mend_all();
+    cluster.wait("the removed machine stops its task", 60_000, |cluster| cluster.by_machine("shop") == [1, 1, 1, 0]);
+}
+
+/// A machine that is reinstalled under its old name takes the slot in which its dead predecessor still has a claim.
+#[test]
+fn a_drain_stops_a_global_task_whose_slot_a_dead_machine_also_had() {
+    let mut cluster = TestCluster::new(2, 3);
+    cluster.deploy("agent", vec![("one", ServiceSpec { mode: Mode::Global, ..service(1, 100) })]);
+    cluster.wait("one task on each machine", 20_000, |cluster| cluster.running("agent") == 3);
+    cluster.run(2_000);
+    cluster.world.reinstall(2);
+    cluster.run(LOST_MS);
+    cluster.world.join(2, cluster.world.now_ms() + 1);
+    cluster.wait("the successor has the slot", 120_000, |cluster| {
+        cluster.containers(2, "agent").iter().any(|task| task.spec.task.slot == "m2")
+    });
+    drain(&mut cluster.world, 2);
+    cluster.wait("the drain", 30_000, |cluster| cluster.by_machine("agent") == [1, 1, 0]);
 }

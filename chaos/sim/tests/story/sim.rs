@@ -1,5 +1,4 @@
-//! Tests the simulator itself: it is deterministic, scenarios and regression seeds pass, and injected bugs are
-//! detected.
+//! Tests the simulator itself: it is deterministic, scenarios pass, and injected bugs are detected.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -104,50 +103,6 @@ fn a_member_runs_an_earlier_version_until_it_restarts() {
         assert_eq!(decode::<Machine>(value).unwrap().protocol, protocol);
         world.crash(2, false);
         world.start(2);
-    }
-}
-
-/// Regression seeds, each with the bug that it exposed.
-#[test]
-fn regression_seeds_pass() {
-    for (seed, found) in [
-        (2, "a removed machine never learned of its removal and kept its containers"),
-        (7, "a rolled-back disk reused sequence numbers undetected"),
-        (11, "a suspicion of the highest possible incarnation could not be refuted"),
-        (13, "records after a permanent gap were never compared"),
-        (96, "a drain waited forever for a task elsewhere that kept failing"),
-        (182, "a former steward's rollout state overrode the current steward's"),
-        (455, "peers disagreed on which non-overlapping run was skipped"),
-        (76, "a heavy writer starved the other owners in anti-entropy"),
-        (310, "after a clock moved back, peers ignored the clock reports of a daemon that started then"),
-        (469, "a finished task was shown as its superseded copy"),
-    ] {
-        let outcome = run(&settings(seed));
-        assert_eq!(outcome.violations, [], "SEED={seed}: {found}");
-    }
-}
-
-/// Regression seeds for other cluster sizes.
-#[test]
-fn regression_seeds_of_other_cluster_sizes_pass() {
-    for (machines, seed, found) in [
-        (3, 76, "a drained machine kept the task of a slot that a dead machine of the same name also had"),
-        (3, 728, "purge records affected newer changes with the same sequence numbers"),
-        (4, 64, "a purge marker covered a clone's change with the same sequence number"),
-        (4, 134, "a daemon placed a task for a change that it never wrote, and then retired"),
-        (5, 62, "a rolled-back disk made all peers purge changes of a live app"),
-        (5, 154, "clocks drifted apart, and each half of the machines trusted its own time"),
-        (8, 189, "an award to a removed machine was awaited as if its task were running"),
-        (9, 1262, "one copy relied on the capacity that another copy's victim would free"),
-        (20, 2831, "an incarnation that only some peers saw, with no record, was believed forever"),
-        (20, 3630, "a removal with a slow clock was purged before the app's creation was acknowledged"),
-        (20, 6559, "runs were shown as pending before they were due on the steward's clock"),
-        (20, 7390, "a bad version was never rolled back because no task of the good one was left"),
-        (20, 7569, "a deceived peer vouched for the hostile one, and members were dropped"),
-        (20, 9182, "an attempt that a hostile member had stopped counted as failed"),
-    ] {
-        let outcome = run(&Settings { machines, ..settings(seed) });
-        assert_eq!(outcome.violations, [], "{machines} machines, SEED={seed}: {found}");
     }
 }
 

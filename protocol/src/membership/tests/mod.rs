@@ -350,6 +350,19 @@ fn machine(id: PeerId, life: u64) -> Member {
     Member { id, rack: None, life, restarting_until: None, wall: 0, draining: false }
 }
 
+/// No higher incarnation could refute such a suspicion.
+#[test]
+fn a_suspicion_of_the_highest_incarnation_is_ignored() {
+    let (me, observer, other) = (PeerId([1; 32]), PeerId([2; 32]), PeerId([3; 32]));
+    let at = |ms| Now { ms, wall: ms };
+    let mut peer = Membership::new(me, Tuning { observers: 0, ..Tuning::default() }, None, at(0));
+    [me, observer, other].iter().for_each(|id| peer.upsert(at(0), machine(*id, 4)));
+    [me, other].iter().for_each(|subject| peer.verdict(at(1000), &observer, subject, u64::MAX));
+    let actions = peer.tick(at(1000));
+    assert!(!actions.iter().any(|action| matches!(action, Action::Refute { .. })), "{actions:?}");
+    assert_eq!(peer.state(&other), State::Alive);
+}
+
 #[test]
 fn actions_when_one_peer_falls_silent() {
     let (me, other) = (PeerId([1; 32]), PeerId([2; 32]));
