@@ -20,7 +20,7 @@ pub fn tidy(value: &mut Value) {
                 fields.entry("minimum").or_insert(minimum.into());
                 fields.entry("maximum").or_insert(maximum.into());
             }
-            for (keyword, value) in fields {
+            for (keyword, value) in fields.iter_mut() {
                 match (keyword.as_str(), &mut *value) {
                     ("schema" | "items" | "x-itemSchema", schema) => spell_out_any(schema),
                     ("properties", Value::Object(schemas)) => schemas.values_mut().for_each(spell_out_any),
@@ -28,9 +28,35 @@ pub fn tidy(value: &mut Value) {
                 }
                 tidy(value);
             }
+            list_unit_variants(fields);
         }
         _ => {}
     }
+}
+
+/// Describes unit variants with `enum`, because a generated client may try only the first `const` of a `oneOf`. If a
+/// type has no other variants, it becomes one `enum`, with the meanings of its values in `x-enumDescriptions`.
+fn list_unit_variants(schema: &mut Map<String, Value>) {
+    let Some(Value::Array(variants)) = schema.get_mut("oneOf") else { return };
+    for variant in variants.iter_mut().filter_map(Value::as_object_mut) {
+        if let Some(value) = variant.remove("const") {
+            variant.insert("enum".into(), json!([value]));
+        }
+    }
+    if !variants.iter().all(|variant| variant["type"] == "string" && variant["enum"].is_array()) {
+        return;
+    }
+    let (mut values, mut meanings) = (Vec::new(), Map::new());
+    for variant in variants.iter() {
+        for value in variant["enum"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+            values.push(Value::from(value));
+            meanings.extend(variant.get("description").map(|meaning| (value.into(), meaning.clone())));
+        }
+    }
+    schema.remove("oneOf");
+    schema.insert("type".into(), "string".into());
+    schema.insert("enum".into(), values.into());
+    schema.insert("x-enumDescriptions".into(), meanings.into());
 }
 
 fn spell_out_any(schema: &mut Value) {

@@ -67,6 +67,10 @@ fn describe_type(schema: &Value) -> String {
         .map(|(name, property)| field(name, is_required(schema, name), property, &property["description"]));
     let variants =
         items(&schema["oneOf"]).iter().map(|variant| vec![type_name(variant), cell(&variant["description"])]);
+    let values = schema.get("x-enumDescriptions").into_iter().flat_map(|meanings| {
+        items(&schema["enum"]).iter().map(move |value| vec![format!("`{value}`"), cell(&meanings[text(value)])])
+    });
+    let variants = variants.chain(values);
     let tables = [table(&["Field", "Type", "Meaning"], fields), table(&["Value", "Meaning"], variants)];
     match join(tables.into_iter().filter(|table| !table.is_empty()), "\n\n") {
         tables if tables.is_empty() => format!("Form: {}", type_name(schema)),
