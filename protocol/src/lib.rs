@@ -23,7 +23,7 @@
 //!
 //! # Layers
 //!
-//! A module imports only modules that come before it in this table. `tests/layers.rs` enforces the order.
+//! A module imports only modules that come before it in this table. `tests/layers` enforces the order.
 //!
 //! | Module | Contents |
 //! |---|---|

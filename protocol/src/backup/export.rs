@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{AppBackup, ChangeBackup, LedgerBackup};
+use crate::backup::{AppBackup, ChangeBackup, LedgerBackup};
 use crate::base::ids::{AppId, PeerId, TaskId};
 use crate::base::injected_bug::InjectedBug;
 use crate::base::time::Now;
+use crate::brain::{steward, volumes};
 use crate::ledger::Document;
 use crate::ledger::change::{change_id, with_origin};
 use crate::ledger::index::awaited::AwaitedVolume;
@@ -86,7 +87,7 @@ impl View<'_> {
         let own_only = self.brain.has_bug(InjectedBug::BackUpOwnChanges);
         let keys = self.brain.index().changes_of(app).filter(|(owner, _)| !own_only || *owner == self.brain.me());
         let backup = keys.filter_map(|(owner, key)| {
-            let (stamp, value) = self.brain.applied_record(owner, key)?;
+            let (stamp, value) = self.brain.env.applied_record(owner, key)?;
             let value = with_origin(value.to_vec(), &self.name_of(owner));
             Some(ChangeBackup { id: change_id(key).into(), stamp, value })
         });
@@ -115,7 +116,7 @@ impl View<'_> {
             let names = document.spec.services.values().flat_map(|service| service.container.mounts.names(app));
             let with_own = document.spec.services.iter().filter(|(_, spec)| spec.container.mounts.has_per_replica());
             let own = with_own.flat_map(|(service, spec)| {
-                self.brain.shown_slots(app, document, service, spec).into_iter().flat_map(move |slot| {
+                steward::shown_slots(&self.brain.env, app, document, service, spec).into_iter().flat_map(move |slot| {
                     let task = TaskId { app: app.clone(), service: service.clone(), slot };
                     spec.container.mounts.replica_names(&task, None)
                 })
@@ -125,7 +126,9 @@ impl View<'_> {
             }
         }
         let index = &self.brain.index().volumes;
-        for (owner, volume) in index.iter().filter(|(owner, volume)| self.brain.volume_counts(owner, volume)) {
+        for (owner, volume) in
+            index.iter().filter(|(owner, volume)| volumes::volume_counts(&self.brain.env, owner, volume))
+        {
             let (name, id, machine) = (volume.name.clone(), volume.id, self.name_of(owner));
             volumes.insert(name.clone(), AwaitedVolume { name, id, machine, made_at: volume.made_at, settled: false });
         }

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use std::mem::take;
 
 use crate::base::ids::AppId;
+use crate::brain::state::{Applied, State};
 use crate::effect::Effect;
+use crate::model::volume_move::VolumeMove;
 
 /// Work that is left for a later step of the tick.
 #[derive(Debug)]
@@ -28,10 +30,16 @@ pub(super) struct Dirty {
     secrets: bool,
     /// App specs have changed, and the agent must compare its claims with them.
     specs: bool,
+    /// Machines, images or volumes changed, so the steward's pending tasks may fit now.
+    capacity: bool,
+    /// The peers that need persistent connections, or their addresses, may have changed.
+    links: bool,
+    /// Admissions, revocations or removals have changed, so an admission may be void.
+    admissions: bool,
 }
 
 impl Dirty {
-    /// Starts with machines and members marked, so that the first tick reports both.
+    /// Starts with machines, members and admissions marked, so that the first tick reports or checks them.
     pub(super) fn new() -> Self {
         Self {
             touched: BTreeSet::new(),
@@ -42,6 +50,82 @@ impl Dirty {
             volumes: false,
             secrets: false,
             specs: false,
+            capacity: false,
+            links: false,
+            admissions: true,
+        }
+    }
+
+    /// Marks what a record has made out of date.
+    pub(super) fn observe(&mut self, state: &State, applied: &Applied) {
+        for app in applied.claims().iter().filter_map(|change| change.app.as_ref()) {
+            self.mark_app(app.clone());
+        }
+        match applied {
+            Applied::Machine { has_new_addresses, .. } => {
+                // The mesh gets the whole member list each time, so skip it for drains and refutations.
+                self.members |= has_new_addresses;
+                (self.machines_changed, self.subnets, self.links, self.capacity) = (true, true, true, true);
+            }
+            Applied::Hardware { .. } | Applied::Listeners => self.machines_changed = true,
+            Applied::Overflow => (self.machines_changed, self.subnets) = (true, true),
+            Applied::Admission { is_new, .. } => {
+                self.members |= is_new;
+                (self.admissions, self.links) = (true, true);
+            }
+            Applied::Departure { .. } => {
+                (self.machines_changed, self.members, self.admissions) = (true, true, true);
+                (self.subnets, self.volumes) = (true, true);
+            }
+            Applied::Revocation => self.admissions = true,
+            Applied::Namespace { name } => {
+                self.touched.extend(state.documents().keys().filter(|app| app.namespace == *name).cloned());
+                (self.machines_changed, self.capacity) = (true, true);
+            }
+            Applied::Document { app, concerns_claims: specs, .. } | Applied::Journal { app, has_new_spec: specs } => {
+                self.specs |= specs;
+                self.mark_app(app.clone());
+            }
+            Applied::Evicted { runs } => runs.iter().for_each(|app| self.mark_app(app.clone())),
+            Applied::Status { app } => self.notify_app(app.clone()),
+            Applied::Image { is_added } => {
+                self.capacity |= is_added;
+                self.machines_changed = true;
+            }
+            Applied::Volume { .. } | Applied::VolumeSize { .. } => self.mark_volumes(),
+            Applied::VolumeMove { record, .. } => {
+                self.mark_tasks_of(record);
+                self.mark_volumes();
+            }
+            Applied::Arrival { record, .. } => record.iter().for_each(|record| self.mark_tasks_of(record)),
+            Applied::AwaitedVolume { name } => {
+                self.mark_volumes();
+                if !state.is_awaited(name) {
+                    self.mark_users_of(state, name);
+                }
+            }
+            Applied::Secret | Applied::Seal => (self.machines_changed, self.secrets) = (true, true),
+            Applied::Suspicion { .. }
+            | Applied::TokenRevocationLost { .. }
+            | Applied::Shortage { .. }
+            | Applied::Claim(_)
+            | Applied::Bundle(_)
+            | Applied::Receipt { .. } => {}
+        }
+    }
+
+    /// Has the stewards of a move's tasks try to place them again.
+    fn mark_tasks_of(&mut self, record: &VolumeMove) {
+        record.tasks.iter().for_each(|task| self.mark_app(task.app.clone()));
+    }
+
+    /// Marks the apps that mount a volume.
+    fn mark_users_of(&mut self, state: &State, volume: &str) {
+        for (app, document) in state.documents().iter().filter(|(_, document)| !document.deleted) {
+            let mut names = document.spec.services.values().flat_map(|service| service.container.mounts.names(app));
+            if names.any(|(name, _)| name == volume) {
+                self.mark_app(app.clone());
+            }
         }
     }
 
@@ -99,16 +183,12 @@ impl Dirty {
         take(&mut self.subnets)
     }
 
-    pub(super) fn mark_volumes(&mut self) {
-        self.volumes = true;
+    fn mark_volumes(&mut self) {
+        (self.machines_changed, self.volumes, self.capacity) = (true, true, true);
     }
 
     pub(super) fn take_volumes(&mut self) -> bool {
         take(&mut self.volumes)
-    }
-
-    pub(super) fn mark_secrets(&mut self) {
-        self.secrets = true;
     }
 
     pub(super) fn take_secrets(&mut self) -> bool {
@@ -121,5 +201,29 @@ impl Dirty {
 
     pub(super) fn take_specs(&mut self) -> bool {
         take(&mut self.specs)
+    }
+
+    pub(super) fn mark_capacity(&mut self) {
+        self.capacity = true;
+    }
+
+    pub(super) fn take_capacity(&mut self) -> bool {
+        take(&mut self.capacity)
+    }
+
+    pub(super) fn mark_links(&mut self) {
+        self.links = true;
+    }
+
+    pub(super) fn take_links(&mut self) -> bool {
+        take(&mut self.links)
+    }
+
+    pub(super) fn mark_admissions(&mut self) {
+        self.admissions = true;
+    }
+
+    pub(super) fn take_admissions(&mut self) -> bool {
+        take(&mut self.admissions)
     }
 }

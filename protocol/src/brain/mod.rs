@@ -3,54 +3,63 @@
 //! [`Brain::step`] routes an input to a component and then runs one tick, in which each component does the work that
 //! is due. The brain performs no I/O, reads no clock and has one seeded source of randomness.
 //!
-//! Each component's fields are private to its module. Other modules read them through accessors and change them through
-//! named methods. A method that needs only its own component is defined on that component. A flow that spans several
-//! components is an `impl Brain` method in the module of the component that leads it.
+//! A component's method takes its own state, the shared `Env`, and the components that it calls. A module may use only
+//! the modules above it in this table, and `tests/layers` enforces that. Everything else reaches a component as a
+//! typed change, which the brain delivers.
 //!
 //! | Module | Owns |
 //! |---|---|
 //! | `context` | identity, time, random numbers, pending effects and this peer's pending writes |
 //! | `state` | the ledger, its index and the app documents |
-//! | `repair` | the sequence numbers that were skipped after a damaged ledger was fetched from other peers |
 //! | `dirty` | flags for derived state that is out of date |
-//! | `gossip` | broadcast of records, anti-entropy and clock reports |
-//! | `cluster` | membership, clock offsets, admission and removal |
-//! | `identity` | the hardware identity, and the choice between a machine and its clones |
-//! | `shares` | each namespace's allocation and share of the cluster |
+//! | `env` | the three above, liveness, stewardship, shares, the event log and the queue of changes |
+//! | `edits` | no state; writes changes to documents |
+//! | `volumes` | no state; finds and records volumes and their moves |
+//! | `rules` | no state; the placement rules of both stewards and bidders |
 //! | `agent` | this machine's bids, claims and tasks |
+//! | `resources` | requests for namespaces, volumes and secrets, and this machine's subnet |
+//! | `retention` | evictions and garbage collection of removed apps |
+//! | `gossip` | broadcast of records, anti-entropy and clock reports |
+//! | `repair` | the sequence numbers that were skipped after a damaged ledger was fetched from other peers |
+//! | `cluster` | heartbeats, admission, removal, tokens and this machine's record |
+//! | `identity` | the hardware identity, and the choice between a machine and its clones |
+//! | `journals` | the journals of the frameworks that this peer leads |
 //! | `steward` | reconciliation and auctions for the apps that this peer stewards |
-//! | `frameworks` | the calls of frameworks, and the journals of those that this peer leads |
-//! | `resources` | volumes, secrets and subnets |
+//! | `frameworks` | the calls of frameworks, and their leaders |
 //! | `moves` | the moves of volumes from and to this machine |
-//! | `requests` | client requests and the replication of their changes |
-//! | `retention` | the event log and garbage collection of removed apps |
+//! | `requests` | changes to apps that clients request, and their replication |
 //!
-//! `dispatch` routes peer messages, and `inspect` gives read-only access. `sim_support` and `later` serve the
+//! `dispatch` routes inputs and changes, and `inspect` gives read-only access. `sim_support` and `later` serve the
 //! simulator.
 
 mod agent;
-mod cluster;
+pub(crate) mod cluster;
 mod context;
 mod dirty;
 mod dispatch;
-mod frameworks;
+pub(crate) mod edits;
+mod env;
+pub(crate) mod frameworks;
 mod gossip;
 mod identity;
 mod inspect;
+mod journals;
 mod later;
-mod moves;
+pub(crate) mod moves;
 mod repair;
-mod requests;
-mod resources;
+pub(crate) mod requests;
+pub(crate) mod resources;
 mod retention;
-mod shares;
+pub(crate) mod rules;
 mod sim_support;
 mod state;
 #[cfg(test)]
 mod step_tests;
-mod steward;
+pub(crate) mod steward;
 #[cfg(test)]
 mod test_support;
+mod timers;
+pub(crate) mod volumes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,17 +67,16 @@ use std::sync::Arc;
 use self::agent::Agent;
 use self::cluster::Cluster;
 use self::context::Context;
-use self::dirty::Dirty;
+use self::env::Env;
 use self::frameworks::Frameworks;
 use self::gossip::Gossip;
 use self::identity::Identity;
+use self::journals::Journals;
 use self::moves::Moves;
 use self::repair::Repaired;
 use self::requests::Requests;
 use self::resources::ResourceState;
 use self::retention::Retention;
-use self::shares::Accounts;
-use self::state::State;
 use self::steward::Steward;
 use crate::base::ids::{ClusterId, PeerId};
 use crate::base::time::Now;
@@ -80,7 +88,8 @@ use crate::wire::{PROTOCOL, PROTOCOL_SAFETY, PeerMessage};
 pub use cluster::tls::TlsRoots;
 pub use repair::{LedgerRepair, RepairError};
 pub use retention::FORGET_AFTER_MS;
-pub(crate) use steward::{AutoscaleHold, PlacementAttempts, revision_of};
+pub(crate) use rules::revision_of;
+pub(crate) use steward::{AutoscaleHold, PlacementAttempts};
 
 /// The identity and settings of a brain, including the seed for all its randomness.
 #[derive(Clone, Debug)]
@@ -111,21 +120,19 @@ pub struct Restored {
 /// The state machine of one peer. It holds the peer's view of the cluster and makes all its decisions.
 #[derive(Debug)]
 pub struct Brain {
-    cx: Context,
-    state: State,
-    repaired: Repaired,
-    dirty: Dirty,
-    gossip: Gossip,
-    cluster: Cluster,
-    identity: Identity,
-    accounts: Option<Accounts>,
-    agent: Agent,
-    steward: Steward,
-    frameworks: Frameworks,
+    pub(crate) env: Env,
+    pub(crate) agent: Agent,
     resources: ResourceState,
-    moves: Moves,
-    requests: Requests,
     retention: Retention,
+    gossip: Gossip,
+    repaired: Repaired,
+    pub(crate) cluster: Cluster,
+    identity: Identity,
+    journals: Journals,
+    pub(crate) steward: Steward,
+    frameworks: Frameworks,
+    pub(crate) moves: Moves,
+    requests: Requests,
 }
 
 /// The last sequence number that this identity used, according to its disk.
@@ -172,14 +179,13 @@ impl Brain {
         let mut cx = Context::new(config, protocol, last, now);
         let gossip = Gossip::new(now, cx.draw());
         let mut brain = Self {
-            cx,
-            state: State::new(),
+            env: Env::new(cx, members),
             repaired: Repaired::restore(&local),
-            dirty: Dirty::new(),
+
             gossip,
-            cluster: Cluster::new(members),
+            cluster: Cluster::default(),
             identity: Identity::default(),
-            accounts: None,
+            journals: Journals::default(),
             agent: Agent::default(),
             steward: Steward::new(now),
             frameworks: Frameworks::new(now.ms, last > 0),
@@ -189,18 +195,18 @@ impl Brain {
             retention: Retention::default(),
         };
         read(&mut brain);
-        brain.state.restore_own(me, last);
-        if last > 0 && brain.has_other_members() {
-            brain.cx.suspend_writes(now.ms + gossip::DOUBT_MS);
+        brain.env.state.restore_own(me, last);
+        if last > 0 && brain.env.has_other_members() {
+            brain.env.cx.suspend_writes(now.ms + gossip::DOUBT_MS);
         }
-        brain.cluster.restore_invitations(&brain.cx, &local);
-        brain.restore_claims(&local);
-        brain.resources.restore_range(&brain.cx, &brain.state);
-        brain.cluster.restore_awaited(&brain.cx, &brain.state);
-        brain.state.found(&mut brain.cx);
+        brain.cluster.restore_invitations(&brain.env.cx, &local);
+        brain.agent.restore_claims(&mut brain.env, &local);
+        brain.resources.restore(&brain.env.cx, &brain.env.state);
+        brain.cluster.restore_shutdown(&mut brain.env);
+        brain.env.state.found(&mut brain.env.cx);
         brain.tick();
         brain.deliver_loopback();
-        let first = brain.cx.take_outputs();
+        let first = brain.env.cx.take_outputs();
         (brain, first)
     }
 
@@ -217,16 +223,16 @@ impl Brain {
     /// Like [`Brain::step`], but starts no flush and reconciles no app, so that the inputs queued behind this one can
     /// share that work. Work that is due shows in [`Brain::next_deadline`].
     pub fn step_queued(&mut self, now: Now, input: Input) -> Vec<Output> {
-        self.cx.set_deferring(true);
+        self.env.cx.set_deferring(true);
         let outputs = self.step(now, input);
-        self.cx.set_deferring(false);
+        self.env.cx.set_deferring(false);
         outputs
     }
 
     /// Handles one input. The caller must perform the returned outputs in order.
     pub fn step(&mut self, now: Now, input: Input) -> Vec<Output> {
-        self.cx.advance(now);
-        if self.cx.is_retired() {
+        self.env.cx.advance(now);
+        if self.env.cx.is_retired() {
             return Vec::new();
         }
         let event = match input {
@@ -239,48 +245,32 @@ impl Brain {
         if let Event::Received { from, message, .. } = &event
             && !self.is_news(message)
         {
-            self.gossip.received_duplicate(&mut self.cx, *from, message);
-            return self.cx.take_outputs();
+            self.gossip.received_duplicate(&mut self.env.cx, *from, message);
+            return self.env.cx.take_outputs();
         }
-        match event {
-            Event::Woke => {}
-            Event::Link { peer, up } => self.linked(peer, up),
-            Event::Received { from, message, verified } => self.received(from, message, verified),
-            Event::Committed { commit, signatures } => self.committed(commit, &signatures),
-            Event::Stored { token } => self.gossip.stored(&mut self.cx, token),
-            Event::VitalsSigned { counter, signature } => self.report_signed(counter, signature),
-            Event::Task { claim, report } => self.reported(claim, report),
-            Event::Silent { claim } => {
-                self.agent.mark_silent(&claim);
-                return self.cx.take_outputs();
-            }
-            Event::Prepared { job, result } => self.job_finished(job, result),
-            Event::TasksFound => self.tasks_found(),
-            Event::Lease { claim, word } => self.handle_lease(claim, word),
-            Event::Rights { namespace, result } => self.handle_rights(&namespace, result),
-            Event::Permits { name, result } => self.handle_permits(&name, result),
-            Event::Transfer { id, report } => self.handle_transfer(id, report),
-            Event::Measured { load_millis, images, disk_full } => self.measured(load_millis, images, disk_full),
-            Event::CpuMeasured { tasks } => self.report_cpu(tasks),
-            Event::Request { id, request } => self.requested(id, request),
+        let needs_tick = !matches!(event, Event::Silent { .. });
+        self.route(event);
+        if needs_tick {
+            self.tick();
+            self.deliver_loopback();
         }
-        self.tick();
-        self.deliver_loopback();
-        self.cx.take_outputs()
+        self.env.cx.take_outputs()
     }
 
     /// The monotonic time in ms at which [`Event::Woke`] is due, or `None` if nothing is scheduled.
     pub fn next_deadline(&self) -> Option<u64> {
-        if self.cx.is_retired() {
+        if self.env.cx.is_retired() {
             return None;
         }
         let deadlines = [
-            self.cx.writer().deadline(),
-            Some(self.cluster.members().next_deadline()),
+            self.env.cx.writer().deadline(),
+            Some(self.env.peers.members().next_deadline()),
             Some(self.gossip.deadline()),
             self.identity.deadline(),
             self.agent.deadline(),
             self.agent.isolation_deadline(),
+            Some(self.env.assignment.deadline()),
+            self.journals.deadline(),
             self.steward.deadline(),
             self.frameworks.deadline(),
             self.moves.deadline(),
@@ -290,27 +280,51 @@ impl Brain {
         deadlines.into_iter().flatten().min()
     }
 
+    /// Lets each component do the work that is due. Each sees the changes of those before it.
     fn tick(&mut self) {
-        self.admissions_tick();
-        self.members_tick();
-        self.accounts_tick();
-        self.identity_tick();
-        self.gossip_tick();
-        self.subnets_tick();
-        self.moves_tick();
-        self.volumes_tick();
-        self.secrets_tick();
-        self.agent_tick();
-        self.gc_tick();
-        self.frameworks_tick();
-        self.steward_tick();
-        self.requests.tick(&mut self.cx);
-        if self.cx.is_flush_due() {
-            self.write_bundles();
-            self.write_journals();
+        self.env.standing = self.identity.standing();
+        self.deliver_changes();
+        self.cluster.admissions_tick(&mut self.env);
+        self.deliver_changes();
+        self.cluster.members_tick(&mut self.env, &mut self.agent);
+        self.deliver_changes();
+        self.env.accounts_tick();
+        self.identity.tick(
+            &mut self.env,
+            &mut self.agent,
+            &mut self.retention,
+            &mut self.gossip,
+            &self.repaired,
+            &self.cluster,
+        );
+        self.env.standing = self.identity.standing();
+        self.deliver_changes();
+        if self.identity.releases_tasks(&self.env.cx) {
+            self.tasks_found();
+            self.deliver_changes();
         }
-        self.cx.flush(self.cluster.members().live_count());
-        self.cx.emit_all(self.dirty.take_notification());
+        self.gossip.tick(&mut self.env, &self.agent);
+        self.resources.subnets_tick(&mut self.env, &mut self.agent);
+        self.deliver_changes();
+        self.moves.tick(&mut self.env, &mut self.agent, &self.steward);
+        self.deliver_changes();
+        resources::volumes_tick(&mut self.env, &mut self.agent);
+        resources::secrets_tick(&mut self.env);
+        self.deliver_changes();
+        self.agent.tick(&mut self.env);
+        self.retention.tick(&mut self.env);
+        self.deliver_changes();
+        self.frameworks.tick(&mut self.env, &self.gossip, &mut self.journals, &mut self.steward);
+        self.deliver_changes();
+        self.steward.tick(&mut self.env, &mut self.retention, &mut self.journals);
+        self.deliver_changes();
+        self.requests.tick(&mut self.env.cx);
+        if self.env.cx.is_flush_due() {
+            self.agent.write_bundles(&mut self.env);
+            self.journals.write_journals(&mut self.env);
+        }
+        self.env.cx.flush(self.env.peers.members().live_count());
+        self.env.cx.emit_all(self.env.dirty.take_notification());
     }
 }
 

@@ -13,7 +13,7 @@ impl Brain {
     /// The two share memory until either changes it, which lets a thousand peers run in one process. `local` holds that
     /// disk's unreplicated values. The new brain advertises the same protocol version as this one.
     pub fn open_beside(&self, config: Config, local: Vec<(String, Vec<u8>)>, now: Now) -> (Self, Vec<Output>) {
-        self.start_beside(config, self.cx.protocol(), local, now)
+        self.start_beside(config, self.env.cx.protocol(), local, now)
     }
 
     /// Like [`Brain::open_beside`], for a driver that calls [`Brain::handle`]. The new brain advertises protocol 3.
@@ -29,34 +29,34 @@ impl Brain {
         local: Vec<(String, Vec<u8>)>,
         now: Now,
     ) -> (Self, Vec<Output>) {
-        let last = self.state.ledger().owner(&config.me).map_or(0, crate::ledger::Owner::top);
+        let last = self.env.state.ledger().owner(&config.me).map_or(0, crate::ledger::Owner::top);
         let members = |me, tuning, remembered: Option<&[u8]>, now| {
-            Membership::beside(self.cluster.members(), me, tuning, remembered, now)
+            Membership::beside(self.env.peers.members(), me, tuning, remembered, now)
         };
         Self::start(config, protocol, last, local, now, members, |brain| brain.restore_shared(self))
     }
 
     /// Deduplicates the memory of equal state in this brain and another brain in the same process.
     pub fn share(&mut self, other: &Brain) {
-        self.state.share(&other.state);
-        self.steward.share(&other.steward);
+        self.env.state.share(&other.env.state);
+        self.env.assignment.share(&other.env.assignment);
     }
 
     /// Injects a bug for the simulator. Call it right after creating the brain.
     #[doc(hidden)]
     pub fn plant(&mut self, plant: InjectedBug) {
-        self.cx.inject(plant);
+        self.env.cx.inject(plant);
     }
 
     /// Takes over the state that another newly started brain has built from the same ledger.
     fn restore_shared(&mut self, other: &Brain) {
-        self.state.start_from(&other.state);
-        self.state.documents().keys().for_each(|app| self.dirty.touch(app.clone()));
-        self.state.journals().keys().for_each(|app| self.frameworks.journal_changed(app.clone()));
-        self.steward.beside(&other.steward);
-        self.dirty.notify_machines();
-        self.dirty.mark_members();
-        self.cluster.links_stale();
+        self.env.state.start_from(&other.env.state);
+        self.env.state.documents().keys().for_each(|app| self.env.dirty.touch(app.clone()));
+        self.env.state.journals().keys().for_each(|app| self.frameworks.journal_changed(app.clone()));
+        self.env.assignment = other.env.assignment.clone();
+        self.env.dirty.notify_machines();
+        self.env.dirty.mark_members();
+        self.env.dirty.mark_links();
         self.gossip.copy_tombstones(&other.gossip);
     }
 }

@@ -57,30 +57,30 @@ pub(super) fn machine(life_since: u64) -> Machine {
 
 impl Brain {
     pub(crate) fn now(&self) -> Now {
-        self.cx.now()
+        self.env.cx.now()
     }
 
     pub(crate) fn set_now(&mut self, now: Now) {
-        self.cx.set_now(now);
+        self.env.cx.set_now(now);
     }
 
     pub(crate) fn ledger_mut(&mut self) -> &mut Ledger {
-        self.state.ledger_mut()
+        self.env.state.ledger_mut()
     }
 
     pub(crate) fn index_mut(&mut self) -> &mut LedgerIndex {
-        self.state.index_mut()
+        self.env.state.index_mut()
     }
 
     pub(crate) fn documents_mut(&mut self) -> &mut Table<AppId, Arc<Document>> {
-        self.state.documents_mut()
+        self.env.state.documents_mut()
     }
 
     pub(crate) fn members_mut(&mut self) -> &mut Membership {
-        self.cluster.members_mut()
+        self.env.peers.members_mut()
     }
 
     pub(crate) fn record_clock(&mut self, now: Now, from: PeerId, clock: &Stamp) {
-        self.cluster.record_clock(now, from, clock);
+        self.env.peers.record_clock(now, from, clock);
     }
 }

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Reach, View};
 use crate::api::{App, ImageRow, OutdatedSecrets, conflict_remark};
 use crate::base::ids::{AppId, ChangeId};
+use crate::brain::edits;
 use crate::ledger::Document;
 use crate::membership::State;
 use crate::model::namespace::unqualify;
 use crate::model::{AppSpec, Executor, ServiceSpec};
 use crate::view::explain::{amount, of};
+use crate::view::{Reach, View};
 
 impl View<'_> {
     /// The existing apps of the view's namespace.
@@ -37,7 +38,7 @@ impl View<'_> {
 
     /// The secrets that changed after an app's services were rolled out. `None` if the app does not exist.
     pub fn outdated_secrets(&self, app: &str) -> Option<OutdatedSecrets> {
-        let mut outdated = self.brain.changed_secrets(self.brain.state().app_named(self.namespace, app)?);
+        let mut outdated = edits::changed_secrets(&self.brain.env, self.brain.state().app_named(self.namespace, app)?);
         outdated.values_mut().flatten().for_each(|secret| *secret = unqualify(secret).1.to_string());
         Some(OutdatedSecrets { outdated })
     }
@@ -76,7 +77,7 @@ impl View<'_> {
             app: app.name.clone(),
             generation: app.generation,
             spec: AppSpec::clone(&document.spec),
-            steward: self.brain.steward_of(app).map(|peer| self.brain.state().machine_name(&peer)),
+            steward: self.brain.env.steward_of(app).map(|peer| self.brain.state().machine_name(&peer)),
             conflicts: document.conflicts.clone(),
         }
     }

@@ -2,34 +2,35 @@
 
 use std::collections::BTreeSet;
 
-use super::View;
 use crate::base::ids::{AppId, ClaimId};
-use crate::brain::AutoscaleHold;
+use crate::brain::{AutoscaleHold, steward};
 use crate::model::ClaimState;
+use crate::view::View;
 
 impl View<'_> {
     /// This machine's running tasks whose CPU use a steward needs. See [`crate::Event::CpuMeasured`].
     pub fn own_autoscaled_tasks(&self) -> BTreeSet<ClaimId> {
         let me = self.brain.me();
         let running = self.brain.index().claims_of(&me).filter(|claim| claim.state == ClaimState::Running);
-        let autoscaled = running.filter(|claim| self.brain.autoscaling(&claim.task.app, &claim.task.service).is_some());
+        let autoscaled = running
+            .filter(|claim| steward::autoscaling(&self.brain.env, &claim.task.app, &claim.task.service).is_some());
         autoscaled.map(|claim| claim.id).collect()
     }
 
     /// Describes a service's policy and, on its steward, the measured load and any reason to keep the size.
     pub(super) fn explain_autoscale(&self, app: &AppId, service: &str) -> Option<String> {
-        let (policy, size) = self.brain.autoscaling(app, service)?;
+        let (policy, size) = steward::autoscaling(&self.brain.env, app, service)?;
         let (min, max, target) = (policy.min, policy.max, policy.cpu_percent);
         let mut text = format!("autoscaling from {min} to {max} tasks, with a target of {target}% of the reserved CPU");
-        if self.brain.steward_of(app) != Some(self.brain.me()) {
+        if self.brain.env.steward_of(app) != Some(self.brain.me()) {
             return Some(text);
         }
-        let load = self.brain.cpu_load(app, service, size);
+        let load = self.brain.steward.cpu_load(&self.brain.env, app, service, size);
         text += &match load.percent() {
             Some(percent) => format!("; the use is {percent}%, measured on {} of {size}", load.measured),
             None => "; no task has been measured yet".into(),
         };
-        text += match self.brain.autoscale_hold(app, service) {
+        text += match self.brain.steward.autoscale_hold(&self.brain.env, app, service) {
             Some(AutoscaleHold::Minority) => "; paused while the steward reaches fewer than half of the machines",
             Some(AutoscaleHold::Conflict) => "; paused until a deploy resolves the conflicting changes",
             Some(AutoscaleHold::Pending) => "; the service does not grow while tasks are pending",

@@ -1,10 +1,11 @@
 //! Queries about the volumes of a restored cluster whose data has not come back.
 
-use super::View;
 use crate::api::{VOLUME_AWAITED, VolumeRow};
 use crate::base::time::rfc3339;
+use crate::brain::volumes;
 use crate::ledger::index::awaited::AwaitedVolume;
 use crate::model::namespace::{cli_for, qualify, unqualify};
+use crate::view::View;
 
 impl View<'_> {
     /// The row of an awaited volume, selected by its name or by its ID in the old cluster.
@@ -28,7 +29,7 @@ impl View<'_> {
     /// Marks the rows of awaited volumes, and adds rows for those that no machine has created yet.
     pub(super) fn mark_awaited(&self, rows: &mut Vec<VolumeRow>) {
         for volume in self.awaited() {
-            let id = self.brain.holder(&volume.name).map(|(_, held)| held.id.hex());
+            let id = volumes::holder(&self.brain.env, &volume.name).map(|(_, held)| held.id.hex());
             match rows.iter_mut().find(|row| Some(&row.id) == id.as_ref()) {
                 Some(row) => row.state = VOLUME_AWAITED.into(),
                 None => rows.push(self.awaited_row(volume)),

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use super::{Reach, View};
 use crate::api::listed;
 use crate::base::ids::AppId;
+use crate::brain::rules;
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::model::ClaimState;
 use crate::model::disruption::PermitWait;
 use crate::view::explain::TASKS_MAX;
+use crate::view::{Reach, View};
 
 impl View<'_> {
     /// Describes the tasks of all namespaces whose stop waits for a disruption budget.
@@ -20,8 +21,8 @@ impl View<'_> {
 
     /// Describes a service's tasks whose stop waits for its budget, or only the one in `slot`.
     pub(super) fn explain_budget(&self, app: &AppId, name: &str, slot: Option<&str>) -> Vec<String> {
-        let Some(budget) = self.brain.budget_of(app, name) else { return Vec::new() };
-        let down = self.brain.down_slots(app, name, budget, &[]);
+        let Some(budget) = rules::budget_of(&self.brain.env, app, name) else { return Vec::new() };
+        let down = rules::down_slots(&self.brain.env, app, name, budget, &[]);
         let allowed = format!("max_unavailable is {}", budget.max_unavailable);
         let exhausted = match &down[..] {
             [] if budget.max_unavailable == 0 => allowed,

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::{Reach, View};
 use crate::api::{Dependent, Dependents};
 use crate::base::ids::{AppId, PeerId, VolumeId};
+use crate::brain::volumes;
 use crate::membership::State;
 use crate::model::ServiceSpec;
 use crate::model::app::registry_of;
 use crate::model::namespace::{qualify, unqualify};
 use crate::model::secret::canonical_registry;
 use crate::model::volume::Content;
+use crate::view::{Reach, View};
 
 /// A service that runs tasks or will run some.
 struct Active<'a> {
@@ -94,7 +95,8 @@ impl View<'_> {
     /// The services that mount a volume. A released volume has none.
     pub fn volume_dependents(&self, id: &VolumeId) -> Dependents {
         let mut volumes = self.brain.index().volumes.iter();
-        let found = volumes.find(|(owner, volume)| volume.id == *id && self.brain.volume_counts(owner, volume));
+        let found =
+            volumes.find(|(owner, volume)| volume.id == *id && volumes::volume_counts(&self.brain.env, owner, volume));
         match found.filter(|(_, volume)| self.local_name(&volume.name).is_some()) {
             Some((_, volume)) => self.services_that(|one| {
                 self.brain.state().mounts_volume((one.app, one.name, one.spec), one.spec.replicas, &volume.name)
@@ -125,7 +127,7 @@ impl View<'_> {
         let unrelated = |namespace: &str, name: String| titled(namespace, Dependent { name, through: None });
         let mut found: Vec<Dependent> =
             claims.map(|claim| unrelated(&claim.task.app.namespace, claim.task.to_string())).collect();
-        for volume in index.volumes.of(peer).filter(|volume| self.brain.volume_counts(peer, volume)) {
+        for volume in index.volumes.of(peer).filter(|volume| volumes::volume_counts(&self.brain.env, peer, volume)) {
             let (namespace, name) = unqualify(&volume.name);
             let through = format!("volume {name}");
             let users = self.in_namespace(namespace).volume_dependents(&volume.id).dependents;

@@ -12,12 +12,12 @@ impl View<'_> {
     /// The qualifier in the subjects of this namespace's [notes](crate::effect::Note). A namespace that is removed and
     /// created again gets a new one.
     pub fn event_source(&self) -> String {
-        self.brain.event_source(self.namespace)
+        self.brain.env.event_source(self.namespace)
     }
 
     /// The events of an app, oldest first. A [`Cursor`](crate::view::cursor::Cursor) selects the unread ones.
     pub fn events(&self, app: &str) -> Vec<AppEvent> {
-        let log = self.brain.index().happenings.get(&self.brain.log_name(self.namespace, app));
+        let log = self.brain.index().happenings.get(&self.brain.env.log_name(self.namespace, app));
         let mut all: Vec<_> = log.into_iter().flatten().collect();
         all.sort_by_key(|((owner, _), one)| (one.at, *owner, one.number));
         let row = |((owner, _), one): (&(PeerId, u64), &Arc<EventRecord>)| AppEvent {

@@ -107,7 +107,7 @@ impl View<'_> {
             let is_listed = |task: &Task| {
                 let is_up =
                     task.placement.as_ref().is_some_and(|at| self.brain.members().state(&at.machine) <= State::Suspect);
-                self.brain.claim_of_task(app, task).is_some_and(|claim| is_up || claim.state.has_ended())
+                self.brain.state().claim_of_task(app, task).is_some_and(|claim| is_up || claim.state.has_ended())
             };
             let tasks = table.tasks().values().filter(|task| filter.takes(&app.name, &task.service, &task.id));
             found.extend(tasks.filter(|task| !is_listed(task)).map(|task| (app, task)));

@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use super::View;
 use crate::api::{FrameworkDetail, FrameworkEvent, FrameworkEvents, FrameworkGroup, FrameworkSummary};
 use crate::base::ids::AppId;
 use crate::base::time::rfc3339;
+use crate::brain::frameworks;
 use crate::framework::{Event, Refusal, Stream, Submission, Table, Task, TaskState};
 use crate::model::namespace::quota_amounts;
 use crate::model::{Resources, ServiceSpec};
+use crate::view::View;
 
 impl View<'_> {
     /// The open frameworks of the namespace.
@@ -59,14 +60,20 @@ impl View<'_> {
             last = number;
         }
         let is_over = !table.is_open() && last == table.last_event() && !table.has_unfinished();
-        Ok(FrameworkEvents { events, cursor: table.cursor(last), epoch: self.brain.newest_epoch(&app), is_over })
+        Ok(FrameworkEvents {
+            events,
+            cursor: table.cursor(last),
+            epoch: frameworks::newest_epoch(&self.brain.env, &app),
+            is_over,
+        })
     }
 
     /// The head of a framework, unless it belongs to an earlier namespace of the same name.
     fn head(&self, app: &AppId) -> Result<(&Stream, &Table), Refusal> {
         let head = self.brain.state().journals().get(app).and_then(|journal| journal.head());
-        let is_own =
-            |table: &Table| table.is_open() || table.session().incarnation == self.brain.incarnation(&app.namespace);
+        let is_own = |table: &Table| {
+            table.is_open() || table.session().incarnation == self.brain.state().incarnation(&app.namespace)
+        };
         head.filter(|(_, table)| is_own(table)).ok_or_else(|| Refusal::NotFound(format!("framework {}", app.name)))
     }
 
@@ -109,6 +116,7 @@ impl View<'_> {
                 *(if task.is_unplaced() { pending } else { active }) += 1;
             }
             self.brain
+                .state()
                 .claim_of_task(app, task)
                 .into_iter()
                 .for_each(|claim| allocated.add(&quota_amounts(&claim.need)));

@@ -7,8 +7,8 @@ impl View<'_> {
     /// The identifier of a machine's hardware that changed, such as `MAC address`, while the change is not confirmed.
     pub fn unconfirmed_hardware(&self, peer: &PeerId) -> Option<String> {
         match *peer == self.brain.me() {
-            true => self.brain.changed_hardware().map(String::from),
-            false => self.brain.hardware_of(peer)?.changed,
+            true => self.brain.env.changed_hardware().map(String::from),
+            false => self.brain.state().hardware_of(peer)?.changed,
         }
     }
 

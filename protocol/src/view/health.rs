@@ -1,13 +1,14 @@
 //! Reports unhealthy tasks in `rialto status` and `rialto explain`.
 
-use super::{Reach, View};
 use crate::base::ids::AppId;
+use crate::brain::steward;
 use crate::ledger::index::ClaimEntry;
 use crate::model::ServiceSpec;
 use crate::model::health::OnUnhealthy;
 use crate::model::namespace::cli_for;
 use crate::steward::unhealthy::{Next, is_unhealthy};
 use crate::view::explain::TASKS_MAX;
+use crate::view::{Reach, View};
 
 /// Maximum number of services with their own warning.
 const WARNINGS_MAX: usize = 10;
@@ -55,7 +56,7 @@ impl View<'_> {
         if lines.is_empty() {
             return lines;
         }
-        lines.push(match (spec.on_unhealthy, self.brain.next_unhealthy(app, name, spec)) {
+        lines.push(match (spec.on_unhealthy, steward::next_unhealthy(&self.brain.env, app, name, spec)) {
             (OnUnhealthy::Keep, _) => {
                 "unhealthy tasks keep running; 'x-rialto: {on_unhealthy: replace}' replaces them".into()
             }

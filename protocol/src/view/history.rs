@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::api::{History, RevisionRow, TypedHistory, TypedRevision};
 use crate::base::ids::AppId;
 use crate::base::time::rfc3339;
+use crate::brain::edits;
 use crate::ledger::Document;
 use crate::ledger::change::{ClassifiedChange, change_id, origin};
 use crate::model::AppSpec;
@@ -32,7 +33,8 @@ impl View<'_> {
     pub fn stored_revision(&self, name: &str, revision: &str) -> Option<StoredRevision> {
         let id = |generation| AppId { namespace: self.namespace.into(), name: name.into(), generation };
         let generations = self.brain.documents().range(id(0)..=id(u32::MAX));
-        let mut generations = generations.filter(|(app, _)| !app.is_framework() && !self.brain.is_inherited(app));
+        let mut generations =
+            generations.filter(|(app, _)| !app.is_framework() && !edits::is_inherited(&self.brain.env, app));
         generations.find_map(|(app, document)| {
             let (owner, key) = self.brain.index().changes_of(app).find(|(_, key)| change_id(key) == revision)?;
             let stored = ClassifiedChange::decode(self.brain.ledger().get(owner, key)?.record.value.as_deref()?)?;
@@ -50,7 +52,8 @@ impl View<'_> {
     pub fn typed_history(&self, name: &str, all: bool) -> Option<TypedHistory> {
         let id = |generation| AppId { namespace: self.namespace.into(), name: name.into(), generation };
         let generations = self.brain.documents().range(id(0)..=id(u32::MAX));
-        let generations = generations.filter(|(app, _)| !app.is_framework() && !self.brain.is_inherited(app));
+        let generations =
+            generations.filter(|(app, _)| !app.is_framework() && !edits::is_inherited(&self.brain.env, app));
         // Among removed apps, a deployed app is preferred to single runs, whose generations are random.
         let gone = || generations.clone().map(|(app, _)| app).max_by_key(|app| (!app.is_drawn(), app.generation));
         let last = self.brain.state().app_named(self.namespace, name).or_else(gone)?;

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::View;
 use crate::base::ids::{PeerId, rendezvous};
+use crate::brain::requests;
 use crate::membership::State;
 use crate::model::AppSpec;
+use crate::view::View;
 
 /// The maximum number of peers returned for one layer.
 const HOLDERS_MAX: usize = 4;
@@ -19,13 +20,13 @@ impl View<'_> {
     /// The image names that must be resolved at a registry before this spec is deployed. The flag includes names that
     /// already have a digest.
     pub fn names_to_ask(&self, app: &str, spec: &AppSpec, anew: bool) -> BTreeSet<String> {
-        self.brain.names_to_resolve(self.namespace, app, spec, anew)
+        requests::names_to_resolve(&self.brain.env, self.namespace, app, spec, anew)
     }
 
     /// The spec with the given digests, which are keyed by image name. A service without a new digest keeps its old
     /// one.
     pub fn with_told(&self, app: &str, spec: AppSpec, anew: bool, told: &BTreeMap<String, String>) -> AppSpec {
-        self.brain.with_resolved(self.namespace, app, spec, anew, told)
+        requests::with_resolved(&self.brain.env, self.namespace, app, spec, anew, told)
     }
 
     /// Other live peers that have a compressed layer, in any image of the namespace. `ring` is the start of the layer's digest. The

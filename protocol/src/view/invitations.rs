@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::View;
-use super::lookup::{ID_DIGITS_MIN, LookupError};
 use crate::api::{InvitationRow, Invitations, listed};
 use crate::base::ids::{InvitationId, PeerId};
 use crate::base::time::rfc3339;
+use crate::brain::cluster;
 use crate::ledger::index::invitations::{InvitationRecord, Terms};
 use crate::membership::State;
+use crate::view::View;
+use crate::view::lookup::{ID_DIGITS_MIN, LookupError};
 use crate::wire::PROTOCOL_SAFETY;
 
 /// What a member can do for a machine that holds an invitation.
@@ -104,7 +105,7 @@ impl View<'_> {
 
     /// The invitations that the removal of a machine revokes.
     pub fn revoked_by_removal(&self, peer: &PeerId) -> Vec<InvitationId> {
-        self.brain.revoked_by_removal(peer).into_iter().map(|(id, _)| id).collect()
+        cluster::revoked_by_removal(&self.brain.env, peer).into_iter().map(|(id, _)| id).collect()
     }
 
     /// Warnings about the invitations that a machine could still present after its removal, and about the tokens
@@ -132,7 +133,7 @@ impl View<'_> {
         }
         warnings.extend(self.token_warning(peer));
         let older = state.older_than(PROTOCOL_SAFETY);
-        let revoked = self.brain.revoked_by_removal(peer);
+        let revoked = cluster::revoked_by_removal(&self.brain.env, peer);
         for (_, inviter) in revoked.iter().filter(|(_, inviter)| older.contains(inviter)) {
             warnings.push(format!(
                 "{} runs an older version and still accepts the invitation of {name}; upgraded peers remove any \
@@ -154,6 +155,6 @@ impl View<'_> {
     /// How long to wait before a revocation or a removal, in ms. Both undo the admissions that this peer has not seen,
     /// and a peer that has just started is still fetching them.
     pub fn catch_up_ms(&self) -> u64 {
-        self.brain.catch_up_ms(self.now.ms)
+        self.brain.cluster.catch_up_ms(&self.brain.env, self.now.ms)
     }
 }

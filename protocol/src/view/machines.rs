@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{Reach, View};
 use crate::api::{HOLD_PREFIX, HoldWarning, MachineRow, ResourceRow, Status, TypedStatus};
 use crate::base::ids::PeerId;
+use crate::brain::resources;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::{Held, Loss, Pace, State};
 use crate::model::constraint::ARCHITECTURE;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, GPUS, MEMORY_BYTES};
 use crate::model::{ClaimState, Executor, Machine, Resources};
 use crate::steward::slot::last_machine;
+use crate::view::{Reach, View};
 
 fn hold_warning(detail: &str) -> String {
     format!("{HOLD_PREFIX}{detail}")
@@ -34,7 +35,7 @@ impl View<'_> {
         if held > 0 {
             remarks.extend(self.hold_detail(held).map(|detail| hold_warning(&detail)));
         }
-        remarks.extend(self.brain.shared_ports(self.only(reach)));
+        remarks.extend(resources::shared_ports(&self.brain.env, self.only(reach)));
         remarks.extend(self.full_disks());
         remarks.extend(self.hardware_warnings());
         remarks
@@ -59,7 +60,7 @@ impl View<'_> {
             }
             (None, None) => format!(
                 "for {} s: their machines were shut down with this one and may be starting",
-                seconds(self.brain.awaits_until(self.now.ms)?)
+                seconds(self.brain.env.awaits_until(self.now.ms)?)
             ),
         };
         let plural = if held == 1 { "" } else { "s" };
@@ -72,7 +73,7 @@ impl View<'_> {
         let members = self.brain.members();
         let held = members.held(self.now).map(|held| held.until_ms);
         held.or_else(|| members.pace(self.now).map(|pace| Some(pace.until_ms)))
-            .or_else(|| self.brain.awaits_until(self.now.ms).map(Some))
+            .or_else(|| self.brain.env.awaits_until(self.now.ms).map(Some))
     }
 
     /// The number of tasks whose replacement is held, or that wait for their machine to boot. It excludes tasks that
@@ -87,7 +88,7 @@ impl View<'_> {
                 && matches!(loss, Loss::Waits { .. } | Loss::Held { .. })
                 && opens_ms.is_none_or(|opens_ms| lost_ms < opens_ms)
         };
-        let is_awaited = |machine: PeerId| self.brain.awaited_until(self.now.ms, &machine).is_some();
+        let is_awaited = |machine: PeerId| self.brain.env.awaited_until(self.now.ms, &machine).is_some();
         let held = self.services_within(reach).map(|(document, name)| {
             let spec = &document.spec.services[name];
             if self.waits_for_volume(&document.app, spec).is_some() {
@@ -145,7 +146,7 @@ impl View<'_> {
             labels: machine.labels.clone().into_iter().filter(|(name, _)| name != ARCHITECTURE).collect(),
             version: machine.version.clone(),
             age_seconds: self.now.wall.saturating_sub(machine.life_since) / 1000,
-            clock_offset_ms: self.brain.clock_offset_ms(self.now, peer, right_ms),
+            clock_offset_ms: self.brain.env.clock_offset_ms(self.now, peer, right_ms),
             reason,
             this: *peer == self.brain.me(),
             written: self.brain.complete(peer),

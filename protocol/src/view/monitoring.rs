@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use super::{Reach, View};
 use crate::base::ids::{PeerId, TaskId};
+use crate::brain::{cluster, edits};
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::health::Health;
 use crate::model::namespace::quota_amounts;
 use crate::model::{Claim, ClaimState, Machine, Resources};
+use crate::view::{Reach, View};
 
 /// The label with the port at which a service's tasks serve metrics.
 const PORT_LABEL: &str = "prometheus.io/port";
@@ -80,7 +81,10 @@ impl View<'_> {
     pub fn own_live_claims(&self) -> Vec<Arc<Claim>> {
         let me = self.brain.me();
         let claims = self.brain.index().claims_of(&me);
-        claims.filter(|claim| !claim.state.has_ended() && !self.brain.is_inherited(&claim.task.app)).cloned().collect()
+        claims
+            .filter(|claim| !claim.state.has_ended() && !edits::is_inherited(&self.brain.env, &claim.task.app))
+            .cloned()
+            .collect()
     }
 
     /// This machine's ended claims whose tasks wait for a restart and have had no later attempt, in all namespaces.
@@ -115,7 +119,7 @@ impl View<'_> {
         let services = self.services_within(Reach::Cluster).filter(|(document, _)| {
             let app = &document.app;
             is_meant(&app.namespace)
-                && self.brain.is_acting_steward(app)
+                && self.brain.steward.has_app(app)
                 && (app.is_framework() || !document.spec.single_run)
         });
         let counted = services.map(|(document, name)| {
@@ -155,7 +159,7 @@ impl View<'_> {
         let index = self.brain.index();
         let listeners: Vec<(PeerId, SocketAddr)> = match is_tls {
             true => {
-                let all = self.brain.tls_listeners();
+                let all = cluster::tls_listeners(&self.brain.env);
                 all.filter_map(|(peer, _, tls)| Some((peer, tls.addresses.first()?.parse().ok()?))).collect()
             }
             false => index.listeners.iter().filter_map(|(peer, own)| Some((*peer, own.plain_api?))).collect(),

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::View;
 use crate::base::ids::AppId;
+use crate::brain::edits;
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::model::namespace::unqualify;
+use crate::view::View;
 
 /// The namespaces that a query covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +53,7 @@ impl View<'_> {
         let apps = self.only(reach).map_or((Bound::Unbounded, Bound::Unbounded), |namespace| {
             (Bound::Included(first(namespace.into())), Bound::Excluded(first(format!("{namespace}\0"))))
         });
-        self.brain.index().claims_in(apps).filter(|entry| !self.brain.is_inherited(&entry.claim.task.app))
+        self.brain.index().claims_in(apps).filter(|entry| !edits::is_inherited(&self.brain.env, &entry.claim.task.app))
     }
 
     /// The name that users know for a stored name, if it belongs to this view's namespace.

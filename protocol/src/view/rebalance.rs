@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::api::{EvennessRow, MoveRow, Rebalance};
 use crate::base::ids::PeerId;
+use crate::brain::rules;
 use crate::event::Relocation;
 use crate::membership::State;
 use crate::model::namespace::qualify;
@@ -84,8 +85,8 @@ impl View<'_> {
         let has = count(&app.name, &task.task.service);
         Some(
             service.placement.spread.iter().all(|label| here.labels.get(label) == there.labels.get(label))
-                && brain.passed_over(app, to, there, service, has).is_none()
-                && brain.apart_from(app, &task.task.service, service).iter().all(is_apart),
+                && rules::passed_over(&brain.env, app, to, there, service, has).is_none()
+                && rules::apart_from(&brain.env, app, &task.task.service, service).iter().all(is_apart),
         )
     }
 

@@ -68,6 +68,6 @@ impl View<'_> {
 
     /// Whether this machine is about to draw or return rights, and expects to reach the lock group.
     pub fn is_settling_rights(&self) -> bool {
-        self.brain.is_settling_rights(self.now.ms)
+        self.brain.agent.is_settling_rights(self.now.ms)
     }
 }

@@ -26,18 +26,18 @@ pub struct NamespaceShare {
 impl View<'_> {
     /// The total capacity of the machines that are up and accept tasks, in the dimensions of [`quota_amounts`].
     pub fn shared_capacity(&self) -> Resources {
-        self.brain.current_shares().capacity.clone()
+        self.brain.env.current_shares().capacity.clone()
     }
 
     /// The share of every namespace, in the order of [`View::namespaces`].
     pub fn shares(&self) -> Vec<NamespaceShare> {
-        let shares = self.brain.current_shares();
+        let shares = self.brain.env.current_shares();
         self.namespaces().map(|namespace| self.share_in(&shares, namespace)).collect()
     }
 
     /// The share of a namespace that exists.
     pub fn share_of(&self, namespace: &str) -> Option<NamespaceShare> {
-        Some(self.share_in(&self.brain.current_shares(), self.namespace(namespace)?))
+        Some(self.share_in(&self.brain.env.current_shares(), self.namespace(namespace)?))
     }
 
     fn share_in(&self, shares: &Shares, namespace: &Namespace) -> NamespaceShare {
@@ -52,7 +52,7 @@ impl View<'_> {
             pending_tasks: 0,
             pending: Resources::default(),
         };
-        for (_, pending) in self.brain.pending_in(&namespace.name, usize::MAX) {
+        for (_, pending) in self.brain.env.pending_in(&namespace.name, usize::MAX) {
             share.pending_tasks += u64::from(pending.count);
             share.pending.add(&times(&quota_amounts(&pending.need), pending.count));
         }

@@ -4,17 +4,17 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Reach, View};
 use crate::api::{PortRow, TaskRow};
 use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
 use crate::base::time::rfc3339;
-use crate::brain::revision_of;
+use crate::brain::{edits, revision_of, steward};
 use crate::framework::Task;
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::{ClaimState, Mode, Outcome};
 use crate::steward::array;
+use crate::view::{Reach, View};
 
 /// The number of finished tasks that are listed by default.
 const FINISHED_SHOWN: usize = 100;
@@ -109,7 +109,7 @@ impl View<'_> {
                     Some(volume) => vec![volume],
                     None => self.reasons(app, name),
                 };
-                for slot in self.brain.shown_slots(app, document, name, service) {
+                for slot in steward::shown_slots(&self.brain.env, app, document, name, service) {
                     let key = (app.clone(), name.clone(), slot);
                     if !filter.takes(&app.name, name, &key.2) || shown.contains(&key) {
                         continue;
@@ -258,7 +258,8 @@ impl View<'_> {
     fn claims_of(&self, app: Option<&str>) -> impl Iterator<Item = &ClaimEntry> {
         let id = |name: &str, generation| AppId { namespace: self.namespace.into(), name: name.into(), generation };
         let named = app.map(|name| self.brain.index().claims_in(id(name, 0)..=id(name, u32::MAX)));
-        let named = named.into_iter().flatten().filter(|entry| !self.brain.is_inherited(&entry.claim.task.app));
+        let named =
+            named.into_iter().flatten().filter(|entry| !edits::is_inherited(&self.brain.env, &entry.claim.task.app));
         named.chain(app.is_none().then(|| self.claims_within(Reach::Namespace)).into_iter().flatten())
     }
 
@@ -292,7 +293,7 @@ impl View<'_> {
     }
 
     pub(super) fn reasons(&self, app: &AppId, service: &str) -> Vec<String> {
-        let steward = self.brain.steward_of(app);
+        let steward = self.brain.env.steward_of(app);
         let all = self.brain.index().stewardships.get(app);
         let record = all.and_then(|all| steward.and_then(|peer| all.get(&peer)).or_else(|| all.values().next()));
         let pending = record.and_then(|record| record.pending.iter().find(|pending| pending.service == service));
@@ -325,7 +326,7 @@ impl View<'_> {
             let readings = self.brain.index();
             let is_visible = |entry: &&ClaimEntry| {
                 let app = &entry.claim.task.app;
-                app.namespace == self.namespace && !self.brain.is_inherited(app)
+                app.namespace == self.namespace && !edits::is_inherited(&self.brain.env, app)
             };
             found = match ClaimId::from_hex(name) {
                 // Peers often look up full ids, so that case avoids a scan.
@@ -371,7 +372,7 @@ impl View<'_> {
         let spec = &document.spec.services[service];
         let revision = revision_of(document, service, spec);
         let slots = self.brain.index().slots(&document.app, service);
-        let shown = self.brain.shown_slots(&document.app, document, service, spec);
+        let shown = steward::shown_slots(&self.brain.env, &document.app, document, service, spec);
         shown.into_iter().filter_map(move |slot| {
             let claims = slots.and_then(|slots| slots.get(&slot)).map(Vec::as_slice).unwrap_or_default();
             self.is_waiting(document, service, revision, &slot, claims).then_some(claims)

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use super::View;
 use crate::api::TlsInfo;
-use crate::brain::TlsRoots;
+use crate::brain::{TlsRoots, cluster};
+use crate::view::View;
 
 /// The maximum number of addresses that a client is given.
 const ADDRESSES_MAX: usize = 8;
@@ -14,13 +14,13 @@ impl View<'_> {
     pub fn tls_roots(&self) -> TlsRoots {
         // With this peer's clock alone, a wrong date could delete roots that clients still use.
         let wall = self.now.wall.saturating_add_signed(self.brain.majority_offset_ms(self.now));
-        self.brain.tls_roots(wall)
+        cluster::tls_roots(&self.brain.env, wall)
     }
 
     /// The addresses of the TLS listeners. The caller adds the root, which the brain cannot decrypt.
     pub fn tls_addresses(&self) -> TlsInfo {
         let mut ranked = Vec::new();
-        for (peer, is_up, listener) in self.brain.tls_listeners() {
+        for (peer, is_up, listener) in cluster::tls_listeners(&self.brain.env) {
             let addresses = listener.addresses.iter().filter_map(|address| address.parse::<SocketAddr>().ok());
             for (place, address) in addresses.take(ADDRESSES_MAX).enumerate() {
                 // Every machine's first address comes before any machine's second.

@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::View;
 use crate::api::listed;
 use crate::base::ids::{AppId, PeerId};
+use crate::brain::{rules, volumes};
 use crate::model::namespace::{qualify, unqualify};
 use crate::model::{AppSpec, Machine, Resources, ServiceSpec};
+use crate::view::View;
 
 /// Services that are connected by the volumes that they share, and the stored names of those volumes.
 struct Group<'a> {
@@ -35,7 +36,8 @@ impl View<'_> {
         let seeded: BTreeSet<String> = seeded.iter().map(|name| qualify(self.namespace, name)).collect();
         let (mut placed, mut planned) = (BTreeMap::new(), BTreeMap::new());
         for group in groups(&app, spec) {
-            let missing: Vec<&String> = group.volumes.iter().filter(|name| self.brain.holder(name).is_none()).collect();
+            let missing: Vec<&String> =
+                group.volumes.iter().filter(|name| volumes::holder(&self.brain.env, name).is_none()).collect();
             let is_seeded = missing.iter().any(|name| seeded.contains(*name));
             let mounts_all = |service: &&ServiceSpec| volumes_of(&app, service) == group.volumes;
             if missing.is_empty() || (!is_seeded && group.services.values().all(mounts_all)) {
@@ -70,7 +72,7 @@ impl View<'_> {
         group.services.values().for_each(|service| need.add(&service.need()));
         let can_run = |peer: &PeerId, machine: &Machine| {
             group.services.values().all(|service| {
-                self.brain.passed_over(app, peer, machine, service, 0).is_none()
+                rules::passed_over(&self.brain.env, app, peer, machine, service, 0).is_none()
                     && machine.capacity.lacks(&Resources::default(), &service.need()).is_none()
             })
         };

@@ -1,15 +1,16 @@
 //! The state of volume moves.
 
-use super::View;
 use crate::api::{MoveState, VolumeMoveRow};
 use crate::base::ids::{MoveId, PeerId, TaskId, VolumeId};
 use crate::base::time::rfc3339;
+use crate::brain::{moves, volumes};
 use crate::ledger::index::volume_moves::MoveKey;
 use crate::membership::State;
 use crate::model::namespace::unqualify;
 use crate::model::volume_move::{ArrivalState, MovePhase, VolumeMove, copy_id};
 use crate::model::{ClaimState, Mode, ServiceSpec};
 use crate::steward::array;
+use crate::view::View;
 
 /// How long after the hand-over a move is shown as starting its tasks, in ms.
 const STARTING_MS: u64 = 60_000;
@@ -38,12 +39,12 @@ impl View<'_> {
 
     /// The ID and the stored name of the copy that `from` may write for one of its volumes now.
     pub fn expected_copy(&self, from: &PeerId, id: &MoveId, volume: &VolumeId) -> Option<(VolumeId, String)> {
-        self.brain.expected_copy(from, id, volume)
+        moves::expected_copy(&self.brain.env, from, id, volume)
     }
 
     /// Why no task or session may use the volume with this stored name now, if a move is the reason.
     pub fn transit_reason(&self, stored: &str) -> Option<String> {
-        let record = self.brain.transit_of(stored)?;
+        let record = volumes::transit_of(&self.brain.env, stored)?;
         let (name, target) = (unqualify(stored).1, self.name_of(&record.to));
         Some(match record.phase == MovePhase::HandedOver && self.is_away(&record.to) {
             true => format!("volume {name} was handed over to {target}, {}", down_target(&target)),
@@ -57,7 +58,8 @@ impl View<'_> {
 
     fn move_row(&self, key: &MoveKey, record: &VolumeMove) -> VolumeMoveRow {
         let (state, reason) = self.move_state(key, record);
-        let (bytes_done, bytes_total) = self.brain.move_progress(&key.1).filter(|_| key.0 == self.brain.me()).unzip();
+        let (bytes_done, bytes_total) =
+            self.brain.moves.move_progress(&key.1).filter(|_| key.0 == self.brain.me()).unzip();
         VolumeMoveRow {
             id: key.1.hex(),
             volumes: record.volumes.iter().map(|volume| unqualify(&volume.name).1.into()).collect(),
@@ -80,7 +82,7 @@ impl View<'_> {
             phase if phase.has_moved() || is_adopted => {
                 let is_recent = self.now.wall.saturating_sub(record.changed_at) < STARTING_MS;
                 // The volumes may have moved on since.
-                let is_there = self.brain.holder(record.name()).is_none_or(|(holder, held)| {
+                let is_there = volumes::holder(&self.brain.env, record.name()).is_none_or(|(holder, held)| {
                     record.has(&held.id)
                         || holder == record.to && held.id == copy_id(&key.0, &key.1, &record.volumes[0].id)
                 });

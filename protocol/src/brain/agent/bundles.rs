@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::Agent;
 use crate::base::ids::{BidId, ClaimId};
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::env::Env;
 use crate::effect::Effect;
 use crate::framework::Submission;
 use crate::ledger::bundle::{BUNDLE_CLAIMS_MAX, encode_bundle};
@@ -74,99 +75,99 @@ impl Bundles {
     }
 }
 
-impl Brain {
-    pub(super) fn restore_bundles(&mut self) {
-        let (me, bundles) = (self.cx.me(), &mut self.agent.bundles);
-        bundles.members = self.state.bundles_of(me).map(|(index, ids)| (index, ids.clone())).collect();
+impl Agent {
+    pub(super) fn restore_bundles(&mut self, env: &Env) {
+        let (me, bundles) = (env.cx.me(), &mut self.bundles);
+        bundles.members = env.state.bundles_of(me).map(|(index, ids)| (index, ids.clone())).collect();
         bundles.index_of = bundles.members.iter().flat_map(|(index, ids)| ids.iter().map(|id| (*id, *index))).collect();
         bundles.next = bundles.members.keys().next_back().map_or(0, |last| last.saturating_add(1));
         bundles.free = (0..bundles.next).filter(|index| !bundles.members.contains_key(index)).collect();
-        let claims = bundles.index_of.keys().filter_map(|id| self.state.index().claim_of(&me, id));
+        let claims = bundles.index_of.keys().filter_map(|id| env.state.index().claim_of(&me, id));
         let mut ended: Vec<_> =
             claims.filter(|claim| claim.state.has_ended()).map(|one| (one.ended_at, one.id)).collect();
         ended.sort_unstable();
         bundles.ended = ended.into_iter().map(|(_, id)| id).collect();
     }
 
-    pub(super) fn write_bundled_claim(&mut self, claim: &Claim, urgency: Urgency) {
-        let (me, bundles) = (self.cx.me(), &mut self.agent.bundles);
+    pub(super) fn write_bundled_claim(&mut self, env: &mut Env, claim: &Claim, urgency: Urgency) {
+        let (me, bundles) = (env.cx.me(), &mut self.bundles);
         let index = bundles.index_of.get(&claim.id).copied().unwrap_or_else(|| bundles.add(claim));
         bundles.changed.insert(index);
         if claim.state.has_ended()
-            && self.state.index().claim_of(&me, &claim.id).is_none_or(|old| !old.state.has_ended())
+            && env.state.index().claim_of(&me, &claim.id).is_none_or(|old| !old.state.has_ended())
         {
             bundles.ended.push_back(claim.id);
         }
-        self.apply_claim(me, claim.id, Some(Arc::new(claim.clone())), None);
-        self.cx.promise_write(urgency);
+        env.apply_own_claim(claim.id, Some(Arc::new(claim.clone())));
+        env.cx.promise_write(urgency);
     }
 
     /// Replaces a version of a bundle that was lost with the ledger, once no unknown container can be running.
-    pub(in crate::brain) fn restate_bundle(&mut self, key: &str) {
-        if let Some(index) = key.parse().ok().filter(|_| self.agent.found && self.agent.strays.is_empty()) {
-            self.agent.bundles.changed.insert(index);
-            self.cx.promise_write(Urgency::Ordinary);
+    pub(in crate::brain) fn restate_bundle(&mut self, env: &mut Env, key: &str) {
+        if let Some(index) = key.parse().ok().filter(|_| self.found && self.strays.is_empty()) {
+            self.bundles.changed.insert(index);
+            env.cx.promise_write(Urgency::Ordinary);
         }
     }
 
     /// Writes the bundles that have changed. Call it right before a flush.
-    pub(in crate::brain) fn write_bundles(&mut self) {
-        let me = self.cx.me();
-        for index in std::mem::take(&mut self.agent.bundles.changed) {
-            let ids = self.agent.bundles.members.get(&index).into_iter().flatten();
+    pub(in crate::brain) fn write_bundles(&mut self, env: &mut Env) {
+        let me = env.cx.me();
+        for index in std::mem::take(&mut self.bundles.changed) {
+            let ids = self.bundles.members.get(&index).into_iter().flatten();
             let claims: Vec<&Claim> =
-                ids.filter_map(|id| self.state.index().claim_of(&me, id)).map(Arc::as_ref).collect();
-            self.cx.write(Kind::BUNDLE, &index.to_string(), Some(encode_bundle(&claims)), Urgency::Now);
+                ids.filter_map(|id| env.state.index().claim_of(&me, id)).map(Arc::as_ref).collect();
+            env.cx.write(Kind::BUNDLE, &index.to_string(), Some(encode_bundle(&claims)), Urgency::Now);
         }
     }
 
     /// Drops the oldest acknowledged claims, and stops the tasks of frameworks that no longer exist.
-    pub(super) fn clean_bundles(&mut self) {
-        let now = self.cx.now();
-        if self.agent.bundles.deadline().is_none_or(|due_ms| now.ms < due_ms) {
+    pub(super) fn clean_bundles(&mut self, env: &mut Env) {
+        let now = env.cx.now();
+        if self.bundles.deadline().is_none_or(|due_ms| now.ms < due_ms) {
             return;
         }
-        self.agent.bundles.cleaned_ms = now.ms;
-        self.review_unknown_frameworks();
-        let claim = |id: &ClaimId| self.agent.bidder.claims.get(id).map(|mine| &mine.claim);
+        self.bundles.cleaned_ms = now.ms;
+        self.review_unknown_frameworks(env);
+        let claim = |id: &ClaimId| self.bidder.claims.get(id).map(|mine| &mine.claim);
         let is_old = |claim: &Claim| now.wall.saturating_sub(claim.ended_at.unwrap_or(0)) > KEPT_MS;
-        let is_acknowledged = |claim: &&Claim| match self.state.table(&claim.task.app) {
+        let is_acknowledged = |claim: &&Claim| match env.state.table(&claim.task.app) {
             Some(table) => {
                 let submission = Submission(claim.submission);
                 !table.tasks().contains_key(&submission) && (table.has_included(submission) || is_old(claim))
             }
-            None => self.agent.bundles.unknown.get(&claim.id).is_some_and(|since_ms| since_ms + UNKNOWN_MS <= now.ms),
+            None => self.bundles.unknown.get(&claim.id).is_some_and(|since_ms| since_ms + UNKNOWN_MS <= now.ms),
         };
-        let done: Vec<&Claim> = self.agent.bundles.ended.iter().filter_map(claim).filter(is_acknowledged).collect();
+        let done: Vec<&Claim> = self.bundles.ended.iter().filter_map(claim).filter(is_acknowledged).collect();
         let surplus = done.len().saturating_sub(KEPT_MAX);
         let due = done.iter().enumerate().filter(|(at, claim)| *at < surplus || is_old(claim));
         let due: BTreeSet<ClaimId> = due.map(|(_, claim)| claim.id).collect();
         if due.is_empty() {
             return;
         }
-        self.agent.bundles.ended.retain(|id| !due.contains(id));
+        self.bundles.ended.retain(|id| !due.contains(id));
         for id in due {
-            self.agent.bundles.remove(&id);
-            self.agent.bidder.forget(&id);
-            self.apply_claim(self.cx.me(), id, None, None);
-            self.cx.emit(Effect::Forget { claim: id });
+            self.bundles.remove(&id);
+            self.bidder.forget(&id);
+            env.apply_own_claim(id, None);
+            env.cx.emit(Effect::Forget { claim: id });
         }
-        self.cx.promise_write(Urgency::Ordinary);
+        env.cx.promise_write(Urgency::Ordinary);
     }
 
     /// Stops the tasks whose framework was deleted while this machine was away. No leader is left to do that.
-    fn review_unknown_frameworks(&mut self) {
-        let now = self.cx.now().ms;
-        let (before, mut due) = (std::mem::take(&mut self.agent.bundles.unknown), Vec::new());
-        for mine in self.agent.bundles.index_of.keys().filter_map(|id| self.agent.bidder.claims.get(id)) {
-            if !self.state.journals().contains_key(&mine.claim.task.app) {
+    fn review_unknown_frameworks(&mut self, env: &mut Env) {
+        let now = env.cx.now().ms;
+        let (before, mut due) = (std::mem::take(&mut self.bundles.unknown), Vec::new());
+        for mine in self.bundles.index_of.keys().filter_map(|id| self.bidder.claims.get(id)) {
+            if !env.state.journals().contains_key(&mine.claim.task.app) {
                 let since_ms = before.get(&mine.claim.id).copied().unwrap_or(now);
-                self.agent.bundles.unknown.insert(mine.claim.id, since_ms);
+                self.bundles.unknown.insert(mine.claim.id, since_ms);
                 due.extend(
                     (since_ms + UNKNOWN_MS <= now && mine.claim.state < ClaimState::Stopping).then_some(mine.claim.id),
                 );
             }
         }
-        due.into_iter().for_each(|id| self.stop_claim(id, StopReason::Unwanted));
+        due.into_iter().for_each(|id| self.stop_claim(env, id, StopReason::Unwanted));
     }
 }

@@ -7,17 +7,20 @@ use std::sync::Arc;
 
 use super::permits::Disruption;
 use super::quota::with_count;
+use super::replicas::for_replica;
+use super::shared_network::decline_shared_network;
 use super::tasks::spec_key;
-use super::{Agent, GANG_HOLD_MS, HOST_IMAGE};
+use super::turns::turn_of;
+use super::{Agent, GANG_HOLD_MS};
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId, VolumeId};
 use crate::base::injected_bug::InjectedBug;
 use crate::base::time::rfc3339;
-use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
-use crate::brain::resources::volume_limit;
+use crate::brain::env::{Env, Signal};
+use crate::brain::rules::{self, HOST_IMAGE, revision_of};
 use crate::brain::state::State;
-use crate::brain::steward::revision_of;
+use crate::brain::volumes::{self, volume_limit};
 use crate::effect::Effect;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::{BidResponse, Images, LocalClaim, NetworkAllocation, Reservation, Waiting};
@@ -25,7 +28,7 @@ use crate::model::app::{DEFAULT_CPU_MILLIS, registry_of};
 use crate::model::container::unallowed;
 use crate::model::ports::reserved;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
-use crate::model::{Claim, ClaimState, Guard, OnLost, PortBinding, Resources, ServiceSpec, TaskSpec};
+use crate::model::{Claim, ClaimState, Container, Guard, OnLost, PortBinding, Resources, ServiceSpec, TaskSpec};
 use crate::steward::{array, cron};
 use crate::wire::Message;
 use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason, Release, Slot, Solicit};
@@ -60,183 +63,179 @@ impl Agent {
             }
         }
     }
-}
 
-impl Brain {
-    pub(in crate::brain) fn solicited(&mut self, from: PeerId, solicit: &Arc<Solicit>) {
-        self.solicited_in_turn(from, solicit, self.cx.now().ms + solicit.deadline_ms.min(DEADLINE_MS_MAX));
+    pub(in crate::brain) fn solicited(&mut self, env: &mut Env, from: PeerId, solicit: &Arc<Solicit>) {
+        self.solicited_in_turn(env, from, solicit, env.cx.now().ms + solicit.deadline_ms.min(DEADLINE_MS_MAX));
     }
 
-    fn solicited_in_turn(&mut self, from: PeerId, solicit: &Arc<Solicit>, until_ms: u64) {
+    fn solicited_in_turn(&mut self, env: &mut Env, from: PeerId, solicit: &Arc<Solicit>, until_ms: u64) {
         let decline = Decline { auction: solicit.auction, reason: DeclineReason::Queued };
-        match self.offer_before(solicit) {
-            Some(0) => self.cx.send(from, Message::Decline(decline)),
-            left => self.solicited_until(from, &with_count(solicit, left.unwrap_or(u32::MAX)), until_ms),
+        match self.offer_before(env, solicit) {
+            Some(0) => env.cx.send(from, Message::Decline(decline)),
+            left => self.solicited_until(env, from, &with_count(solicit, left.unwrap_or(u32::MAX)), until_ms),
         }
     }
 
-    fn solicited_until(&mut self, from: PeerId, solicit: &Arc<Solicit>, until_ms: u64) {
-        match self.compute_bid(from, solicit, until_ms) {
-            BidResponse::Bid(bid) => self.cx.send(from, Message::Bid(bid)),
-            BidResponse::Decline(decline) => self.cx.send(from, Message::Decline(decline)),
+    fn solicited_until(&mut self, env: &mut Env, from: PeerId, solicit: &Arc<Solicit>, until_ms: u64) {
+        match self.compute_bid(env, from, solicit, until_ms) {
+            BidResponse::Bid(bid) => env.cx.send(from, Message::Bid(bid)),
+            BidResponse::Decline(decline) => env.cx.send(from, Message::Decline(decline)),
             BidResponse::Later => {}
         }
     }
 
     /// Computes this machine's bid or decline for a solicitation.
-    pub(super) fn compute_bid(&mut self, steward: PeerId, solicit: &Arc<Solicit>, until_ms: u64) -> BidResponse {
-        let own = self.state.index().machines.get(&self.cx.me());
-        let unfit = own.and_then(|machine| self.unfit_for_namespace(&solicit.app, machine));
-        let unfit = unfit.or_else(|| self.decline_shared_network(&solicit.app, &solicit.service));
-        let astray = unfit.or_else(|| self.astray(&self.cx.me(), solicit.volumes.iter().cloned()));
+    pub(super) fn compute_bid(
+        &mut self,
+        env: &mut Env,
+        steward: PeerId,
+        solicit: &Arc<Solicit>,
+        until_ms: u64,
+    ) -> BidResponse {
+        let own = env.state.index().machines.get(&env.cx.me());
+        let unfit = own.and_then(|machine| rules::unfit_for_namespace(env, &solicit.app, machine));
+        let unfit = unfit.or_else(|| decline_shared_network(env, &solicit.app, &solicit.service));
+        let astray = unfit.or_else(|| volumes::astray(env, &env.cx.me(), solicit.volumes.iter().cloned()));
         if let Some(reason) =
-            astray.or_else(|| self.decline_unconfirmed(solicit)).or_else(|| self.has_too_many_volumes(solicit))
+            astray.or_else(|| decline_unconfirmed(env, solicit)).or_else(|| has_too_many_volumes(env, solicit))
         {
             return BidResponse::Decline(Decline { auction: solicit.auction, reason });
         }
-        let bound = self.agent.bidder.bind_selected_gpus(solicit);
+        let bound = self.bidder.bind_selected_gpus(solicit);
         let bound = bound.map(|bound| bound.map_or_else(|| solicit.clone(), Arc::new));
-        let solicit =
-            &match bound.and_then(|bound| self.within_disk(&bound)).and_then(|bound| self.within_start_rate(&bound)) {
-                Ok(solicit) => solicit,
-                Err(reason) => return BidResponse::Decline(Decline { auction: solicit.auction, reason }),
-            };
-        let (known, present) = self.agent.images_of(&self.state, solicit);
-        let bid = BidId(self.cx.draw16());
-        if self.agent.bidder.capacity.has_gpus() {
-            self.agent.bidder.mix = self.state.refresh_mix();
+        let solicit = &match bound
+            .and_then(|bound| self.within_disk(env, &bound))
+            .and_then(|bound| self.within_start_rate(env, &bound))
+        {
+            Ok(solicit) => solicit,
+            Err(reason) => return BidResponse::Decline(Decline { auction: solicit.auction, reason }),
+        };
+        let (known, present) = self.images_of(&env.state, solicit);
+        let bid = BidId(env.cx.draw16());
+        if self.bidder.capacity.has_gpus() {
+            self.bidder.mix = env.state.refresh_mix();
         }
         let images = Images { known, present, name: &solicit.image };
-        let response = self.bid_within_quota(steward, solicit, until_ms, images, bid);
-        self.within_rights(solicit, response)
+        let response = self.bid_within_quota(env, steward, solicit, until_ms, images, bid);
+        self.within_rights(env, solicit, response)
     }
 
-    /// Returns a decline reason if the task's new volumes would exceed this machine's volume limit.
-    pub(super) fn has_too_many_volumes(&self, solicit: &Solicit) -> Option<DeclineReason> {
-        let new = solicit.volumes.iter().filter(|(name, _)| self.holder(name).is_none()).count();
-        let is_full = new > 0 && new > self.volume_room(&solicit.app.namespace);
-        is_full.then(|| DeclineReason::Unsupported(format!("more than {}", volume_limit(&solicit.app.namespace))))
-    }
-
-    pub(in crate::brain) fn released(&mut self, release: &Release) {
-        if self.agent.bidder.is_offer(&release.bid) {
-            self.offer_again_soon();
+    pub(in crate::brain) fn released(&mut self, env: &mut Env, release: &Release) {
+        if self.bidder.is_offer(&release.bid) {
+            self.offer_again_soon(env);
         }
-        let again = self.agent.bidder.released(&release.bid);
-        self.solicited_again(again);
+        let again = self.bidder.released(&release.bid);
+        self.solicited_again(env, again);
     }
 
-    pub(super) fn solicited_again(&mut self, mut waiting: Vec<Waiting>) {
-        waiting.sort_by_cached_key(|waiting| self.turn_of(&waiting.solicit));
+    pub(super) fn solicited_again(&mut self, env: &mut Env, mut waiting: Vec<Waiting>) {
+        waiting.sort_by_cached_key(|waiting| turn_of(env, &waiting.solicit));
         for Waiting { steward, solicit, until_ms } in waiting {
             // An offer has had its turn already.
-            match self.shares().is_some() && solicit.priority > i32::MIN {
-                true => self.solicited_in_turn(steward, &solicit, until_ms),
-                false => self.solicited_until(steward, &solicit, until_ms),
+            match env.shares().is_some() && solicit.priority > i32::MIN {
+                true => self.solicited_in_turn(env, steward, &solicit, until_ms),
+                false => self.solicited_until(env, steward, &solicit, until_ms),
             }
         }
     }
 
     /// Handles an award. The claims become durable first; then the steward gets the result and the tasks start.
-    pub(in crate::brain) fn awarded(&mut self, from: PeerId, award: &Arc<Award>) {
+    pub(in crate::brain) fn awarded(&mut self, env: &mut Env, from: PeerId, award: &Arc<Award>) {
         let (auction, bid) = (award.auction, award.bid);
         let nack = |reason| Message::Verdict(AwardResult { auction, bid, answer: Err(reason) });
-        if let Some(claims) = self.agent.bidder.claims_of(&bid).cloned() {
+        if let Some(claims) = self.bidder.claims_of(&bid).cloned() {
             let answer = Message::Verdict(AwardResult { auction, bid, answer: Ok(claims) });
-            return self.cx.hold(Effect::Send { to: from, message: answer });
+            return env.cx.hold(Effect::Send { to: from, message: answer });
         }
-        let Some(reservation) =
-            self.agent.bidder.reservation(&bid).filter(|r| r.expires_ms > self.cx.now().ms).cloned()
+        let Some(reservation) = self.bidder.reservation(&bid).filter(|r| r.expires_ms > env.cx.now().ms).cloned()
         else {
-            return self.cx.send(from, nack(NackReason::Expired));
+            return env.cx.send(from, nack(NackReason::Expired));
         };
         // The bid covered the solicitation. A peer with a stolen key could request more privileges in the award.
-        let is_allowed = unallowed(&award.container.asks(), &self.agent.bidder.allows).is_none();
+        let is_allowed = unallowed(&award.container.asks(), &self.bidder.allows).is_none();
         if award.slots.len() > reservation.count as usize || reservation.steward != from || !is_allowed {
-            return self.cx.send(from, nack(NackReason::TooMany));
+            return env.cx.send(from, nack(NackReason::TooMany));
         }
-        if self.agent.bidder.closed.is_some() {
-            return self.cx.send(from, nack(NackReason::Draining));
+        if self.bidder.closed.is_some() {
+            return env.cx.send(from, nack(NackReason::Draining));
         }
-        let fits = match self.shares() {
+        let fits = match env.shares() {
             // Several copies may share a victim, which the other check does not allow for.
-            Some(_) => self.agent.bidder.has_victims(&reservation, award.slots.len()),
-            None => self.agent.bidder.still_fits(&reservation, award.slots.len()),
+            Some(_) => self.bidder.has_victims(&reservation, award.slots.len()),
+            None => self.bidder.still_fits(&reservation, award.slots.len()),
         };
         if !fits {
-            self.released(&Release { auction, bid });
-            return self.cx.send(from, nack(NackReason::NoRoom));
+            self.released(env, &Release { auction, bid });
+            return env.cx.send(from, nack(NackReason::NoRoom));
         }
-        if !self.has_rights_for(from, award, &reservation) {
+        if !self.has_rights_for(env, from, award, &reservation) {
             return;
         }
-        if award.container.mounts.has_named() && !self.knows_of(&award.app, &award.service) {
+        if award.container.mounts.has_named() && !knows_of(env, &award.app, &award.service) {
             // The change that defines the service determines which old tasks must release its volumes first. That
             // change is in transit, and the steward will resend the award.
-            return self.gossip.request_sync(from);
+            return env.signal(Signal::SyncWanted(from));
         }
-        let claims = match self.volumes_for(from, award).and_then(|all| self.claims_for(award, &reservation, all)) {
-            Ok(claims) => claims,
-            Err(reason) => {
-                self.released(&Release { auction, bid });
-                return self.cx.send(from, nack(reason));
-            }
-        };
+        let claims =
+            match self.volumes_for(env, from, award).and_then(|all| self.claims_for(env, award, &reservation, all)) {
+                Ok(claims) => claims,
+                Err(reason) => {
+                    self.released(env, &Release { auction, bid });
+                    return env.cx.send(from, nack(reason));
+                }
+            };
         let answer = claims.iter().map(|(claim, _)| (claim.task.slot.clone(), claim.id)).collect();
         let records: Vec<(Claim, TaskSpec)> = claims.clone();
-        let waits = award.gang && !self.cx.has(InjectedBug::StartHalfGangs);
-        let hold_until_ms = waits.then_some(self.cx.now().ms + GANG_HOLD_MS);
-        self.agent.start_rate.accepted(self.cx.now().ms, (&award.app, &award.service, award.revision), claims.len());
+        let waits = award.gang && !env.cx.has(InjectedBug::StartHalfGangs);
+        let hold_until_ms = waits.then_some(env.cx.now().ms + GANG_HOLD_MS);
+        self.start_rate.accepted(env.cx.now().ms, (&award.app, &award.service, award.revision), claims.len());
         // An offer may have covered only a portion of the free capacity.
-        self.agent.capacity_freed |= self.shares().is_some() && self.agent.bidder.is_offer(&bid);
-        self.agent.bidder.accept(award, claims, hold_until_ms);
+        self.capacity_freed |= env.shares().is_some() && self.bidder.is_offer(&bid);
+        self.bidder.accept(award, claims, hold_until_ms);
         // The offer was accepted, so further capacity may be offered immediately.
-        self.agent.offered.remove(&(award.app.clone(), award.service.clone()));
+        self.offered.remove(&(award.app.clone(), award.service.clone()));
         let started: Vec<ClaimId> = records.iter().map(|(claim, _)| claim.id).collect();
         for (claim, spec) in records {
             self.end_preparation(&claim.task);
             let local = Local { key: spec_key(&claim.id), value: Some(encode(&spec)) };
-            self.cx.write_local(local, Urgency::Now);
-            self.write_claim(&claim, Urgency::Now);
+            env.cx.write_local(local, Urgency::Now);
+            self.write_claim(env, &claim, Urgency::Now);
         }
         let verdict = Message::Verdict(AwardResult { auction, bid, answer: Ok(answer) });
-        self.cx.hold(Effect::Send { to: from, message: verdict });
+        env.cx.hold(Effect::Send { to: from, message: verdict });
         for claim in &started {
             // A gang may never be complete, so it preempts nothing until it is.
             if !waits {
-                self.displace(claim);
+                self.displace(env, claim);
             }
-            self.agent.start_if_due(&mut self.cx, &self.state, claim);
+            self.start_if_due(&mut env.cx, &env.state, claim);
         }
-        let again = self.agent.bidder.look_again();
-        self.solicited_again(again);
-    }
-
-    fn knows_of(&self, app: &AppId, service: &str) -> bool {
-        self.state.documents().get(app).is_some_and(|document| document.spec.services.contains_key(service))
+        let again = self.bidder.look_again();
+        self.solicited_again(env, again);
     }
 
     /// Stops the tasks whose capacity a claim takes over. The claim starts after they have ended.
-    pub(super) fn displace(&mut self, successor: &ClaimId) {
+    pub(super) fn displace(&mut self, env: &mut Env, successor: &ClaimId) {
         let waits = |mine: &&LocalClaim| mine.claim.state <= ClaimState::Starting;
-        let Some(LocalClaim { claim, .. }) = self.agent.bidder.claims.get(successor).filter(waits) else { return };
+        let Some(LocalClaim { claim, .. }) = self.bidder.claims.get(successor).filter(waits) else { return };
         let is_foreign = |other: &LocalClaim| other.claim.task.app.namespace != claim.task.app.namespace;
-        let victims = claim.takes_over.iter().map(|id| (*id, self.agent.bidder.claims.get(id).is_some_and(is_foreign)));
+        let victims = claim.takes_over.iter().map(|id| (*id, self.bidder.claims.get(id).is_some_and(is_foreign)));
         for (victim, is_foreign) in victims.collect::<Vec<_>>() {
-            self.disrupt(victim, if is_foreign { Disruption::Reclaim } else { Disruption::Preemption });
+            self.disrupt(env, victim, if is_foreign { Disruption::Reclaim } else { Disruption::Preemption });
         }
     }
 
     /// Starts a claim whose gang is complete.
-    pub(in crate::brain) fn start_gang(&mut self, id: ClaimId) {
-        self.displace(&id);
-        if self.agent.bidder.go(&id) {
-            self.agent.start_if_due(&mut self.cx, &self.state, &id);
+    pub(in crate::brain) fn start_gang(&mut self, env: &mut Env, id: ClaimId) {
+        self.displace(env, &id);
+        if self.bidder.go(&id) {
+            self.start_if_due(&mut env.cx, &env.state, &id);
         }
     }
 
     fn claims_for(
         &mut self,
+        env: &mut Env,
         award: &Award,
         reservation: &Reservation,
         volumes_by_slot: Vec<BTreeMap<String, VolumeId>>,
@@ -244,24 +243,23 @@ impl Brain {
         let mut volumes_by_slot = volumes_by_slot.into_iter();
         let mut claims = Vec::with_capacity(award.slots.len());
         let mut taken = BTreeSet::new();
-        if award.slots.len() > self.agent.bidder.addresses_free() as usize {
+        if award.slots.len() > self.bidder.addresses_free() as usize {
             return Err(NackReason::NoAddress);
         }
         for (copy, slot) in award.slots.iter().enumerate() {
-            let start = (self.cx.draw() % 10_000) as u16;
-            let network_of = self.network_owner_for(award, &slot.slot)?;
+            let start = (env.cx.draw() % 10_000) as u16;
+            let network_of = self.network_owner_for(env, award, &slot.slot)?;
             let doors = match award.container.network.is_unattached() {
                 true => Some(NetworkAllocation::default()),
-                false => self.agent.bidder.doors(award.network_mode, &award.ports, start, &mut taken),
+                false => self.bidder.doors(award.network_mode, &award.ports, start, &mut taken),
             };
-            let mut claim = self.claim_for(award, slot, reservation.need_of(copy), doors.ok_or(NackReason::NoPort)?);
+            let mut claim = claim_for(env, award, slot, reservation.need_of(copy), doors.ok_or(NackReason::NoPort)?);
             claim.network_of = network_of;
-            let live =
-                |id: &&ClaimId| self.agent.bidder.claims.get(id).is_some_and(|mine| !mine.claim.state.has_ended());
+            let live = |id: &&ClaimId| self.bidder.claims.get(id).is_some_and(|mine| !mine.claim.state.has_ended());
             claim.takes_over = reservation.victims.get(copy).into_iter().flatten().filter(live).copied().collect();
             let volumes = volumes_by_slot.next().unwrap_or_default();
-            claim.takes_over.extend(self.obsolete_volume_users(&volumes, &award.app));
-            let mut spec = TaskSpec { volumes, ..self.spec_for(award, &claim) };
+            claim.takes_over.extend(self.obsolete_volume_users(env, &volumes, &award.app));
+            let mut spec = TaskSpec { volumes, ..self.spec_for(env, award, &claim) };
             if let Some(launch) = award.launches.get(copy) {
                 claim.submission = launch.submission;
                 spec = super::frameworks::with_launch(spec, launch);
@@ -273,56 +271,31 @@ impl Brain {
 
     /// Returns the obsolete claims that still use one of `volumes`. They belong to an earlier generation of the app, or
     /// to a service that was removed or renamed. They must end first, or two tasks would write to one volume.
-    fn obsolete_volume_users(&self, volumes: &BTreeMap<String, VolumeId>, app: &AppId) -> Vec<ClaimId> {
+    fn obsolete_volume_users(&self, env: &Env, volumes: &BTreeMap<String, VolumeId>, app: &AppId) -> Vec<ClaimId> {
         if volumes.is_empty() {
             return Vec::new();
         }
         let is_earlier =
             |of: &AppId| (&of.namespace, &of.name) == (&app.namespace, &app.name) && of.generation < app.generation;
-        let is_gone = |of: &TaskId| of.app == *app && !self.knows_of(app, &of.service);
+        let is_gone = |of: &TaskId| of.app == *app && !knows_of(env, app, &of.service);
         let has_one = |mine: &&LocalClaim| {
             let held = mine.spec.iter().flat_map(|spec| spec.volumes.values());
             !mine.claim.state.has_ended()
                 && (is_earlier(&mine.claim.task.app) || is_gone(&mine.claim.task))
                 && held.into_iter().any(|id| volumes.values().any(|wanted| wanted == id))
         };
-        self.agent.bidder.claims.values().filter(has_one).map(|mine| mine.claim.id).collect()
-    }
-
-    fn claim_for(&mut self, award: &Award, slot: &Slot, mut need: Resources, doors: NetworkAllocation) -> Claim {
-        let NetworkAllocation { address, ports } = doors;
-        let own = ports.iter().filter(|port| !port.ingress).map(PortBinding::host_ports);
-        reserved(own).for_each(|port| need.set(Resources::port(port), 1));
-        // The older of two duplicates survives. A clock that was set back must not make this claim the older one.
-        let others = self.state.index().slots(&award.app, &award.service).and_then(|slots| slots.get(&slot.slot));
-        let last = others.into_iter().flatten().map(|entry| entry.claim.accepted_at).max();
-        Claim {
-            id: self.new_claim_id(),
-            task: TaskId { app: award.app.clone(), service: award.service.clone(), slot: slot.slot.clone() },
-            attempt: slot.attempt,
-            of: slot.of,
-            bid: award.bid,
-            revision: award.revision,
-            need,
-            priority: award.priority,
-            pinned: self.shares().is_some() && (award.on_lost == OnLost::Retry(0) || award.guard == Some(Guard::Once)),
-            gang: award.gang,
-            ports,
-            address,
-            accepted_at: last.map_or(self.cx.now().wall, |last| self.cx.now().wall.max(last.saturating_add(1))),
-            ..Claim::default()
-        }
+        self.bidder.claims.values().filter(has_one).map(|mine| mine.claim.id).collect()
     }
 
     /// Updates running claims when a service's priority, isolation timeout, drain period or retry policy changes.
-    pub(super) fn follow_apps(&mut self) {
-        if !self.dirty.take_specs() {
+    pub(super) fn follow_apps(&mut self, env: &mut Env) {
+        if !env.dirty.take_specs() {
             return;
         }
-        self.agent.permits.review_by(self.cx.now().ms);
+        self.permits.review_by(env.cx.now().ms);
         let (mut claims, mut specs, mut once) = (Vec::new(), Vec::new(), Vec::new());
-        for LocalClaim { claim, spec, .. } in self.agent.bidder.live() {
-            let Some(service) = self.service_run_by(claim) else { continue };
+        for LocalClaim { claim, spec, .. } in self.bidder.live() {
+            let Some(service) = service_run_by(env, claim) else { continue };
             once.push((claim.id, service.on_lost == OnLost::Retry(0)));
             if claim.priority != service.priority {
                 claims.push(Claim { priority: service.priority, ..claim.clone() });
@@ -335,45 +308,26 @@ impl Brain {
             }
         }
         for (id, once) in once {
-            self.agent.bidder.claims.get_mut(&id).into_iter().for_each(|mine| mine.once = once);
+            self.bidder.claims.get_mut(&id).into_iter().for_each(|mine| mine.once = once);
         }
         for claim in claims {
-            if let Some(mine) = self.agent.bidder.claims.get_mut(&claim.id) {
+            if let Some(mine) = self.bidder.claims.get_mut(&claim.id) {
                 mine.claim.priority = claim.priority;
             }
-            self.write_claim(&claim, Urgency::Ordinary);
+            self.write_claim(env, &claim, Urgency::Ordinary);
         }
         for (id, spec) in specs {
             let local = Local { key: spec_key(&id), value: Some(encode(&spec)) };
-            self.cx.write_local(local, Urgency::Ordinary);
-            if let Some(mine) = self.agent.bidder.claims.get_mut(&id) {
+            env.cx.write_local(local, Urgency::Ordinary);
+            if let Some(mine) = self.bidder.claims.get_mut(&id) {
                 mine.spec = Some(Arc::new(spec));
             }
         }
     }
 
-    /// Returns the current spec of a live claim's service, if the claim runs that revision.
-    fn service_run_by(&self, claim: &Claim) -> Option<&ServiceSpec> {
-        if claim.state >= ClaimState::Stopping {
-            return None;
-        }
-        let TaskId { app, service: name, .. } = &claim.task;
-        let document = self.state.documents().get(app)?;
-        let service = document.spec.services.get(name)?;
-        (revision_of(document, name, service) == claim.revision).then_some(service)
-    }
-
-    /// Draws a claim id that starts with two bytes of the clock. Claims that are created together also change together,
-    /// and adjacent ids let them share a database page on every peer.
-    fn new_claim_id(&mut self) -> ClaimId {
-        let mut id = self.cx.draw16();
-        id[..2].copy_from_slice(&((self.cx.now().wall / CLAIMS_APART_MS) as u16).to_be_bytes());
-        ClaimId(id)
-    }
-
     /// Builds the executor's task spec: the award's command, plus environment variables that identify the task and its
     /// address.
-    pub(super) fn spec_for(&self, award: &Award, claim: &Claim) -> TaskSpec {
+    pub(super) fn spec_for(&self, env: &Env, award: &Award, claim: &Claim) -> TaskSpec {
         let mut environment = award.environment.clone();
         let mut set = |name: String, value: String| {
             environment.insert(name, value);
@@ -392,14 +346,14 @@ impl Brain {
             let own = claim.need.gpus(&none).map(|(name, _)| name.trim_start_matches(GPU_PREFIX));
             set("RIALTO_GPUS".into(), own.collect::<Vec<_>>().join(","));
         }
-        let owner = claim.network_of.and_then(|owner| self.agent.bidder.claims.get(&owner));
+        let owner = claim.network_of.and_then(|owner| self.bidder.claims.get(&owner));
         let address = owner.map_or(claim.address, |owner| owner.claim.address);
         let network =
             &owner.and_then(|owner| owner.spec.as_ref()).map_or(&award.container, |spec| &spec.container).network;
-        let of_machine = || self.state.address_of(&self.cx.me()).filter(|_| !network.disabled);
+        let of_machine = || env.state.address_of(&env.cx.me()).filter(|_| !network.disabled);
         let own = address.map(|address| address.to_string()).or_else(of_machine);
         set("RIALTO_ADDRESS".into(), own.unwrap_or_else(|| "127.0.0.1".into()));
-        set("RIALTO_MACHINE".into(), self.state.machine_name(&self.cx.me()));
+        set("RIALTO_MACHINE".into(), env.state.machine_name(&env.cx.me()));
         set("RIALTO_NAMESPACE".into(), claim.task.app.namespace.clone());
         set("RIALTO_APP".into(), claim.task.app.name.clone());
         set("RIALTO_SERVICE".into(), claim.task.service.clone());
@@ -431,7 +385,7 @@ impl Brain {
                 true => DEFAULT_CPU_MILLIS,
                 false => claim.need.get(CPU_MILLIS),
             },
-            container: self.permitted_container(&claim.task.app, &award.container),
+            container: self.permitted_container(env, &claim.task.app, &award.container),
             grace_ms: award.grace_ms,
             api: award.api,
             stop_when_isolated_ms: award.stop_when_isolated_ms,
@@ -444,8 +398,85 @@ impl Brain {
             deadline_ms: award.deadline_ms,
             guard: award.guard,
         };
-        self.for_replica(award, spec)
+        for_replica(env, award, spec)
     }
+
+    /// A container as it runs on this machine. It keeps the real Docker socket only if both the machine and the
+    /// namespace allow it.
+    pub(in crate::brain) fn permitted_container(&self, env: &Env, app: &AppId, container: &Container) -> Container {
+        let namespace = env.state.index().namespaces.get(&app.namespace);
+        let mut container = container.clone();
+        container.mounts.retain_docker_sockets(|bind| {
+            namespace.is_some_and(|namespace| namespace.policy.allows(&bind.ask()))
+                && unallowed(&[bind.ask()], &self.bidder.allows).is_none()
+        });
+        container
+    }
+}
+
+/// Returns a decline reason if the task's new volumes would exceed this machine's volume limit.
+pub(super) fn has_too_many_volumes(env: &Env, solicit: &Solicit) -> Option<DeclineReason> {
+    let new = solicit.volumes.iter().filter(|(name, _)| volumes::holder(env, name).is_none()).count();
+    let is_full = new > 0 && new > volumes::volume_room(env, &solicit.app.namespace);
+    is_full.then(|| DeclineReason::Unsupported(format!("more than {}", volume_limit(&solicit.app.namespace))))
+}
+
+fn knows_of(env: &Env, app: &AppId, service: &str) -> bool {
+    env.state.documents().get(app).is_some_and(|document| document.spec.services.contains_key(service))
+}
+
+fn claim_for(env: &mut Env, award: &Award, slot: &Slot, mut need: Resources, doors: NetworkAllocation) -> Claim {
+    let NetworkAllocation { address, ports } = doors;
+    let own = ports.iter().filter(|port| !port.ingress).map(PortBinding::host_ports);
+    reserved(own).for_each(|port| need.set(Resources::port(port), 1));
+    // The older of two duplicates survives. A clock that was set back must not make this claim the older one.
+    let others = env.state.index().slots(&award.app, &award.service).and_then(|slots| slots.get(&slot.slot));
+    let last = others.into_iter().flatten().map(|entry| entry.claim.accepted_at).max();
+    Claim {
+        id: new_claim_id(env),
+        task: TaskId { app: award.app.clone(), service: award.service.clone(), slot: slot.slot.clone() },
+        attempt: slot.attempt,
+        of: slot.of,
+        bid: award.bid,
+        revision: award.revision,
+        need,
+        priority: award.priority,
+        pinned: env.shares().is_some() && (award.on_lost == OnLost::Retry(0) || award.guard == Some(Guard::Once)),
+        gang: award.gang,
+        ports,
+        address,
+        accepted_at: last.map_or(env.cx.now().wall, |last| env.cx.now().wall.max(last.saturating_add(1))),
+        ..Claim::default()
+    }
+}
+
+/// Returns the current spec of a live claim's service, if the claim runs that revision.
+fn service_run_by<'a>(env: &'a Env, claim: &Claim) -> Option<&'a ServiceSpec> {
+    if claim.state >= ClaimState::Stopping {
+        return None;
+    }
+    let TaskId { app, service: name, .. } = &claim.task;
+    let document = env.state.documents().get(app)?;
+    let service = document.spec.services.get(name)?;
+    (revision_of(document, name, service) == claim.revision).then_some(service)
+}
+
+/// Draws a claim id that starts with two bytes of the clock. Claims that are created together also change together,
+/// and adjacent ids let them share a database page on every peer.
+fn new_claim_id(env: &mut Env) -> ClaimId {
+    let mut id = env.cx.draw16();
+    id[..2].copy_from_slice(&((env.cx.now().wall / CLAIMS_APART_MS) as u16).to_be_bytes());
+    ClaimId(id)
+}
+
+/// Declines a task that has a volume or needs the lock group, while the hardware is not confirmed.
+pub(super) fn decline_unconfirmed(env: &Env, solicit: &Solicit) -> Option<DeclineReason> {
+    env.changed_hardware()?;
+    let document = env.state.documents().get(&solicit.app);
+    let service = document.and_then(|document| document.spec.services.get(&solicit.service));
+    let is_exclusive = !solicit.volumes.is_empty() || service.is_some_and(|service| service.guard().is_some());
+    is_exclusive
+        .then(|| DeclineReason::NoExecutor("its hardware changed and is not confirmed; see `rialto status`".into()))
 }
 
 /// Returns the device resources in `need`: everything except CPU, memory, disk and ports.
@@ -461,10 +492,11 @@ mod tests {
 
     use super::*;
     use crate::base::ids::ChangeId;
+    use crate::brain::edits;
     use crate::brain::test_support::{app, founder};
     use crate::event::{Event, TaskReport};
     use crate::ledger::Edit;
-    use crate::model::{AppSpec, Container, Volume};
+    use crate::model::{AppSpec, Volume};
 
     #[test]
     fn port_variable_comes_from_the_spec_unless_the_task_uses_the_host_network() {
@@ -481,7 +513,11 @@ mod tests {
                 award.environment.insert("PORT".into(), own.into());
             }
             let claim = Claim { ports: vec![port.clone()], address, ..Claim::default() };
-            assert_eq!(brain.spec_for(&award, &claim).environment["PORT"], expected, "{own}, {address:?}");
+            assert_eq!(
+                brain.agent.spec_for(&brain.env, &award, &claim).environment["PORT"],
+                expected,
+                "{own}, {address:?}"
+            );
         }
     }
 
@@ -490,14 +526,16 @@ mod tests {
         for (privileged, claims) in [(false, 1), (true, 0)] {
             let mut brain = founder();
             brain.agent.bidder.closed = None;
-            let me = brain.cx.me();
+            let me = brain.env.cx.me();
             let solicit = Solicit { count: 1, image: HOST_IMAGE.into(), ..Solicit::default() };
-            let BidResponse::Bid(bid) = brain.compute_bid(me, &Arc::new(solicit), 0) else { panic!("no bid") };
+            let BidResponse::Bid(bid) = brain.agent.compute_bid(&mut brain.env, me, &Arc::new(solicit), 0) else {
+                panic!("no bid")
+            };
             let container = Container { privileged, ..Container::default() };
             let slots = vec![Slot::default()];
             let award =
                 Award { auction: bid.auction, bid: bid.bid, app: app("shop"), slots, container, ..Award::default() };
-            brain.awarded(me, &Arc::new(award));
+            brain.agent.awarded(&mut brain.env, me, &Arc::new(award));
             assert_eq!(brain.agent.bidder.claims.len(), claims, "privileged: {privileged}");
         }
     }
@@ -510,11 +548,11 @@ mod tests {
         for (revision, expected) in [(now, (50, Some(7), 9)), (earlier, (0, None, 0))] {
             let mut brain = founder();
             let spec = AppSpec { services: [("web".to_string(), service.clone())].into(), single_run: false };
-            brain.edit(&app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
+            edits::edit(&mut brain.env, &app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
             let (id, task) = (ClaimId([1; 16]), TaskId { app: app("shop"), service: "web".into(), slot: "1".into() });
             let claim = Claim { id, task, revision, state: ClaimState::Running, ..Claim::default() };
             brain.agent.bidder.restore(claim, Some(TaskSpec::default()));
-            brain.agent_tick();
+            brain.agent.tick(&mut brain.env);
             let LocalClaim { claim, spec: Some(spec), .. } = &brain.agent.bidder.claims[&id] else {
                 panic!("the claim has no spec")
             };
@@ -532,8 +570,12 @@ mod tests {
             if is_empty {
                 brain.handle(brain.now(), Event::Silent { claim: id });
             }
-            brain.reported(id, TaskReport::Exited { exit_code: 0, oom_killed: false, ended_at: 1 });
-            assert_eq!(brain.state.index().claim_of(&brain.cx.me(), &id).unwrap().silent, expected);
+            brain.agent.reported(
+                &mut brain.env,
+                id,
+                TaskReport::Exited { exit_code: 0, oom_killed: false, ended_at: 1 },
+            );
+            assert_eq!(brain.env.state.index().claim_of(&brain.env.cx.me(), &id).unwrap().silent, expected);
         }
     }
 
@@ -541,8 +583,8 @@ mod tests {
     fn machine_at_its_volume_limit_does_not_bid_for_new_volumes() {
         let mut brain = founder();
         brain.agent.bidder.closed = None;
-        let me = brain.cx.me();
-        for n in 1..crate::brain::resources::VOLUMES_MAX as u128 {
+        let me = brain.env.cx.me();
+        for n in 1..volumes::VOLUMES_MAX as u128 {
             let id = VolumeId(n.to_be_bytes());
             let volume = Volume { id, name: n.to_string(), made_at: 1, given_up: false };
             brain.index_mut().volumes.take(me, id, Some(volume));
@@ -551,7 +593,7 @@ mod tests {
             let volumes = names.map(|name| (name.to_string(), false)).into();
             let solicit =
                 Solicit { app: app("shop"), count: 1, image: HOST_IMAGE.into(), volumes, ..Solicit::default() };
-            let answer = brain.compute_bid(me, &Arc::new(solicit), 0);
+            let answer = brain.agent.compute_bid(&mut brain.env, me, &Arc::new(solicit), 0);
             assert_eq!(matches!(answer, BidResponse::Bid(_)), fits, "{answer:?}");
         }
     }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use super::Agent;
 use crate::base::ids::ClaimId;
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
+use crate::brain::env::Env;
+use crate::brain::rules::revision_of;
 use crate::brain::state::State;
-use crate::brain::steward::revision_of;
 use crate::effect::Effect;
 use crate::ledger::record::Kind;
 use crate::market::bidder::LocalClaim;
@@ -46,26 +46,23 @@ impl Agent {
             self.cleanup_ms = self.cleanup_ms.min(now_ms + CLEANUP_SURPLUS_MS);
         }
     }
-}
 
-impl Brain {
     /// Runs the cleanup if it is due.
-    pub(super) fn clean_finished(&mut self) {
-        if self.agent.cleanup_ms <= self.cx.now().ms {
-            self.take_finished();
-            let is_all = self.drop_finished();
-            self.agent.cleanup_ms = self.cx.now().ms + if is_all { CLEANUP_MS } else { CLEANUP_BACKLOG_MS };
+    pub(super) fn clean_finished(&mut self, env: &mut Env) {
+        if self.cleanup_ms <= env.cx.now().ms {
+            self.take_finished(env);
+            let is_all = self.drop_finished(env);
+            self.cleanup_ms = env.cx.now().ms + if is_all { CLEANUP_MS } else { CLEANUP_BACKLOG_MS };
         }
     }
 
     /// Takes the finished claims out of the bidder. Each shares its memory with the equal claim in the ledger's index.
-    fn take_finished(&mut self) {
-        let Agent { bidder, finished, .. } = &mut self.agent;
+    fn take_finished(&mut self, env: &Env) {
+        let Agent { bidder, finished, .. } = self;
         bidder.claims.retain(|id, LocalClaim { claim, .. }| {
             let stays = !claim.state.has_ended() || claim.task.app.is_framework();
             if !stays {
-                let indexed =
-                    self.state.index().claim_of(&self.cx.me(), id).filter(|indexed| indexed.as_ref() == claim);
+                let indexed = env.state.index().claim_of(&env.cx.me(), id).filter(|indexed| indexed.as_ref() == claim);
                 finished.insert(*id, indexed.cloned().unwrap_or_else(|| Arc::new(claim.clone())));
             }
             stays
@@ -74,30 +71,29 @@ impl Brain {
 
     /// Drops finished claims that are old or exceed [`FINISHED_MAX`], except those whose outcome is not in the document
     /// yet. Returns `false` if a backlog remains.
-    fn drop_finished(&mut self) -> bool {
-        let kept = &self.agent.finished;
+    fn drop_finished(&mut self, env: &mut Env) -> bool {
+        let kept = &self.finished;
         let mut finished: Vec<(u64, ClaimId)> =
             kept.iter().map(|(id, claim)| (claim.ended_at.unwrap_or(0), *id)).collect();
         finished.sort_unstable();
-        let forgetful = self.cx.has(InjectedBug::ForgetFinished);
+        let forgetful = env.cx.has(InjectedBug::ForgetFinished);
         let surplus = finished.len().saturating_sub(if forgetful { 0 } else { FINISHED_MAX });
-        let is_old = |(ended, _): &(u64, ClaimId)| self.cx.now().wall.saturating_sub(*ended) > FINISHED_MS;
+        let is_old = |(ended, _): &(u64, ClaimId)| env.cx.now().wall.saturating_sub(*ended) > FINISHED_MS;
         let old = finished.partition_point(is_old);
-        if surplus > old && !self.state.index().namespaces.is_single() {
+        if surplus > old && !env.state.index().namespaces.is_single() {
             sort_for_eviction(&mut finished[old..], |(_, id)| &kept[id].task.app.namespace);
         }
         let count = surplus.max(old);
         let at_once = (count / CLEANUP_SHARE).max(CLEANUP_MIN);
         let due = finished[..count].iter().map(|(_, id)| *id);
         let due: Vec<ClaimId> =
-            due.filter(|id| forgetful || is_recorded(&self.cx, &self.state, &kept[id])).take(at_once).collect();
+            due.filter(|id| forgetful || is_recorded(&env.cx, &env.state, &kept[id])).take(at_once).collect();
         for id in &due {
-            if let Some(claim) = self.agent.finished.remove(id) {
-                self.agent.bidder.forget_award(&claim);
+            if let Some(claim) = self.finished.remove(id) {
+                self.bidder.forget_award(&claim);
             }
-            self.read_own(Kind::CLAIM, &id.hex(), None);
-            self.cx.write(Kind::CLAIM, &id.hex(), None, Urgency::Ordinary);
-            self.cx.emit(Effect::Forget { claim: *id });
+            env.write_and_apply(Kind::CLAIM, &id.hex(), None, Urgency::Ordinary);
+            env.cx.emit(Effect::Forget { claim: *id });
         }
         due.len() < at_once
     }
@@ -131,18 +127,19 @@ mod tests {
     use super::*;
     use crate::base::ids::TaskId;
     use crate::base::time::Now;
+    use crate::brain::Brain;
     use crate::brain::test_support::{app, founder};
     use crate::event::TaskReport;
 
     /// A peer with one claim that has just exited and has been through a cleanup.
     fn after_cleanup() -> (Brain, Claim) {
         let mut brain = founder();
-        brain.tasks_found();
+        brain.agent.resume_tasks(&mut brain.env);
         let task = TaskId { app: app("job"), service: "main".into(), slot: "1".into() };
         let ended_at = Some(brain.now().wall);
         let claim = Claim { id: ClaimId([7; 16]), task, state: ClaimState::Exited, ended_at, ..Claim::default() };
         brain.agent.bidder.restore(claim.clone(), None);
-        brain.write_claim(&claim, Urgency::Now);
+        brain.agent.write_claim(&mut brain.env, &claim, Urgency::Now);
         clean_after(&mut brain, CLEANUP_MS);
         (brain, claim)
     }
@@ -151,12 +148,12 @@ mod tests {
     fn clean_after(brain: &mut Brain, ms: u64) -> Vec<Effect> {
         let now = brain.now();
         brain.set_now(Now { ms: now.ms + ms, wall: now.wall + ms });
-        brain.clean_finished();
-        brain.cx.take_effects()
+        brain.agent.clean_finished(&mut brain.env);
+        brain.env.cx.take_effects()
     }
 
     fn indexed(brain: &Brain, claim: &Claim) -> Option<Arc<Claim>> {
-        brain.state.index().claim_of(&brain.cx.me(), &claim.id).cloned()
+        brain.env.state.index().claim_of(&brain.env.cx.me(), &claim.id).cloned()
     }
 
     #[test]
@@ -169,15 +166,19 @@ mod tests {
     #[test]
     fn a_finished_claim_is_still_known() {
         let (mut brain, claim) = after_cleanup();
-        brain.reported(claim.id, TaskReport::Exited { exit_code: 0, oom_killed: false, ended_at: 1 });
-        assert!(brain.cx.take_effects().is_empty(), "the task's logs must be kept");
-        brain.reported(claim.id, TaskReport::Starting);
-        assert!(matches!(brain.cx.take_effects()[..], [Effect::Stop { .. }]));
+        brain.agent.reported(
+            &mut brain.env,
+            claim.id,
+            TaskReport::Exited { exit_code: 0, oom_killed: false, ended_at: 1 },
+        );
+        assert!(brain.env.cx.take_effects().is_empty(), "the task's logs must be kept");
+        brain.agent.reported(&mut brain.env, claim.id, TaskReport::Starting);
+        assert!(matches!(brain.env.cx.take_effects()[..], [Effect::Stop { .. }]));
         assert!(brain.agent.strays.is_empty());
         assert_eq!(brain.agent.bidder.claims_of(&claim.bid), Some(&vec![("1".into(), claim.id)]));
 
-        brain.apply_claim(brain.cx.me(), claim.id, None, None);
-        brain.restate_claim(claim.id);
+        brain.env.apply_own_claim(claim.id, None);
+        brain.agent.restate_claim(&mut brain.env, claim.id);
         assert_eq!(indexed(&brain, &claim).as_deref(), Some(&claim));
     }
 

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use super::Agent;
 use super::tasks::spec_key;
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, ClaimId, PeerId};
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::env::Env;
 use crate::effect::BadInput;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
@@ -37,32 +38,24 @@ pub(super) fn with_launch(mut spec: TaskSpec, launch: &Launch) -> TaskSpec {
     spec
 }
 
-impl Brain {
-    /// Whether a peer may give commands about a framework's tasks. Reports it otherwise.
-    fn accepts_commands(&mut self, from: PeerId, app: &AppId) -> bool {
-        let is_leader = from == self.cx.me() || self.may_steward(app, &from);
-        if !is_leader {
-            self.cx.report(Some(from), BadInput::Usurped);
-        }
-        is_leader
-    }
-
+impl Agent {
     fn framework_claim(&self, app: &AppId, id: &ClaimId) -> Option<&LocalClaim> {
-        self.agent.bidder.claims.get(id).filter(|mine| mine.claim.task.app == *app && !mine.claim.state.has_ended())
+        self.bidder.claims.get(id).filter(|mine| mine.claim.task.app == *app && !mine.claim.state.has_ended())
     }
 
-    fn replace_spec(&mut self, id: &ClaimId, spec: TaskSpec) {
-        self.cx.write_local(Local { key: spec_key(id), value: Some(encode(&spec)) }, Urgency::Now);
-        self.agent.bidder.set_spec(id, Arc::new(spec));
+    fn replace_spec(&mut self, env: &mut Env, id: &ClaimId, spec: TaskSpec) {
+        env.cx.write_local(Local { key: spec_key(id), value: Some(encode(&spec)) }, Urgency::Now);
+        self.bidder.set_spec(id, Arc::new(spec));
     }
 
     pub(in crate::brain) fn stop_framework_claims(
         &mut self,
+        env: &mut Env,
         from: PeerId,
         app: &AppId,
         claims: &[(ClaimId, StopReason, Option<u64>)],
     ) {
-        if !self.accepts_commands(from, app) {
+        if !accepts_commands(env, from, app) {
             return;
         }
         for (id, why, grace_ms) in claims {
@@ -73,24 +66,25 @@ impl Brain {
                 false => *grace_ms != spec.grace_ms,
             };
             if let Some((spec, grace_ms)) = mine.spec.as_ref().zip(*grace_ms).filter(differs) {
-                self.replace_spec(id, TaskSpec { grace_ms, ..TaskSpec::clone(spec) });
+                self.replace_spec(env, id, TaskSpec { grace_ms, ..TaskSpec::clone(spec) });
                 if is_stopping {
-                    self.order_stop(id);
+                    self.order_stop(env, id);
                 }
             }
-            self.stop_claim(*id, *why);
+            self.stop_claim(env, *id, *why);
         }
     }
 
     /// Starts members of a complete gang, with the variables that describe it.
     pub(in crate::brain) fn start_framework_gang(
         &mut self,
+        env: &mut Env,
         from: PeerId,
         app: &AppId,
         members: &[(ClaimId, u32)],
         addresses: &[String],
     ) {
-        if !self.accepts_commands(from, app) {
+        if !accepts_commands(env, from, app) {
             return;
         }
         for (id, rank) in members {
@@ -99,8 +93,17 @@ impl Brain {
             let variables =
                 [("RANK", rank.to_string()), ("SIZE", addresses.len().to_string()), ("ADDRESSES", addresses.join(","))];
             spec.environment.extend(variables.map(|(name, value)| (format!("RIALTO_GANG_{name}"), value)));
-            self.replace_spec(id, spec);
-            self.start_gang(*id);
+            self.replace_spec(env, id, spec);
+            self.start_gang(env, *id);
         }
     }
+}
+
+/// Whether a peer may give commands about a framework's tasks. Reports it otherwise.
+fn accepts_commands(env: &mut Env, from: PeerId, app: &AppId) -> bool {
+    let is_leader = from == env.cx.me() || env.is_plausible_steward(app, &from);
+    if !is_leader {
+        env.cx.report(Some(from), BadInput::Usurped);
+    }
+    is_leader
 }

@@ -4,7 +4,7 @@
 
 use super::Agent;
 use crate::base::ids::ClaimId;
-use crate::brain::Brain;
+use crate::brain::env::Env;
 use crate::model::ClaimState;
 use crate::wire::StopReason;
 
@@ -23,30 +23,27 @@ impl Agent {
             Some((since?.saturating_add(mine.spec.as_ref()?.stop_when_isolated_ms?), mine.claim.id))
         })
     }
-}
 
-impl Brain {
     /// Tracks whether this machine is isolated, and stops the tasks whose isolation timeout has passed.
-    pub(super) fn isolation_tick(&mut self) {
-        let now = self.cx.now().ms;
-        let alone = self.cluster.members().live_count() <= 1 && self.has_others();
+    pub(super) fn isolation_tick(&mut self, env: &mut Env) {
+        let now = env.cx.now().ms;
+        let alone = env.peers.members().live_count() <= 1 && has_others(env);
         let since = match alone {
-            true => *self.agent.isolated_since_ms.get_or_insert(now),
+            true => *self.isolated_since_ms.get_or_insert(now),
             false => {
-                self.agent.isolated_since_ms = None;
-                self.agent.bidder.isolated_ms = 0;
+                self.isolated_since_ms = None;
+                self.bidder.isolated_ms = 0;
                 return;
             }
         };
-        self.agent.bidder.isolated_ms = (now - since).max(1);
-        let over: Vec<ClaimId> =
-            self.agent.must_end().filter(|(until_ms, _)| *until_ms <= now).map(|(_, id)| id).collect();
-        over.into_iter().for_each(|claim| self.stop_claim(claim, StopReason::Isolated));
+        self.bidder.isolated_ms = (now - since).max(1);
+        let over: Vec<ClaimId> = self.must_end().filter(|(until_ms, _)| *until_ms <= now).map(|(_, id)| id).collect();
+        over.into_iter().for_each(|claim| self.stop_claim(env, claim, StopReason::Isolated));
     }
+}
 
-    /// Whether any other member is admitted and has not been removed.
-    fn has_others(&self) -> bool {
-        let mut others = self.state.index().admissions.keys();
-        others.any(|peer| *peer != self.cx.me() && !self.state.index().departed.contains_key(peer))
-    }
+/// Whether any other member is admitted and has not been removed.
+fn has_others(env: &Env) -> bool {
+    let mut others = env.state.index().admissions.keys();
+    others.any(|peer| *peer != env.cx.me() && !env.state.index().departed.contains_key(peer))
 }

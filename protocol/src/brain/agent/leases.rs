@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::Agent;
 use crate::base::ids::ClaimId;
-use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
+use crate::brain::env::Env;
 use crate::brain::state::State;
 use crate::effect::Effect;
 use crate::lease::{LeaseReport, Need};
@@ -57,31 +57,29 @@ impl Agent {
             cx.emit(Effect::Release { claim: *id });
         }
     }
-}
 
-impl Brain {
     /// Handles a report about a task's lease.
-    pub(in crate::brain) fn handle_lease(&mut self, id: ClaimId, word: LeaseReport) {
-        let Some(mine) = self.agent.bidder.claims.get(&id) else { return };
+    pub(in crate::brain) fn handle_lease(&mut self, env: &mut Env, id: ClaimId, word: LeaseReport) {
+        let Some(mine) = self.bidder.claims.get(&id) else { return };
         let state = mine.claim.state;
         let has_begun = mine.started || mine.claim.fence.is_some();
         match word {
-            LeaseReport::Granted { token } if !has_begun && self.agent.bidder.may_start(&id) => {
-                self.start_fenced(id, token)
+            LeaseReport::Granted { token } if !has_begun && self.bidder.may_start(&id) => {
+                self.start_fenced(env, id, token)
             }
             LeaseReport::Waits(why) if !has_begun && state == ClaimState::Accepted => {
-                self.set_reason(id, Some(format!("waiting for the lock group: {why}")));
+                self.set_reason(env, id, Some(format!("waiting for the lock group: {why}")));
             }
-            LeaseReport::Lost(_) if !state.has_ended() => self.stop_claim(id, StopReason::Unleased),
-            LeaseReport::Spent(by) if !has_begun && state == ClaimState::Accepted => self.fail_spent_run(id, &by),
+            LeaseReport::Lost(_) if !state.has_ended() => self.stop_claim(env, id, StopReason::Unleased),
+            LeaseReport::Spent(by) if !has_begun && state == ClaimState::Accepted => self.fail_spent_run(env, id, &by),
             _ => {}
         }
     }
 
     /// Starts a task that holds its lease. The fencing token becomes durable first, as evidence that the task may have
     /// run.
-    fn start_fenced(&mut self, id: ClaimId, token: u64) {
-        let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { return };
+    fn start_fenced(&mut self, env: &mut Env, id: ClaimId, token: u64) {
+        let Some(mine) = self.bidder.claims.get_mut(&id) else { return };
         let Some(spec) = mine.spec.take() else { return };
         let mut spec = TaskSpec::clone(&spec);
         spec.environment.insert("RIALTO_FENCE_TOKEN".into(), token.to_string());
@@ -95,29 +93,29 @@ impl Brain {
         mine.claim.fence = Some(token);
         mine.claim.reason = None;
         let claim = mine.claim.clone();
-        self.write_claim(&claim, Urgency::Now);
-        self.cx.hold(Effect::Start { claim: id, spec });
+        self.write_claim(env, &claim, Urgency::Now);
+        env.cx.hold(Effect::Start { claim: id, spec });
     }
 
-    fn set_reason(&mut self, id: ClaimId, reason: Option<String>) {
-        let Some(mine) = self.agent.bidder.claims.get_mut(&id).filter(|mine| mine.claim.reason != reason) else {
+    fn set_reason(&mut self, env: &mut Env, id: ClaimId, reason: Option<String>) {
+        let Some(mine) = self.bidder.claims.get_mut(&id).filter(|mine| mine.claim.reason != reason) else {
             return;
         };
         mine.claim.reason = reason;
         let claim = mine.claim.clone();
-        self.write_claim(&claim, Urgency::Ordinary);
+        self.write_claim(env, &claim, Urgency::Ordinary);
     }
 
     /// Fails a claim for an exactly-once run that another claim holds or has held.
-    fn fail_spent_run(&mut self, id: ClaimId, by: &str) {
-        let wall = self.cx.now().wall;
-        let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { return };
+    fn fail_spent_run(&mut self, env: &mut Env, id: ClaimId, by: &str) {
+        let wall = env.cx.now().wall;
+        let Some(mine) = self.bidder.claims.get_mut(&id) else { return };
         mine.claim.state = ClaimState::Failed;
         mine.claim.ended_at = Some(wall);
         mine.claim.reason = Some(format!("this task runs exactly once, and claim {by} has already taken the run"));
         let claim = mine.claim.clone();
-        self.end(&claim);
-        self.write_claim(&claim, Urgency::Now);
+        self.end(env, &claim);
+        self.write_claim(env, &claim, Urgency::Now);
     }
 }
 

@@ -1,7 +1,6 @@
 //! The agent: this machine's side of scheduling. It bids for tasks, claims them and follows them to their end.
 //!
 //! - `claims`: bids, and turns awards into durable claims.
-//! - `policy`: applies the policies of namespaces to placement.
 //! - `replicas`: gives each task its own volumes, variables and names, and each volume one writer per slot.
 //! - `start_rate`: limits the rate at which tasks are accepted.
 //! - `offers`: offers freed capacity to pending services in priority order.
@@ -21,6 +20,8 @@
 //! - `global`: stops the tasks of global services last when the machine drains.
 //! - `isolation`: stops the tasks that must not run on an isolated machine.
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
+//! - `volumes`: reserves disk space for this machine's volumes, and finds the tasks that use them.
+//! - `machine`: follows this machine's description and measurements.
 
 mod budget;
 mod bundles;
@@ -31,9 +32,9 @@ mod frameworks;
 mod global;
 mod isolation;
 mod leases;
+mod machine;
 mod offers;
 mod permits;
-mod policy;
 mod prepare;
 mod quota;
 mod repair;
@@ -44,24 +45,27 @@ mod start_rate;
 mod stop;
 mod tasks;
 mod turns;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::base::ids::{AppId, ClaimId};
+use crate::brain::context::Urgency;
+use crate::brain::env::Env;
+use crate::brain::state::Applied;
+use crate::ledger::record::Kind;
 use crate::market::bidder::Bidder;
-use crate::model::Claim;
-use crate::wire::StopReason;
-
-/// The image name that stands for the host's own file system.
-pub(super) const HOST_IMAGE: &str = "host";
+use crate::model::{Claim, Range};
+use crate::wire::{Message, StopReason};
+pub(super) use cpu::report_cpu;
 
 /// How long a gang's claim waits for the command to start, in ms.
 const GANG_HOLD_MS: u64 = 30_000;
 
 /// The state of this machine's tasks and of its executor.
 #[derive(Debug, Default)]
-pub(super) struct Agent {
+pub(crate) struct Agent {
     /// This machine's capacity, reservations and claims.
     bidder: Bidder,
     /// The ended claims that have left the bidder.
@@ -102,6 +106,8 @@ pub(super) struct Agent {
     isolated_since_ms: Option<u64>,
     /// Services that recently got an offer, each with the monotonic time before which it gets no other, in ms.
     offered: BTreeMap<(AppId, String), u64>,
+    /// The address range of the task network, from this machine's description.
+    task_range: Option<Range>,
 }
 
 impl Agent {
@@ -121,17 +127,6 @@ impl Agent {
             .min()
     }
 
-    /// Records that pending services may be entitled to this machine's free capacity now.
-    pub(super) fn offer_capacity_again(&mut self) {
-        self.capacity_freed = true;
-    }
-
-    /// Accounts for a change in the size of one of this machine's volumes.
-    pub(super) fn resize_volume(&mut self, before: u64, after: u64) {
-        self.bidder.resize_volume(before, after);
-        self.capacity_freed |= after < before;
-    }
-
     pub(super) fn is_disk_full(&self) -> bool {
         self.disk_full
     }
@@ -143,6 +138,71 @@ impl Agent {
 
     pub(super) fn bidder(&self) -> &Bidder {
         &self.bidder
+    }
+
+    /// The address range of the task network, if this machine has one.
+    pub(super) fn task_range(&self) -> Option<Range> {
+        self.task_range
+    }
+
+    /// Adopts the address range from a new description of this machine.
+    pub(super) fn set_task_range(&mut self, range: Option<Range>) {
+        self.task_range = range;
+    }
+
+    pub(super) fn observe(&mut self, env: &mut Env, applied: &Applied) {
+        match applied {
+            Applied::Departure { by, peer, .. } => self.forfeit_rights(env, *by, *peer),
+            Applied::Namespace { name } => {
+                self.limit_changed(env, name);
+                // Pending services may be entitled to this machine's free capacity now.
+                self.capacity_freed = true;
+            }
+            Applied::Shortage { owner, namespace, exists } => self.shortage_changed(env, *owner, namespace, *exists),
+            Applied::VolumeSize { owner, before, size } if *owner == env.cx.me() => {
+                self.bidder.resize_volume(*before, *size);
+                self.capacity_freed |= size < before;
+            }
+            _ => {}
+        }
+    }
+
+    /// Writes a record that only the agent follows, and observes it at once. The agent may bid again in this step.
+    fn write_and_observe(&mut self, env: &mut Env, kind: Kind, id: &str, value: Option<Vec<u8>>, urgency: Urgency) {
+        if let Some(applied) = env.write_for_caller(kind, id, value, urgency) {
+            self.observe(env, &applied);
+        }
+    }
+
+    pub(super) fn tick(&mut self, env: &mut Env) {
+        let (late, freed) = self.bidder.expire(env.cx.now().ms);
+        for (steward, decline) in late {
+            env.cx.send(steward, Message::Decline(decline));
+        }
+        if freed {
+            self.offer_again_soon(env);
+            let again = self.bidder.look_again();
+            self.solicited_again(env, again);
+        }
+        for claim in self.bidder.forsaken(env.cx.now().ms) {
+            self.bidder.go(&claim);
+            self.stop_claim(env, claim, StopReason::Ungathered);
+        }
+        self.expire_preparations(env);
+        self.follow_apps(env);
+        self.quota_tick(env);
+        self.isolation_tick(env);
+        self.permits_tick(env);
+        self.stop_deferred(env);
+        self.stop_drained(env);
+        self.stop_overdue(env);
+        self.rights_tick(env);
+        self.clean_bundles(env);
+        let is_due = self.turns.again_ms.take_if(|again_ms| *again_ms <= env.cx.now().ms).is_some();
+        if std::mem::take(&mut self.capacity_freed) || is_due {
+            self.offer_capacity(env);
+        }
+        self.clean_finished(env);
     }
 }
 

@@ -6,9 +6,11 @@
 
 use std::sync::Arc;
 
+use super::Agent;
 use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::env::Env;
+use crate::brain::rules;
 use crate::ledger::index::Queued;
 use crate::market::bidder::BidResponse;
 use crate::membership::State;
@@ -27,116 +29,127 @@ pub(super) const OFFERS_MAX: usize = 8;
 /// steward.
 const OFFER_AGAIN_MS: u64 = 2_000;
 
-impl Brain {
+impl Agent {
     /// Offers free capacity to pending services.
-    pub(super) fn offer_capacity(&mut self) {
-        self.offer(None);
+    pub(super) fn offer_capacity(&mut self, env: &mut Env) {
+        self.offer(env, None);
     }
 
     /// Offers capacity to the pending services that outrank a solicitation. The solicitation gets the remainder.
     /// If namespaces compete, returns the number of tasks that are left for it.
-    pub(super) fn offer_before(&mut self, solicit: &Solicit) -> Option<u32> {
-        self.offer(Some(solicit))
+    pub(super) fn offer_before(&mut self, env: &mut Env, solicit: &Solicit) -> Option<u32> {
+        self.offer(env, Some(solicit))
     }
 
-    fn offer(&mut self, before: Option<&Solicit>) -> Option<u32> {
-        self.state.requeue_parked(self.cluster.members().epoch(), |steward| {
-            self.cluster.members().state(steward) <= State::Suspect
+    fn offer(&mut self, env: &mut Env, before: Option<&Solicit>) -> Option<u32> {
+        env.state.requeue_parked(env.peers.members().epoch(), |steward| {
+            env.peers.members().state(steward) <= State::Suspect
         });
-        if self.state.index().queue.is_empty() || self.agent.bidder.closed.is_some() {
+        if env.state.index().queue.is_empty() || self.bidder.closed.is_some() {
             return None;
         }
-        let now = self.cx.now().ms;
-        self.agent.offered.retain(|_, until_ms| *until_ms > now);
-        if self.shares().is_some() {
-            return self.offer_in_turn(before);
+        let now = env.cx.now().ms;
+        self.offered.retain(|_, until_ms| *until_ms > now);
+        if env.shares().is_some() {
+            return self.offer_in_turn(env, before);
         }
-        let mut waits = self.first_in_queue(before);
-        if self.cx.has(InjectedBug::JumpTheQueue) {
+        let mut waits = first_in_queue(env, before);
+        if env.cx.has(InjectedBug::JumpTheQueue) {
             waits.reverse();
         }
         let mut offers = 0;
         for entry in waits {
-            if offers < OFFERS_MAX && !self.agent.offered.contains_key(&(entry.1.clone(), entry.2.clone())) {
-                offers += usize::from(self.make_offer(entry, u32::MAX));
+            if offers < OFFERS_MAX && !self.offered.contains_key(&(entry.1.clone(), entry.2.clone())) {
+                offers += usize::from(self.make_offer(env, entry, u32::MAX));
             }
         }
         None
     }
 
     /// Offers capacity for at most `most` tasks of a pending service. Returns whether it did.
-    pub(super) fn make_offer(&mut self, (rank, app, service, steward): Queued, most: u32) -> bool {
-        let Some(offer) = self.offer_to(steward, rank, &app, &service, most) else { return false };
-        self.pause_offers(app, service);
-        self.cx.send(steward, Message::Offer(offer));
+    pub(super) fn make_offer(&mut self, env: &mut Env, (rank, app, service, steward): Queued, most: u32) -> bool {
+        let Some(offer) = self.offer_to(env, steward, rank, &app, &service, most) else { return false };
+        self.pause_offers(env, app, service);
+        env.cx.send(steward, Message::Offer(offer));
         true
     }
 
     /// Makes no further offer to a service for a while.
-    pub(super) fn pause_offers(&mut self, app: AppId, service: String) {
-        self.agent.offered.insert((app, service), self.cx.now().ms + OFFER_AGAIN_MS);
-    }
-
-    /// Returns the pending services that their current steward recorded and that outrank the solicitation, if one is
-    /// given.
-    fn first_in_queue(&mut self, before: Option<&Solicit>) -> Vec<Queued> {
-        let goes_before = |(rank, app, service, _): &&Queued| {
-            before.is_none_or(|solicit| *rank < solicit.rank && (solicit.app != *app || solicit.service != *service))
-        };
-        let (mut waits, mut left_behind) = (Vec::new(), Vec::new());
-        for one in self.state.index().queue.iter().take(SCANNED_MAX).take_while(goes_before) {
-            let (_, app, _, steward) = one;
-            if self.steward_of(app) == Some(*steward) {
-                waits.push(one.clone());
-            } else if self.cluster.members().state(steward) > State::Suspect {
-                left_behind.push(one.clone());
-            }
-            if waits.len() == CANDIDATES_MAX {
-                break;
-            }
-        }
-        if !left_behind.is_empty() {
-            self.state.park_pending(left_behind);
-        }
-        waits
+    pub(super) fn pause_offers(&mut self, env: &Env, app: AppId, service: String) {
+        self.offered.insert((app, service), env.cx.now().ms + OFFER_AGAIN_MS);
     }
 
     /// Reserves capacity for a pending service. Returns `None` if the service does not fit or must be placed in another
     /// way.
-    fn offer_to(&mut self, steward: PeerId, rank: Rank, app: &AppId, service: &str, most: u32) -> Option<Offer> {
-        let document = self.state.documents().get(app).filter(|document| !document.deleted)?;
+    fn offer_to(
+        &mut self,
+        env: &mut Env,
+        steward: PeerId,
+        rank: Rank,
+        app: &AppId,
+        service: &str,
+        most: u32,
+    ) -> Option<Offer> {
+        let document = env.state.documents().get(app).filter(|document| !document.deleted)?;
         let spec = document.spec.clone();
         let spec = spec.services.get(service)?;
-        if spec.mode == Mode::Global && !self.lacks_own(app, service, spec) {
+        if spec.mode == Mode::Global && !self.lacks_own(env, app, service, spec) {
             return None;
         }
-        if spec.container.mounts.has_per_replica() && !self.may_host_replica(app, service, spec) {
+        if spec.container.mounts.has_per_replica() && !rules::may_host_replica(env, app, service, spec) {
             return None;
         }
-        if !self.agent.bidder.has_room(&spec.need()) || self.cluster.members().state(&steward) != State::Alive {
+        if !self.bidder.has_room(&spec.need()) || env.peers.members().state(&steward) != State::Alive {
             return None;
         }
         // A gang needs all its capacity at once. The offer only prompts its steward to solicit every machine.
-        let pending = self.state.index().stewardships.get(app)?.get(&steward)?.pending.iter();
+        let pending = env.state.index().stewardships.get(app)?.get(&steward)?.pending.iter();
         let count = pending.filter(|pending| pending.service == service).map(|pending| pending.count).next()?;
-        let auction = self.cx.draw() | 1 << 63;
+        let auction = env.cx.draw() | 1 << 63;
         // An unsolicited offer never preempts.
-        let solicit =
-            Solicit { priority: i32::MIN, rank, ..self.solicit_for(auction, app, service, spec, count.min(most)) };
-        let BidResponse::Bid(bid) = self.compute_bid(steward, &Arc::new(solicit), self.cx.now().ms) else {
+        let solicit = Solicit {
+            priority: i32::MIN,
+            rank,
+            ..rules::solicit_for(env, auction, app, service, spec, count.min(most))
+        };
+        let BidResponse::Bid(bid) = self.compute_bid(env, steward, &Arc::new(solicit), env.cx.now().ms) else {
             return None;
         };
-        self.agent.bidder.keep_for_offer(&bid.bid, self.cx.now().ms);
+        self.bidder.keep_for_offer(&bid.bid, env.cx.now().ms);
         Some(Offer { app: app.clone(), service: service.to_string(), revision: spec.revision(), bid })
     }
 
     /// Whether this machine is eligible for a global service and has none of its tasks.
-    fn lacks_own(&self, app: &AppId, name: &str, service: &ServiceSpec) -> bool {
+    fn lacks_own(&self, env: &Env, app: &AppId, name: &str, service: &ServiceSpec) -> bool {
         let own = ServiceRef { app: app.name.clone(), service: name.to_string() };
-        let takes = |machine: &Arc<Machine>| self.passed_over(app, &self.cx.me(), machine, service, 0).is_none();
-        self.agent.bidder.tasks_of(&app.namespace, &own) == 0
-            && self.state.index().machines.get(&self.cx.me()).is_some_and(takes)
+        let takes = |machine: &Arc<Machine>| rules::passed_over(env, app, &env.cx.me(), machine, service, 0).is_none();
+        self.bidder.tasks_of(&app.namespace, &own) == 0
+            && env.state.index().machines.get(&env.cx.me()).is_some_and(takes)
     }
+}
+
+/// Returns the pending services that their current steward recorded and that outrank the solicitation, if one is
+/// given.
+fn first_in_queue(env: &mut Env, before: Option<&Solicit>) -> Vec<Queued> {
+    let goes_before = |(rank, app, service, _): &&Queued| {
+        before.is_none_or(|solicit| *rank < solicit.rank && (solicit.app != *app || solicit.service != *service))
+    };
+    let (mut waits, mut left_behind) = (Vec::new(), Vec::new());
+    for one in env.state.index().queue.iter().take(SCANNED_MAX).take_while(goes_before) {
+        let (_, app, _, steward) = one;
+        if env.steward_of(app) == Some(*steward) {
+            waits.push(one.clone());
+        } else if env.peers.members().state(steward) > State::Suspect {
+            left_behind.push(one.clone());
+        }
+        if waits.len() == CANDIDATES_MAX {
+            break;
+        }
+    }
+    if !left_behind.is_empty() {
+        env.state.park_pending(left_behind);
+    }
+    waits
 }
 
 #[cfg(test)]
@@ -144,6 +157,7 @@ mod tests {
     use super::*;
     use crate::base::ids::ChangeId;
     use crate::brain::context::Urgency;
+    use crate::brain::edits;
     use crate::brain::test_support::{app, founder};
     use crate::effect::Effect;
     use crate::ledger::Edit;
@@ -172,21 +186,21 @@ mod tests {
         brain.agent.bidder.capacity = Resources::of(1_000, 1 << 30);
         let web = ServiceSpec { image: "host".into(), replicas: 1, ..ServiceSpec::default() };
         let spec = AppSpec { services: [("web".to_string(), web)].into(), single_run: false };
-        brain.edit(&app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
+        edits::edit(&mut brain.env, &app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
         let left_behind = (0..SCANNED_MAX).map(|n| n.to_string());
         brain.index_mut().stewardship(PeerId([9; 32]), app("old"), waits(left_behind, 1));
         let me = brain.me();
         brain.index_mut().stewardship(me, app("shop"), waits(["web".to_string()].into_iter(), 2));
         // One pass skips at most `SCANNED_MAX` entries.
-        (0..2).for_each(|_| brain.offer_capacity());
+        (0..2).for_each(|_| brain.agent.offer_capacity(&mut brain.env));
         let is_offer = |effect: &&Effect| matches!(effect, Effect::Send { message: Message::Offer(_), .. });
-        assert_eq!(brain.cx.take_effects().iter().filter(is_offer).count(), 1);
+        assert_eq!(brain.env.cx.take_effects().iter().filter(is_offer).count(), 1);
 
         // The steward is back. The queue notices that only when the membership epoch changes.
-        let epoch = brain.cluster.members().epoch();
+        let epoch = brain.env.peers.members().epoch();
         for (epoch, waiting) in [(epoch, 1), (epoch + 1, 1 + SCANNED_MAX)] {
             brain.index_mut().look_again(epoch, |_| true);
-            assert_eq!(brain.state.index().queue.len(), waiting);
+            assert_eq!(brain.env.state.index().queue.len(), waiting);
         }
     }
 }

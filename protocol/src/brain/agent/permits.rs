@@ -5,10 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use super::Agent;
+use super::machine::drains;
 use crate::base::ids::{AppId, ClaimId, MoveId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::env::Env;
+use crate::brain::{rules, volumes};
 use crate::effect::Effect;
 use crate::model::disruption::PermitWait;
 use crate::model::{Claim, ClaimState};
@@ -98,92 +101,92 @@ impl PermitState {
     }
 }
 
-impl Brain {
+impl Agent {
     /// Stops a claim as soon as the disruption budget of its service allows it. Without a budget, that is at once.
-    pub(super) fn disrupt(&mut self, id: ClaimId, disruption: Disruption) {
-        let claim = self.agent.bidder.claims.get(&id).map(|mine| &mine.claim);
-        let Some(claim) = claim.filter(|claim| self.budget_for(claim).is_some()) else {
-            return self.carry_out(id, disruption);
+    pub(super) fn disrupt(&mut self, env: &mut Env, id: ClaimId, disruption: Disruption) {
+        let claim = self.bidder.claims.get(&id).map(|mine| &mine.claim);
+        let Some(claim) = claim.filter(|claim| rules::budget_for(env, claim).is_some()) else {
+            return self.carry_out(env, id, disruption);
         };
-        let now = self.cx.now().ms;
-        let stops = &mut self.agent.permits.register_of(claim).stops;
+        let now = env.cx.now().ms;
+        let stops = &mut self.permits.register_of(claim).stops;
         match stops.iter_mut().find(|stop| stop.claim == id && stop.disruption == disruption) {
             Some(stop) => stop.last_ms = now,
             None => stops.push(PendingStop { claim: id, disruption, first_ms: now, last_ms: now }),
         }
-        self.agent.permits.review_by(now);
+        self.permits.review_by(now);
     }
 
     /// Stops a claim for a move of its volume, within its disruption budget.
-    pub(in crate::brain) fn disrupt_for_move(&mut self, claim: ClaimId, id: MoveId) {
-        self.disrupt(claim, Disruption::Move(id));
+    pub(in crate::brain) fn disrupt_for_move(&mut self, env: &mut Env, claim: ClaimId, id: MoveId) {
+        self.disrupt(env, claim, Disruption::Move(id));
     }
 
-    fn carry_out(&mut self, id: ClaimId, disruption: Disruption) {
+    fn carry_out(&mut self, env: &mut Env, id: ClaimId, disruption: Disruption) {
         match disruption {
-            Disruption::Move(of) => self.stop_for_move(id, of),
-            Disruption::Command(why) => self.stop_or_defer(id, why),
-            Disruption::Preemption => self.stop_claim(id, StopReason::Preempted),
-            Disruption::Reclaim => self.evict(id, preempted::RECLAIMED),
-            Disruption::OverLimit => self.evict(id, preempted::OVER_LIMIT),
+            Disruption::Move(of) => self.stop_for_move(env, id, of),
+            Disruption::Command(why) => self.stop_or_defer(env, id, why),
+            Disruption::Preemption => self.stop_claim(env, id, StopReason::Preempted),
+            Disruption::Reclaim => self.evict(env, id, preempted::RECLAIMED),
+            Disruption::OverLimit => self.evict(env, id, preempted::OVER_LIMIT),
         }
     }
 
     /// Finds the permits that an earlier run of this peer may have left unused, and forgets its waiting stops.
-    pub(super) fn resume_permits(&mut self) {
-        let running = self.agent.bidder.claims.values().map(|mine| &mine.claim);
+    pub(super) fn resume_permits(&mut self, env: &mut Env) {
+        let running = self.bidder.claims.values().map(|mine| &mine.claim);
         let running = running.filter(|claim| claim.state == ClaimState::Running);
         let is_concerned = |claim: &&Claim| {
-            claim.permit_wait.is_some() || self.budget_of(&claim.task.app, &claim.task.service).is_some()
+            claim.permit_wait.is_some() || rules::budget_of(env, &claim.task.app, &claim.task.service).is_some()
         };
         for claim in running.filter(is_concerned).cloned().collect::<Vec<_>>() {
-            self.agent.permits.register_of(&claim).is_in_doubt = true;
-            self.set_permit_wait(claim.id, None);
+            self.permits.register_of(&claim).is_in_doubt = true;
+            self.set_permit_wait(env, claim.id, None);
         }
-        self.agent.permits.review_by(self.cx.now().ms);
+        self.permits.review_by(env.cx.now().ms);
     }
 
-    pub(super) fn permits_tick(&mut self) {
-        let now = self.cx.now().ms;
-        if self.agent.permits.review_ms.take_if(|review_ms| *review_ms <= now).is_none() {
+    pub(super) fn permits_tick(&mut self, env: &mut Env) {
+        let now = env.cx.now().ms;
+        if self.permits.review_ms.take_if(|review_ms| *review_ms <= now).is_none() {
             return;
         }
-        for name in self.agent.permits.registers.keys().cloned().collect::<Vec<_>>() {
-            self.review_stops(&name);
-            self.request_permit(&name);
+        for name in self.permits.registers.keys().cloned().collect::<Vec<_>>() {
+            self.review_stops(env, &name);
+            self.request_permit(env, &name);
         }
     }
 
     /// Drops the stops that are no longer requested, and carries out those that need no permit any more.
-    fn review_stops(&mut self, name: &str) {
-        let now = self.cx.now().ms;
-        let stops = self.agent.permits.registers.get(name).map(|register| register.stops.clone()).unwrap_or_default();
+    fn review_stops(&mut self, env: &mut Env, name: &str) {
+        let now = env.cx.now().ms;
+        let stops = self.permits.registers.get(name).map(|register| register.stops.clone()).unwrap_or_default();
         let mut pending = Vec::new();
         for stop in &stops {
             let has_successor = matches!(stop.disruption, Disruption::Preemption | Disruption::Reclaim);
             if has_successor && now >= stop.first_ms + SUCCESSOR_MS {
-                self.give_up_successors(stop.claim);
+                self.give_up_successors(env, stop.claim);
             }
-            match self.requested_claim(stop).map(|claim| self.budget_for(claim).is_some()) {
+            match self.requested_claim(env, stop).map(|claim| rules::budget_for(env, claim).is_some()) {
                 Some(true) => pending.push(*stop),
-                Some(false) => self.carry_out(stop.claim, stop.disruption),
+                Some(false) => self.carry_out(env, stop.claim, stop.disruption),
                 None => {}
             }
         }
         for stop in stops.iter().filter(|stop| pending.iter().all(|other| other.claim != stop.claim)) {
-            self.set_permit_wait(stop.claim, None);
+            self.set_permit_wait(env, stop.claim, None);
         }
-        self.agent.permits.registers.entry(name.into()).and_modify(|register| register.stops = pending);
+        self.permits.registers.entry(name.into()).and_modify(|register| register.stops = pending);
     }
 
     /// The claim of a stop, if it still runs and the stop is still requested.
-    fn requested_claim(&self, stop: &PendingStop) -> Option<&Claim> {
+    fn requested_claim<'a>(&'a self, env: &'a Env, stop: &PendingStop) -> Option<&'a Claim> {
         let is_requested = match stop.disruption {
             // A steward repeats this command only rarely while other replicas are down.
-            Disruption::Command(StopReason::Draining) => self.drains(),
-            Disruption::Move(id) if !self.is_stopping_for(&id) => false,
+            Disruption::Command(StopReason::Draining) => drains(env),
+            Disruption::Move(id) if !volumes::is_stopping_for(env, &id) => false,
             Disruption::Command(_) | Disruption::Move(_) | Disruption::OverLimit => {
-                self.cx.now().ms < stop.last_ms + REQUESTED_MS
+                env.cx.now().ms < stop.last_ms + REQUESTED_MS
             }
             Disruption::Preemption | Disruption::Reclaim => self.successors_of(stop.claim).next().is_some(),
         };
@@ -191,49 +194,49 @@ impl Brain {
     }
 
     fn own_running(&self, id: &ClaimId) -> Option<&Claim> {
-        self.agent.bidder.claims.get(id).map(|mine| &mine.claim).filter(|claim| claim.state == ClaimState::Running)
+        self.bidder.claims.get(id).map(|mine| &mine.claim).filter(|claim| claim.state == ClaimState::Running)
     }
 
     /// The claims that wait to take over the resources of `victim`.
     fn successors_of(&self, victim: ClaimId) -> impl Iterator<Item = &Claim> {
-        let claims = self.agent.bidder.claims.values().map(|mine| &mine.claim);
+        let claims = self.bidder.claims.values().map(|mine| &mine.claim);
         claims.filter(move |claim| claim.state <= ClaimState::Starting && claim.takes_over.contains(&victim))
     }
 
     /// Ends the claims that wait for a victim without a permit, so that their stewards look for another place.
-    fn give_up_successors(&mut self, victim: ClaimId) {
+    fn give_up_successors(&mut self, env: &mut Env, victim: ClaimId) {
         for claim in self.successors_of(victim).cloned().collect::<Vec<_>>() {
             let text = "placing the task again, because a disruption budget protects a task that it would preempt";
-            self.note_in(&claim.task.app.namespace, "budget", claim.task.to_string(), text);
-            self.stop_claim(claim.id, StopReason::Preempted);
+            env.note_in(&claim.task.app.namespace, "budget", claim.task.to_string(), text);
+            self.stop_claim(env, claim.id, StopReason::Preempted);
         }
     }
 
     /// The permits that count against a budget: all but this machine's own unused ones, which are returned second.
-    fn split_permits(&self, permits: &Permits) -> (Vec<ClaimId>, Vec<ClaimId>) {
+    fn split_permits(&self, env: &Env, permits: &Permits) -> (Vec<ClaimId>, Vec<ClaimId>) {
         let (mut used, unused): (Vec<ClaimId>, Vec<ClaimId>) =
             permits.claims.iter().copied().partition(|id| self.own_running(id).is_none());
-        if self.cx.has(InjectedBug::IgnorePermits) {
+        if env.cx.has(InjectedBug::IgnorePermits) {
             used.clear();
         }
         (used, unused)
     }
 
     /// Sends the next request about a register, if one is due, and publishes why its stops wait.
-    fn request_permit(&mut self, name: &str) {
-        let now = self.cx.now().ms;
-        let Some(register) = self.agent.permits.registers.get(name) else { return };
-        if self.state.documents().get(&register.app).is_none_or(|document| document.deleted) {
+    fn request_permit(&mut self, env: &mut Env, name: &str) {
+        let now = env.cx.now().ms;
+        let Some(register) = self.permits.registers.get(name) else { return };
+        if env.state.documents().get(&register.app).is_none_or(|document| document.deleted) {
             if register.in_flight.is_none() {
-                self.agent.permits.registers.remove(name);
+                self.permits.registers.remove(name);
                 let request = PermitRequest { name: name.into(), operation: Operation::Delete };
-                self.cx.emit(Effect::Permits { request });
+                env.cx.emit(Effect::Permits { request });
             }
             return;
         }
-        let (used, returned) = self.split_permits(&register.known);
+        let (used, returned) = self.split_permits(env, &register.known);
         let claims: Vec<&Claim> = register.stops.iter().filter_map(|stop| self.own_running(&stop.claim)).collect();
-        let wait_of = |claim: &&Claim| match self.fits_budget(claim, &used) {
+        let wait_of = |claim: &&Claim| match rules::fits_budget(env, claim, &used) {
             true => (claim.id, register.is_cut_off.then_some(PermitWait::Quorum)),
             false => (claim.id, Some(PermitWait::Budget)),
         };
@@ -241,29 +244,29 @@ impl Brain {
         let taken = waits.iter().find(|(_, wait)| *wait != Some(PermitWait::Budget)).map(|(id, _)| *id);
         let must_swap = taken.is_some() || !returned.is_empty() || register.is_in_doubt;
         // Another machine may have returned the permit that is in the way.
-        let must_read = register.is_cut_off || claims.iter().any(|claim| self.fits_budget(claim, &[]));
+        let must_read = register.is_cut_off || claims.iter().any(|claim| rules::fits_budget(env, claim, &[]));
         let (base, is_due) = (register.known.token, register.in_flight.is_none() && register.not_before_ms <= now);
         if must_swap || must_read || !waits.is_empty() {
-            self.agent.permits.review_by(now + REVIEW_MS);
+            self.permits.review_by(now + REVIEW_MS);
         }
-        waits.into_iter().for_each(|(id, wait)| self.set_permit_wait(id, wait));
+        waits.into_iter().for_each(|(id, wait)| self.set_permit_wait(env, id, wait));
         let operation = match is_due {
-            true if must_swap => Operation::Swap { base, token: self.cx.draw() | 1, returned, taken },
+            true if must_swap => Operation::Swap { base, token: env.cx.draw() | 1, returned, taken },
             true if must_read => Operation::Read,
             _ => return,
         };
-        if let Some(register) = self.agent.permits.registers.get_mut(name) {
+        if let Some(register) = self.permits.registers.get_mut(name) {
             register.is_in_doubt |= taken.is_some();
             register.in_flight = Some(operation.clone());
         }
-        self.cx.emit(Effect::Permits { request: PermitRequest { name: name.into(), operation } });
+        env.cx.emit(Effect::Permits { request: PermitRequest { name: name.into(), operation } });
     }
 
     /// Handles the result of [`Effect::Permits`].
-    pub(in crate::brain) fn handle_permits(&mut self, name: &str, result: Result<Permits, String>) {
-        let now = self.cx.now().ms;
-        self.agent.permits.review_by(now);
-        let Some(register) = self.agent.permits.registers.get_mut(name) else { return };
+    pub(in crate::brain) fn handle_permits(&mut self, env: &mut Env, name: &str, result: Result<Permits, String>) {
+        let now = env.cx.now().ms;
+        self.permits.review_by(now);
+        let Some(register) = self.permits.registers.get_mut(name) else { return };
         let operation = register.in_flight.take();
         register.is_cut_off = result.is_err();
         if let Ok(permits) = result {
@@ -272,7 +275,7 @@ impl Brain {
         match operation {
             Some(Operation::Swap { token, taken, .. }) if register.known.token == token => {
                 register.is_in_doubt = false;
-                taken.into_iter().for_each(|id| self.use_permit(name, id));
+                taken.into_iter().for_each(|id| self.use_permit(env, name, id));
             }
             // Another machine was first. The next request is based on its change.
             Some(Operation::Swap { .. }) if !register.is_cut_off => {}
@@ -282,29 +285,38 @@ impl Brain {
 
     /// Stops a claim that has its permit, unless the stop was cancelled or a replica went down meanwhile. The next
     /// request then returns the permit.
-    fn use_permit(&mut self, name: &str, id: ClaimId) {
-        let Some(register) = self.agent.permits.registers.get(name) else { return };
-        let (used, _) = self.split_permits(&register.known);
+    fn use_permit(&mut self, env: &mut Env, name: &str, id: ClaimId) {
+        let Some(register) = self.permits.registers.get(name) else { return };
+        let (used, _) = self.split_permits(env, &register.known);
         let may_stop = |stop: &&PendingStop| {
-            stop.claim == id && self.requested_claim(stop).is_some_and(|claim| self.fits_budget(claim, &used))
+            stop.claim == id
+                && self.requested_claim(env, stop).is_some_and(|claim| rules::fits_budget(env, claim, &used))
         };
         if let Some(stop) = register.stops.iter().find(may_stop).copied() {
-            self.set_permit_wait(id, None);
-            self.carry_out(id, stop.disruption);
+            self.set_permit_wait(env, id, None);
+            self.carry_out(env, id, stop.disruption);
         }
     }
 
     /// Publishes in a claim why its stop waits, and logs the start of a wait.
-    fn set_permit_wait(&mut self, id: ClaimId, wait: Option<PermitWait>) {
-        let Some(mine) = self.agent.bidder.claims.get_mut(&id).filter(|mine| mine.claim.permit_wait != wait) else {
+    fn set_permit_wait(&mut self, env: &mut Env, id: ClaimId, wait: Option<PermitWait>) {
+        let Some(mine) = self.bidder.claims.get_mut(&id).filter(|mine| mine.claim.permit_wait != wait) else {
             return;
         };
         let is_new = std::mem::replace(&mut mine.claim.permit_wait, wait).is_none();
         let claim = mine.claim.clone();
-        self.write_claim(&claim, Urgency::Ordinary);
+        self.write_claim(env, &claim, Urgency::Ordinary);
         if is_new {
             let text = "the task keeps running until its disruption budget allows it to stop";
-            self.note_in(&claim.task.app.namespace, "budget", claim.task.to_string(), text);
+            env.note_in(&claim.task.app.namespace, "budget", claim.task.to_string(), text);
+        }
+    }
+
+    /// Stops a task for a move, now that its disruption budget allows it.
+    fn stop_for_move(&mut self, env: &mut Env, claim: ClaimId, id: MoveId) {
+        if let Some(record) = volumes::freeze(env, id) {
+            let reason = format!("its volume is moving to {}", env.state.machine_name(&record.to));
+            self.stop_claim_because(env, claim, StopReason::Restarted, &reason);
         }
     }
 }

@@ -6,8 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::Agent;
+use super::claims::{decline_unconfirmed, has_too_many_volumes};
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
-use crate::brain::Brain;
+use crate::brain::env::Env;
+use crate::brain::{rules, volumes};
 use crate::effect::{BadInput, Effect};
 use crate::market::bidder::{Images, LocalClaim};
 use crate::model::container::unallowed;
@@ -56,31 +59,31 @@ impl LocalPreparations {
     }
 }
 
-impl Brain {
+impl Agent {
     /// Handles a steward's request to prepare a replacement, or its repetition.
-    pub(in crate::brain) fn handle_prepare(&mut self, steward: PeerId, prepare: &Prepare) {
+    pub(in crate::brain) fn handle_prepare(&mut self, env: &mut Env, steward: PeerId, prepare: &Prepare) {
         let Prepare { solicit, award, .. } = prepare;
-        let [slot] = &award.slots[..] else { return self.cx.report(Some(steward), BadInput::Malformed) };
+        let [slot] = &award.slots[..] else { return env.cx.report(Some(steward), BadInput::Malformed) };
         let task = TaskId { app: solicit.app.clone(), service: solicit.service.clone(), slot: slot.slot.clone() };
         let is_replacement = |mine: &LocalClaim| {
             !mine.claim.state.has_ended() && mine.claim.revision == award.revision && mine.claim.task == task
         };
-        if self.agent.bidder.claims.values().any(is_replacement) {
+        if self.bidder.claims.values().any(is_replacement) {
             // The request was overtaken by the award.
             return;
         }
         let request = solicit.auction;
-        let earmarked = self.agent.bidder.bind_selected_gpus(solicit).and_then(|bound| match bound {
-            Some(solicit) => self.earmark_for(&task, &Prepare { solicit, ..prepare.clone() }),
-            None => self.earmark_for(&task, prepare),
+        let earmarked = self.bidder.bind_selected_gpus(solicit).and_then(|bound| match bound {
+            Some(solicit) => self.earmark_for(env, &task, &Prepare { solicit, ..prepare.clone() }),
+            None => self.earmark_for(env, &task, prepare),
         });
         let (status, after) = match earmarked {
             Ok((in_place, after)) => {
-                let (revision, until_ms) = (award.revision, self.cx.now().ms + LIFETIME_MS);
-                let (job, is_done) = self.job_for(&task, award, until_ms);
+                let (revision, until_ms) = (award.revision, env.cx.now().ms + LIFETIME_MS);
+                let (job, is_done) = self.job_for(env, &task, award, until_ms);
                 let preparation =
                     LocalPreparation { steward, request, revision, job, in_place, after: after.clone(), until_ms };
-                self.agent.preparations.tasks.insert(task.clone(), preparation);
+                self.preparations.tasks.insert(task.clone(), preparation);
                 (if is_done { PrepareStatus::Ready { in_place } } else { PrepareStatus::Pending }, after)
             }
             Err(reason) => {
@@ -88,62 +91,69 @@ impl Brain {
                 (PrepareStatus::Declined(reason), Vec::new())
             }
         };
-        self.cx.send(steward, Message::Prepared(Prepared { task, request, status, after }));
+        env.cx.send(steward, Message::Prepared(Prepared { task, request, status, after }));
     }
 
     /// Starts or renews the preparation of a task whose volumes are moving to this machine. Returns whether it is done.
     /// This peer gets the executor's result in the place of a steward.
     pub(in crate::brain) fn prepare_for_move(
         &mut self,
+        env: &mut Env,
         task: &TaskId,
         service: &ServiceSpec,
     ) -> Result<bool, DeclineReason> {
-        let (now, steward) = (self.cx.now(), self.cx.me());
+        let (now, steward) = (env.cx.now(), env.cx.me());
         // The task preempts nothing while it still runs elsewhere.
-        let solicit = Solicit { priority: i32::MIN, ..self.solicit_for(0, &task.app, &task.service, service, 1) };
-        let solicit = self.agent.bidder.bind_selected_gpus(&solicit)?.unwrap_or(solicit);
-        let (known, present) = self.agent.images_of(&self.state, &solicit);
+        let solicit =
+            Solicit { priority: i32::MIN, ..rules::solicit_for(env, 0, &task.app, &task.service, service, 1) };
+        let solicit = self.bidder.bind_selected_gpus(&solicit)?.unwrap_or(solicit);
+        let (known, present) = self.images_of(&env.state, &solicit);
         let images = Images { known, present, name: &solicit.image };
-        self.agent.bidder.earmark(now, task, ClaimId::default(), &solicit, images)?;
+        self.bidder.earmark(now, task, ClaimId::default(), &solicit, images)?;
         let slots = vec![Slot { slot: task.slot.clone(), ..Slot::default() }];
-        let award = self.award(0, BidId::default(), &task.app, &task.service, service, slots);
+        let award = rules::award(env, 0, BidId::default(), &task.app, &task.service, service, slots);
         let (revision, until_ms) = (award.revision, now.ms + LIFETIME_MS);
-        let (job, is_done) = self.job_for(task, &award, until_ms);
+        let (job, is_done) = self.job_for(env, task, &award, until_ms);
         let preparation =
             LocalPreparation { steward, request: 0, revision, job, in_place: false, after: Vec::new(), until_ms };
-        self.agent.preparations.tasks.insert(task.clone(), preparation);
+        self.preparations.tasks.insert(task.clone(), preparation);
         Ok(is_done)
     }
 
     /// Applies the checks of a bid and of an award, and earmarks the capacity. Returns whether the task fits only after
     /// the old one has ended, and the claims of other services that must end too.
-    fn earmark_for(&mut self, task: &TaskId, prepare: &Prepare) -> Result<(bool, Vec<ClaimId>), DeclineReason> {
+    fn earmark_for(
+        &mut self,
+        env: &Env,
+        task: &TaskId,
+        prepare: &Prepare,
+    ) -> Result<(bool, Vec<ClaimId>), DeclineReason> {
         let Prepare { replaces, solicit, award, outgoing } = prepare;
-        let LocalPreparations { tasks, jobs } = &self.agent.preparations;
+        let LocalPreparations { tasks, jobs } = &self.preparations;
         let is_known = tasks.get(task).is_some_and(|held| held.revision == award.revision);
         if !is_known && tasks.len().max(jobs.len()) >= PREPARATIONS_MAX {
             return Err(DeclineReason::Unsupported(format!("more than {PREPARATIONS_MAX} replacements at once")));
         }
-        if let Some(ask) = unallowed(&award.container.asks(), &self.agent.bidder.allows) {
+        if let Some(ask) = unallowed(&award.container.asks(), &self.bidder.allows) {
             return Err(DeclineReason::Forbidden(ask.into()));
         }
-        let astray = self.astray(&self.cx.me(), solicit.volumes.iter().cloned());
+        let astray = volumes::astray(env, &env.cx.me(), solicit.volumes.iter().cloned());
         if let Some(reason) =
-            astray.or_else(|| self.decline_unconfirmed(solicit)).or_else(|| self.has_too_many_volumes(solicit))
+            astray.or_else(|| decline_unconfirmed(env, solicit)).or_else(|| has_too_many_volumes(env, solicit))
         {
             return Err(reason);
         }
-        if let Some(reason) = self.decline_without_rights(task, prepare) {
+        if let Some(reason) = self.decline_without_rights(env, task, prepare) {
             return Err(reason);
         }
-        let (known, present) = self.agent.images_of(&self.state, solicit);
+        let (known, present) = self.images_of(&env.state, solicit);
         let images = Images { known, present, name: &solicit.image };
-        let (now, bidder) = (self.cx.now(), &mut self.agent.bidder);
+        let (now, bidder) = (env.cx.now(), &mut self.bidder);
         match bidder.earmark(now, task, *replaces, solicit, images) {
             Ok(in_place) => Ok((in_place, Vec::new())),
             Err(reason) => {
                 let after = bidder.earmark_after(now, task, *replaces, outgoing, solicit, images);
-                let by_plan = || Some((self.earmark_by_plan(task, *replaces, solicit, &reason)?, Vec::new()));
+                let by_plan = || Some((self.earmark_by_plan(env, task, *replaces, solicit, &reason)?, Vec::new()));
                 after.map(|after| (true, after)).or_else(by_plan).ok_or(reason)
             }
         }
@@ -151,8 +161,8 @@ impl Brain {
 
     /// Finds or starts the executor's job for a task, and extends its life. Returns its id and whether it is done. A
     /// new task never joins a finished job, because a secret or a path may have disappeared since.
-    fn job_for(&mut self, task: &TaskId, award: &Award, until_ms: u64) -> (ClaimId, bool) {
-        let LocalPreparations { tasks, jobs } = &mut self.agent.preparations;
+    fn job_for(&mut self, env: &mut Env, task: &TaskId, award: &Award, until_ms: u64) -> (ClaimId, bool) {
+        let LocalPreparations { tasks, jobs } = &mut self.preparations;
         let of = (task.app.clone(), task.service.clone(), award.revision);
         let own = tasks.get(task).map(|held| held.job);
         if let Some((id, job)) = jobs.iter_mut().find(|(id, job)| job.of == of && own == Some(**id)) {
@@ -163,53 +173,53 @@ impl Brain {
             job.until_ms = until_ms;
             return (*id, false);
         }
-        let id = ClaimId(self.cx.draw16());
+        let id = ClaimId(env.cx.draw16());
         jobs.insert(id, Job { of, is_done: false, until_ms });
-        let spec = Arc::new(self.spec_for(award, &Claim { task: task.clone(), ..Claim::default() }));
-        self.cx.emit(Effect::Prepare { job: id, spec });
+        let spec = Arc::new(self.spec_for(env, award, &Claim { task: task.clone(), ..Claim::default() }));
+        env.cx.emit(Effect::Prepare { job: id, spec });
         (id, false)
     }
 
     /// Handles the result of the executor's job, and reports it to the stewards that wait for it.
-    pub(in crate::brain) fn job_finished(&mut self, id: ClaimId, result: Result<(), String>) {
-        let Some(job) = self.agent.preparations.jobs.get_mut(&id) else { return };
+    pub(in crate::brain) fn job_finished(&mut self, env: &mut Env, id: ClaimId, result: Result<(), String>) {
+        let Some(job) = self.preparations.jobs.get_mut(&id) else { return };
         job.is_done = true;
         let mut tasks = Vec::new();
-        for (task, preparation) in self.agent.preparations.tasks.iter().filter(|(_, one)| one.job == id) {
+        for (task, preparation) in self.preparations.tasks.iter().filter(|(_, one)| one.job == id) {
             let status = match &result {
                 Ok(()) => PrepareStatus::Ready { in_place: preparation.in_place },
                 Err(reason) => PrepareStatus::Failed(reason.clone()),
             };
             let prepared =
                 Prepared { task: task.clone(), request: preparation.request, status, after: preparation.after.clone() };
-            self.cx.send(preparation.steward, Message::Prepared(prepared));
+            env.cx.send(preparation.steward, Message::Prepared(prepared));
             tasks.push(task.clone());
         }
         if result.is_err() {
             tasks.iter().for_each(|task| self.end_preparation(task));
-            self.agent.preparations.jobs.remove(&id);
-            self.cx.emit(Effect::Discard { job: id });
+            self.preparations.jobs.remove(&id);
+            env.cx.emit(Effect::Discard { job: id });
         }
     }
 
     /// Ends the preparation of a task, if it has one, and releases its earmark.
     pub(in crate::brain) fn end_preparation(&mut self, task: &TaskId) {
-        if self.agent.preparations.tasks.remove(task).is_some() {
-            self.agent.bidder.release_earmark(task);
-            self.agent.capacity_freed = true;
+        if self.preparations.tasks.remove(task).is_some() {
+            self.bidder.release_earmark(task);
+            self.capacity_freed = true;
         }
     }
 
     /// Ends the preparations and jobs that no steward needs any longer.
-    pub(super) fn expire_preparations(&mut self) {
-        let now = self.cx.now().ms;
-        let tasks = self.agent.preparations.tasks.iter();
-        let over = tasks.filter(|(task, one)| one.until_ms <= now || self.state.is_gone(&task.app));
+    pub(super) fn expire_preparations(&mut self, env: &mut Env) {
+        let now = env.cx.now().ms;
+        let tasks = self.preparations.tasks.iter();
+        let over = tasks.filter(|(task, one)| one.until_ms <= now || env.state.is_gone(&task.app));
         let over: Vec<TaskId> = over.map(|(task, _)| task.clone()).collect();
         over.iter().for_each(|task| self.end_preparation(task));
-        self.agent.preparations.jobs.retain(|id, job| {
+        self.preparations.jobs.retain(|id, job| {
             if job.until_ms <= now {
-                self.cx.emit(Effect::Discard { job: *id });
+                env.cx.emit(Effect::Discard { job: *id });
             }
             job.until_ms > now
         });

@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::Agent;
 use super::permits::Disruption;
 use super::tasks::spec_key;
 use crate::base::codec::encode;
 use crate::base::ids::{BidId, ClaimId, PeerId, TaskId};
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
-use crate::brain::shares::Hold;
+use crate::brain::env::Env;
+use crate::brain::rules::{self, Hold};
 use crate::ledger::store_op::Local;
 use crate::market::bidder::{BidResponse, Bidder, Images, LocalClaim};
 use crate::model::app::{DRAIN_MS, NAMESPACE};
@@ -47,35 +48,36 @@ impl Quotas {
     }
 }
 
-impl Brain {
+impl Agent {
     /// Computes a bid that respects the quotas of all namespaces.
     pub(super) fn bid_within_quota(
         &mut self,
+        env: &Env,
         steward: PeerId,
         solicit: &Arc<Solicit>,
         until_ms: u64,
         images: Images<'_>,
         bid: BidId,
     ) -> BidResponse {
-        if self.shares().is_none() {
-            return self.bid_within_budgets(steward, solicit, until_ms, images, bid);
+        if env.shares().is_none() {
+            return self.bid_within_budgets(env, steward, solicit, until_ms, images, bid);
         }
-        if let Some(again) = self.agent.bidder.repeated_bid(steward, solicit, images) {
+        if let Some(again) = self.bidder.repeated_bid(steward, solicit, images) {
             return again;
         }
-        let response = self.permitted_copies(solicit).and_then(|count| {
+        let response = self.permitted_copies(env, solicit).and_then(|count| {
             let solicit = with_count(solicit, count);
             match solicit.victims.is_empty() {
-                true => Ok(self.bid_within_budgets(steward, &solicit, until_ms, images, bid)),
-                false => self.bid_by_plan(steward, &solicit, images, bid),
+                true => Ok(self.bid_within_budgets(env, steward, &solicit, until_ms, images, bid)),
+                false => self.bid_by_plan(env, steward, &solicit, images, bid),
             }
         });
         response.unwrap_or_else(|reason| BidResponse::Decline(Decline { auction: solicit.auction, reason }))
     }
 
     /// The number of copies for which this machine may bid. It is at least 1.
-    fn permitted_copies(&self, solicit: &Solicit) -> Result<u32, DeclineReason> {
-        let (Some(shares), bidder) = (self.shares(), &self.agent.bidder) else { return Ok(solicit.count) };
+    fn permitted_copies(&self, env: &Env, solicit: &Solicit) -> Result<u32, DeclineReason> {
+        let (Some(shares), bidder) = (env.shares(), &self.bidder) else { return Ok(solicit.count) };
         let namespace = &solicit.app.namespace;
         let (account, amounts) = (shares.account(namespace), quota_amounts(&solicit.need));
         let mut bounds = Vec::new();
@@ -89,7 +91,7 @@ impl Brain {
         let mut count = solicit.count;
         for (hold, mut bound) in bounds.into_iter().filter(|(_, bound)| !bound.is_unlimited()) {
             bound.take(&bidder.bid_for(namespace), 1);
-            if let Some(text) = self.describe_hold(hold, namespace, &bound, &amounts, "the task") {
+            if let Some(text) = rules::describe_hold(env, hold, namespace, &bound, &amounts, "the task") {
                 return Err(DeclineReason::Quota(text));
             }
             count = count.min(bound.copies(&amounts));
@@ -105,98 +107,98 @@ impl Brain {
 
     /// Whether a solicitation is for a replacement that this machine has prepared. An offer never is.
     pub(super) fn is_prepared(&self, solicit: &Solicit) -> bool {
-        solicit.count == 1
-            && solicit.priority > i32::MIN
-            && self.agent.bidder.has_earmark(&solicit.app, &solicit.service)
+        solicit.count == 1 && solicit.priority > i32::MIN && self.bidder.has_earmark(&solicit.app, &solicit.service)
     }
 
     /// Repeats a steward's plan for this machine, and bids for the part that it confirms.
     fn bid_by_plan(
         &mut self,
+        env: &Env,
         steward: PeerId,
         solicit: &Solicit,
         images: Images<'_>,
         bid: BidId,
     ) -> Result<BidResponse, DeclineReason> {
-        let (me, bidder) = (self.cx.me(), &self.agent.bidder);
+        let (me, bidder) = (env.cx.me(), &self.bidder);
         let most = bidder.admits(solicit, images)?;
         let named: BTreeSet<&ClaimId> = solicit.victims.iter().collect();
         // Another steward may have chosen the same victims. Tasks of the same namespace and priority then stand in.
         let kinds = named.iter().filter_map(|id| bidder.claims.get(*id)).map(|mine| &mine.claim);
         let kinds: BTreeSet<(&str, i32)> = kinds.map(|one| (one.task.app.namespace.as_str(), one.priority)).collect();
-        let protected = self.protected_claims(&solicit.victims);
+        let protected = self.protected_claims(env, &solicit.victims);
         let preference = |claim: &Claim| match named.contains(&claim.id) {
             _ if protected.contains(&claim.id) => None,
             true => Some(0),
             false => kinds.contains(&(claim.task.app.namespace.as_str(), claim.priority)).then_some(1),
         };
         let request = Request { count: most, gains: bidder.bid_for(&solicit.app.namespace), ..request_of(solicit) };
-        let hosts = || vec![bidder.host(me, self.state.index().claims_of(&me).map(Arc::as_ref), solicit, most)];
-        let steps = self.plan_preemption(&request, hosts, preference);
+        let hosts = || vec![bidder.host(me, env.state.index().claims_of(&me).map(Arc::as_ref), solicit, most)];
+        let steps = rules::plan_preemption(env, &request, hosts, preference);
         if steps.is_empty() {
             let lacks = bidder.capacity.lacks(&bidder.unavailable(), &solicit.need);
             return Err(lacks.map_or(DeclineReason::Queued, DeclineReason::Full));
         }
-        let reservation = Bidder::reservation_for(self.cx.now(), steward, solicit, &steps);
-        Ok(self.agent.bidder.bid_with(reservation, images, bid))
+        let reservation = Bidder::reservation_for(env.cx.now(), steward, solicit, &steps);
+        Ok(self.bidder.bid_with(reservation, images, bid))
     }
 
     /// Earmarks capacity for a replacement that fits only if other namespaces give way. `reason` is why it did not fit
     /// otherwise. Returns whether it needs the old task's place.
     pub(super) fn earmark_by_plan(
         &mut self,
+        env: &Env,
         task: &TaskId,
         replaces: ClaimId,
         solicit: &Solicit,
         reason: &DeclineReason,
     ) -> Option<bool> {
         let is_resource = |name: &str| solicit.need.get(name) > 0 && !name.starts_with(PORT_PREFIX);
-        if self.shares().is_none() || !matches!(reason, DeclineReason::Full(name) if is_resource(name)) {
+        if env.shares().is_none() || !matches!(reason, DeclineReason::Full(name) if is_resource(name)) {
             return None;
         }
-        let me = self.cx.me();
-        let claims = self.state.index().slots(&task.app, &task.service)?.get(&task.slot)?;
+        let me = env.cx.me();
+        let claims = env.state.index().slots(&task.app, &task.service)?.get(&task.slot)?;
         let old = claims.iter().find(|entry| entry.claim.id == replaces && !entry.claim.state.has_ended());
         let loses = old.map(|old| quota_amounts(&old.claim.need)).unwrap_or_default();
         let hosts = || {
-            let claims = self.state.index().claims_of(&me).map(Arc::as_ref);
-            let mut host = self.agent.bidder.host(me, claims, solicit, 1);
+            let claims = env.state.index().claims_of(&me).map(Arc::as_ref);
+            let mut host = self.bidder.host(me, claims, solicit, 1);
             host.release(&replaces);
             vec![host]
         };
-        let steps = self.plan_preemption(&Request { loses, ..request_of(solicit) }, hosts, |_| Some(0));
+        let steps = rules::plan_preemption(env, &Request { loses, ..request_of(solicit) }, hosts, |_| Some(0));
         let mut need = solicit.need.without_gpus();
         need.add(&steps.first()?.gpus);
         let in_place = old.is_some_and(|old| old.owner == me);
-        self.agent.bidder.set_earmark(task, replaces, need);
+        self.bidder.set_earmark(task, replaces, need);
         Some(in_place)
     }
 
     /// Preempts a claim because of a quota. The grace period of a claim that is already stopping is capped too.
-    pub(super) fn evict(&mut self, id: ClaimId, reason: &'static str) {
-        let live = self.agent.bidder.claims.get_mut(&id).filter(|mine| !mine.claim.state.has_ended());
+    pub(super) fn evict(&mut self, env: &mut Env, id: ClaimId, reason: &'static str) {
+        let live = self.bidder.claims.get_mut(&id).filter(|mine| !mine.claim.state.has_ended());
         let Some(mine) = live else { return };
-        let namespace = self.state.index().namespaces.get(&mine.claim.task.app.namespace);
+        let namespace = env.state.index().namespaces.get(&mine.claim.task.app.namespace);
         let most_ms = namespace.map_or_else(|| Policy::default().reclaim_grace_ms, |one| one.policy.reclaim_grace_ms);
         let was_stopping = mine.claim.state == ClaimState::Stopping;
         let is_cut = mine.spec.as_ref().is_some_and(|spec| spec.grace_ms > most_ms);
         if let Some(spec) = mine.spec.as_mut().filter(|spec| is_cut || spec.drain_ms > DRAIN_MS) {
             let (grace_ms, drain_ms) = (spec.grace_ms.min(most_ms), spec.drain_ms.min(DRAIN_MS));
             *spec = Arc::new(TaskSpec { grace_ms, drain_ms, ..TaskSpec::clone(spec) });
-            self.cx.write_local(Local { key: spec_key(&id), value: Some(encode(&**spec)) }, Urgency::Ordinary);
+            env.cx.write_local(Local { key: spec_key(&id), value: Some(encode(&**spec)) }, Urgency::Ordinary);
         }
-        match self.agent.draining.get_mut(&id) {
-            Some(until_ms) => *until_ms = (self.cx.now().ms + DRAIN_MS).min(*until_ms),
-            None if !was_stopping => self.stop_claim_because(id, StopReason::Preempted, reason),
-            None if is_cut => self.order_stop(&id),
+        match self.draining.get_mut(&id) {
+            Some(until_ms) => *until_ms = (env.cx.now().ms + DRAIN_MS).min(*until_ms),
+            None if !was_stopping => self.stop_claim_because(env, id, StopReason::Preempted, reason),
+            None if is_cut => self.order_stop(env, &id),
             None => {}
         }
     }
 
-    pub(super) fn quota_tick(&mut self) {
-        let Some(shares) = self.shares() else { return };
-        let now = self.cx.now().ms;
-        let due = |name: &String| self.agent.quotas.corrections.get(name).copied().unwrap_or(now + EXCESS_MS);
+    pub(super) fn quota_tick(&mut self, env: &mut Env) {
+        let Some(shares) = env.shares() else { return };
+        let now = env.cx.now().ms;
+        let due = |name: &String| self.quotas.corrections.get(name).copied().unwrap_or(now + EXCESS_MS);
         let mut corrections: BTreeMap<String, u64> =
             shares.over_limit().iter().map(|name| (name.clone(), due(name))).collect();
         let mut surplus = Vec::new();
@@ -204,28 +206,30 @@ impl Brain {
             *due_ms = now + CORRECTION_MS;
             // Every machine selects the same claims and stops its own, so together they stop no more than necessary.
             let mut limit = Headroom::under(&shares.account(namespace).quota.limit, &Resources::default());
-            surplus.extend(beyond(self.active_claims(namespace), &mut limit, |_| true).iter().map(|claim| claim.id));
+            surplus.extend(
+                beyond(rules::active_claims(env, namespace), &mut limit, |_| true).iter().map(|claim| claim.id),
+            );
         }
-        self.agent.quotas.corrections = corrections;
-        surplus.into_iter().for_each(|id| self.disrupt(id, Disruption::OverLimit));
-        if self.agent.found && !std::mem::replace(&mut self.agent.quotas.has_pinned_earlier, true) {
-            self.pin_earlier_claims();
+        self.quotas.corrections = corrections;
+        surplus.into_iter().for_each(|id| self.disrupt(env, id, Disruption::OverLimit));
+        if self.found && !std::mem::replace(&mut self.quotas.has_pinned_earlier, true) {
+            self.pin_earlier_claims(env);
         }
     }
 
     /// Marks the claims that must not run twice and that may date from before the cluster had namespaces.
-    fn pin_earlier_claims(&mut self) {
+    fn pin_earlier_claims(&mut self, env: &mut Env) {
         let runs_once = |mine: &&mut LocalClaim| {
             let is_active = mine.claim.state < ClaimState::Stopping && mine.claim.task.app.namespace == NAMESPACE;
             let is_guarded = mine.spec.as_ref().is_some_and(|spec| spec.guard == Some(Guard::Once));
             is_active && !mine.claim.pinned && (mine.once || is_guarded)
         };
         let mut pinned = Vec::new();
-        for mine in self.agent.bidder.claims.values_mut().filter(runs_once) {
+        for mine in self.bidder.claims.values_mut().filter(runs_once) {
             mine.claim.pinned = true;
             pinned.push(mine.claim.clone());
         }
-        pinned.iter().for_each(|claim| self.write_claim(claim, Urgency::Ordinary));
+        pinned.iter().for_each(|claim| self.write_claim(env, claim, Urgency::Ordinary));
     }
 }
 

@@ -4,18 +4,21 @@
 
 use std::collections::BTreeMap;
 
+use super::Agent;
 use crate::base::ids::{PeerId, TaskId, VolumeId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::env::Env;
+use crate::brain::volumes;
 use crate::model::replica::stable_address;
 use crate::model::{Claim, ServiceSpec, TaskSpec, template};
 use crate::wire::PROTOCOL_SAFETY;
 use crate::wire::market::{Award, NackReason};
 
-impl Brain {
+impl Agent {
     /// The volumes of each slot of an award, created if necessary. The list is empty if the service has none.
     pub(super) fn volumes_for(
         &mut self,
+        env: &mut Env,
         steward: PeerId,
         award: &Award,
     ) -> Result<Vec<BTreeMap<String, VolumeId>>, NackReason> {
@@ -23,38 +26,38 @@ impl Brain {
         if !mounts.has_named() {
             return Ok(Vec::new());
         }
-        if self.has_other_writer(award) {
+        if self.has_other_writer(env, award) {
             // An older steward cannot decode the newer reason.
-            let is_known = self.state.supports(&steward, PROTOCOL_SAFETY);
+            let is_known = env.state.supports(&steward, PROTOCOL_SAFETY);
             return Err(if is_known { NackReason::VolumeInUse } else { NackReason::Elsewhere });
         }
-        let (me, machine) = (self.cx.me(), self.state.machine_name(&self.cx.me()));
+        let (me, machine) = (env.cx.me(), env.state.machine_name(&env.cx.me()));
         let task = |slot: &str| TaskId { app: award.app.clone(), service: award.service.clone(), slot: slot.into() };
         let names: Vec<_> = award.slots.iter().map(|slot| mounts.task_names(&task(&slot.slot), &machine)).collect();
-        if self.astray(&me, names.iter().flatten().cloned()).is_some() {
+        if volumes::astray(env, &me, names.iter().flatten().cloned()).is_some() {
             return Err(NackReason::Elsewhere);
         }
         let tasks: Vec<TaskId> = award.slots.iter().map(|slot| task(&slot.slot)).collect();
         let sizes: BTreeMap<String, u64> = tasks.iter().flat_map(|task| mounts.task_sizes(task, &machine)).collect();
-        if self.new_volume_bytes(&sizes) > self.unreserved_disk() {
+        if volumes::new_volume_bytes(env, &sizes) > self.unreserved_disk(env) {
             return Err(NackReason::NoRoom);
         }
-        let all = names.into_iter().map(|names| self.own_volumes(names).ok_or(NackReason::Elsewhere));
+        let all = names.into_iter().map(|names| volumes::own_volumes(env, names).ok_or(NackReason::Elsewhere));
         let all: Vec<BTreeMap<String, VolumeId>> = all.collect::<Result<_, _>>()?;
         for (id, size) in all.iter().flatten().filter_map(|(name, id)| Some((*id, *sizes.get(name)?))) {
-            self.set_volume_size(id, size);
+            self.set_volume_size(env, id, size);
         }
         Ok(all)
     }
 
     /// Whether an award writes to a volume while one of its slots still has a task here. Its steward is then behind.
     /// A task of an earlier generation does not count, because the new claim stops it and waits for its end.
-    fn has_other_writer(&self, award: &Award) -> bool {
+    fn has_other_writer(&self, env: &Env, award: &Award) -> bool {
         let writes = award.container.mounts.volumes.iter().any(|volume| volume.name.is_some() && !volume.read_only);
-        if !writes || award.app.is_framework() || self.cx.has(InjectedBug::OverlapWriters) {
+        if !writes || award.app.is_framework() || env.cx.has(InjectedBug::OverlapWriters) {
             return false;
         }
-        let service = self.state.documents().get(&award.app).and_then(|one| one.spec.services.get(&award.service));
+        let service = env.state.documents().get(&award.app).and_then(|one| one.spec.services.get(&award.service));
         let starts_first =
             !award.container.mounts.has_per_replica() && service.is_some_and(ServiceSpec::shares_volumes_in_rollouts);
         let is_rival = |claim: &Claim| {
@@ -64,32 +67,32 @@ impl Brain {
                 && (!starts_first || claim.revision == award.revision)
                 && award.slots.iter().any(|awarded| awarded.slot == *slot)
         };
-        self.agent.bidder.live().any(|mine| is_rival(&mine.claim))
+        self.bidder.live().any(|mine| is_rival(&mine.claim))
     }
+}
 
-    /// Fills a task's placeholders, and adds its domain and its stable address.
-    pub(super) fn for_replica(&self, award: &Award, mut spec: TaskSpec) -> TaskSpec {
-        let (container, task) = (&award.container, &spec.task);
-        if container.templates || container.mounts.has_per_replica() {
-            let machine = self.state.machine_name(&self.cx.me());
-            spec.container.mounts.fill_volumes(task, &machine);
-            if container.templates {
-                for text in spec.environment.values_mut().chain(spec.container.mounts.sources_mut()) {
-                    *text = template::fill(text, task, &machine);
-                }
+/// Fills a task's placeholders, and adds its domain and its stable address.
+pub(super) fn for_replica(env: &Env, award: &Award, mut spec: TaskSpec) -> TaskSpec {
+    let (container, task) = (&award.container, &spec.task);
+    if container.templates || container.mounts.has_per_replica() {
+        let machine = env.state.machine_name(&env.cx.me());
+        spec.container.mounts.fill_volumes(task, &machine);
+        if container.templates {
+            for text in spec.environment.values_mut().chain(spec.container.mounts.sources_mut()) {
+                *text = template::fill(text, task, &machine);
             }
         }
-        if spec.address.is_none() || spec.network_of.is_some() {
-            return spec;
-        }
-        if container.has_replica_name() {
-            spec.container.network.domainname = Some(format!("{}.rialto.internal", task.app.name));
-        }
-        if let Some(address) = award.service_address.and_then(|service| stable_address(service, &task.slot)) {
-            spec.environment.insert("RIALTO_STABLE_ADDRESS".into(), address.to_string());
-        }
-        spec
     }
+    if spec.address.is_none() || spec.network_of.is_some() {
+        return spec;
+    }
+    if container.has_replica_name() {
+        spec.container.network.domainname = Some(format!("{}.rialto.internal", task.app.name));
+    }
+    if let Some(address) = award.service_address.and_then(|service| stable_address(service, &task.slot)) {
+        spec.environment.insert("RIALTO_STABLE_ADDRESS".into(), address.to_string());
+    }
+    spec
 }
 
 #[cfg(test)]
@@ -117,7 +120,8 @@ mod tests {
             let name = Some(Named::Own("data-{{.Task.Slot}}".into()));
             award.container.mounts.volumes =
                 vec![VolumeMount { path: "/data".into(), name, read_only: false, no_copy: false }];
-            let volumes = brain.volumes_for(brain.cx.me(), &award);
+            let me = brain.me();
+            let volumes = brain.agent.volumes_for(&mut brain.env, me, &award);
             assert_eq!(volumes.is_ok_and(|all| all[0].contains_key("shop/data-1")), is_accepted, "{slot} {state:?}");
         }
     }

@@ -14,8 +14,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::Agent;
 use crate::base::ids::AppId;
-use crate::brain::Brain;
+use crate::brain::env::Env;
 use crate::model::{Claim, ClaimState};
 use crate::wire::market::{DeclineReason, Solicit, full};
 
@@ -90,17 +91,17 @@ impl StartRate {
     }
 }
 
-impl Brain {
+impl Agent {
     /// Reduces a solicitation to the number of tasks that may start now. A gang cannot be divided, so it gets all that
     /// it requests or nothing.
-    pub(super) fn within_start_rate(&self, solicit: &Arc<Solicit>) -> Result<Arc<Solicit>, DeclineReason> {
-        let (rate, now_ms, count) = (&self.agent.start_rate, self.cx.now().ms, solicit.count);
-        let revision_of = |app: &AppId, service: &str| self.state.documents().get(app)?.revisions.get(service).copied();
+    pub(super) fn within_start_rate(&self, env: &Env, solicit: &Arc<Solicit>) -> Result<Arc<Solicit>, DeclineReason> {
+        let (rate, now_ms, count) = (&self.start_rate, env.cx.now().ms, solicit.count);
+        let revision_of = |app: &AppId, service: &str| env.state.documents().get(app)?.revisions.get(service).copied();
         let is_crashing = |app: &AppId, service: &str| {
             revision_of(app, service).is_some_and(|revision| rate.is_crashing(now_ms, app, service, revision))
         };
         // Open bids may all be awarded. This auction's own bid is repeated, and does not count.
-        let bids = || self.agent.bidder.reservations().filter(|bid| bid.auction != solicit.auction);
+        let bids = || self.bidder.reservations().filter(|bid| bid.auction != solicit.auction);
         let sustained = rate.sustained.available(SUSTAINED, now_ms, count) * tasks_per_record(&solicit.app) as u64;
         let general = sustained.min(rate.prompt.available(PROMPT, now_ms, count));
         let mut most = general.saturating_sub(bids().map(|bid| u64::from(bid.count)).sum());
@@ -116,18 +117,18 @@ impl Brain {
     }
 
     /// Updates the allowance after the executor has reported a new state of a task.
-    pub(super) fn count_start(&mut self, before: ClaimState, claim: &Claim) {
-        let now = self.cx.now();
+    pub(super) fn count_start(&mut self, env: &Env, before: ClaimState, claim: &Claim) {
+        let now = env.cx.now();
         let age_ms = now.wall.saturating_sub(claim.accepted_at);
         if before < ClaimState::Running && claim.state >= ClaimState::Running && age_ms <= PROMPT_MS {
-            let prompt = &mut self.agent.start_rate.prompt;
+            let prompt = &mut self.start_rate.prompt;
             prompt.0 = prompt.0.saturating_sub(1_000_000 / PROMPT.1);
         }
         if matches!(claim.state, ClaimState::Exited | ClaimState::Failed) && age_ms < CRASH_MS {
-            let document = self.state.documents().get(&claim.task.app);
+            let document = env.state.documents().get(&claim.task.app);
             let service = document.and_then(|document| document.spec.services.get(&claim.task.service));
             if service.is_some_and(|service| !service.finishes(claim.exit_code)) {
-                self.agent.start_rate.crashed(now.ms, claim);
+                self.start_rate.crashed(now.ms, claim);
             }
         }
     }

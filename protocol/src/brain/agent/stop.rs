@@ -1,15 +1,17 @@
 //! Stops this machine's tasks: checks who may request a stop, and drains traffic first.
 
+use std::net::Ipv4Addr;
+
 use super::Agent;
 use super::permits::Disruption;
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::env::Env;
 use crate::brain::state::State;
 use crate::effect::{BadInput, Effect, Reply, RequestError};
 use crate::market::bidder::LocalClaim;
-use crate::model::{ClaimState, ServiceSpec};
+use crate::model::{ClaimState, ServiceSpec, Subnet};
 use crate::wire::StopReason;
 
 impl Agent {
@@ -26,154 +28,168 @@ impl Agent {
             _ => mine.spec.as_ref().map_or(0, |spec| spec.drain_ms),
         }
     }
-}
 
-impl Brain {
     /// Handles a steward's stop command. Commands from a peer that cannot be the app's steward are rejected. The real
     /// steward repeats its command for as long as the task runs.
-    pub(in crate::brain) fn handle_stop(&mut self, by: PeerId, id: ClaimId, why: StopReason) {
-        let app = self.agent.bidder.claims.get(&id).map(|mine| mine.claim.task.app.clone());
-        if by == self.cx.me()
-            || self.cx.has(InjectedBug::AnyoneStops)
-            || app.is_none_or(|app| self.may_steward(&app, &by))
+    pub(in crate::brain) fn handle_stop(&mut self, env: &mut Env, by: PeerId, id: ClaimId, why: StopReason) {
+        let app = self.bidder.claims.get(&id).map(|mine| mine.claim.task.app.clone());
+        if by == env.cx.me()
+            || env.cx.has(InjectedBug::AnyoneStops)
+            || app.is_none_or(|app| env.is_plausible_steward(&app, &by))
         {
             match why {
                 StopReason::Draining if self.is_sidecar(&id) => {}
                 StopReason::Outdated | StopReason::Draining | StopReason::Duplicate => {
-                    self.disrupt(id, Disruption::Command(why));
+                    self.disrupt(env, id, Disruption::Command(why));
                 }
-                _ => self.stop_or_defer(id, why),
+                _ => self.stop_or_defer(env, id, why),
             }
         } else {
-            self.cx.report(Some(by), BadInput::Usurped);
+            env.cx.report(Some(by), BadInput::Usurped);
         }
     }
 
     /// Begins to stop a claim.
-    pub(in crate::brain) fn stop_claim(&mut self, id: ClaimId, why: StopReason) {
-        self.stop_claim_because(id, why, why.words());
+    pub(in crate::brain) fn stop_claim(&mut self, env: &mut Env, id: ClaimId, why: StopReason) {
+        self.stop_claim_because(env, id, why, why.words());
     }
 
-    /// Like [`Self::stop_claim`], with a more specific `reason` for users.
-    pub(in crate::brain) fn stop_claim_because(&mut self, id: ClaimId, why: StopReason, reason: &str) {
-        let drain_ms = self.agent.drain_ms(&self.state, &id, why);
-        let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { return };
+    /// Like [`Agent::stop_claim`], with a more specific `reason` for users.
+    pub(super) fn stop_claim_because(&mut self, env: &mut Env, id: ClaimId, why: StopReason, reason: &str) {
+        let drain_ms = self.drain_ms(&env.state, &id, why);
+        let Some(mine) = self.bidder.claims.get_mut(&id) else { return };
         if mine.claim.state >= ClaimState::Stopping {
             return;
         }
         mine.stopping = Some(why);
         mine.claim.state = ClaimState::Stopping;
         mine.claim.reason = Some(reason.into());
-        if self.cx.has(InjectedBug::EndEarly) {
+        if env.cx.has(InjectedBug::EndEarly) {
             mine.claim.state = ClaimState::Stopped;
         }
         let claim = mine.claim.clone();
-        self.write_claim(&claim, Urgency::Now);
+        self.write_claim(env, &claim, Urgency::Now);
         match drain_ms {
-            0 => self.order_stop(&id),
-            _ => drop(self.agent.draining.insert(id, self.cx.now().ms + drain_ms)),
+            0 => self.order_stop(env, &id),
+            _ => drop(self.draining.insert(id, env.cx.now().ms + drain_ms)),
         }
-        if self.cx.has(InjectedBug::FreeRoomEarly) {
-            self.agent.bidder.ended(&id);
+        if env.cx.has(InjectedBug::FreeRoomEarly) {
+            self.bidder.ended(&id);
         }
     }
 
     /// Has the executor stop a task once the stopping state is durable. Otherwise a restart in between would mistake
     /// the exit for completed work. A full disk persists nothing, possibly because of this task, so in that case only
     /// batch tasks wait.
-    pub(super) fn order_stop(&mut self, id: &ClaimId) {
-        let Some(mine) = self.agent.bidder.claims.get(id) else { return };
+    pub(super) fn order_stop(&self, env: &mut Env, id: &ClaimId) {
+        let Some(mine) = self.bidder.claims.get(id) else { return };
         let stop = Effect::Stop { claim: *id, grace_ms: mine.spec.as_ref().map_or(0, |spec| spec.grace_ms) };
-        match self.agent.disk_full && self.leaves_no_work(mine) {
-            true => self.cx.emit(stop),
-            false => self.cx.hold(stop),
+        match self.disk_full && leaves_no_work(env, mine) {
+            true => env.cx.emit(stop),
+            false => env.cx.hold(stop),
         }
-    }
-
-    /// Whether the task has started and its exit cannot be mistaken for completed work, because it is long-running or
-    /// its app was removed.
-    fn leaves_no_work(&self, mine: &LocalClaim) -> bool {
-        let task = &mine.claim.task;
-        let document = self.state.documents().get(&task.app).filter(|document| !document.deleted);
-        let service = document.and_then(|document| document.spec.services.get(&task.service));
-        mine.started && !service.is_some_and(ServiceSpec::is_batch)
     }
 
     /// Frees space on a full disk. Releases the stop commands that wait for a write, and stops the tasks of removed
     /// apps. This peer may be their steward, and a steward sends no command until its writes are durable.
-    pub(super) fn stop_for_disk_space(&mut self) {
-        let all: Vec<ClaimId> = self.agent.bidder.claims.keys().copied().collect();
+    pub(super) fn stop_for_disk_space(&mut self, env: &mut Env) {
+        let all: Vec<ClaimId> = self.bidder.claims.keys().copied().collect();
         for id in all {
-            let Some(mine) = self.agent.bidder.claims.get(&id) else { continue };
-            let is_removed = self.state.documents().get(&mine.claim.task.app).is_some_and(|document| document.deleted);
+            let Some(mine) = self.bidder.claims.get(&id) else { continue };
+            let is_removed = env.state.documents().get(&mine.claim.task.app).is_some_and(|document| document.deleted);
             match mine.claim.state {
-                ClaimState::Stopping if self.agent.draining.contains_key(&id) => {}
-                ClaimState::Stopping if self.leaves_no_work(mine) => {
+                ClaimState::Stopping if self.draining.contains_key(&id) => {}
+                ClaimState::Stopping if leaves_no_work(env, mine) => {
                     let is_its = |effect: &Effect| matches!(effect, Effect::Stop { claim, .. } if *claim == id);
-                    self.cx.release_held(is_its);
+                    env.cx.release_held(is_its);
                 }
-                state if state < ClaimState::Stopping && is_removed => self.stop_claim(id, StopReason::Unwanted),
+                state if state < ClaimState::Stopping && is_removed => self.stop_claim(env, id, StopReason::Unwanted),
                 _ => {}
             }
         }
     }
 
     /// Restarts a task by stopping it. The task is still desired, so its steward places it again.
-    pub(in crate::brain) fn restart(&mut self, request: u64, namespace: &str, id: ClaimId) -> Result<(), RequestError> {
+    pub(in crate::brain) fn restart(
+        &mut self,
+        env: &mut Env,
+        request: u64,
+        namespace: &str,
+        id: ClaimId,
+    ) -> Result<(), RequestError> {
         let lives =
             |mine: &&LocalClaim| mine.claim.state < ClaimState::Stopping && mine.claim.task.app.namespace == namespace;
-        let Some(task) = self.agent.bidder.claims.get(&id).filter(lives).map(|mine| mine.claim.task.to_string()) else {
+        let Some(task) = self.bidder.claims.get(&id).filter(lives).map(|mine| mine.claim.task.to_string()) else {
             return Err(RequestError::NotFound(format!("running task with claim {id} on this machine")));
         };
-        if self.requests.has_user() {
-            self.note_in(namespace, "restarted", task, format!("restart requested{}", self.requests.by_user()));
+        if env.cx.has_user() {
+            env.note_in(namespace, "restarted", task, format!("restart requested{}", env.cx.by_user()));
         }
-        self.stop_claim(id, StopReason::Restarted);
-        self.cx.reply_when_durable(request, Reply::Done);
+        self.stop_claim(env, id, StopReason::Restarted);
+        env.cx.reply_when_durable(request, Reply::Done);
         Ok(())
     }
 
     /// Stops the tasks that have exceeded their run-time deadline. They count as failed.
-    pub(super) fn stop_overdue(&mut self) {
-        let now = self.cx.now().ms;
-        self.agent.overdue_ms = None;
+    pub(super) fn stop_overdue(&mut self, env: &mut Env) {
+        let now = env.cx.now().ms;
+        self.overdue_ms = None;
         let mut over: Vec<ClaimId> = Vec::new();
-        for mine in self.agent.bidder.timed().filter(|mine| mine.claim.state == ClaimState::Running) {
+        for mine in self.bidder.timed().filter(|mine| mine.claim.state == ClaimState::Running) {
             let Some(due_ms) = mine.due_ms else { continue };
             if due_ms <= now {
                 over.push(mine.claim.id);
                 continue;
             }
-            let first = self.agent.overdue_ms.get_or_insert(due_ms);
+            let first = self.overdue_ms.get_or_insert(due_ms);
             *first = due_ms.min(*first);
         }
-        over.into_iter().for_each(|claim| self.stop_claim(claim, StopReason::Overdue));
+        over.into_iter().for_each(|claim| self.stop_claim(env, claim, StopReason::Overdue));
     }
 
     /// Stops the tasks whose drain period has ended.
-    pub(super) fn stop_drained(&mut self) {
-        let now = self.cx.now().ms;
+    pub(super) fn stop_drained(&mut self, env: &mut Env) {
+        let now = env.cx.now().ms;
         let over: Vec<ClaimId> =
-            self.agent.draining.iter().filter(|(_, until_ms)| **until_ms <= now).map(|(id, _)| *id).collect();
+            self.draining.iter().filter(|(_, until_ms)| **until_ms <= now).map(|(id, _)| *id).collect();
         for id in over {
-            self.agent.draining.remove(&id);
-            if self.agent.bidder.claims.get(&id).is_some_and(|mine| !mine.claim.state.has_ended()) {
-                self.order_stop(&id);
+            self.draining.remove(&id);
+            if self.bidder.claims.get(&id).is_some_and(|mine| !mine.claim.state.has_ended()) {
+                self.order_stop(env, &id);
             }
         }
     }
 
     /// Stops all tasks and accepts no new ones, because this machine was removed from the cluster.
-    pub(in crate::brain) fn stop_everything(&mut self) {
-        self.agent.no_executor = Some("this machine has left the cluster".into());
+    pub(in crate::brain) fn stop_everything(&mut self, env: &mut Env) {
+        self.no_executor = Some("this machine has left the cluster".into());
         self.update_availability(false);
-        self.end_all(StopReason::Unwanted);
+        self.end_all(env, StopReason::Unwanted);
     }
 
-    pub(in crate::brain) fn end_all(&mut self, why: StopReason) {
-        let all: Vec<ClaimId> = self.agent.bidder.claims.keys().copied().collect();
-        all.into_iter().for_each(|claim| self.stop_claim(claim, why));
+    fn end_all(&mut self, env: &mut Env, why: StopReason) {
+        let all: Vec<ClaimId> = self.bidder.claims.keys().copied().collect();
+        all.into_iter().for_each(|claim| self.stop_claim(env, claim, why));
     }
+
+    /// Restarts the tasks whose address is outside this machine's subnet, or that have an address while the machine has
+    /// no subnet.
+    pub(in crate::brain) fn leave_lost_addresses(&mut self, env: &mut Env, subnet: Option<Subnet>) {
+        let is_lost = |address: Ipv4Addr| subnet.is_none_or(|subnet| !subnet.contains(address));
+        let live = self.bidder().claims.values().filter(|mine| !mine.claim.state.has_ended());
+        let lost: Vec<ClaimId> =
+            live.filter(|mine| mine.claim.address.is_some_and(is_lost)).map(|mine| mine.claim.id).collect();
+        lost.into_iter().for_each(|claim| self.stop_claim(env, claim, StopReason::Readdressed));
+    }
+}
+
+/// Whether the task has started and its exit cannot be mistaken for completed work, because it is long-running or
+/// its app was removed.
+fn leaves_no_work(env: &Env, mine: &LocalClaim) -> bool {
+    let task = &mine.claim.task;
+    let document = env.state.documents().get(&task.app).filter(|document| !document.deleted);
+    let service = document.and_then(|document| document.spec.services.get(&task.service));
+    mine.started && !service.is_some_and(ServiceSpec::is_batch)
 }
 
 #[cfg(test)]
@@ -181,6 +197,7 @@ mod tests {
     use super::*;
     use crate::base::ids::{ChangeId, TaskId};
     use crate::brain::test_support::{app, founder};
+    use crate::brain::{Brain, edits};
     use crate::ledger::Edit;
     use crate::model::{AppSpec, Claim, Restart};
 
@@ -188,7 +205,7 @@ mod tests {
     fn run(brain: &mut Brain, name: &str, restart: Restart, number: u8) -> ClaimId {
         let web = ServiceSpec { image: "host".into(), replicas: 1, restart, ..ServiceSpec::default() };
         let spec = AppSpec { services: [("web".to_string(), web)].into(), single_run: false };
-        brain.edit(&app(name), &Edit::Spec(spec), "test", ChangeId([number; 16]), Urgency::Now);
+        edits::edit(&mut brain.env, &app(name), &Edit::Spec(spec), "test", ChangeId([number; 16]), Urgency::Now);
         let (id, task) = (ClaimId([number; 16]), TaskId { app: app(name), service: "web".into(), slot: "1".into() });
         brain.agent.bidder.restore(Claim { id, task, state: ClaimState::Running, ..Claim::default() }, None);
         brain.agent.bidder.claims.get_mut(&id).unwrap().started = true;
@@ -197,9 +214,9 @@ mod tests {
 
     /// The tasks that the executor is told to stop after a disk measurement.
     fn stops(brain: &mut Brain, disk_full: bool) -> Vec<ClaimId> {
-        brain.measured(0, Vec::new(), disk_full);
+        brain.agent.measured(&mut brain.env, 0, Vec::new(), disk_full);
         let stop = |effect| if let Effect::Stop { claim, .. } = effect { Some(claim) } else { None };
-        brain.cx.take_effects().into_iter().filter_map(stop).collect()
+        brain.env.cx.take_effects().into_iter().filter_map(stop).collect()
     }
 
     #[test]
@@ -209,12 +226,12 @@ mod tests {
         let work = run(&mut brain, "job", Restart::No, 2);
         let removed = run(&mut brain, "cache", Restart::Always, 3);
         // No write ever becomes durable in this test.
-        [kept_up, work].into_iter().for_each(|id| brain.stop_claim(id, StopReason::Restarted));
+        [kept_up, work].into_iter().for_each(|id| brain.agent.stop_claim(&mut brain.env, id, StopReason::Restarted));
         assert!(stops(&mut brain, false).is_empty());
         assert_eq!(stops(&mut brain, true), [kept_up], "the batch task must keep running");
         assert!(stops(&mut brain, true).is_empty(), "a second stop command would cut the grace period short");
         for (name, number) in [("job", 4), ("cache", 5)] {
-            brain.edit(&app(name), &Edit::Delete, "test", ChangeId([number; 16]), Urgency::Now);
+            edits::edit(&mut brain.env, &app(name), &Edit::Delete, "test", ChangeId([number; 16]), Urgency::Now);
         }
         assert_eq!(stops(&mut brain, true), [work, removed]);
     }

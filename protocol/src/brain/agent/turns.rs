@@ -3,9 +3,11 @@
 //!
 //! Only services that could use the capacity take part, so a namespace that cannot use it keeps it from no other.
 
+use super::Agent;
 use super::offers::{CANDIDATES_MAX, OFFERS_MAX};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::env::Env;
+use crate::brain::rules;
 use crate::ledger::index::{Pending, Queued};
 use crate::membership::State;
 use crate::model::Resources;
@@ -31,27 +33,27 @@ pub(super) struct Turns {
     pub(super) again_ms: Option<u64>,
 }
 
-impl Brain {
+impl Agent {
     /// Offers free capacity to the pending services whose turn it is. Returns the number of tasks that are left for the
     /// solicitation, if one is given and others compete with it.
-    pub(super) fn offer_in_turn(&mut self, before: Option<&Solicit>) -> Option<u32> {
+    pub(super) fn offer_in_turn(&mut self, env: &mut Env, before: Option<&Solicit>) -> Option<u32> {
         if before.is_some_and(|solicit| !solicit.victims.is_empty() || self.is_prepared(solicit)) {
             return None;
         }
-        let taken = self.agent.bidder.unavailable();
-        let wanted = before.map(|solicit| self.agent.bidder.capacity.copies(&taken, &solicit.need, solicit.count));
+        let taken = self.bidder.unavailable();
+        let wanted = before.map(|solicit| self.bidder.capacity.copies(&taken, &solicit.need, solicit.count));
         if wanted == Some(0) {
             // The solicitation takes no free capacity.
             return None;
         }
-        self.sort_namespaces();
-        let shares = self.shares()?;
+        self.sort_namespaces(env);
+        let shares = env.shares()?;
         let (mut entries, mut contenders): (Vec<Option<&Queued>>, Vec<Contender<'_>>) =
-            self.contenders(shares, &taken, before).into_iter().map(|(entry, one)| (Some(entry), one)).unzip();
+            self.contenders(env, shares, &taken, before).into_iter().map(|(entry, one)| (Some(entry), one)).unzip();
         if contenders.is_empty() {
             return None;
         }
-        let free = Headroom::under(&quota_amounts(&self.agent.bidder.capacity), &quota_amounts(&taken));
+        let free = Headroom::under(&quota_amounts(&self.bidder.capacity), &quota_amounts(&taken));
         if let (Some(solicit), Some(count)) = (before, wanted) {
             let namespace = solicit.app.namespace.as_str();
             let is_behind = |(rank, app, ..): &Queued| app.namespace == namespace && *rank >= solicit.rank;
@@ -73,81 +75,77 @@ impl Brain {
             if self.has_open_bid(&entry) {
                 continue;
             }
-            self.pause_offers(entry.1.clone(), entry.2.clone());
-            if !self.make_offer(entry, count) {
+            self.pause_offers(env, entry.1.clone(), entry.2.clone());
+            if !self.make_offer(env, entry, count) {
                 // This machine declines the service for a reason of its own, so the others go ahead.
-                self.offer_again_soon();
+                self.offer_again_soon(env);
             }
         }
         left
     }
 
     /// Offers the free capacity again shortly, if namespaces compete for it.
-    pub(super) fn offer_again_soon(&mut self) {
-        if self.shares().is_some() {
-            self.agent.turns.again_ms.get_or_insert(self.cx.now().ms + RELEASED_MS);
+    pub(super) fn offer_again_soon(&mut self, env: &Env) {
+        if env.shares().is_some() {
+            self.turns.again_ms.get_or_insert(env.cx.now().ms + RELEASED_MS);
         }
     }
 
-    /// The turn of a solicitation's namespace.
-    pub(super) fn turn_of(&self, solicit: &Solicit) -> Option<Turn> {
-        let shares = self.shares()?;
-        let account = shares.account(&solicit.app.namespace);
-        Some(shares.turn(account, &account.active, &quota_amounts(&solicit.need)))
-    }
-
-    fn sort_namespaces(&mut self) {
-        let (now, turns, waiting) = (self.cx.now().ms, &self.agent.turns, self.state.index().queues.namespaces());
+    fn sort_namespaces(&mut self, env: &mut Env) {
+        let (now, turns, waiting) = (env.cx.now().ms, &self.turns, env.state.index().queues.namespaces());
         let is_recent = waiting.len() > SORTED_MAX && now < turns.sorted_ms + ORDER_MS;
-        let Some(shares) = self.shares().filter(|_| !is_recent) else { return };
+        let Some(shares) = env.shares().filter(|_| !is_recent) else { return };
         let mut order: Vec<String> = waiting.cloned().collect();
-        let entries = order.iter().flat_map(|namespace| self.state.index().queues.of(namespace).take(ENTRIES_MIN));
-        let is_left_behind = |(.., steward): &&Queued| self.cluster.members().state(steward) > State::Suspect;
+        let entries = order.iter().flat_map(|namespace| env.state.index().queues.of(namespace).take(ENTRIES_MIN));
+        let is_left_behind = |(.., steward): &&Queued| env.peers.members().state(steward) > State::Suspect;
         let left_behind: Vec<Queued> = entries.filter(is_left_behind).cloned().collect();
         order.sort_by_cached_key(|namespace| {
-            let first = self.pending_in(namespace, ENTRIES_MIN).next();
+            let first = env.pending_in(namespace, ENTRIES_MIN).next();
             let amounts = first.map(|(_, pending)| quota_amounts(&pending.need)).unwrap_or_default();
             let account = shares.account(namespace);
             shares.turn(account, &account.active, &amounts)
         });
-        (self.agent.turns.order, self.agent.turns.sorted_ms) = (order, now);
-        self.state.park_pending(left_behind);
+        (self.turns.order, self.turns.sorted_ms) = (order, now);
+        env.state.park_pending(left_behind);
     }
 
     /// The first pending services that could use this machine's free capacity, except that of the solicitation.
     fn contenders<'a>(
         &'a self,
+        env: &'a Env,
         shares: &Shares,
         taken: &Resources,
         before: Option<&Solicit>,
     ) -> Vec<(&'a Queued, Contender<'a>)> {
-        let order = &self.agent.turns.order;
+        let order = &self.turns.order;
         let each = ENTRIES_MIN.max(CANDIDATES_MAX / order.len().max(1));
         let per_namespace = (OFFERS_MAX / order.len().max(1)).max(1);
         let contender = |(entry, pending): (&'a Queued, &'a Pending)| {
             let (_, app, service, _) = entry;
             let is_own = before.is_some_and(|solicit| solicit.app == *app && solicit.service == *service);
-            let count = if is_own { 0 } else { self.usable_copies(shares, taken, entry, pending) };
+            let count = if is_own { 0 } else { self.usable_copies(env, shares, taken, entry, pending) };
             (count > 0)
                 .then(|| (entry, Contender { namespace: &app.namespace, amounts: quota_amounts(&pending.need), count }))
         };
         let namespaces = order.iter().take(CANDIDATES_MAX / ENTRIES_MIN);
-        let all = namespaces.flat_map(|name| self.pending_in(name, each).filter_map(&contender).take(per_namespace));
+        let all = namespaces.flat_map(|name| env.pending_in(name, each).filter_map(&contender).take(per_namespace));
         all.take(OFFERS_MAX).collect()
     }
 
     /// The number of a pending service's tasks that this machine could start now.
-    fn usable_copies(&self, shares: &Shares, taken: &Resources, entry: &Queued, pending: &Pending) -> u32 {
+    fn usable_copies(&self, env: &Env, shares: &Shares, taken: &Resources, entry: &Queued, pending: &Pending) -> u32 {
         let (_, app, service, _) = entry;
         let (account, amounts) = (shares.account(&app.namespace), quota_amounts(&pending.need));
         let limit = Headroom::under(&account.quota.limit, &account.held).copies(&amounts);
-        let count = self.agent.bidder.capacity.copies(taken, &pending.need, pending.count.min(limit));
-        if count == 0 || self.agent.offered.contains_key(&(app.clone(), service.clone())) && !self.has_open_bid(entry) {
+        let count = self.bidder.capacity.copies(taken, &pending.need, pending.count.min(limit));
+        if count == 0 || self.offered.contains_key(&(app.clone(), service.clone())) && !self.has_open_bid(entry) {
             return 0;
         }
-        let spec = self.state.documents().get(app).and_then(|document| document.spec.services.get(service));
-        let (Some(spec), Some(machine)) = (spec, self.state.index().machines.get(&self.cx.me())) else { return 0 };
-        if self.passed_over(app, &self.cx.me(), machine, spec, 0).is_some() || self.cx.has(InjectedBug::IgnoreShares) {
+        let spec = env.state.documents().get(app).and_then(|document| document.spec.services.get(service));
+        let (Some(spec), Some(machine)) = (spec, env.state.index().machines.get(&env.cx.me())) else { return 0 };
+        if rules::passed_over(env, app, &env.cx.me(), machine, spec, 0).is_some()
+            || env.cx.has(InjectedBug::IgnoreShares)
+        {
             return 0;
         }
         if spec.runs_once() { count.min(shares.pinned_headroom(account).copies(&amounts)) } else { count }
@@ -155,6 +153,13 @@ impl Brain {
 
     /// Whether this machine has bid for a service and awaits the steward's decision.
     fn has_open_bid(&self, (_, app, service, _): &Queued) -> bool {
-        self.agent.bidder.reservations().any(|bid| bid.app == *app && bid.service == *service)
+        self.bidder.reservations().any(|bid| bid.app == *app && bid.service == *service)
     }
+}
+
+/// The turn of a solicitation's namespace.
+pub(super) fn turn_of(env: &Env, solicit: &Solicit) -> Option<Turn> {
+    let shares = env.shares()?;
+    let account = shares.account(&solicit.app.namespace);
+    Some(shares.turn(account, &account.active, &quota_amounts(&solicit.need)))
 }

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
+use super::revocation::{collect_revocations, undo_void_admissions};
+use super::tokens::collect_tokens;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{ClusterId, InvitationId, PeerId};
-use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
-use crate::brain::state::State;
+use crate::brain::env::Env;
 use crate::effect::{Effect, Reply, RequestError};
 use crate::ledger::index::invitations::{InvitationRecord, InvitedAdmission, Terms};
 use crate::ledger::record::Kind;
@@ -54,12 +55,14 @@ pub(super) struct Admissions {
     invitations: BTreeMap<InvitationId, Invitation>,
     /// Admissions that are not durable yet, as request id and joining peer.
     waiting: Vec<(u64, PeerId)>,
-    /// Whether the admissions were checked since the last change to them, to revocations or to removals.
-    is_checked: bool,
     /// The monotonic time of the next collection, in ms.
     collect_ms: u64,
     /// The monotonic time at which this peer started, in ms.
     started_ms: u64,
+}
+
+fn denied<T>(reason: &str) -> Result<T, RequestError> {
+    Err(RequestError::Denied(reason.into()))
 }
 
 impl Cluster {
@@ -73,90 +76,72 @@ impl Cluster {
         }
     }
 
-    /// Records that an admission, a revocation or a removal has arrived.
-    pub(in crate::brain) fn admissions_changed(&mut self) {
-        self.admissions.is_checked = false;
-    }
-
     /// Replies to the joining peers whose admission chain is durable here.
-    pub(in crate::brain) fn reply_to_admitted(&mut self, cx: &mut Context, state: &State) {
+    pub(in crate::brain) fn reply_to_admitted(&mut self, Env { cx, state, dirty, .. }: &mut Env) {
         for (request, peer) in std::mem::take(&mut self.admissions.waiting) {
             match state.chain_of(&peer) {
                 Some(chain) => {
                     // A revocation may have arrived while the admission was being written.
-                    self.admissions_changed();
+                    dirty.mark_admissions();
                     cx.emit(Effect::Reply { request, reply: Ok(Reply::Admitted { chain }) });
                 }
                 None => self.admissions.waiting.push((request, peer)),
             }
         }
     }
-}
 
-fn denied<T>(reason: &str) -> Result<T, RequestError> {
-    Err(RequestError::Denied(reason.into()))
-}
-
-impl Brain {
     /// Undoes void admissions and collects closed invitations. It runs first in a tick, so that no other component
     /// treats a wrongly admitted machine as a member.
-    pub(in crate::brain) fn admissions_tick(&mut self) {
-        if !self.cluster.admissions.is_checked {
-            self.undo_void_admissions();
-            self.cluster.admissions.is_checked = true;
+    pub(in crate::brain) fn admissions_tick(&mut self, env: &mut Env) {
+        if env.dirty.take_admissions() {
+            undo_void_admissions(env);
+            // The check has covered its own changes.
+            env.dirty.take_admissions();
         }
-        if self.cluster.admissions.collect_ms <= self.cx.now().ms {
-            self.cluster.admissions.collect_ms = self.cx.now().ms + COLLECT_MS;
-            self.collect_invitations();
-            self.collect_revocations();
-            self.collect_tokens();
+        if self.admissions.collect_ms <= env.cx.now().ms {
+            self.admissions.collect_ms = env.cx.now().ms + COLLECT_MS;
+            self.collect_invitations(env);
+            collect_revocations(env);
+            collect_tokens(env);
         }
-        self.restore_token_revocations();
+        self.restore_token_revocations(env);
     }
 
     /// How much longer a peer that has just started may lack admissions that the other members know, in ms.
-    pub(crate) fn catch_up_ms(&self, now_ms: u64) -> u64 {
-        let until_ms = self.cluster.admissions.started_ms + CATCH_UP_MS;
-        if self.has_other_members() { until_ms.saturating_sub(now_ms) } else { 0 }
+    pub(crate) fn catch_up_ms(&self, env: &Env, now_ms: u64) -> u64 {
+        let until_ms = self.admissions.started_ms + CATCH_UP_MS;
+        if env.has_other_members() { until_ms.saturating_sub(now_ms) } else { 0 }
     }
 
     /// Deletes this peer's closed invitations, and publishes the open ones that release 0.1.0 kept only on disk.
-    fn collect_invitations(&mut self) {
-        let (me, index) = (self.cx.me(), self.state.index().invitations.clone());
-        if self.cluster.admissions.invitations.is_empty() && index.issued.of(me).next().is_none() {
+    fn collect_invitations(&mut self, env: &mut Env) {
+        let (me, index) = (env.cx.me(), env.state.index().invitations.clone());
+        if self.admissions.invitations.is_empty() && index.issued.of(me).next().is_none() {
             return;
         }
-        let (now, of_removed) = (self.cx.now().wall, self.state.invitations_of_removed());
-        for (id, held) in self.cluster.admissions.invitations.clone() {
+        let (now, of_removed) = (env.cx.now().wall, env.state.invitations_of_removed());
+        for (id, held) in self.admissions.invitations.clone() {
             if held.expires <= now || index.revocations.contains(&id) || of_removed.contains(&id) {
-                self.write_counted(id, None);
+                self.write_counted(env, id, None);
             } else if !index.issued.get(&id).any(|(owner, record)| *owner == me && *record == held.record()) {
-                self.write_counted(id, Some(held));
+                self.write_counted(env, id, Some(held));
             }
         }
-        let majority = self.majority_now().wall;
+        let majority = env.majority_now().wall;
         let is_closed = |(id, record): &(InvitationId, &InvitationRecord)| match record.is_reusable() {
             true => record.expires <= majority || index.revocations.contains(id),
-            false => !self.cluster.admissions.invitations.contains_key(id),
+            false => !self.admissions.invitations.contains_key(id),
         };
-        let own = self.state.index().invitations.issued.of(me);
+        let own = env.state.index().invitations.issued.of(me);
         for id in own.filter(is_closed).map(|(id, _)| id).collect::<Vec<_>>() {
-            self.write_and_read(Kind::INVITATION, &id.hex(), None, Urgency::Ordinary);
+            env.write_and_apply(Kind::INVITATION, &id.hex(), None, Urgency::Ordinary);
         }
-    }
-
-    /// Fails if this peer was removed from the cluster.
-    pub(super) fn require_membership(&self) -> Result<(), RequestError> {
-        if self.state.index().departed.contains_key(&self.cx.me()) {
-            let name = self.state.machine_name(&self.cx.me());
-            return denied(&format!("{name} was removed from the cluster; run `rialto invite` on a member"));
-        }
-        Ok(())
     }
 
     /// Creates an invitation for `uses` machines, or a reusable one if `uses` is `None`.
     pub(in crate::brain) fn invite(
         &mut self,
+        env: &mut Env,
         request: u64,
         id: InvitationId,
         secret_hash: [u8; 32],
@@ -168,87 +153,92 @@ impl Brain {
                 "an invitation must allow at least one use and have a lifetime greater than zero".into(),
             ));
         }
-        self.require_membership()?;
-        let is_full =
-            |brain: &Self| brain.state.index().invitations.issued.of(brain.cx.me()).count() >= INVITATIONS_MAX;
-        if is_full(self) {
-            self.collect_invitations();
+        require_membership(env)?;
+        let is_full = |env: &Env| env.state.index().invitations.issued.of(env.cx.me()).count() >= INVITATIONS_MAX;
+        if is_full(env) {
+            self.collect_invitations(env);
         }
-        if is_full(self) {
+        if is_full(env) {
             return denied(&format!(
                 "the limit of {INVITATIONS_MAX} open invitations is reached; revoke some with `rialto invite revoke`"
             ));
         }
         if let Some(uses) = uses {
-            let expires = self.cx.now().wall.saturating_add(ttl_ms);
-            self.write_counted(id, Some(Invitation { secret_hash, uses, expires }));
+            let expires = env.cx.now().wall.saturating_add(ttl_ms);
+            self.write_counted(env, id, Some(Invitation { secret_hash, uses, expires }));
         } else {
-            self.require_protocol(PROTOCOL_SAFETY, "a reusable invitation")?;
+            env.require_protocol(PROTOCOL_SAFETY, "a reusable invitation")?;
             // Every member checks the expiry, so it follows the majority's clock.
-            let expires = self.majority_now().wall.saturating_add(ttl_ms);
+            let expires = env.majority_now().wall.saturating_add(ttl_ms);
             let record = InvitationRecord { expires, terms: Terms::Reusable { secret_hash } };
-            self.write_and_read(Kind::INVITATION, &id.hex(), Some(encode(&record)), Urgency::Now);
+            env.write_and_apply(Kind::INVITATION, &id.hex(), Some(encode(&record)), Urgency::Now);
         }
-        self.cx.reply_when_durable(request, Reply::Done);
+        env.cx.reply_when_durable(request, Reply::Done);
         Ok(())
     }
 
     /// Stores a counted invitation and its copy in the ledger, or deletes both.
-    fn write_counted(&mut self, id: InvitationId, invitation: Option<Invitation>) {
+    fn write_counted(&mut self, env: &mut Env, id: InvitationId, invitation: Option<Invitation>) {
         let local = Local { key: format!("invitation/{id}"), value: invitation.as_ref().map(encode) };
-        self.cx.write_local(local, Urgency::Now);
+        env.cx.write_local(local, Urgency::Now);
         let record = invitation.as_ref().map(|invitation| encode(&invitation.record()));
-        self.write_and_read(Kind::INVITATION, &id.hex(), record, Urgency::Now);
+        env.write_and_apply(Kind::INVITATION, &id.hex(), record, Urgency::Now);
         match invitation {
-            Some(invitation) => self.cluster.admissions.invitations.insert(id, invitation),
-            None => self.cluster.admissions.invitations.remove(&id),
+            Some(invitation) => self.admissions.invitations.insert(id, invitation),
+            None => self.admissions.invitations.remove(&id),
         };
     }
 
     pub(in crate::brain) fn admit(
         &mut self,
+        env: &mut Env,
         request: u64,
         key: PeerId,
         cluster: ClusterId,
         id: InvitationId,
         secret_hash: [u8; 32],
     ) -> Result<(), RequestError> {
-        if cluster != self.cx.config().cluster {
+        if cluster != env.cx.config().cluster {
             return denied("the invitation is for another cluster");
         }
-        self.require_membership()?;
-        if self.state.index().departed.contains_key(&key) {
+        require_membership(env)?;
+        if env.state.index().departed.contains_key(&key) {
             return denied(
                 "this machine was removed from the cluster; move its data directory away and join with a new token",
             );
         }
-        if self.state.ledger().is_admitted(&key) {
+        if env.state.ledger().is_admitted(&key) {
             // The joining peer is retrying because the first reply was lost.
-            self.cluster.admissions.waiting.push((request, key));
-            self.cluster.reply_to_admitted(&mut self.cx, &self.state);
+            self.admissions.waiting.push((request, key));
+            self.reply_to_admitted(env);
             return Ok(());
         }
-        let reusable = self.redeem(id, secret_hash)?;
-        let admission = InvitedAdmission { peer: key, cluster, invitation: Some(id), at: self.cx.now().wall, reusable };
-        self.write_and_read(Kind::ADMISSION, &key.hex(), Some(encode(&admission)), Urgency::Now);
-        self.cluster.admissions.waiting.push((request, key));
-        self.note("admitted", key.to_string(), format!("peer {key} was admitted"));
+        let reusable = self.redeem(env, id, secret_hash)?;
+        let admission = InvitedAdmission { peer: key, cluster, invitation: Some(id), at: env.cx.now().wall, reusable };
+        env.write_and_apply(Kind::ADMISSION, &key.hex(), Some(encode(&admission)), Urgency::Now);
+        self.admissions.waiting.push((request, key));
+        env.cx.note_here("admitted", key.to_string(), format!("peer {key} was admitted"));
         Ok(())
     }
 
     /// Checks an invitation, and spends one use of a counted one. For a reusable one, returns the owner and the
     /// sequence number of its record.
-    fn redeem(&mut self, id: InvitationId, presented: [u8; 32]) -> Result<Option<(PeerId, u64)>, RequestError> {
-        let index = &self.state.index().invitations;
+    fn redeem(
+        &mut self,
+        env: &mut Env,
+        id: InvitationId,
+        presented: [u8; 32],
+    ) -> Result<Option<(PeerId, u64)>, RequestError> {
+        let index = &env.state.index().invitations;
         if index.revocations.contains(&id) {
             return denied(REVOKED);
         }
-        if let Some(held) = self.cluster.admissions.invitations.get(&id).cloned() {
-            check(presented == held.secret_hash, held.expires, self.cx.now().wall)?;
-            if self.state.invitations_of_removed().contains(&id) {
+        if let Some(held) = self.admissions.invitations.get(&id).cloned() {
+            check(presented == held.secret_hash, held.expires, env.cx.now().wall)?;
+            if env.state.invitations_of_removed().contains(&id) {
                 return denied(REVOKED);
             }
-            self.write_counted(id, (held.uses > 1).then(|| Invitation { uses: held.uses - 1, ..held }));
+            self.write_counted(env, id, (held.uses > 1).then(|| Invitation { uses: held.uses - 1, ..held }));
             return Ok(None);
         }
         let Some((inviter, InvitationRecord { expires, terms: Terms::Reusable { secret_hash } })) =
@@ -256,13 +246,22 @@ impl Brain {
         else {
             return denied(UNKNOWN);
         };
-        check(presented == *secret_hash, *expires, self.majority_now().wall)?;
-        match self.state.invitation_seq(inviter, &id) {
+        check(presented == *secret_hash, *expires, env.majority_now().wall)?;
+        match env.state.invitation_seq(inviter, &id) {
             Some(seq) if !index.is_void(inviter, seq) => Ok(Some((*inviter, seq))),
             Some(_) => denied("a removed machine issued the invitation; create a new one with `rialto invite`"),
             None => denied(UNKNOWN),
         }
     }
+}
+
+/// Fails if this peer was removed from the cluster.
+pub(super) fn require_membership(env: &Env) -> Result<(), RequestError> {
+    if env.state.index().departed.contains_key(&env.cx.me()) {
+        let name = env.state.machine_name(&env.cx.me());
+        return denied(&format!("{name} was removed from the cluster; run `rialto invite` on a member"));
+    }
+    Ok(())
 }
 
 fn check(is_secret_right: bool, expires: u64, now: u64) -> Result<(), RequestError> {
@@ -276,6 +275,8 @@ fn check(is_secret_right: bool, expires: u64, now: u64) -> Result<(), RequestErr
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::brain::Brain;
+    use crate::brain::cluster::revocation::revoke;
     use crate::brain::test_support::founder;
     use crate::ledger::index::{Admission, Departure};
 
@@ -285,8 +286,10 @@ mod tests {
     fn upgraded() -> Brain {
         let mut brain = founder();
         let held = Invitation { secret_hash: [8; 32], uses: 3, expires: brain.now().wall + 60_000 };
-        brain.cluster.restore_invitations(&brain.cx, &BTreeMap::from([(format!("invitation/{ID}"), encode(&held))]));
-        brain.collect_invitations();
+        brain
+            .cluster
+            .restore_invitations(&brain.env.cx, &BTreeMap::from([(format!("invitation/{ID}"), encode(&held))]));
+        brain.cluster.collect_invitations(&mut brain.env);
         brain
     }
 
@@ -295,8 +298,8 @@ mod tests {
         let mut brain = upgraded();
         let left = |brain: &Brain| brain.view(brain.now()).invitations().invitations[0].uses_left;
         assert_eq!(left(&brain), Some(3));
-        assert_eq!(brain.redeem(ID, [9; 32]), denied(WRONG_SECRET));
-        assert_eq!((brain.redeem(ID, [8; 32]), left(&brain)), (Ok(None), Some(2)));
+        assert_eq!(brain.cluster.redeem(&mut brain.env, ID, [9; 32]), denied(WRONG_SECRET));
+        assert_eq!((brain.cluster.redeem(&mut brain.env, ID, [8; 32]), left(&brain)), (Ok(None), Some(2)));
     }
 
     #[test]
@@ -305,7 +308,7 @@ mod tests {
         let (me, peer, cluster) = (brain.me(), PeerId([2; 32]), brain.config().cluster);
         brain.index_mut().admission(me, Admission { peer, cluster, invitation: Some(ID), nonce: None, at: 0 });
         brain.index_mut().departure(&Departure { peer, last: None });
-        assert_eq!(brain.redeem(ID, [8; 32]), denied(REVOKED));
+        assert_eq!(brain.cluster.redeem(&mut brain.env, ID, [8; 32]), denied(REVOKED));
         assert_eq!(brain.view(brain.now()).invitations().invitations, []);
     }
 
@@ -313,9 +316,14 @@ mod tests {
     fn revoking_frees_a_place_at_the_limit() {
         let mut brain = founder();
         let id = |number: usize| InvitationId((number as u128).to_be_bytes());
-        (0..INVITATIONS_MAX).for_each(|number| brain.invite(0, id(number), [8; 32], Some(1), 60_000).unwrap());
-        assert!(matches!(brain.invite(0, ID, [8; 32], None, 60_000), Err(RequestError::Denied(_))));
-        brain.revoke(0, id(0), brain.me()).unwrap();
-        assert_eq!(brain.invite(0, ID, [8; 32], None, 60_000), Ok(()));
+        (0..INVITATIONS_MAX)
+            .for_each(|number| brain.cluster.invite(&mut brain.env, 0, id(number), [8; 32], Some(1), 60_000).unwrap());
+        assert!(matches!(
+            brain.cluster.invite(&mut brain.env, 0, ID, [8; 32], None, 60_000),
+            Err(RequestError::Denied(_))
+        ));
+        let me = brain.me();
+        revoke(&mut brain.env, 0, id(0), me).unwrap();
+        assert_eq!(brain.cluster.invite(&mut brain.env, 0, ID, [8; 32], None, 60_000), Ok(()));
     }
 }

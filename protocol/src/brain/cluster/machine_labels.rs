@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::brain::Brain;
+use crate::brain::agent::Agent;
+use crate::brain::env::Env;
 use crate::effect::{Reply, RequestError};
 use crate::model::Machine;
 use crate::model::limits::MACHINE_LABELS_MAX;
@@ -12,23 +13,22 @@ use crate::model::limits::MACHINE_LABELS_MAX;
 /// The prefix of the labels that the peer derives from its hardware.
 const BUILT_IN: &str = "node.platform.";
 
-impl Brain {
-    /// Sets the labels that have a value and removes the others. Either all changes apply or none does.
-    pub(in crate::brain) fn label_machine(
-        &mut self,
-        request: u64,
-        changes: BTreeMap<String, Option<String>>,
-    ) -> Result<(), RequestError> {
-        let Some(held) = self.own_machine() else {
-            return Err(RequestError::Invalid("this machine has not registered itself yet; try again shortly".into()));
-        };
-        let machine = with_changes(held.clone(), changes).map_err(RequestError::Invalid)?;
-        if machine != held {
-            self.write_machine(machine);
-        }
-        self.cx.reply_when_durable(request, Reply::Done);
-        Ok(())
+/// Sets the labels that have a value and removes the others. Either all changes apply or none does.
+pub(in crate::brain) fn label_machine(
+    env: &mut Env,
+    agent: &mut Agent,
+    request: u64,
+    changes: BTreeMap<String, Option<String>>,
+) -> Result<(), RequestError> {
+    let Some(held) = env.own_machine() else {
+        return Err(RequestError::Invalid("this machine has not registered itself yet; try again shortly".into()));
+    };
+    let machine = with_changes(held.clone(), changes).map_err(RequestError::Invalid)?;
+    if machine != held {
+        agent.write_machine(env, machine);
     }
+    env.cx.reply_when_durable(request, Reply::Done);
+    Ok(())
 }
 
 fn with_changes(mut machine: Machine, changes: BTreeMap<String, Option<String>>) -> Result<Machine, String> {

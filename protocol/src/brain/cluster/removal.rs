@@ -2,104 +2,100 @@
 
 use std::sync::Arc;
 
+use super::revocation::close_admissions;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{ChangeId, PeerId};
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::env::Env;
+use crate::brain::retention::Retention;
 use crate::effect::{Reply, RequestError};
 use crate::ledger::change::ClassifiedChange;
 use crate::ledger::index::{Admission, Departure};
 use crate::ledger::record::{Kind, Stored};
 use crate::membership::State;
 
-impl Brain {
-    /// Removes a machine permanently. If `last` is set, its key was stolen, and all peers discard its records after
-    /// that sequence number.
-    pub(in crate::brain) fn depart(
-        &mut self,
-        request: u64,
-        peer: PeerId,
-        force: bool,
-        last: Option<u64>,
-    ) -> Result<(), RequestError> {
-        let name = self.state.machine_name(&peer);
-        if peer == self.cx.me() {
-            return Err(RequestError::Invalid(format!(
-                "{name} cannot remove itself; send the request to another machine"
-            )));
-        }
-        // A drained machine that has announced its shutdown may be removed before it is marked down.
-        let machine = self.state.index().machines.get(&peer);
-        let is_done = machine.is_some_and(|machine| machine.draining && machine.restarting_until.is_some());
-        if !force && !is_done && self.cluster.members.state(&peer) <= State::Suspect {
-            return Err(RequestError::Denied(format!(
-                "{name} is up; drain it and stop its peer first, or use --force"
-            )));
-        }
-        if last.is_some_and(|last| self.is_admitted_by(&self.cx.me(), &peer, last)) {
-            return Err(RequestError::Invalid(format!(
-                "{name} admitted this machine after the cutoff record; send the request to another machine"
-            )));
-        }
-        let mut going = vec![(peer, last)];
-        while let Some((peer, last)) = going.pop() {
-            self.close_admissions(peer, last);
-            going.extend(last.into_iter().flat_map(|last| self.inherit(&peer, last)));
-            let (name, value) = (self.state.machine_name(&peer), encode(&Departure { peer, last }));
-            self.read_own(Kind::DEPARTURE, &peer.hex(), Some(&value));
-            self.cx.write(Kind::DEPARTURE, &peer.hex(), Some(value), Urgency::Now);
-            self.note(
-                "left",
-                name.clone(),
-                format!("machine {name} was removed from the cluster{}", self.requests.by_user()),
-            );
-        }
-        self.cx.reply_when_durable(request, Reply::Done);
-        Ok(())
+/// Removes a machine permanently. If `last` is set, its key was stolen, and all peers discard its records after
+/// that sequence number.
+pub(in crate::brain) fn depart(
+    env: &mut Env,
+    retention: &mut Retention,
+    request: u64,
+    peer: PeerId,
+    force: bool,
+    last: Option<u64>,
+) -> Result<(), RequestError> {
+    let name = env.state.machine_name(&peer);
+    if peer == env.cx.me() {
+        return Err(RequestError::Invalid(format!("{name} cannot remove itself; send the request to another machine")));
     }
+    // A drained machine that has announced its shutdown may be removed before it is marked down.
+    let machine = env.state.index().machines.get(&peer);
+    let is_done = machine.is_some_and(|machine| machine.draining && machine.restarting_until.is_some());
+    if !force && !is_done && env.peers.members().state(&peer) <= State::Suspect {
+        return Err(RequestError::Denied(format!("{name} is up; drain it and stop its peer first, or use --force")));
+    }
+    if last.is_some_and(|last| is_admitted_by(env, &env.cx.me(), &peer, last)) {
+        return Err(RequestError::Invalid(format!(
+            "{name} admitted this machine after the cutoff record; send the request to another machine"
+        )));
+    }
+    let mut going = vec![(peer, last)];
+    while let Some((peer, last)) = going.pop() {
+        close_admissions(env, peer, last);
+        going.extend(last.into_iter().flat_map(|last| inherit(env, retention, &peer, last)));
+        let (name, value) = (env.state.machine_name(&peer), encode(&Departure { peer, last }));
+        env.write_and_apply(Kind::DEPARTURE, &peer.hex(), Some(value), Urgency::Now);
+        env.cx.note_here(
+            "left",
+            name.clone(),
+            format!("machine {name} was removed from the cluster{}", env.cx.by_user()),
+        );
+    }
+    env.cx.reply_when_durable(request, Reply::Done);
+    Ok(())
+}
 
-    /// Whether the admission chain of `member` contains a record that `by` wrote after sequence number `last`.
-    fn is_admitted_by(&self, member: &PeerId, by: &PeerId, last: u64) -> bool {
-        let chain = self.state.chain_of(member).unwrap_or_default();
-        chain.iter().any(|one| one.record.owner == *by && one.record.seq > last)
-    }
+/// Whether the admission chain of `member` contains a record that `by` wrote after sequence number `last`.
+fn is_admitted_by(env: &Env, member: &PeerId, by: &PeerId, last: u64) -> bool {
+    let chain = env.state.chain_of(member).unwrap_or_default();
+    chain.iter().any(|one| one.record.owner == *by && one.record.seq > last)
+}
 
-    /// Handles the records that a stolen key wrote after sequence number `last`.
-    ///
-    /// Later changes to apps depend on its changes, so this peer rewrites those as its own and labels them for review.
-    /// The peers that the key admitted must be removed too, and are returned.
-    fn inherit(&mut self, peer: &PeerId, last: u64) -> Vec<(PeerId, Option<u64>)> {
-        let theirs = self.state.ledger().owner(peer).into_iter().flat_map(|owner| owner.records());
-        let cut: Vec<Arc<Stored>> = theirs.filter(|one| one.record.seq > last).cloned().collect();
-        let name = self.state.machine_name(peer);
-        let mut going = Vec::new();
-        for one in cut {
-            let (key, Some(value)) = (&one.record.key, one.record.value.as_deref()) else { continue };
-            if key.kind == Kind::ADMISSION
-                && let Ok(admission) = decode::<Admission>(value)
-            {
-                // Keep the peer if another member also admitted it, unless that member owes its own admission to the
-                // stolen key.
-                let mut others = self.state.ledger().owners().filter(|owner| owner.id != *peer && owner.admitted);
-                let is_ours = others.any(|owner| owner.holds_key(key) && !self.is_admitted_by(&owner.id, peer, last));
-                going.extend((!is_ours).then_some((admission.peer, Some(0))));
-            }
-            if key.kind == Kind::EVICTION {
-                self.write_eviction(value.to_vec());
-            }
-            if key.kind == Kind::CHANGE
-                && let Some(mut change) = ClassifiedChange::decode(value)
-            {
-                change.value.summary = format!("{} (written by {name}, whose key was stolen)", change.value.summary);
-                let mut key = key.clone();
-                if self.state.ledger().get(&self.cx.me(), &key).is_some() {
-                    // Both peers received the same request and each wrote a change with this id.
-                    key.id = ChangeId(self.cx.draw16()).hex().into();
-                }
-                self.state.record_change(&change.value.app, self.cx.me(), key.clone());
-                self.cx.write(Kind::CHANGE, &key.id, Some(change.encode()), Urgency::Now);
-            }
+/// Handles the records that a stolen key wrote after sequence number `last`.
+///
+/// Later changes to apps depend on its changes, so this peer rewrites those as its own and labels them for review.
+/// The peers that the key admitted must be removed too, and are returned.
+fn inherit(env: &mut Env, retention: &mut Retention, peer: &PeerId, last: u64) -> Vec<(PeerId, Option<u64>)> {
+    let theirs = env.state.ledger().owner(peer).into_iter().flat_map(|owner| owner.records());
+    let cut: Vec<Arc<Stored>> = theirs.filter(|one| one.record.seq > last).cloned().collect();
+    let name = env.state.machine_name(peer);
+    let mut going = Vec::new();
+    for one in cut {
+        let (key, Some(value)) = (&one.record.key, one.record.value.as_deref()) else { continue };
+        if key.kind == Kind::ADMISSION
+            && let Ok(admission) = decode::<Admission>(value)
+        {
+            // Keep the peer if another member also admitted it, unless that member owes its own admission to the
+            // stolen key.
+            let mut others = env.state.ledger().owners().filter(|owner| owner.id != *peer && owner.admitted);
+            let is_ours = others.any(|owner| owner.holds_key(key) && !is_admitted_by(env, &owner.id, peer, last));
+            going.extend((!is_ours).then_some((admission.peer, Some(0))));
         }
-        going
+        if key.kind == Kind::EVICTION {
+            retention.write_eviction(env, value.to_vec());
+        }
+        if key.kind == Kind::CHANGE
+            && let Some(mut change) = ClassifiedChange::decode(value)
+        {
+            change.value.summary = format!("{} (written by {name}, whose key was stolen)", change.value.summary);
+            let mut key = key.clone();
+            if env.state.ledger().get(&env.cx.me(), &key).is_some() {
+                // Both peers received the same request and each wrote a change with this id.
+                key.id = ChangeId(env.cx.draw16()).hex().into();
+            }
+            env.state.record_change(&change.value.app, env.cx.me(), key.clone());
+            env.cx.write(Kind::CHANGE, &key.id, Some(change.encode()), Urgency::Now);
+        }
     }
+    going
 }

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
+use super::Cluster;
 use crate::base::codec::encode;
 use crate::base::ids::TokenId;
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::env::Env;
 use crate::effect::{Reply, RequestError};
 use crate::ledger::index::token_checker::{TokenChecker, TokenFault};
 use crate::ledger::index::tokens::{TokenRecord, TokenRevocation};
@@ -91,127 +92,125 @@ fn permit(checker: &TokenChecker, by: &Authority, body: &TokenBody) -> Result<()
     }
 }
 
-impl Brain {
-    fn token_checker(&self) -> TokenChecker {
-        TokenChecker::new(self.state.index(), self.cx.config().cluster, self.majority_now().wall)
-    }
-
-    /// Records a new token, which the driver then signs. It expires no later than the token that created it.
-    pub(in crate::brain) fn create_token(
-        &mut self,
-        request: u64,
-        id: TokenId,
-        body: TokenBody,
-        by: &Authority,
-    ) -> Result<(), RequestError> {
-        let (role, ttl_ms) = terms(&body)?;
-        permit(&self.token_checker(), by, &body)?;
-        let index = self.state.index();
-        let mut namespaces = BTreeMap::new();
-        for name in body.namespaces {
-            let namespace =
-                index.namespaces.get(&name).ok_or_else(|| RequestError::NotFound(format!("namespace {name}")))?;
-            namespaces.insert(name, namespace.incarnation);
-        }
-        if index.departed.contains_key(&self.cx.me()) {
-            return denied("this machine was removed from the cluster; create the token on a member");
-        }
-        let (created, parent) = (self.majority_now().wall, by.grant());
-        let grant = Grant {
-            id,
-            cluster: self.cx.config().cluster,
-            issuer: self.cx.me(),
-            user: body.user,
-            role,
-            namespaces,
-            cluster_admin: body.cluster_admin,
-            expires: created.saturating_add(ttl_ms).min(parent.map_or(u64::MAX, |parent| parent.expires)),
-            ancestors: parent.into_iter().flat_map(Grant::lineage).collect(),
-        };
-        let record = TokenRecord { grant, creator: by.user().into(), delegated: !by.is_cluster_admin(), created };
-        self.require_token_capacity(&record)?;
-        self.require_protocol(PROTOCOL_SAFETY, "a user's token")?;
-        self.write_and_read(Kind::TOKEN, &id.hex(), Some(encode(&record)), Urgency::Now);
-        self.note("token", id.hex(), format!("{} created token {id} for {}", by.user(), record.grant.user));
-        self.cx.reply_when_durable(request, Reply::Done);
-        Ok(())
-    }
-
-    /// Keeps the admins of a namespace from filling the ledger with tokens and revocations.
-    fn require_token_capacity(&self, new: &TokenRecord) -> Result<(), RequestError> {
-        let horizon = new.created.saturating_sub(RETENTION_MS);
-        let held = || {
-            let all = self.state.index().tokens.issued.iter().map(|(_, _, record)| record);
-            all.filter(|record| record.delegated == new.delegated && horizon < record.grant.expires)
-        };
-        if !new.delegated {
-            return match held().filter(|record| record.grant.issuer == new.grant.issuer).count() < SIGNED_MAX {
-                true => Ok(()),
-                false => denied(format!("this peer has signed its limit of {SIGNED_MAX} tokens; use another machine")),
-            };
-        }
-        let count =
-            |name, incarnation| held().filter(|one| one.grant.namespaces.get(name) == Some(incarnation)).count();
-        match new.grant.namespaces.iter().find(|(name, incarnation)| count(*name, *incarnation) >= DELEGATED_MAX) {
-            Some((name, _)) => denied(format!(
-                "the admins of namespace {name} have created their limit of {DELEGATED_MAX} tokens; a token counts \
-                 until an hour after it expires; wait, or ask a cluster administrator"
-            )),
-            None => Ok(()),
-        }
-    }
-
-    /// Revokes a token, and so every token that was created through it. This peer need not hold its record.
-    pub(in crate::brain) fn revoke_token(
-        &mut self,
-        request: u64,
-        grant: &Grant,
-        by: &Authority,
-    ) -> Result<(), RequestError> {
-        let checker = self.token_checker();
-        if checker.check(grant, 0) == Err(TokenFault::Invalid) || !checker.managed_by(by)(grant) {
-            return Err(RequestError::NotFound("token".into()));
-        }
-        if self.state.index().departed.contains_key(&self.cx.me()) {
-            return denied("this machine was removed from the cluster; revoke the token on a member");
-        }
-        if !self.state.index().tokens.revoked.contains(&grant.id) {
-            self.write_token_revocation(grant.id, grant.expires);
-            self.note("token", grant.id.hex(), format!("{} revoked token {} of {}", by.user(), grant.id, grant.user));
-        }
-        self.cx.reply_when_durable(request, Reply::Done);
-        Ok(())
-    }
-
-    fn write_token_revocation(&mut self, id: TokenId, expires: u64) {
-        let value = encode(&TokenRevocation { expires });
-        self.write_and_read(Kind::TOKEN_REVOCATION, &id.hex(), Some(value), Urgency::Now);
-    }
-
-    /// Notes that a revocation's record was deleted or discarded.
-    pub(in crate::brain) fn token_revocation_lost(&mut self, id: TokenId, expires: u64) {
-        self.cluster.lost_revocations.insert(id, expires);
-    }
-
+impl Cluster {
     /// Writes the lost revocations of unexpired tokens again, unless another peer already has.
-    pub(super) fn restore_token_revocations(&mut self) {
-        for (id, expires) in take(&mut self.cluster.lost_revocations) {
-            let is_needed = self.majority_now().wall < expires && !self.state.index().tokens.revoked.contains(&id);
-            if is_needed && !self.cx.has(InjectedBug::LoseRevocations) {
-                self.write_token_revocation(id, expires);
+    pub(super) fn restore_token_revocations(&mut self, env: &mut Env) {
+        for (id, expires) in take(&mut self.lost_revocations) {
+            let is_needed = env.majority_now().wall < expires && !env.state.index().tokens.revoked.contains(&id);
+            if is_needed && !env.cx.has(InjectedBug::LoseRevocations) {
+                write_token_revocation(env, id, expires);
             }
         }
     }
+}
 
-    /// Deletes this peer's records about tokens that have expired.
-    pub(super) fn collect_tokens(&mut self) {
-        let (me, tokens) = (self.cx.me(), &self.state.index().tokens);
-        let horizon = self.majority_now().wall.saturating_sub(RETENTION_MS);
-        let issued = tokens.issued.of(me).map(|(id, record)| (Kind::TOKEN, id, record.grant.expires));
-        let revoked = tokens.revoked.of(me).map(|(id, record)| (Kind::TOKEN_REVOCATION, id, record.expires));
-        let old: Vec<_> = issued.chain(revoked).filter(|(_, _, expires)| *expires < horizon).collect();
-        for (kind, id, _) in old {
-            self.write_and_read(kind, &id.hex(), None, Urgency::Ordinary);
-        }
+fn token_checker(env: &Env) -> TokenChecker {
+    TokenChecker::new(env.state.index(), env.cx.config().cluster, env.majority_now().wall)
+}
+
+/// Records a new token, which the driver then signs. It expires no later than the token that created it.
+pub(in crate::brain) fn create_token(
+    env: &mut Env,
+    request: u64,
+    id: TokenId,
+    body: TokenBody,
+    by: &Authority,
+) -> Result<(), RequestError> {
+    let (role, ttl_ms) = terms(&body)?;
+    permit(&token_checker(env), by, &body)?;
+    let index = env.state.index();
+    let mut namespaces = BTreeMap::new();
+    for name in body.namespaces {
+        let namespace =
+            index.namespaces.get(&name).ok_or_else(|| RequestError::NotFound(format!("namespace {name}")))?;
+        namespaces.insert(name, namespace.incarnation);
+    }
+    if index.departed.contains_key(&env.cx.me()) {
+        return denied("this machine was removed from the cluster; create the token on a member");
+    }
+    let (created, parent) = (env.majority_now().wall, by.grant());
+    let grant = Grant {
+        id,
+        cluster: env.cx.config().cluster,
+        issuer: env.cx.me(),
+        user: body.user,
+        role,
+        namespaces,
+        cluster_admin: body.cluster_admin,
+        expires: created.saturating_add(ttl_ms).min(parent.map_or(u64::MAX, |parent| parent.expires)),
+        ancestors: parent.into_iter().flat_map(Grant::lineage).collect(),
+    };
+    let record = TokenRecord { grant, creator: by.user().into(), delegated: !by.is_cluster_admin(), created };
+    require_token_capacity(env, &record)?;
+    env.require_protocol(PROTOCOL_SAFETY, "a user's token")?;
+    env.write_and_apply(Kind::TOKEN, &id.hex(), Some(encode(&record)), Urgency::Now);
+    env.cx.note_here("token", id.hex(), format!("{} created token {id} for {}", by.user(), record.grant.user));
+    env.cx.reply_when_durable(request, Reply::Done);
+    Ok(())
+}
+
+/// Keeps the admins of a namespace from filling the ledger with tokens and revocations.
+fn require_token_capacity(env: &Env, new: &TokenRecord) -> Result<(), RequestError> {
+    let horizon = new.created.saturating_sub(RETENTION_MS);
+    let held = || {
+        let all = env.state.index().tokens.issued.iter().map(|(_, _, record)| record);
+        all.filter(|record| record.delegated == new.delegated && horizon < record.grant.expires)
+    };
+    if !new.delegated {
+        return match held().filter(|record| record.grant.issuer == new.grant.issuer).count() < SIGNED_MAX {
+            true => Ok(()),
+            false => denied(format!("this peer has signed its limit of {SIGNED_MAX} tokens; use another machine")),
+        };
+    }
+    let count = |name, incarnation| held().filter(|one| one.grant.namespaces.get(name) == Some(incarnation)).count();
+    match new.grant.namespaces.iter().find(|(name, incarnation)| count(*name, *incarnation) >= DELEGATED_MAX) {
+        Some((name, _)) => denied(format!(
+            "the admins of namespace {name} have created their limit of {DELEGATED_MAX} tokens; a token counts \
+             until an hour after it expires; wait, or ask a cluster administrator"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Revokes a token, and so every token that was created through it. This peer need not hold its record.
+pub(in crate::brain) fn revoke_token(
+    env: &mut Env,
+    request: u64,
+    grant: &Grant,
+    by: &Authority,
+) -> Result<(), RequestError> {
+    let checker = token_checker(env);
+    if checker.check(grant, 0) == Err(TokenFault::Invalid) || !checker.managed_by(by)(grant) {
+        return Err(RequestError::NotFound("token".into()));
+    }
+    if env.state.index().departed.contains_key(&env.cx.me()) {
+        return denied("this machine was removed from the cluster; revoke the token on a member");
+    }
+    if !env.state.index().tokens.revoked.contains(&grant.id) {
+        write_token_revocation(env, grant.id, grant.expires);
+        env.cx.note_here(
+            "token",
+            grant.id.hex(),
+            format!("{} revoked token {} of {}", by.user(), grant.id, grant.user),
+        );
+    }
+    env.cx.reply_when_durable(request, Reply::Done);
+    Ok(())
+}
+
+fn write_token_revocation(env: &mut Env, id: TokenId, expires: u64) {
+    let value = encode(&TokenRevocation { expires });
+    env.write_and_apply(Kind::TOKEN_REVOCATION, &id.hex(), Some(value), Urgency::Now);
+}
+
+/// Deletes this peer's records about tokens that have expired.
+pub(super) fn collect_tokens(env: &mut Env) {
+    let (me, tokens) = (env.cx.me(), &env.state.index().tokens);
+    let horizon = env.majority_now().wall.saturating_sub(RETENTION_MS);
+    let issued = tokens.issued.of(me).map(|(id, record)| (Kind::TOKEN, id, record.grant.expires));
+    let revoked = tokens.revoked.of(me).map(|(id, record)| (Kind::TOKEN_REVOCATION, id, record.expires));
+    let old: Vec<_> = issued.chain(revoked).filter(|(_, _, expires)| *expires < horizon).collect();
+    for (kind, id, _) in old {
+        env.write_and_apply(kind, &id.hex(), None, Urgency::Ordinary);
     }
 }

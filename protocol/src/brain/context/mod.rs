@@ -43,6 +43,8 @@ pub(super) struct Context {
     retired: bool,
     /// Bugs that the simulator injected.
     planted: BTreeSet<InjectedBug>,
+    /// The user whose request is being handled.
+    user: Option<String>,
 }
 
 impl Context {
@@ -57,6 +59,7 @@ impl Context {
             writer: Writer::new(config.me, last, now),
             is_deferring: false,
             retired: false,
+            user: None,
             planted: BTreeSet::new(),
             config,
         }
@@ -268,6 +271,21 @@ impl Context {
         self.retired = true;
         self.emit(Effect::Retire { reason });
     }
+
+    /// The end of a sentence that names the user of the current request, such as ` by alice`. Empty without a user.
+    pub(super) fn by_user(&self) -> String {
+        self.user.as_ref().map(|user| format!(" by {user}")).unwrap_or_default()
+    }
+
+    /// Whether a user made the current request.
+    pub(super) fn has_user(&self) -> bool {
+        self.user.is_some()
+    }
+
+    /// Sets the user whose request is being handled.
+    pub(super) fn set_user(&mut self, user: Option<String>) {
+        self.user = user;
+    }
 }
 
 #[cfg(test)]
@@ -283,10 +301,10 @@ impl Context {
 
 #[cfg(test)]
 mod tests {
-    use super::Urgency;
     use crate::base::codec::encode;
     use crate::base::ids::ChangeId;
     use crate::brain::Brain;
+    use crate::brain::context::writer::Urgency;
     use crate::brain::test_support::{app, founder, machine};
     use crate::effect::Effect;
     use crate::event::{Event, Request};
@@ -301,7 +319,7 @@ mod tests {
         let is_commit = |effect: &Effect| matches!(effect, Effect::Commit { .. });
         // Complete the commit that founds the cluster.
         let committed = Event::Committed { commit: 1, signatures: vec![Signature([0; 64])] };
-        brain.cx.write(Kind::EVENT, "1", None, Urgency::Now);
+        brain.env.cx.write(Kind::EVENT, "1", None, Urgency::Now);
         for event in [committed, Event::TasksFound] {
             assert!(!brain.handle_queued(now, event).iter().any(is_commit));
         }
@@ -312,8 +330,8 @@ mod tests {
     #[test]
     fn queued_events_leave_their_reconciliation_to_the_next_wake() {
         let mut brain = founder();
-        let (me, mut now) = (brain.cx.me(), brain.now());
-        brain.write_and_read(Kind::MACHINE, "", Some(encode(&machine(now.wall))), Urgency::Now);
+        let (me, mut now) = (brain.env.cx.me(), brain.now());
+        brain.env.write_and_apply(Kind::MACHINE, "", Some(encode(&machine(now.wall))), Urgency::Now);
         for _ in 0..10 {
             now.ms += 500;
             brain.handle(now, Event::TasksFound);
@@ -321,8 +339,9 @@ mod tests {
         let service = ServiceSpec { image: "host".into(), replicas: 1, ..ServiceSpec::default() };
         let spec = AppSpec { services: [("web".into(), service)].into(), single_run: false };
         let request = Request::Deploy { change: ChangeId([1; 16]), author: "test".into(), app: "shop".into(), spec };
-        let has_reconciled =
-            |brain: &Brain| brain.state.index().stewardships.get(&app("shop")).is_some_and(|all| all.contains_key(&me));
+        let has_reconciled = |brain: &Brain| {
+            brain.env.state.index().stewardships.get(&app("shop")).is_some_and(|all| all.contains_key(&me))
+        };
         brain.handle_queued(now, Event::Request { id: 1, request });
         assert!(!has_reconciled(&brain) && brain.steward.deadline().is_some_and(|due_ms| due_ms <= now.ms));
         brain.handle(now, Event::Woke);

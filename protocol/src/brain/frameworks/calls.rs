@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::log::Deferred;
+use super::Frameworks;
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, PeerId};
-use crate::brain::Brain;
+use crate::brain::env::Env;
+use crate::brain::journals::{self, Deferred, Journals};
+use crate::brain::resources;
+use crate::brain::steward::Steward;
 use crate::effect::{Effect, Reply, RequestError};
 use crate::framework::limits::{CALL_BYTES_MAX, FRAMEWORKS_MAX};
 use crate::framework::{Admitted, Call, Caller, Op, Outcome, Refusal, Table};
 use crate::ledger::Edit;
-use crate::ledger::budget::CHANGED_BYTES_MAX;
 use crate::model::access::Scope;
 use crate::model::app::is_dns_label;
 use crate::model::{AppSpec, ServiceSpec};
@@ -69,43 +71,36 @@ fn refusal_of(error: RequestError) -> Refusal {
     }
 }
 
-impl Brain {
+impl Frameworks {
     /// Handles a client's call.
-    pub(in crate::brain) fn call_framework(&mut self, request: u64, by: &Scope, name: &str, call: Call) {
+    pub(in crate::brain) fn call_framework(
+        &mut self,
+        env: &mut Env,
+        journals: &mut Journals,
+        request: u64,
+        by: &Scope,
+        name: &str,
+        call: Call,
+    ) {
         let app = AppId::of_framework(&by.namespace, name);
         if call == Call::Touch {
-            let outcome = self.touch(&app);
-            return self.reply(request, outcome);
+            let outcome = touch(env, journals, &app);
+            return reply(env, request, outcome);
         }
         let bytes = encode(&call).len();
-        if let Err(refusal) = self.check_call(&app, &call, bytes) {
-            return self.reply(request, Outcome::Refused(refusal));
+        if let Err(refusal) = self.check_call(env, &app, &call, bytes) {
+            return reply(env, request, Outcome::Refused(refusal));
         }
-        self.note_contact(&app);
-        let (id, now) = (self.cx.draw(), self.cx.now().ms);
+        journals.note_contact(env, &app);
+        let (id, now) = (env.cx.draw(), env.cx.now().ms);
         let (by, call, until_ms) = (by.clone(), Arc::new(call), now + CALL_MS);
         let waiting = Waiting { request, app, by, call, bytes, stream: None, again_ms: now, until_ms, result: None };
-        self.frameworks.calls.waiting.insert(id, waiting);
-        self.forward_call(id);
-    }
-
-    fn reply(&mut self, request: u64, outcome: Outcome) {
-        self.cx.emit(Effect::Reply { request, reply: Ok(Reply::Framework(outcome)) });
-    }
-
-    fn touch(&mut self, app: &AppId) -> Outcome {
-        let Some(epoch) = self.state.table(app).filter(|table| table.is_open()).map(Table::epoch) else {
-            return Outcome::Refused(Refusal::NotFound(format!("framework {}", app.name)));
-        };
-        if self.frameworks.contacts.get(app).is_none_or(|contact_ms| contact_ms + TOUCH_MS <= self.cx.now().ms) {
-            self.note_contact(app);
-            self.steward_of(app).into_iter().for_each(|leader| self.send_about(leader, app, Body::Touch));
-        }
-        Outcome::Accepted { epoch, created: 0, workers: Vec::new() }
+        self.calls.waiting.insert(id, waiting);
+        self.forward_call(env, id);
     }
 
     /// Makes the checks that need no leader.
-    fn check_call(&mut self, app: &AppId, call: &Call, bytes: usize) -> Result<(), Refusal> {
+    fn check_call(&self, env: &mut Env, app: &AppId, call: &Call, bytes: usize) -> Result<(), Refusal> {
         if !is_dns_label(&app.name) {
             return Err(Refusal::Invalid(
                 "a framework's name must be 1 to 63 lower-case letters, digits and inner hyphens".into(),
@@ -115,144 +110,111 @@ impl Brain {
         if bytes > CALL_BYTES_MAX {
             return Err(Refusal::Invalid(format!("the call is larger than {} KiB; split it", CALL_BYTES_MAX >> 10)));
         }
-        let current = self.newest_epoch(app);
+        let current = newest_epoch(env, app);
         if let Some(given) = call.epoch().filter(|given| *given < current) {
-            let is_open = self.state.table(app).is_some_and(Table::is_open);
+            let is_open = env.state.table(app).is_some_and(Table::is_open);
             let gone = || Refusal::NotFound(format!("framework {}", app.name));
             return Err(if is_open { Refusal::StaleEpoch { given, current } } else { gone() });
         }
-        let others = self.frameworks.calls.waiting.values().filter(|one| one.app.namespace == app.namespace);
+        let others = self.calls.waiting.values().filter(|one| one.app.namespace == app.namespace);
         let (count, all_bytes) = others.fold((0, bytes), |(count, all), one| (count + 1, all + one.bytes));
         if count >= WAITING_MAX || all_bytes > WAITING_BYTES_MAX {
             return Err(refusal_of(RequestError::Busy));
         }
         if matches!(call, Call::Open { epoch: None, .. }) {
-            self.check_opening(app)?;
-            self.require_protocol(PROTOCOL_SAFETY, "the framework API").map_err(refusal_of)?;
+            check_opening(env, app)?;
+            env.require_protocol(PROTOCOL_SAFETY, "the framework API").map_err(refusal_of)?;
         }
         Ok(())
     }
 
-    /// The highest epoch that a client of a framework may have received.
-    pub(crate) fn newest_epoch(&self, app: &AppId) -> u64 {
-        let tables = self.state.journals().get(app).into_iter().flat_map(|journal| journal.tables());
-        tables
-            .map(|(stream, _)| stream.confirmed.epoch)
-            .chain(self.state.table(app).map(Table::epoch))
-            .max()
-            .unwrap_or(0)
-    }
-
-    fn check_opening(&self, app: &AppId) -> Result<(), Refusal> {
-        let is_open = |app: &AppId| self.state.table(app).is_some_and(Table::is_open);
-        if is_open(app) {
-            return Ok(());
-        }
-        self.existing_namespace(&app.namespace).map_err(refusal_of)?;
-        if self.state.app_named(&app.namespace, &app.name).is_some() {
-            return Err(Refusal::Conflict(format!("an app is named {}; give the framework another name", app.name)));
-        }
-        let open = self.state.journals().keys().filter(|other| other.namespace == app.namespace && is_open(other));
-        if open.count() >= FRAMEWORKS_MAX {
-            return Err(Refusal::Busy(format!(
-                "a namespace can have {FRAMEWORKS_MAX} open frameworks; remove one with `rialto framework rm`"
-            )));
-        }
-        Ok(())
-    }
-
-    fn head_stream(&self, app: &AppId) -> Option<u32> {
-        self.state.table(app).map(|table| table.header().stream)
-    }
-
-    fn forward_call(&mut self, id: u64) {
-        let Some(Waiting { app, .. }) = self.frameworks.calls.waiting.get(&id) else { return };
-        let (leader, stream) = (self.steward_of(app), self.head_stream(app));
-        let now = self.cx.now().ms;
-        let Calls { waiting, due_ms } = &mut self.frameworks.calls;
+    fn forward_call(&mut self, env: &mut Env, id: u64) {
+        let Some(Waiting { app, .. }) = self.calls.waiting.get(&id) else { return };
+        let (leader, stream) = (env.steward_of(app), head_stream(env, app));
+        let now = env.cx.now().ms;
+        let Calls { waiting, due_ms } = &mut self.calls;
         let Some(waiting) = waiting.get_mut(&id) else { return };
         let waited_ms = (now + CALL_MS).saturating_sub(waiting.until_ms);
         let again_ms = now + (waited_ms / 2).clamp(RESEND_MS.0, RESEND_MS.1);
         (waiting.stream, waiting.again_ms) = (stream, again_ms);
         *due_ms = Some(due_ms.map_or(again_ms, |due_ms| due_ms.min(again_ms)));
         let (app, body) = (waiting.app.clone(), Body::Call { id, by: waiting.by.clone(), call: waiting.call.clone() });
-        leader.into_iter().for_each(move |leader| self.send_about(leader, &app, body.clone()));
+        leader.into_iter().for_each(move |leader| journals::send_about(env, leader, &app, body.clone()));
     }
 
-    pub(super) fn handle_result(&mut self, id: u64, outcome: Outcome, position: Option<(u32, u64)>) {
-        let now = self.cx.now().ms;
-        let Some(waiting) = self.frameworks.calls.waiting.get(&id) else { return };
-        match position.filter(|position| !self.includes(&waiting.app, *position)) {
+    pub(super) fn handle_result(&mut self, env: &mut Env, id: u64, outcome: Outcome, position: Option<(u32, u64)>) {
+        let now = env.cx.now().ms;
+        let Some(waiting) = self.calls.waiting.get(&id) else { return };
+        match position.filter(|position| !includes(env, &waiting.app, *position)) {
             Some(position) => {
-                if let Some(waiting) = self.frameworks.calls.waiting.get_mut(&id).filter(|one| one.result.is_none()) {
+                if let Some(waiting) = self.calls.waiting.get_mut(&id).filter(|one| one.result.is_none()) {
                     (waiting.result, waiting.until_ms) = (Some((outcome, position)), now + VISIBLE_MS);
                 }
             }
-            None => self.finish_call(id, outcome),
+            None => self.finish_call(env, id, outcome),
         }
     }
 
-    fn finish_call(&mut self, id: u64, outcome: Outcome) {
-        if let Some(waiting) = self.frameworks.calls.waiting.remove(&id) {
-            self.reply(waiting.request, outcome);
+    fn finish_call(&mut self, env: &mut Env, id: u64, outcome: Outcome) {
+        if let Some(waiting) = self.calls.waiting.remove(&id) {
+            reply(env, waiting.request, outcome);
         }
-    }
-
-    /// Whether this peer's table includes a segment of a stream.
-    fn includes(&self, app: &AppId, (stream, segment): (u32, u64)) -> bool {
-        let Some((head, table)) = self.state.journals().get(app).and_then(|journal| journal.head()) else {
-            return false;
-        };
-        let earlier = || table.header().ancestors.get(&stream).map_or(0, |ancestor| ancestor.segment);
-        segment <= if table.header().stream == stream { head.applied } else { earlier() }
     }
 
     /// Replies to the calls that have become visible or timed out, and repeats the others when that is due.
-    pub(super) fn calls_tick(&mut self, has_changes: bool) {
-        let now = self.cx.now().ms;
-        if !has_changes && self.frameworks.calls.due_ms.is_none_or(|due_ms| now < due_ms) {
+    pub(super) fn calls_tick(&mut self, env: &mut Env, has_changes: bool) {
+        let now = env.cx.now().ms;
+        if !has_changes && self.calls.due_ms.is_none_or(|due_ms| now < due_ms) {
             return;
         }
         let (mut finished, mut repeated) = (Vec::new(), Vec::new());
-        for (id, waiting) in &self.frameworks.calls.waiting {
+        for (id, waiting) in &self.calls.waiting {
             let is_late = waiting.until_ms <= now;
             match &waiting.result {
-                Some((outcome, position)) if is_late || self.includes(&waiting.app, *position) => {
+                Some((outcome, position)) if is_late || includes(env, &waiting.app, *position) => {
                     finished.push((*id, outcome.clone()));
                 }
                 Some(_) => {}
                 None if is_late => finished.push((*id, Outcome::Refused(Refusal::TimedOut))),
-                None if waiting.again_ms <= now || waiting.stream != self.head_stream(&waiting.app) => {
+                None if waiting.again_ms <= now || waiting.stream != head_stream(env, &waiting.app) => {
                     repeated.push(*id)
                 }
                 None => {}
             }
         }
-        finished.into_iter().for_each(|(id, outcome)| self.finish_call(id, outcome));
-        repeated.into_iter().for_each(|id| self.forward_call(id));
+        finished.into_iter().for_each(|(id, outcome)| self.finish_call(env, id, outcome));
+        repeated.into_iter().for_each(|id| self.forward_call(env, id));
         let due = |one: &Waiting| if one.result.is_some() { one.until_ms } else { one.again_ms.min(one.until_ms) };
-        self.frameworks.calls.due_ms = self.frameworks.calls.waiting.values().map(due).min();
+        self.calls.due_ms = self.calls.waiting.values().map(due).min();
     }
 
     /// Handles a forwarded call. A peer that does not lead the framework yet stays silent, and the sender repeats it.
-    pub(super) fn handle_call(&mut self, from: PeerId, app: &AppId, id: u64, by: &Scope, call: &Call) {
-        self.note_contact(app);
-        if self.steward_of(app) != Some(self.cx.me()) || by.namespace != app.namespace || call.validate().is_err() {
+    pub(super) fn handle_call(
+        &mut self,
+        env: &mut Env,
+        journals: &mut Journals,
+        steward: &mut Steward,
+        from: PeerId,
+        app: &AppId,
+        (id, by, call): (u64, &Scope, &Call),
+    ) {
+        journals.note_contact(env, app);
+        if env.steward_of(app) != Some(env.cx.me()) || by.namespace != app.namespace || call.validate().is_err() {
             return;
         }
-        if !self.frameworks.leaders.contains_key(app) {
+        if !self.leaders.contains_key(app) {
             let opens = matches!(call, Call::Open { epoch: None, .. });
-            if !opens && !self.state.table(app).is_some_and(Table::is_open) && !self.is_unsettled(app) {
+            if !opens && !env.state.table(app).is_some_and(Table::is_open) && !self.is_unsettled(env, app) {
                 let outcome = Outcome::Refused(Refusal::NotFound(format!("framework {}", app.name)));
-                return self.send_about(from, app, Body::Result { id, outcome, position: None });
+                return journals::send_about(env, from, app, Body::Result { id, outcome, position: None });
             }
-            if !opens || !self.lead_for_opening(app) {
+            if !opens || !self.lead_for_opening(env, journals, steward, app) {
                 return;
             }
         }
         // The epoch may be in a stream that is not merged yet.
-        let Some(table) = self.state.table(app) else { return };
-        if call.epoch().is_some_and(|given| given > table.epoch()) && self.newest_epoch(app) > table.epoch() {
+        let Some(table) = env.state.table(app) else { return };
+        if call.epoch().is_some_and(|given| given > table.epoch()) && newest_epoch(env, app) > table.epoch() {
             return;
         }
         let outcome = match table.header().calls.contains(&id) {
@@ -260,24 +222,32 @@ impl Brain {
                 Err(Refusal::Conflict("another process has taken the framework over in the meantime".into()))
             }
             true => Ok(0),
-            false => self.perform_call(app, id, by, call),
+            false => self.perform_call(env, journals, app, id, by, call),
         };
-        self.note_contact(app);
-        let Some(table) = self.state.table(app) else { return };
+        journals.note_contact(env, app);
+        let Some(table) = env.state.table(app) else { return };
         let outcome = outcome.map(|created| {
             let workers = if let Call::Group { name, .. } = call { table.workers(name) } else { Vec::new() };
             let workers = workers.into_iter().map(|(_, task)| task.id.clone()).collect();
             Outcome::Accepted { epoch: table.epoch(), created, workers }
         });
         // A refusal waits too. It may rest on operations that are lost with this leader.
-        self.defer(app, Deferred::Result { to: from, id, outcome: outcome.unwrap_or_else(Outcome::Refused) });
+        journals.defer(env, app, Deferred::Result { to: from, id, outcome: outcome.unwrap_or_else(Outcome::Refused) });
     }
 
     /// Appends a call to the journal. Returns the number of new tasks.
-    fn perform_call(&mut self, app: &AppId, id: u64, by: &Scope, call: &Call) -> Result<u32, Refusal> {
-        let (wall, incarnation) = (self.majority_now().wall, self.incarnation(&app.namespace));
-        let caller = Caller { call: id, user: &by.user, leader: self.cx.me(), wall, incarnation };
-        let Some(table) = self.state.table(app) else { return Err(Refusal::TimedOut) };
+    fn perform_call(
+        &mut self,
+        env: &mut Env,
+        journals: &mut Journals,
+        app: &AppId,
+        id: u64,
+        by: &Scope,
+        call: &Call,
+    ) -> Result<u32, Refusal> {
+        let (wall, incarnation) = (env.majority_now().wall, env.state.incarnation(&app.namespace));
+        let caller = Caller { call: id, user: &by.user, leader: env.cx.me(), wall, incarnation };
+        let Some(table) = env.state.table(app) else { return Err(Refusal::TimedOut) };
         let Admitted { ops, templates, created } = table.admit(&app.name, call, caller)?;
         // A task can replace its template's command, so the caller needs the role that the template grants.
         let submitted = ops.iter().filter_map(|op| if let Op::Submit(_, name, ..) = op { Some(name) } else { None });
@@ -295,21 +265,21 @@ impl Brain {
         };
         let services: BTreeMap<_, _> = templates.into_iter().map(service).collect();
         if created > 0 || !services.is_empty() {
-            self.check_write_budget()?;
+            journals.check_write_budget(env)?;
         }
         if !services.is_empty() {
             let spec = AppSpec { services, single_run: false };
-            self.port_clash(app, &spec).map_or(Ok(()), |clash| Err(Refusal::Invalid(clash)))?;
-            self.check_policy(by, app, &Edit::Spec(spec)).map_err(refusal_of)?;
+            resources::port_clash(env, app, &spec).map_or(Ok(()), |clash| Err(Refusal::Invalid(clash)))?;
+            resources::check_policy(env, by, app, &Edit::Spec(spec)).map_err(refusal_of)?;
         }
         if ops.is_empty() {
             return Ok(0);
         }
         let stops = ops.iter().any(|op| matches!(op, Op::Kill(..) | Op::Session(_)));
-        self.append(app, ops.into_iter().chain([Op::Call(id)]));
+        journals.append(env, app, ops.into_iter().chain([Op::Call(id)]));
         match call {
-            Call::Open { epoch: None, .. } => self.note_framework(app, format!("{} opened it", by.user)),
-            Call::Close { .. } => self.note_framework(app, format!("{} closed it", by.user)),
+            Call::Open { epoch: None, .. } => note_framework(env, app, format!("{} opened it", by.user)),
+            Call::Close { .. } => note_framework(env, app, format!("{} closed it", by.user)),
             _ => {}
         }
         if stops {
@@ -317,19 +287,60 @@ impl Brain {
         }
         Ok(created)
     }
+}
 
-    pub(super) fn note_framework(&mut self, app: &AppId, text: String) {
-        self.note_in(&app.namespace, "framework", app.name.clone(), format!("framework {}: {text}", app.name));
-    }
+fn reply(env: &mut Env, request: u64, outcome: Outcome) {
+    env.cx.emit(Effect::Reply { request, reply: Ok(Reply::Framework(outcome)) });
+}
 
-    /// Refuses new work while this peer writes faster, or holds more, than other peers accept from it.
-    fn check_write_budget(&self) -> Result<(), Refusal> {
-        let held = self.state.ledger().owner(&self.cx.me()).map_or(0, |own| own.bytes);
-        if held > CHANGED_BYTES_MAX / 2 || self.frameworks.budget.is_spent(self.cx.now().ms) {
-            return Err(Refusal::Busy(
-                "the framework's leader has reached its write limit; wait a moment, then try again".into(),
-            ));
-        }
-        Ok(())
+fn touch(env: &mut Env, journals: &mut Journals, app: &AppId) -> Outcome {
+    let Some(epoch) = env.state.table(app).filter(|table| table.is_open()).map(Table::epoch) else {
+        return Outcome::Refused(Refusal::NotFound(format!("framework {}", app.name)));
+    };
+    if journals.contact_ms(app).is_none_or(|contact_ms| contact_ms + TOUCH_MS <= env.cx.now().ms) {
+        journals.note_contact(env, app);
+        env.steward_of(app).into_iter().for_each(|leader| journals::send_about(env, leader, app, Body::Touch));
     }
+    Outcome::Accepted { epoch, created: 0, workers: Vec::new() }
+}
+
+/// The highest epoch that a client of a framework may have received.
+pub(crate) fn newest_epoch(env: &Env, app: &AppId) -> u64 {
+    let tables = env.state.journals().get(app).into_iter().flat_map(|journal| journal.tables());
+    tables.map(|(stream, _)| stream.confirmed.epoch).chain(env.state.table(app).map(Table::epoch)).max().unwrap_or(0)
+}
+
+fn check_opening(env: &Env, app: &AppId) -> Result<(), Refusal> {
+    let is_open = |app: &AppId| env.state.table(app).is_some_and(Table::is_open);
+    if is_open(app) {
+        return Ok(());
+    }
+    resources::existing_namespace(env, &app.namespace).map_err(refusal_of)?;
+    if env.state.app_named(&app.namespace, &app.name).is_some() {
+        return Err(Refusal::Conflict(format!("an app is named {}; give the framework another name", app.name)));
+    }
+    let open = env.state.journals().keys().filter(|other| other.namespace == app.namespace && is_open(other));
+    if open.count() >= FRAMEWORKS_MAX {
+        return Err(Refusal::Busy(format!(
+            "a namespace can have {FRAMEWORKS_MAX} open frameworks; remove one with `rialto framework rm`"
+        )));
+    }
+    Ok(())
+}
+
+fn head_stream(env: &Env, app: &AppId) -> Option<u32> {
+    env.state.table(app).map(|table| table.header().stream)
+}
+
+/// Whether this peer's table includes a segment of a stream.
+fn includes(env: &Env, app: &AppId, (stream, segment): (u32, u64)) -> bool {
+    let Some((head, table)) = env.state.journals().get(app).and_then(|journal| journal.head()) else {
+        return false;
+    };
+    let earlier = || table.header().ancestors.get(&stream).map_or(0, |ancestor| ancestor.segment);
+    segment <= if table.header().stream == stream { head.applied } else { earlier() }
+}
+
+pub(super) fn note_framework(env: &mut Env, app: &AppId, text: String) {
+    env.note_in(&app.namespace, "framework", app.name.clone(), format!("framework {}: {text}", app.name));
 }

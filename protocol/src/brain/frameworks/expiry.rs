@@ -5,9 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use super::Frameworks;
+use super::calls::note_framework;
 use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::env::Env;
+use crate::brain::journals::{self, Journals};
 use crate::framework::Op;
 use crate::wire::framework::Body;
 
@@ -31,21 +34,22 @@ impl Expiry {
     }
 }
 
-impl Brain {
-    fn is_expired(&self, app: &AppId) -> bool {
-        let both = self.frameworks.leaders.get(app).zip(self.state.table(app).filter(|table| table.is_open()));
+impl Frameworks {
+    fn is_expired(&self, env: &Env, journals: &Journals, app: &AppId) -> bool {
+        let both = self.leaders.get(app).zip(env.state.table(app).filter(|table| table.is_open()));
         both.is_some_and(|(leader, table)| {
-            let since_ms = leader.expiry.since_ms.max(self.frameworks.contacts.get(app).copied().unwrap_or(0));
+            let since_ms = leader.expiry.since_ms.max(journals.contact_ms(app).unwrap_or(0));
             // An open stream reports a contact only about once a second.
-            since_ms + table.session().failover_ms + super::REVIEW_MS <= self.cx.now().ms
+            since_ms + table.session().failover_ms + super::REVIEW_MS <= env.cx.now().ms
         })
     }
 
-    pub(super) fn review_expiry(&mut self, app: &AppId) {
-        self.empty_if_closed(app);
-        let (me, now, is_reckless) = (self.cx.me(), self.cx.now().ms, self.cx.has(InjectedBug::ExpireWhenCutOff));
-        let (is_cut_off, is_expired) = (!self.sees_majority() && !is_reckless, self.is_expired(app));
-        let Some(expiry) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.expiry) else { return };
+    pub(super) fn review_expiry(&mut self, env: &mut Env, journals: &mut Journals, app: &AppId) {
+        empty_if_closed(env, journals, app);
+        let (me, now, is_reckless) = (env.cx.me(), env.cx.now().ms, env.cx.has(InjectedBug::ExpireWhenCutOff));
+        let (is_cut_off, is_expired) =
+            (!journals::sees_majority(env) && !is_reckless, self.is_expired(env, journals, app));
+        let Some(expiry) = self.leaders.get_mut(app).map(|leader| &mut leader.expiry) else { return };
         expiry.poll = None;
         if is_cut_off {
             expiry.since_ms = now;
@@ -53,50 +57,58 @@ impl Brain {
         if is_cut_off || !is_expired {
             return;
         }
-        let mut peers: Vec<PeerId> = self.cluster.members().live().filter(|peer| *peer != me).collect();
+        let mut peers: Vec<PeerId> = env.peers.members().live().filter(|peer| *peer != me).collect();
         while peers.len() > POLLED_MAX {
-            peers.swap_remove((self.cx.draw() % peers.len() as u64) as usize);
+            peers.swap_remove((env.cx.draw() % peers.len() as u64) as usize);
         }
         if peers.is_empty() || is_reckless {
-            return self.expire(app);
+            return self.expire(env, journals, app);
         }
-        let id = self.cx.draw();
+        let id = env.cx.draw();
         expiry.poll = Some((id, peers.iter().copied().collect()));
-        peers.into_iter().for_each(|peer| self.send_about(peer, app, Body::Poll { id }));
+        peers.into_iter().for_each(|peer| journals::send_about(env, peer, app, Body::Poll { id }));
     }
 
-    pub(super) fn answer_poll(&mut self, from: PeerId, app: &AppId, id: u64) {
-        let silent_ms = self.frameworks.contacts.get(app).map(|contact_ms| self.cx.now().ms - contact_ms);
-        self.send_about(from, app, Body::Polled { id, silent_ms });
-    }
-
-    pub(super) fn handle_polled(&mut self, from: PeerId, app: &AppId, id: u64, silent_ms: Option<u64>) {
-        let now = self.cx.now().ms;
-        let Some(expiry) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.expiry) else { return };
+    pub(super) fn handle_polled(
+        &mut self,
+        env: &mut Env,
+        journals: &mut Journals,
+        from: PeerId,
+        app: &AppId,
+        id: u64,
+        silent_ms: Option<u64>,
+    ) {
+        let now = env.cx.now().ms;
+        let Some(expiry) = self.leaders.get_mut(app).map(|leader| &mut leader.expiry) else { return };
         let Some((_, awaited)) = expiry.poll.as_mut().filter(|(open, _)| *open == id) else { return };
         awaited.remove(&from);
         let is_complete = awaited.is_empty();
         expiry.since_ms = expiry.since_ms.max(silent_ms.map_or(0, |silent_ms| now.saturating_sub(silent_ms)));
-        if is_complete && self.is_expired(app) && self.sees_majority() {
-            self.expire(app);
+        if is_complete && self.is_expired(env, journals, app) && journals::sees_majority(env) {
+            self.expire(env, journals, app);
         }
     }
 
-    fn expire(&mut self, app: &AppId) {
-        let Some(table) = self.state.table(app) else { return };
-        let (close, seconds) = (table.close(self.majority_now().wall), table.session().failover_ms / 1_000);
-        self.append(app, [close]);
-        self.note_framework(app, format!("closed after {seconds} s without contact"));
+    fn expire(&mut self, env: &mut Env, journals: &mut Journals, app: &AppId) {
+        let Some(table) = env.state.table(app) else { return };
+        let (close, seconds) = (table.close(env.majority_now().wall), table.session().failover_ms / 1_000);
+        journals.append(env, app, [close]);
+        note_framework(env, app, format!("closed after {seconds} s without contact"));
         self.request_sweep(app);
     }
+}
 
-    /// Drops the tasks of a closed framework once they have ended, and a reader has had time to see that.
-    fn empty_if_closed(&mut self, app: &AppId) {
-        let Some(table) = self.state.table(app).filter(|table| !table.is_open()) else { return };
-        let is_quiet = self.majority_now().wall.abs_diff(table.header().time) > LAST_EVENTS_MS;
-        if is_quiet && (table.task_count() > 0 || !table.header().calls.is_empty()) && !table.has_unfinished() {
-            self.append(app, [Op::Clear]);
-            self.request_checkpoint(app);
-        }
+pub(super) fn answer_poll(env: &mut Env, journals: &Journals, from: PeerId, app: &AppId, id: u64) {
+    let silent_ms = journals.contact_ms(app).map(|contact_ms| env.cx.now().ms - contact_ms);
+    journals::send_about(env, from, app, Body::Polled { id, silent_ms });
+}
+
+/// Drops the tasks of a closed framework once they have ended, and a reader has had time to see that.
+fn empty_if_closed(env: &mut Env, journals: &mut Journals, app: &AppId) {
+    let Some(table) = env.state.table(app).filter(|table| !table.is_open()) else { return };
+    let is_quiet = env.majority_now().wall.abs_diff(table.header().time) > LAST_EVENTS_MS;
+    if is_quiet && (table.task_count() > 0 || !table.header().calls.is_empty()) && !table.has_unfinished() {
+        journals.append(env, app, [Op::Clear]);
+        journals.request_checkpoint(env, app);
     }
 }

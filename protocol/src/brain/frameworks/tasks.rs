@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::log::Deferred;
+use super::Frameworks;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::env::Env;
+use crate::brain::journals::{Deferred, Journals};
+use crate::brain::steward::Steward;
 use crate::framework::{Cause, Op, Placement, Submission, Task, TaskState, Update};
 use crate::ledger::index::Slots;
 use crate::membership::Loss;
@@ -73,56 +75,64 @@ fn report_of(claim: &Claim, is_killed: bool) -> Option<(TaskState, Option<Cause>
     Some((state, Some(cause)))
 }
 
-impl Brain {
+impl Frameworks {
     /// Has the next tick examine all tasks and claims of a framework.
     pub(super) fn request_sweep(&mut self, app: &AppId) {
-        self.frameworks.leaders.get_mut(app).into_iter().for_each(|leader| leader.tasks.wants_sweep = true);
+        self.leaders.get_mut(app).into_iter().for_each(|leader| leader.tasks.wants_sweep = true);
     }
 
-    /// The claim that a task's award has become.
-    pub(crate) fn claim_of_task(&self, app: &AppId, task: &Task) -> Option<&Arc<Claim>> {
-        let placement = task.placement.as_ref()?;
-        let entries = self.state.index().slots(app, &task.service)?.get(&task.id)?;
-        let own = entries.iter().find(|entry| entry.owner == placement.machine && entry.claim.bid == placement.bid);
-        own.map(|entry| &entry.claim)
-    }
-
-    pub(super) fn follow_tasks(&mut self, app: &AppId, is_review: bool) {
-        let now = self.cx.now().ms;
+    pub(super) fn follow_tasks(
+        &mut self,
+        env: &mut Env,
+        journals: &mut Journals,
+        steward: &mut Steward,
+        app: &AppId,
+        is_review: bool,
+    ) {
+        let now = env.cx.now().ms;
         let pause_ms =
-            self.state.table(app).map_or(0, |table| table.task_count() as u64) * SWEEP_MS_PER_THOUSAND / 1_000;
-        let Some(tracker) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.tasks) else { return };
+            env.state.table(app).map_or(0, |table| table.task_count() as u64) * SWEEP_MS_PER_THOUSAND / 1_000;
+        let Some(tracker) = self.leaders.get_mut(app).map(|leader| &mut leader.tasks) else { return };
         let mut claims = std::mem::take(&mut tracker.changed);
         let sweeps = is_review || tracker.wants_sweep && tracker.swept_ms + pause_ms <= now;
         if sweeps {
             (tracker.wants_sweep, tracker.swept_ms) = (false, now);
-            let services = self.state.index().claims.get(app).into_iter().flat_map(|services| services.values());
+            let services = env.state.index().claims.get(app).into_iter().flat_map(|services| services.values());
             claims = services.flat_map(Slots::values).flatten().map(|one| (one.owner, one.claim.clone())).collect();
             tracker.unknown.retain(|_, since_ms| now < *since_ms + 2 * UNKNOWN_MS);
         }
         let (mut stops, mut has_gangs) = (Stops::new(), false);
         for (owner, claim) in claims {
             has_gangs |= claim.gang && claim.state == ClaimState::Accepted;
-            if let Some((why, grace_ms)) = self.follow_claim(app, owner, &claim) {
+            if let Some((why, grace_ms)) = self.follow_claim(env, journals, app, owner, &claim) {
                 stops.entry(owner).or_default().push((claim.id, why, grace_ms));
             }
         }
         if sweeps {
-            self.sweep_placements(app);
+            sweep_placements(env, journals, steward, app);
         }
         if has_gangs {
-            self.start_gangs(app);
+            start_gangs(env, journals, app);
         }
         // A leader that has been replaced must not stop the copies that its successor keeps.
-        stops.into_iter().for_each(|(machine, claims)| self.defer(app, Deferred::Send(machine, Body::Stop(claims))));
+        stops
+            .into_iter()
+            .for_each(|(machine, claims)| journals.defer(env, app, Deferred::Send(machine, Body::Stop(claims))));
     }
 
     /// Records what a claim reports. Returns the reason and the grace period if the claim must be stopped.
-    fn follow_claim(&mut self, app: &AppId, owner: PeerId, claim: &Claim) -> Option<(StopReason, Option<u64>)> {
-        let (submission, table) = (Submission(claim.submission), self.state.table(app)?);
+    fn follow_claim(
+        &mut self,
+        env: &mut Env,
+        journals: &mut Journals,
+        app: &AppId,
+        owner: PeerId,
+        claim: &Claim,
+    ) -> Option<(StopReason, Option<u64>)> {
+        let (submission, table) = (Submission(claim.submission), env.state.table(app)?);
         let is_live = claim.state < ClaimState::Stopping;
         let Some(task) = table.tasks().get(&submission) else {
-            let is_orphan = is_live && (table.has_included(submission) || self.is_long_unknown(app, claim.id));
+            let is_orphan = is_live && (table.has_included(submission) || self.is_long_unknown(env, app, claim.id));
             return is_orphan.then_some((StopReason::Unwanted, None));
         };
         let is_own = task.placement.as_ref().is_some_and(|one| one.machine == owner && one.bid == claim.bid);
@@ -130,24 +140,24 @@ impl Brain {
             // Another leader has placed the task. Its claim is kept unless the task has another.
             if task.is_unplaced() && !claim.gang && (is_live || claim.state == ClaimState::Exited) {
                 let placement = Placement { machine: owner, bid: claim.bid, gang: None };
-                self.append(app, [Op::Place(placement, vec![submission])]);
-                return self.follow_claim(app, owner, claim);
+                journals.append(env, app, [Op::Place(placement, vec![submission])]);
+                return self.follow_claim(env, journals, app, owner, claim);
             }
             let is_duplicate = claim.started_at.is_some() && task.placement.is_some();
             if is_duplicate && !task.has_duplicate {
-                self.append(app, [Op::Duplicate(submission)]);
+                journals.append(env, app, [Op::Duplicate(submission)]);
             }
             return is_live.then_some((if claim.gang { StopReason::Ungathered } else { StopReason::Duplicate }, None));
         }
         if task.state.is_finished() {
-            let stays = self.cx.has(InjectedBug::KeepLostTasks);
+            let stays = env.cx.has(InjectedBug::KeepLostTasks);
             return (is_live && !stays).then_some((StopReason::Unwanted, None));
         }
         if task.incomplete_gang().is_some() && claim.started_at.and(claim.exit_code).is_none() && !is_live {
-            self.append(app, [Op::Unplace(submission)]);
+            journals.append(env, app, [Op::Unplace(submission)]);
             return None;
         }
-        let is_draining = self.state.index().machines.get(&owner).is_some_and(|machine| machine.draining);
+        let is_draining = env.state.index().machines.get(&owner).is_some_and(|machine| machine.draining);
         let stop = match task.is_killed {
             // A shorter grace period also applies to a claim that is stopping already.
             true => (is_live || task.grace_ms.is_some() && !claim.state.has_ended()).then_some(StopReason::Unwanted),
@@ -155,123 +165,103 @@ impl Brain {
         };
         let stop = stop.map(|why| (why, task.grace_ms));
         if let Some((state, cause)) = report_of(claim, task.is_killed).filter(|(state, _)| *state > task.state) {
-            let address = task.address.is_none().then(|| self.address_of_claim(&owner, claim)).flatten();
+            let address = task.address.is_none().then(|| address_of_claim(env, &owner, claim)).flatten();
             let reason = claim.reason.as_ref().filter(|_| cause.is_some());
             let reason = reason.map(|reason| reason.chars().take(REASON_MAX).collect());
-            self.append(app, [Op::Update(Update(submission, state, address, claim.exit_code, cause, reason))]);
+            journals.append(env, app, [Op::Update(Update(submission, state, address, claim.exit_code, cause, reason))]);
         }
         stop
     }
 
-    fn is_long_unknown(&mut self, app: &AppId, claim: ClaimId) -> bool {
-        let now = self.cx.now().ms;
-        let Some(leader) = self.frameworks.leaders.get_mut(app) else { return false };
+    fn is_long_unknown(&mut self, env: &Env, app: &AppId, claim: ClaimId) -> bool {
+        let now = env.cx.now().ms;
+        let Some(leader) = self.leaders.get_mut(app) else { return false };
         *leader.tasks.unknown.entry(claim).or_insert(now) + UNKNOWN_MS <= now
     }
+}
 
-    fn address_of_claim(&self, owner: &PeerId, claim: &Claim) -> Option<String> {
-        claim.address.map(|address| address.to_string()).or_else(|| self.state.address_of(owner))
-    }
+fn address_of_claim(env: &Env, owner: &PeerId, claim: &Claim) -> Option<String> {
+    claim.address.map(|address| address.to_string()).or_else(|| env.state.address_of(owner))
+}
 
-    /// Declares the tasks of lost machines lost, and repeats the awards whose claims are missing.
-    ///
-    /// A loss is final. It is declared only while the framework is present, because a framework on the other side of a
-    /// partition may still be using the task.
-    fn sweep_placements(&mut self, app: &AppId) {
-        let Some(table) = self.state.table(app) else { return };
-        let may_lose = !table.is_open() || self.frameworks.is_present(self.cx.now().ms, app);
-        let (mut ops, mut missing) = (Vec::new(), BTreeMap::<BidId, (Placement, Vec<Submission>)>::new());
-        for (submission, task) in table.tasks().iter().filter(|(_, task)| !task.state.is_finished()) {
-            let Some(placement) = &task.placement else { continue };
-            let after_ms = table.template(&task.service).map_or(0, |template| template.lost_after_ms());
-            let lost = |reason: String| {
-                Op::Update(Update::without_claim(*submission, TaskState::Lost, Cause::MachineLost, &reason))
-            };
-            if self.cluster.members().loss(self.cx.now(), &placement.machine, after_ms) == Loss::Lost {
-                match task.incomplete_gang() {
-                    Some(_) => ops.push(Op::Unplace(*submission)),
-                    None if may_lose => {
-                        ops.push(lost(format!("{} was lost", self.state.machine_name(&placement.machine))))
-                    }
-                    None => {}
-                }
-            } else if self.claim_of_task(app, task).is_none() {
-                missing.entry(placement.bid).or_insert_with(|| (placement.clone(), Vec::new())).1.push(*submission);
-            }
-        }
-        if !ops.is_empty() {
-            self.append(app, ops);
-        }
-        missing.into_values().for_each(|(placement, tasks)| self.repeat_award(app, &placement, &tasks));
-    }
-
-    /// Handles a machine's statement that it has no claim for these tasks of an award.
-    pub(in crate::brain) fn award_not_held(&mut self, app: &AppId, bid: BidId, submissions: impl Iterator<Item = u64>) {
-        let Some(table) = self.state.table(app) else { return };
-        let op = |submission: Submission| {
-            let task = table.tasks().get(&submission).filter(|task| !task.state.is_finished())?;
-            task.placement.as_ref().filter(|placement| placement.bid == bid)?;
-            let reason = "its machine no longer has a record of it";
-            Some(match task.state == TaskState::Pending && task.rank.is_none() {
-                true => Op::Unplace(submission),
-                false => Op::Update(Update::without_claim(submission, TaskState::Lost, Cause::MachineLost, reason)),
-            })
+/// Declares the tasks of lost machines lost, and repeats the awards whose claims are missing.
+///
+/// A loss is final. It is declared only while the framework is present, because a framework on the other side of a
+/// partition may still be using the task.
+fn sweep_placements(env: &mut Env, journals: &mut Journals, steward: &mut Steward, app: &AppId) {
+    let Some(table) = env.state.table(app) else { return };
+    let may_lose = !table.is_open() || journals.is_present(env.cx.now().ms, app);
+    let (mut ops, mut missing) = (Vec::new(), BTreeMap::<BidId, (Placement, Vec<Submission>)>::new());
+    for (submission, task) in table.tasks().iter().filter(|(_, task)| !task.state.is_finished()) {
+        let Some(placement) = &task.placement else { continue };
+        let after_ms = table.template(&task.service).map_or(0, |template| template.lost_after_ms());
+        let lost = |reason: String| {
+            Op::Update(Update::without_claim(*submission, TaskState::Lost, Cause::MachineLost, &reason))
         };
-        let ops: Vec<Op> = submissions.map(Submission).filter_map(op).collect();
-        if !ops.is_empty() {
-            self.append(app, ops);
-        }
-    }
-
-    /// Completes the gangs whose members all have a claim, and starts the members of complete ones.
-    fn start_gangs(&mut self, app: &AppId) {
-        let complete: Vec<Op> =
-            self.gangs(app).into_values().filter_map(|members| self.completion(app, &members)).collect();
-        if !complete.is_empty() {
-            self.append(app, complete);
-        }
-        let mut messages = Vec::new();
-        for members in self.gangs(app).into_values() {
-            let size = members.iter().find_map(|(_, task)| task.rank).map_or(0, |(_, size)| size.min(u16::MAX.into()));
-            let mut addresses = vec![String::new(); size as usize];
-            let mut waiting: BTreeMap<PeerId, Vec<(ClaimId, u32)>> = BTreeMap::new();
-            for (_, task) in members {
-                let (Some((rank, _)), Some(placement)) = (task.rank, &task.placement) else { continue };
-                addresses
-                    .get_mut(rank as usize)
-                    .into_iter()
-                    .for_each(|one| *one = task.address.clone().unwrap_or_default());
-                let claim = self.claim_of_task(app, task).filter(|claim| claim.state == ClaimState::Accepted);
-                if let Some(claim) = claim.filter(|_| !task.is_killed && !task.state.is_finished()) {
-                    waiting.entry(placement.machine).or_default().push((claim.id, rank));
-                }
+        if env.peers.members().loss(env.cx.now(), &placement.machine, after_ms) == Loss::Lost {
+            match task.incomplete_gang() {
+                Some(_) => ops.push(Op::Unplace(*submission)),
+                None if may_lose => ops.push(lost(format!("{} was lost", env.state.machine_name(&placement.machine)))),
+                None => {}
             }
-            let go = |(machine, members)| Deferred::Send(machine, Body::Go { members, addresses: addresses.clone() });
-            messages.extend(waiting.into_iter().map(go));
+        } else if env.state.claim_of_task(app, task).is_none() {
+            missing.entry(placement.bid).or_insert_with(|| (placement.clone(), Vec::new())).1.push(*submission);
         }
-        messages.into_iter().for_each(|message| self.defer(app, message));
     }
+    if !ops.is_empty() {
+        journals.append(env, app, ops);
+    }
+    missing.into_values().for_each(|(placement, tasks)| steward.repeat_award(env, journals, app, &placement, &tasks));
+}
 
-    /// The members of each gang, in the order of their submission.
-    fn gangs(&self, app: &AppId) -> BTreeMap<u64, Vec<(Submission, &Task)>> {
-        let mut gangs: BTreeMap<u64, Vec<_>> = BTreeMap::new();
-        for (submission, task) in self.state.table(app).into_iter().flat_map(|table| table.tasks()) {
-            if let Some(gang) = task.placement.as_ref().and_then(|placement| placement.gang) {
-                gangs.entry(gang).or_default().push((*submission, task));
+/// Completes the gangs whose members all have a claim, and starts the members of complete ones.
+fn start_gangs(env: &mut Env, journals: &mut Journals, app: &AppId) {
+    let complete: Vec<Op> =
+        gangs(env, app).into_values().filter_map(|members| completion(env, app, &members)).collect();
+    if !complete.is_empty() {
+        journals.append(env, app, complete);
+    }
+    let mut messages = Vec::new();
+    for members in gangs(env, app).into_values() {
+        let size = members.iter().find_map(|(_, task)| task.rank).map_or(0, |(_, size)| size.min(u16::MAX.into()));
+        let mut addresses = vec![String::new(); size as usize];
+        let mut waiting: BTreeMap<PeerId, Vec<(ClaimId, u32)>> = BTreeMap::new();
+        for (_, task) in members {
+            let (Some((rank, _)), Some(placement)) = (task.rank, &task.placement) else { continue };
+            addresses
+                .get_mut(rank as usize)
+                .into_iter()
+                .for_each(|one| *one = task.address.clone().unwrap_or_default());
+            let claim = env.state.claim_of_task(app, task).filter(|claim| claim.state == ClaimState::Accepted);
+            if let Some(claim) = claim.filter(|_| !task.is_killed && !task.state.is_finished()) {
+                waiting.entry(placement.machine).or_default().push((claim.id, rank));
             }
         }
-        gangs.values_mut().for_each(|members| members.sort_by_key(|(_, task)| task.order));
-        gangs
+        let go = |(machine, members)| Deferred::Send(machine, Body::Go { members, addresses: addresses.clone() });
+        messages.extend(waiting.into_iter().map(go));
     }
+    messages.into_iter().for_each(|message| journals.defer(env, app, message));
+}
 
-    /// The operation that completes a gang, if it is incomplete and every member is accepted.
-    fn completion(&self, app: &AppId, members: &[(Submission, &Task)]) -> Option<Op> {
-        let member = |(submission, task): &(Submission, &Task)| {
-            task.incomplete_gang()?;
-            let claim = self.claim_of_task(app, task).filter(|claim| claim.state == ClaimState::Accepted)?;
-            let address = self.address_of_claim(&task.placement.as_ref()?.machine, claim);
-            Some((*submission, address.unwrap_or_default()))
-        };
-        members.iter().map(member).collect::<Option<Vec<_>>>().map(Op::Gang)
+/// The members of each gang, in the order of their submission.
+fn gangs<'a>(env: &'a Env, app: &AppId) -> BTreeMap<u64, Vec<(Submission, &'a Task)>> {
+    let mut gangs: BTreeMap<u64, Vec<_>> = BTreeMap::new();
+    for (submission, task) in env.state.table(app).into_iter().flat_map(|table| table.tasks()) {
+        if let Some(gang) = task.placement.as_ref().and_then(|placement| placement.gang) {
+            gangs.entry(gang).or_default().push((*submission, task));
+        }
     }
+    gangs.values_mut().for_each(|members| members.sort_by_key(|(_, task)| task.order));
+    gangs
+}
+
+/// The operation that completes a gang, if it is incomplete and every member is accepted.
+fn completion(env: &Env, app: &AppId, members: &[(Submission, &Task)]) -> Option<Op> {
+    let member = |(submission, task): &(Submission, &Task)| {
+        task.incomplete_gang()?;
+        let claim = env.state.claim_of_task(app, task).filter(|claim| claim.state == ClaimState::Accepted)?;
+        let address = address_of_claim(env, &task.placement.as_ref()?.machine, claim);
+        Some((*submission, address.unwrap_or_default()))
+    };
+    members.iter().map(member).collect::<Option<Vec<_>>>().map(Op::Gang)
 }

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Gossip;
+use super::anti_entropy::answer_pull;
 use crate::base::ids::PeerId;
-use crate::brain::Brain;
 use crate::brain::context::Context;
+use crate::brain::env::Env;
 use crate::brain::state::State;
 use crate::wire::{Have, Message};
 
@@ -150,63 +151,61 @@ impl Gossip {
             cx.send(peer, Message::Graft { after });
         }
     }
-}
 
-impl Brain {
     /// Sends pending announcements. Lazy links learn of pushed frames, and all links learn of pulled records. Clock
     /// reports are included if they are due.
-    pub(super) fn flush_announcements(&mut self, with_reports: bool) {
-        let pushed = std::mem::take(&mut self.gossip.announcements.pushed);
+    pub(super) fn flush_announcements(&mut self, env: &mut Env, with_reports: bool) {
+        let pushed = std::mem::take(&mut self.announcements.pushed);
         // An out-of-band record is announced only after it has arrived here.
         let waits = |ring: &u64| {
-            self.state
+            env.state
                 .ledger()
                 .owner_at(*ring)
-                .is_some_and(|owner| self.gossip.lacks_out_of_band(&self.cx, &self.state, &owner.id))
+                .is_some_and(|owner| self.lacks_out_of_band(&env.cx, &env.state, &owner.id))
         };
         let (later, mut frames) = pushed.into_iter().partition::<BTreeMap<_, _>, _>(|(ring, _)| waits(ring));
-        self.gossip.announcements.pushed = later;
-        let pulled = std::mem::take(&mut self.gossip.announcements.pulled);
-        let vitals = if with_reports { self.gossip.fresh_reports(&self.cx, &self.cluster) } else { Vec::new() };
+        self.announcements.pushed = later;
+        let pulled = std::mem::take(&mut self.announcements.pulled);
+        let vitals = if with_reports { self.fresh_reports(&env.cx, &env.peers) } else { Vec::new() };
         let to_eager = Have { frames: pulled.iter().map(|(ring, last)| (*ring, *last)).collect(), vitals };
         for (ring, last) in pulled {
             let number = frames.entry(ring).or_default();
             *number = last.max(*number);
         }
         let to_lazy = Have { frames: frames.into_iter().collect(), vitals: to_eager.vitals.clone() };
-        self.announce(to_eager, self.gossip.tree.eager().collect());
-        self.announce(to_lazy, self.gossip.tree.lazy().collect());
-    }
-
-    fn announce(&mut self, have: Have, to: Vec<PeerId>) {
-        let have = Arc::new(have);
-        for peer in to {
-            let news = self.announcement_for(&peer, &have);
-            if !news.frames.is_empty() || !news.vitals.is_empty() {
-                self.cx.send(peer, Message::Have(news));
-            }
-        }
-    }
-
-    /// The announcement for one peer, without its own clock reports and those that it gets directly from their owner.
-    fn announcement_for(&self, peer: &PeerId, have: &Arc<Have>) -> Arc<Have> {
-        if self.cluster.members().live_count() > SMALL_CLUSTER_MAX {
-            return have.clone();
-        }
-        let is_known = |(ring, _): &&(u64, u64)| {
-            let of = self.state.ledger().peer_at(*ring).map(|(of, _)| of).filter(|of| **of != self.cx.me());
-            of.is_some_and(|of| of == peer || self.cluster.members().are_linked(of, peer))
-        };
-        if !have.vitals.iter().any(|one| is_known(&one)) {
-            return have.clone();
-        }
-        let vitals = have.vitals.iter().filter(|one| !is_known(one)).copied().collect();
-        Arc::new(Have { frames: have.frames.clone(), vitals })
+        announce(env, to_eager, self.tree.eager().collect());
+        announce(env, to_lazy, self.tree.lazy().collect());
     }
 
     /// Handles a graft: sends the missing records and makes the link eager.
-    pub(in crate::brain) fn take_graft(&mut self, from: PeerId, after: &[(PeerId, u64)]) {
-        self.gossip.tree.graft(self.cx.now().ms, &from);
-        self.answer_pull(from, after, false);
+    pub(in crate::brain) fn take_graft(&mut self, env: &mut Env, from: PeerId, after: &[(PeerId, u64)]) {
+        self.tree.graft(env.cx.now().ms, &from);
+        answer_pull(env, from, after, false);
     }
+}
+
+fn announce(env: &mut Env, have: Have, to: Vec<PeerId>) {
+    let have = Arc::new(have);
+    for peer in to {
+        let news = announcement_for(env, &peer, &have);
+        if !news.frames.is_empty() || !news.vitals.is_empty() {
+            env.cx.send(peer, Message::Have(news));
+        }
+    }
+}
+
+/// The announcement for one peer, without its own clock reports and those that it gets directly from their owner.
+fn announcement_for(env: &Env, peer: &PeerId, have: &Arc<Have>) -> Arc<Have> {
+    if env.peers.members().live_count() > SMALL_CLUSTER_MAX {
+        return have.clone();
+    }
+    let is_known = |(ring, _): &&(u64, u64)| {
+        let of = env.state.ledger().peer_at(*ring).map(|(of, _)| of).filter(|of| **of != env.cx.me());
+        of.is_some_and(|of| of == peer || env.peers.members().are_linked(of, peer))
+    };
+    if !have.vitals.iter().any(|one| is_known(&one)) {
+        return have.clone();
+    }
+    let vitals = have.vitals.iter().filter(|one| !is_known(one)).copied().collect();
+    Arc::new(Have { frames: have.frames.clone(), vitals })
 }

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Gossip;
+use super::clock_report::announce_reports;
+use super::receive::check_mark;
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
-use crate::brain::cluster::Cluster;
 use crate::brain::context::Context;
+use crate::brain::env::{Env, Peers};
 use crate::brain::state::State;
 use crate::ledger::replica::EXCHANGE_BYTES_MAX;
 use crate::ledger::sync::{Mark, OwnerDigest, Records};
@@ -151,8 +152,8 @@ impl AntiEntropy {
 impl Gossip {
     /// Asks owners for their own records when two peers hold different sets without an apparent gap. One of the peers
     /// was lied to, or missed a tombstone that has since been purged. Only the owner can settle it.
-    fn ask_owners(&mut self, cx: &mut Context, cluster: &Cluster, from: PeerId, owners: &BTreeSet<PeerId>) {
-        let members = cluster.members();
+    fn ask_owners(&mut self, cx: &mut Context, peers: &Peers, from: PeerId, owners: &BTreeSet<PeerId>) {
+        let members = peers.members();
         let there =
             owners.iter().copied().filter(|owner| *owner != from && members.state(owner) == membership::State::Alive);
         for owner in self.anti_entropy.ask_owners_directly(cx.now().ms, members.live_count(), there) {
@@ -177,44 +178,24 @@ impl Gossip {
             cx.send(from, Message::Pull { after: vec![(owner, complete)], on: false });
         }
     }
-}
 
-impl Brain {
-    pub(super) fn anti_entropy_tick(&mut self) {
-        if self.gossip.anti_entropy.random_ms <= self.cx.now().ms {
-            let again_ms = COMPARE_MS * 4 / 5 + self.cx.draw() % (COMPARE_MS * 2 / 5);
-            self.gossip.anti_entropy.random_ms = self.cx.now().ms + again_ms;
-            if let Some(peer) = self.cluster.members().random(self.cx.draw()) {
-                self.gossip.anti_entropy.with(peer);
+    pub(super) fn anti_entropy_tick(&mut self, env: &mut Env) {
+        if self.anti_entropy.random_ms <= env.cx.now().ms {
+            let again_ms = COMPARE_MS * 4 / 5 + env.cx.draw() % (COMPARE_MS * 2 / 5);
+            self.anti_entropy.random_ms = env.cx.now().ms + again_ms;
+            if let Some(peer) = env.peers.members().random(env.cx.draw()) {
+                self.anti_entropy.with(peer);
             }
         }
-        if self.gossip.anti_entropy.wanted.is_empty() {
+        if self.anti_entropy.wanted.is_empty() {
             return;
         }
-        let due = self.gossip.anti_entropy.take_due(self.cx.now().ms);
-        let sums = if due.is_empty() { Vec::new() } else { self.state.ledger().sums() };
+        let due = self.anti_entropy.take_due(env.cx.now().ms);
+        let sums = if due.is_empty() { Vec::new() } else { env.state.ledger().sums() };
         for peer in due {
-            let yours = self.state.ledger().mark(&peer);
-            self.cx.send(peer, Message::Compare { sums: sums.clone(), yours });
-            self.announce_reports(peer);
-        }
-    }
-
-    pub(in crate::brain) fn take_compare(&mut self, from: PeerId, theirs: &[u64], yours: Mark) {
-        self.check_mark(from, yours);
-        let ranges = self.state.ledger().differing(theirs);
-        if ranges.is_empty() {
-            return;
-        }
-        // A peer that knows few owners uses few ranges, and the digest of one such range may not fit in a message.
-        let finer = (self.state.ledger().sums().len() / theirs.len()).max(1) as u16;
-        let of = theirs.len() as u16 * finer;
-        let ranges: Vec<u16> = ranges.iter().flat_map(|range| range * finer..(range + 1) * finer).collect();
-        // Owners are distributed evenly over the ring.
-        let together = DIGEST_OWNERS_MAX * usize::from(of) / self.state.ledger().owner_count().max(1);
-        for some in ranges.chunks(together.max(1)) {
-            let owners = self.state.ledger().digest(some, of);
-            self.cx.send(from, Message::Digest { of, ranges: some.to_vec(), owners });
+            let yours = env.state.ledger().mark(&peer);
+            env.cx.send(peer, Message::Compare { sums: sums.clone(), yours });
+            announce_reports(env, peer);
         }
     }
 
@@ -222,32 +203,33 @@ impl Brain {
     /// numbers match but the contents differ, all of the owner's records are exchanged.
     pub(in crate::brain) fn take_digest(
         &mut self,
+        env: &mut Env,
         from: PeerId,
         of: u16,
         ranges: &[u16],
         theirs: &[(PeerId, OwnerDigest)],
     ) {
         // Comparing contents would also repair a skipped gap and hide that injected bug.
-        let numbers_alone = self.cx.has(InjectedBug::NumbersAlone) || self.cx.has(InjectedBug::JumpGaps);
+        let numbers_alone = env.cx.has(InjectedBug::NumbersAlone) || env.cx.has(InjectedBug::JumpGaps);
         let disagree = |one: &OwnerDigest, other: &OwnerDigest| {
             !numbers_alone && (one.complete, one.loose) == (other.complete, other.loose) && one.held != other.held
         };
         let (mut pull, mut apart) = (Vec::new(), BTreeSet::new());
         for (owner, stand) in theirs {
-            if *owner == self.cx.me() {
+            if *owner == env.cx.me() {
                 // A sequence number alone proves nothing, so request the signed record. Equal numbers with different
                 // contents can mean that a restored disk reused a number.
-                let own = self.state.ledger().owner(owner).map(|held| held.stand());
-                if stand.complete > self.cx.writer().last() {
-                    pull.push((self.cx.me(), self.cx.writer().last()));
+                let own = env.state.ledger().owner(owner).map(|held| held.stand());
+                if stand.complete > env.cx.writer().last() {
+                    pull.push((env.cx.me(), env.cx.writer().last()));
                 } else if own.is_some_and(|own| disagree(stand, &own)) {
-                    pull.push((self.cx.me(), 0));
+                    pull.push((env.cx.me(), 0));
                 }
                 continue;
             }
-            let Some(held) = self.state.ledger().owner(owner).filter(|held| held.admitted) else { continue };
+            let Some(held) = env.state.ledger().owner(owner).filter(|held| held.admitted) else { continue };
             // Do not request records that the budget would reject.
-            if self.gossip.budgets.is_spent(self.cx.now().ms, owner) {
+            if self.budgets.is_spent(env.cx.now().ms, owner) {
                 continue;
             }
             if held.lacks(stand.complete) || (stand.loose != 0 && stand.loose != held.loose()) {
@@ -258,15 +240,15 @@ impl Brain {
             }
         }
         if !pull.is_empty() {
-            self.cx.send(from, Message::Pull { after: pull, on: false });
+            env.cx.send(from, Message::Pull { after: pull, on: false });
         }
-        self.gossip.ask_owners(&mut self.cx, &self.cluster, from, &apart);
+        self.ask_owners(&mut env.cx, &env.peers, from, &apart);
         let theirs: BTreeMap<PeerId, OwnerDigest> = theirs.iter().copied().collect();
         // Deduplicate the ranges.
         let ranges: BTreeSet<u16> = ranges.iter().copied().filter(|range| *range < of).collect();
         let ranges: Vec<u16> = ranges.into_iter().collect();
         let mut behind: Vec<(PeerId, u64)> = Vec::new();
-        for (owner, stand) in self.state.ledger().digest(&ranges, of).into_iter().filter(|(owner, _)| *owner != from) {
+        for (owner, stand) in env.state.ledger().digest(&ranges, of).into_iter().filter(|(owner, _)| *owner != from) {
             let their = theirs.get(&owner).copied().unwrap_or_default();
             if their.complete < stand.complete || (stand.loose != 0 && stand.loose != their.loose) {
                 behind.push((owner, their.complete));
@@ -274,33 +256,50 @@ impl Brain {
                 behind.push((owner, 0));
             }
         }
-        self.answer_pull(from, &behind, false);
+        answer_pull(env, from, &behind, false);
     }
+}
 
-    pub(in crate::brain) fn answer_pull(&mut self, to: PeerId, wanted: &[(PeerId, u64)], on: bool) {
-        let mut bytes = EXCHANGE_BYTES_MAX;
-        // Serve the owners with the fewest missing records first, so that a heavy writer cannot starve the others.
-        let above =
-            |(owner, after): &(PeerId, u64)| self.state.ledger().owner(owner).map_or(0, |held| held.above(*after));
-        // Deduplicate the owners.
-        let wanted: BTreeMap<PeerId, u64> = wanted.iter().copied().collect();
-        let mut wanted: Vec<(PeerId, u64)> = wanted.into_iter().collect();
-        wanted.sort_by_cached_key(above);
-        let mut parts: Vec<Records> = Vec::new();
-        for (owner, after) in wanted {
-            if parts.len() >= PARTS_MAX {
-                bytes = 0;
-                break;
-            }
-            parts.extend(self.state.ledger().answer(&owner, after, on, &mut bytes));
-        }
-        // Other owners may have more records. The end of a full listing already makes the receiver ask again if it
-        // brought anything new.
-        if let Some(last) = parts.last_mut().filter(|last| bytes == 0 && last.replaces_below == 0) {
-            last.cut = true;
-        }
-        parts.into_iter().for_each(|part| self.cx.send(to, Message::Records(part)));
+pub(in crate::brain) fn take_compare(env: &mut Env, from: PeerId, theirs: &[u64], yours: Mark) {
+    check_mark(env, from, yours);
+    let ranges = env.state.ledger().differing(theirs);
+    if ranges.is_empty() {
+        return;
     }
+    // A peer that knows few owners uses few ranges, and the digest of one such range may not fit in a message.
+    let finer = (env.state.ledger().sums().len() / theirs.len()).max(1) as u16;
+    let of = theirs.len() as u16 * finer;
+    let ranges: Vec<u16> = ranges.iter().flat_map(|range| range * finer..(range + 1) * finer).collect();
+    // Owners are distributed evenly over the ring.
+    let together = DIGEST_OWNERS_MAX * usize::from(of) / env.state.ledger().owner_count().max(1);
+    for some in ranges.chunks(together.max(1)) {
+        let owners = env.state.ledger().digest(some, of);
+        env.cx.send(from, Message::Digest { of, ranges: some.to_vec(), owners });
+    }
+}
+
+pub(in crate::brain) fn answer_pull(env: &mut Env, to: PeerId, wanted: &[(PeerId, u64)], on: bool) {
+    let mut bytes = EXCHANGE_BYTES_MAX;
+    // Serve the owners with the fewest missing records first, so that a heavy writer cannot starve the others.
+    let above = |(owner, after): &(PeerId, u64)| env.state.ledger().owner(owner).map_or(0, |held| held.above(*after));
+    // Deduplicate the owners.
+    let wanted: BTreeMap<PeerId, u64> = wanted.iter().copied().collect();
+    let mut wanted: Vec<(PeerId, u64)> = wanted.into_iter().collect();
+    wanted.sort_by_cached_key(above);
+    let mut parts: Vec<Records> = Vec::new();
+    for (owner, after) in wanted {
+        if parts.len() >= PARTS_MAX {
+            bytes = 0;
+            break;
+        }
+        parts.extend(env.state.ledger().answer(&owner, after, on, &mut bytes));
+    }
+    // Other owners may have more records. The end of a full listing already makes the receiver ask again if it
+    // brought anything new.
+    if let Some(last) = parts.last_mut().filter(|last| bytes == 0 && last.replaces_below == 0) {
+        last.cut = true;
+    }
+    parts.into_iter().for_each(|part| env.cx.send(to, Message::Records(part)));
 }
 
 #[cfg(test)]
@@ -309,6 +308,7 @@ mod tests {
 
     use super::*;
     use crate::base::codec::{MESSAGE_BYTES_MAX, encode};
+    use crate::brain::Brain;
     use crate::brain::test_support::founder;
     use crate::effect::Effect;
     use crate::ledger::Ledger;
@@ -317,7 +317,7 @@ mod tests {
     /// Takes the messages that a brain has emitted.
     fn sent(brain: &mut Brain) -> Vec<Message> {
         let message = |effect| if let Effect::Send { message, .. } = effect { Some(message) } else { None };
-        brain.cx.take_effects().into_iter().filter_map(message).collect()
+        brain.env.cx.take_effects().into_iter().filter_map(message).collect()
     }
 
     #[test]
@@ -326,12 +326,12 @@ mod tests {
         for n in 0..20_000u64 {
             brain.ledger_mut().restore_owner(PeerId(*blake3::hash(&n.to_le_bytes()).as_bytes()), 1_000_000 + n, 0);
         }
-        brain.take_compare(PeerId([2; 32]), &Ledger::default().sums(), Mark::default());
+        take_compare(&mut brain.env, PeerId([2; 32]), &Ledger::default().sums(), Mark::default());
         let (mut listed, mut named) = (0, BTreeSet::new());
         for message in sent(&mut brain) {
             assert!(encode(&message).len() < MESSAGE_BYTES_MAX / 2);
             let Message::Digest { of, ranges, owners } = message else { panic!("expected a digest") };
-            assert_eq!(brain.state.ledger().digest(&ranges, of), owners);
+            assert_eq!(brain.env.state.ledger().digest(&ranges, of), owners);
             listed += owners.len();
             named.extend(ranges.into_iter().map(|range| (of, range)));
         }
@@ -351,7 +351,7 @@ mod tests {
         }
         for (lacks, is_cut) in [(10, false), (owners.len(), true)] {
             let wanted: Vec<(PeerId, u64)> = owners.iter().take(lacks).map(|owner| (*owner, 0)).collect();
-            brain.answer_pull(PeerId([99; 32]), &wanted, false);
+            answer_pull(&mut brain.env, PeerId([99; 32]), &wanted, false);
             let last = sent(&mut brain).pop();
             assert!(matches!(&last, Some(Message::Records(part)) if part.cut == is_cut), "{lacks} owners");
         }

@@ -9,11 +9,10 @@ use std::sync::Arc;
 use super::{Gossip, gather_ms};
 use crate::base::ids::{PeerId, PeerIx};
 use crate::base::time::Now;
-use crate::brain::Brain;
-use crate::brain::cluster::Cluster;
+use crate::brain::agent::Agent;
 use crate::brain::context::Context;
+use crate::brain::env::{CLOCK_TOLERANCE_MS, Env, Peers, maturity_ms};
 use crate::brain::state::State;
-use crate::brain::steward::{CLOCK_TOLERANCE_MS, maturity_ms};
 use crate::effect::{BadInput, Effect};
 use crate::ledger::clock_report::SignedClockReport;
 use crate::ledger::index::ReceivedClockReport;
@@ -119,13 +118,13 @@ impl Gossip {
 
     /// Takes the versions to announce on all links, up to the limit that receivers read. The rest go with the next
     /// flush.
-    pub(super) fn fresh_reports(&mut self, cx: &Context, cluster: &Cluster) -> Vec<(u64, u64)> {
+    pub(super) fn fresh_reports(&mut self, cx: &Context, peers: &Peers) -> Vec<(u64, u64)> {
         let fresh = &mut self.vitals.fresh;
         let next = fresh.keys().nth(REPORTS_MAX).copied();
         let rest = next.map(|next| fresh.split_off(&next)).unwrap_or_default();
         let now = std::mem::replace(fresh, rest);
         if next.is_some() {
-            self.gather(cx.now().ms, cluster.members().live_count());
+            self.gather(cx.now().ms, peers.members().live_count());
         }
         now.into_iter().collect()
     }
@@ -163,128 +162,126 @@ impl Gossip {
             reports.due_ms = cx.now().ms;
         }
     }
-}
 
-impl Brain {
-    pub(in crate::brain) fn clock_report_tick(&mut self) {
-        if self.gossip.vitals.due_ms <= self.cx.now().ms || self.gossip.vitals.is_set(self.cx.now()) {
+    pub(in crate::brain) fn clock_report_tick(&mut self, env: &mut Env, agent: &Agent) {
+        if self.vitals.due_ms <= env.cx.now().ms || self.vitals.is_set(env.cx.now()) {
             // Add jitter, because all machines may have started together. The second report is spread over a whole
             // interval.
-            let every_ms = every_ms(self.cluster.members().live_count());
-            let (least, span) = match self.gossip.vitals.counter {
+            let every_ms = every_ms(env.peers.members().live_count());
+            let (least, span) = match self.vitals.counter {
                 0 => (every_ms / 4, every_ms),
                 _ => (every_ms * 3 / 4, every_ms / 2),
             };
-            self.gossip.vitals.due_ms = self.cx.now().ms + least + self.cx.draw() % span;
-            self.create_report();
+            self.vitals.due_ms = env.cx.now().ms + least + env.cx.draw() % span;
+            self.create_report(env, agent);
         }
     }
 
     /// Makes a report due immediately, because the disk has filled up or has space again.
-    pub(in crate::brain) fn report_disk_change(&mut self) {
-        self.gossip.vitals.due_ms = self.cx.now().ms;
+    pub(in crate::brain) fn report_disk_change(&mut self, env: &Env) {
+        self.vitals.due_ms = env.cx.now().ms;
     }
 
-    fn create_report(&mut self) {
-        if self.agent.bidder().capacity.0.is_empty() {
+    fn create_report(&mut self, env: &mut Env, agent: &Agent) {
+        if agent.bidder().capacity.0.is_empty() {
             return;
         }
-        self.gossip.vitals.counter += 1;
-        self.gossip.vitals.shown = self.cx.now();
-        let majority_ms = self.cluster.majority_offset_ms(self.cx.now());
+        self.vitals.counter += 1;
+        self.vitals.shown = env.cx.now();
+        let majority_ms = env.peers.majority_offset_ms(env.cx.now());
         let mut vitals = ClockReport {
-            started: self.gossip.vitals.started,
-            counter: self.gossip.vitals.counter,
-            at: self.cx.now().wall,
+            started: self.vitals.started,
+            counter: self.vitals.counter,
+            at: env.cx.now().wall,
             ahead_ms: Some(majority_ms.saturating_neg()).filter(|ahead_ms| *ahead_ms != 0),
             ..ClockReport::default()
         };
-        if self.agent.is_disk_full() {
+        if agent.is_disk_full() {
             vitals.mark_disk_full();
         }
-        self.gossip.vitals.unsigned = Some(vitals.clone());
-        self.cx.emit(Effect::SignVitals { vitals });
+        self.vitals.unsigned = Some(vitals.clone());
+        env.cx.emit(Effect::SignVitals { vitals });
     }
 
-    pub(in crate::brain) fn report_signed(&mut self, counter: u64, signature: Signature) {
-        let unsigned = &mut self.gossip.vitals.unsigned;
+    pub(in crate::brain) fn report_signed(&mut self, env: &mut Env, counter: u64, signature: Signature) {
+        let unsigned = &mut self.vitals.unsigned;
         let Some(vitals) = unsigned.take_if(|vitals| vitals.counter == counter) else { return };
-        let signed = Arc::new(SignedClockReport::new(self.cx.me(), vitals, signature));
-        self.accept_report(signed);
+        let signed = Arc::new(SignedClockReport::new(env.cx.me(), vitals, signature));
+        self.accept_report(env, signed);
     }
 
     /// Stores a clock report and announces it with the next flush.
-    fn accept_report(&mut self, signed: Arc<SignedClockReport>) {
-        self.gossip.gather(self.cx.now().ms, self.cluster.members().live_count());
+    fn accept_report(&mut self, env: &mut Env, signed: Arc<SignedClockReport>) {
+        self.gather(env.cx.now().ms, env.peers.members().live_count());
         let ring = signed.owner.ring();
-        self.gossip.vitals.asked.remove(&ring);
-        self.gossip.vitals.fresh.insert(ring, age(&signed.vitals));
-        if let Some(peer) = self.state.ledger().index_of(&signed.owner) {
-            self.gossip.vitals.held(peer, age(&signed.vitals));
+        self.vitals.asked.remove(&ring);
+        self.vitals.fresh.insert(ring, age(&signed.vitals));
+        if let Some(peer) = env.state.ledger().index_of(&signed.owner) {
+            self.vitals.held(peer, age(&signed.vitals));
         }
         let owner = signed.owner;
         // Batching delays differ between one report and the next.
-        let late_ms = 2 * gather_ms(self.cluster.members().live_count());
+        let late_ms = 2 * gather_ms(env.peers.members().live_count());
         let (shows, is_disk_full) = (signed.vitals.at, signed.vitals.is_disk_full());
-        let before = self.state.record_clock_report(owner, ReceivedClockReport { signed, read_ms: self.cx.now().ms });
+        let before = env.state.record_clock_report(owner, ReceivedClockReport { signed, read_ms: env.cx.now().ms });
         if before.as_ref().is_some_and(|before| before.signed.vitals.is_disk_full()) != is_disk_full {
-            self.dirty.notify_machines();
+            env.dirty.notify_machines();
         }
-        let believed = before.map_or(self.cx.now().wall, |heard| heard.wall(self.cx.now().ms));
+        let believed = before.map_or(env.cx.now().wall, |heard| heard.wall(env.cx.now().ms));
         // A clock change alters the apparent age of the machine's incarnation, which can change the steward assignment.
-        if let Some(machine) = self.state.index().machines.get(&owner)
+        if let Some(machine) = env.state.index().machines.get(&owner)
             && maturity_ms(machine, shows).abs_diff(maturity_ms(machine, believed)) > CLOCK_TOLERANCE_MS + late_ms
         {
-            self.steward.members_changed();
+            env.assignment.members_changed();
         }
     }
 
-    /// Whether an owner's last report arrived too recently to accept a new one.
-    fn is_too_soon(&self, owner: &PeerId) -> bool {
-        self.state.index().vitals.get(owner).is_some_and(|heard| self.cx.now().ms < heard.read_ms + TAKEN_MS)
-    }
-
-    pub(in crate::brain) fn take_reports(&mut self, from: PeerId, all: Vec<Arc<SignedClockReport>>) {
+    pub(in crate::brain) fn take_reports(&mut self, env: &mut Env, from: PeerId, all: Vec<Arc<SignedClockReport>>) {
         for signed in all.into_iter().take(REPORTS_MAX) {
             if signed.vitals.images.len() > IMAGES_MAX {
-                self.cx.report(Some(from), BadInput::Malformed);
+                env.cx.report(Some(from), BadInput::Malformed);
             } else if age(&signed.vitals) == 0 {
-                self.cx.report(Some(signed.owner), BadInput::Unreadable);
-            } else if self.gossip.is_newer(&self.cx, &self.state, &signed)
-                && self.state.ledger().is_admitted(&signed.owner)
-                && !self.is_too_soon(&signed.owner)
+                env.cx.report(Some(signed.owner), BadInput::Unreadable);
+            } else if self.is_newer(&env.cx, &env.state, &signed)
+                && env.state.ledger().is_admitted(&signed.owner)
+                && !is_too_soon(env, &signed.owner)
             {
-                self.accept_report(signed);
+                self.accept_report(env, signed);
             }
         }
     }
+}
 
-    pub(in crate::brain) fn send_reports(&mut self, from: PeerId, rings: &[u64]) {
-        let held = |ring: &u64| self.state.index().vitals.get(self.state.ledger().peer_at(*ring)?.0);
-        let held = rings.iter().take(REPORTS_MAX).filter_map(held).map(|heard| heard.signed.clone());
-        let mut parts: Vec<(usize, Vec<Arc<SignedClockReport>>)> = Vec::new();
-        for one in held.collect::<Vec<_>>() {
-            let bytes = REPORT_BYTES + one.vitals.images.iter().map(|name| name.len() + 8).sum::<usize>();
-            match parts.last_mut().filter(|(sum, _)| sum + bytes <= MESSAGE_BYTES_MAX) {
-                Some((sum, part)) => {
-                    *sum += bytes;
-                    part.push(one);
-                }
-                None => parts.push((bytes, vec![one])),
+/// Whether an owner's last report arrived too recently to accept a new one.
+fn is_too_soon(env: &Env, owner: &PeerId) -> bool {
+    env.state.index().vitals.get(owner).is_some_and(|heard| env.cx.now().ms < heard.read_ms + TAKEN_MS)
+}
+
+pub(in crate::brain) fn send_reports(env: &mut Env, from: PeerId, rings: &[u64]) {
+    let held = |ring: &u64| env.state.index().vitals.get(env.state.ledger().peer_at(*ring)?.0);
+    let held = rings.iter().take(REPORTS_MAX).filter_map(held).map(|heard| heard.signed.clone());
+    let mut parts: Vec<(usize, Vec<Arc<SignedClockReport>>)> = Vec::new();
+    for one in held.collect::<Vec<_>>() {
+        let bytes = REPORT_BYTES + one.vitals.images.iter().map(|name| name.len() + 8).sum::<usize>();
+        match parts.last_mut().filter(|(sum, _)| sum + bytes <= MESSAGE_BYTES_MAX) {
+            Some((sum, part)) => {
+                *sum += bytes;
+                part.push(one);
             }
+            None => parts.push((bytes, vec![one])),
         }
-        parts.into_iter().for_each(|(_, part)| self.cx.send(from, Message::Vitals(part)));
     }
+    parts.into_iter().for_each(|(_, part)| env.cx.send(from, Message::Vitals(part)));
+}
 
-    /// Announces the versions of some clock reports along with an anti-entropy exchange.
-    pub(super) fn announce_reports(&mut self, peer: PeerId) {
-        let known = self.state.index().vitals.len();
-        let skip = if known > EXCHANGED { self.cx.draw() as usize % known } else { 0 };
-        let some = self.state.index().vitals.values().cycle().skip(skip).take(EXCHANGED.min(known));
-        let vitals: Vec<_> = some.map(|heard| (heard.signed.owner.ring(), age(&heard.signed.vitals))).collect();
-        if !vitals.is_empty() {
-            self.cx.send(peer, Message::Have(Arc::new(Have { frames: Vec::new(), vitals })));
-        }
+/// Announces the versions of some clock reports along with an anti-entropy exchange.
+pub(super) fn announce_reports(env: &mut Env, peer: PeerId) {
+    let known = env.state.index().vitals.len();
+    let skip = if known > EXCHANGED { env.cx.draw() as usize % known } else { 0 };
+    let some = env.state.index().vitals.values().cycle().skip(skip).take(EXCHANGED.min(known));
+    let vitals: Vec<_> = some.map(|heard| (heard.signed.owner.ring(), age(&heard.signed.vitals))).collect();
+    if !vitals.is_empty() {
+        env.cx.send(peer, Message::Have(Arc::new(Have { frames: Vec::new(), vitals })));
     }
 }
 

@@ -3,20 +3,24 @@
 //! New records are pushed along a broadcast tree, and anti-entropy with a random peer repairs the losses. Correctness
 //! never depends on the push.
 //!
-//! - `push`: sends frames, and validates and stores the records that arrive.
+//! - `push`: sends frames.
 //! - `plumtree`: decides which links carry whole frames (eager) and which carry only announcements (lazy).
 //! - `batch`: batches forwarded frames under load.
 //! - `unforwarded`: remembers the frames that other messages overtook.
 //! - `announce`: announces sequence numbers, and requests announced frames that did not arrive.
 //! - `anti_entropy`: compares ledgers with another peer and exchanges the difference.
 //! - `clock_report`: creates and spreads each peer's signed clock report.
+//! - `receive`: validates the records that arrive, and adds them to the ledger.
+//! - `copies`: chooses the peers that keep copies of important records.
 
 mod announce;
 mod anti_entropy;
 mod batch;
 mod clock_report;
+mod copies;
 mod plumtree;
 mod push;
+mod receive;
 mod unforwarded;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,10 +33,14 @@ use self::plumtree::Tree;
 use self::unforwarded::Unforwarded;
 use crate::base::ids::PeerId;
 use crate::base::time::Now;
-use crate::brain::Brain;
+use crate::brain::agent::Agent;
+use crate::brain::env::Env;
 use crate::ledger::Budgets;
 use crate::ledger::record::RecordKey;
-pub(super) use clock_report::every_ms;
+pub(super) use anti_entropy::{answer_pull, take_compare};
+pub(super) use clock_report::{every_ms, send_reports};
+pub(super) use copies::can_hold_copies;
+pub(super) use receive::{check_mark, check_own_records, is_well_formed, report_change};
 
 /// After a start, a peer writes nothing until another peer has compared ledgers with it or this time has passed, in ms.
 pub(super) const DOUBT_MS: u64 = 3_000;
@@ -80,6 +88,11 @@ pub(super) struct Gossip {
     /// Removed peers that were notified, each with the time before which it is not notified again.
     notified_removed: BTreeMap<PeerId, u64>,
     next_token: u64,
+}
+
+/// How long each hop batches clock reports, in ms.
+fn gather_ms(members: usize) -> u64 {
+    (GATHER_MS * GATHER_MS * members.min(100) as u64 / 100).isqrt()
 }
 
 impl Gossip {
@@ -153,41 +166,34 @@ impl Gossip {
     pub(super) fn eager_and_lazy(&self) -> (usize, usize) {
         (self.tree.eager().count(), self.tree.lazy().count())
     }
-}
 
-/// How long each hop batches clock reports, in ms.
-fn gather_ms(members: usize) -> u64 {
-    (GATHER_MS * GATHER_MS * members.min(100) as u64 / 100).isqrt()
-}
-
-impl Brain {
-    pub(super) fn gossip_tick(&mut self) {
-        self.anti_entropy_tick();
-        self.clock_report_tick();
-        for (frame, by) in self.gossip.batch.due(self.cx.now().ms) {
-            self.gossip.send_frame(&mut self.cx, &frame, &by);
+    pub(super) fn tick(&mut self, env: &mut Env, agent: &Agent) {
+        self.anti_entropy_tick(env);
+        self.clock_report_tick(env, agent);
+        for (frame, by) in self.batch.due(env.cx.now().ms) {
+            self.send_frame(&mut env.cx, &frame, &by);
         }
-        let flush = self.gossip.flush_ms.take_if(|ms| *ms <= self.cx.now().ms).is_some();
-        if self.gossip.announce_ms.take_if(|ms| *ms <= self.cx.now().ms || flush).is_some() || flush {
-            self.flush_announcements(flush);
+        let flush = self.flush_ms.take_if(|ms| *ms <= env.cx.now().ms).is_some();
+        if self.announce_ms.take_if(|ms| *ms <= env.cx.now().ms || flush).is_some() || flush {
+            self.flush_announcements(env, flush);
         }
-        self.gossip.graft_overdue(&mut self.cx, &self.state);
-        self.expire_tombstones();
+        self.graft_overdue(&mut env.cx, &env.state);
+        self.expire_tombstones(env);
     }
 
-    fn expire_tombstones(&mut self) {
-        let most = TOMBSTONES_PER_MEMBER * self.state.ledger().owner_count();
+    fn expire_tombstones(&mut self, env: &mut Env) {
+        let most = TOMBSTONES_PER_MEMBER * env.state.ledger().owner_count();
         let kept_ms = |count: usize| if count > most { TOMBSTONE_MIN_MS } else { TOMBSTONE_MS };
-        while let Some((seen, ..)) = self.gossip.tombstones.front()
-            && seen + kept_ms(self.gossip.tombstones.len()) <= self.cx.now().ms
-            && let Some((_, owner, key, seq)) = self.gossip.tombstones.pop_front()
+        while let Some((seen, ..)) = self.tombstones.front()
+            && seen + kept_ms(self.tombstones.len()) <= env.cx.now().ms
+            && let Some((_, owner, key, seq)) = self.tombstones.pop_front()
         {
-            let is_beyond_gap = self.state.ledger().owner(&owner).is_some_and(|held| held.lacks(seq));
-            if is_beyond_gap || self.state.ledger().is_last(&owner, seq) {
-                self.gossip.tombstones.push_back((self.cx.now().ms, owner, key, seq));
+            let is_beyond_gap = env.state.ledger().owner(&owner).is_some_and(|held| held.lacks(seq));
+            if is_beyond_gap || env.state.ledger().is_last(&owner, seq) {
+                self.tombstones.push_back((env.cx.now().ms, owner, key, seq));
             } else {
-                let ops = self.state.purge_tombstone(&owner, &key, seq);
-                self.cx.store_all(ops);
+                let ops = env.state.purge_tombstone(&owner, &key, seq);
+                env.cx.store_all(ops);
             }
         }
     }

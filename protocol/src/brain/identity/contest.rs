@@ -5,9 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use super::Identity;
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::cluster::Cluster;
+use crate::brain::env::Env;
+use crate::brain::gossip::{self, Gossip};
 use crate::effect::BadInput;
 use crate::wire::check_in::{CheckIn, InstanceId, SIGHTINGS_MAX, Sighting, Sightings};
 use crate::wire::{Message, PROTOCOL_SAFETY};
@@ -20,26 +23,26 @@ const BEHIND_MS: u64 = 15_000;
 /// The maximum number of daemons that are remembered after they were dropped from the check-in.
 const DROPPED_MAX: usize = 1_024;
 
-impl Brain {
+impl Identity {
     /// Sends the check-in to the neighbours that do not have it. That includes links that are not up, because a
     /// neighbour's half of the link may lead to the rival.
-    pub(super) fn check_in(&mut self) {
-        let Some(own) = &self.identity.own else { return };
-        let neighbours: BTreeSet<PeerId> = self.gossip.links().chain(self.cluster.wanted_links()).collect();
+    pub(super) fn check_in(&self, env: &mut Env, gossip: &Gossip, cluster: &Cluster) {
+        let Some(own) = &self.own else { return };
+        let neighbours: BTreeSet<PeerId> = gossip.links().chain(cluster.wanted_links()).collect();
         for peer in neighbours.difference(&own.informed) {
-            if self.state.supports(peer, PROTOCOL_SAFETY) {
-                self.cx.send(*peer, Message::CheckIn(Box::new(own.check_in.clone())));
+            if env.state.supports(peer, PROTOCOL_SAFETY) {
+                env.cx.send(*peer, Message::CheckIn(Box::new(own.check_in.clone())));
             }
         }
     }
 
     /// Handles a witness's list of the daemons with this identity.
-    pub(in crate::brain) fn take_sightings(&mut self, from: PeerId, sightings: &Sightings) {
+    pub(in crate::brain) fn take_sightings(&mut self, env: &mut Env, from: PeerId, sightings: &Sightings) {
         if sightings.all.len() > SIGHTINGS_MAX || !sightings.all.iter().all(|one| one.check_in.is_within_limits()) {
-            return self.cx.report(Some(from), BadInput::Malformed);
+            return env.cx.report(Some(from), BadInput::Malformed);
         }
-        let now = self.cx.now().ms;
-        let Some(own) = &mut self.identity.own else { return };
+        let now = env.cx.now().ms;
+        let Some(own) = &mut self.own else { return };
         let (mine, rivals): (Vec<&Sighting>, Vec<&Sighting>) =
             sightings.all.iter().partition(|one| one.check_in.id == own.check_in.id);
         let Some(mine) = mine.first().map(|one| &one.check_in) else {
@@ -51,7 +54,7 @@ impl Brain {
             own.fork.witnessed(sightings);
         }
         if own.witnessed_ms.is_none() {
-            let is_behind = sightings.yours.seq > self.cx.writer().last();
+            let is_behind = sightings.yours.seq > env.cx.writer().last();
             let penalty_ms = own.penalty_ms + if is_behind { BEHIND_MS } else { 0 };
             own.check_in.since = Some(sightings.wall.saturating_add(penalty_ms));
             (own.witnessed_ms, own.awaits_witness_ms) = (Some(now), None);
@@ -61,7 +64,7 @@ impl Brain {
             }
             own.announce();
         }
-        let keeps_both = self.cx.has(InjectedBug::KeepClones);
+        let keeps_both = env.cx.has(InjectedBug::KeepClones);
         for Sighting { check_in: rival, ended } in rivals.into_iter().filter(|_| !keeps_both) {
             // The rival may know this daemon from before it took a branch.
             let unbranched = InstanceId { branch: 0, ..own.check_in.id };
@@ -81,17 +84,17 @@ impl Brain {
             if !rival.outranks(&own.check_in) {
                 if is_alive && !std::mem::replace(&mut own.has_won, true) {
                     let text = format!("{} is a copy of this machine and is being stopped", rival.label);
-                    self.cx.note_here("cloned", own.host.name.clone(), text);
+                    env.cx.note_here("cloned", own.host.name.clone(), text);
                 }
             } else if mine.has_met(rival) {
                 // The witness has this daemon's response too, so the rival can learn that it has won.
                 let reason = yield_reason(&own.check_in, rival);
-                return self.cx.retire(reason);
+                return env.cx.retire(reason);
             } else if (is_alive || is_new) && !ended {
                 own.await_rival(now + RIVAL_MS);
             }
         }
-        self.check_mark(from, sightings.yours);
+        gossip::check_mark(env, from, sightings.yours);
     }
 }
 

@@ -9,12 +9,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::contest::RIVAL_MS;
+use super::{Identity, has_witnesses};
 use crate::base::codec::decode;
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
-use crate::brain::state::Value;
+use crate::brain::env::Env;
+use crate::brain::gossip::Gossip;
+use crate::brain::repair::Repaired;
+use crate::brain::retention::Retention;
+use crate::brain::state::{Value, preserves_admissions};
 use crate::ledger::index::DecodedValue;
 use crate::ledger::record::{Kind, RecordKey, Stored};
 use crate::ledger::store_op::StoreOp;
@@ -72,21 +77,21 @@ impl Fork {
     }
 }
 
-impl Brain {
+impl Identity {
     /// Examines records of this identity that came from another peer. Returns `false` if no witness can help to decide
     /// about them, in which case any record from another daemon retires this one.
-    pub(in crate::brain) fn take_foreign(&mut self, records: &[Arc<Stored>]) -> bool {
-        if self.cx.has(InjectedBug::KeepClones) && self.identity.own.is_some() {
+    pub(in crate::brain) fn take_foreign(&mut self, env: &Env, records: &[Arc<Stored>]) -> bool {
+        if env.cx.has(InjectedBug::KeepClones) && self.own.is_some() {
             return true;
         }
-        let has_witnesses = self.has_witnesses();
-        let (Some(own), Some(held)) = (&mut self.identity.own, self.state.ledger().owner(&self.cx.me())) else {
+        let has_witnesses = has_witnesses(env);
+        let (Some(own), Some(held)) = (&mut self.own, env.state.ledger().owner(&env.cx.me())) else {
             return false;
         };
         if !has_witnesses || records.iter().any(|one| one.record.seq > SEQ_MAX) {
             return false;
         }
-        let (writer, now_ms) = (self.cx.writer(), self.cx.now().ms);
+        let (writer, now_ms) = (env.cx.writer(), env.cx.now().ms);
         for one in records.iter().filter(|one| one.record.owner == held.id) {
             let mark = Mark { seq: one.record.seq, head: one.proof.signature.head() };
             if held.wants(one, false) && own.fork.queued.len() < QUEUED_MAX {
@@ -116,20 +121,27 @@ impl Brain {
     }
 
     /// Requests the rest of a long response with this identity's records, if a clone may have written some.
-    pub(in crate::brain) fn pull_foreign(&mut self, from: PeerId, answer: &Records) {
-        let was_cloned = self.identity.own.as_ref().is_some_and(|own| own.record.prevailed_at > 0);
+    pub(in crate::brain) fn pull_foreign(&self, env: &mut Env, from: PeerId, answer: &Records) {
+        let was_cloned = self.own.as_ref().is_some_and(|own| own.record.prevailed_at > 0);
         if was_cloned && answer.cut && answer.through > answer.after && !answer.records.is_empty() {
             let (after, on) = (vec![(answer.owner, answer.through)], answer.replaces_below > 0);
-            self.cx.send(from, Message::Pull { after, on });
+            env.cx.send(from, Message::Pull { after, on });
         }
     }
 
     /// Decides a dispute that is ripe, and merges the queued records.
-    pub(super) fn fork_tick(&mut self) {
-        let Some(own) = self.identity.own.as_mut().filter(|own| own.fork.has_work()) else { return };
+    pub(super) fn fork_tick(
+        &mut self,
+        env: &mut Env,
+        agent: &mut Agent,
+        retention: &mut Retention,
+        gossip: &mut Gossip,
+        repaired: &Repaired,
+    ) {
+        let Some(own) = self.own.as_mut().filter(|own| own.fork.has_work()) else { return };
         if let Some(Dispute { has_older, recorded, .. }) = own.fork.dispute {
             // A rival that is still alive has either won or lost by the deadline.
-            let is_over = own.fork.deadline().is_some_and(|ms| ms <= self.cx.now().ms);
+            let is_over = own.fork.deadline().is_some_and(|ms| ms <= env.cx.now().ms);
             let is_original = |(generation, by_clone): (u32, bool)| {
                 !own.check_in.unconfirmed
                     && generation <= own.check_in.generation
@@ -139,7 +151,7 @@ impl Brain {
                 own.fork.dispute = None;
             } else if is_over {
                 let highest = own.fork.highest.unwrap_or_default();
-                return self.cx.retire(format!(
+                return env.cx.retire(format!(
                     "other peers hold record {highest} of this peer, which it did not write: the data directory is an \
                      old copy, or this machine is a clone"
                 ));
@@ -148,70 +160,77 @@ impl Brain {
             }
         }
         // A commit in flight would replace this peer's versions after they were read.
-        if self.cx.writer().is_flushing() {
+        if env.cx.writer().is_flushing() {
             return;
         }
         let (queued, highest) = (std::mem::take(&mut own.fork.queued), own.fork.highest.take());
         if let Some(highest) = highest {
-            own.record.prevailed_at = own.record.prevailed_at.max(self.cx.now().wall);
-            self.continue_after(highest);
+            own.record.prevailed_at = own.record.prevailed_at.max(env.cx.now().wall);
+            self.continue_after(env, agent, gossip, highest);
         }
-        if !self.cx.has(InjectedBug::KeepForks) {
-            queued.into_values().for_each(|one| self.merge_foreign(&one));
+        if !env.cx.has(InjectedBug::KeepForks) {
+            queued.into_values().for_each(|one| merge_foreign(env, agent, retention, gossip, repaired, &one));
         }
     }
 
     /// Continues above a sequence number. Rewrites the records that other peers need first, because they skip this
     /// daemon's versions under numbers that the clone used. Anti-entropy exchanges the rest.
-    fn continue_after(&mut self, highest: u64) {
-        let me = self.cx.me();
-        self.cx.skip_past(highest);
-        self.cx.resume_writes();
-        self.write_hardware();
-        self.own_machine().into_iter().for_each(|machine| self.write_machine(machine));
-        let claims = self.agent.bidder().claims.values().map(|mine| &mine.claim);
+    fn continue_after(&self, env: &mut Env, agent: &mut Agent, gossip: &Gossip, highest: u64) {
+        let me = env.cx.me();
+        env.cx.skip_past(highest);
+        env.cx.resume_writes();
+        self.write_hardware(env);
+        env.own_machine().into_iter().for_each(|machine| agent.write_machine(env, machine));
+        let claims = agent.bidder().claims.values().map(|mine| &mine.claim);
         let live: Vec<Claim> = claims.filter(|claim| !claim.state.has_ended()).cloned().collect();
-        live.iter().for_each(|claim| self.write_claim(claim, Urgency::Now));
-        for peer in self.gossip.links().take(2).collect::<Vec<_>>() {
-            self.cx.send(peer, Message::Pull { after: vec![(me, 0)], on: false });
+        live.iter().for_each(|claim| agent.write_claim(env, claim, Urgency::Now));
+        for peer in gossip.links().take(2).collect::<Vec<_>>() {
+            env.cx.send(peer, Message::Pull { after: vec![(me, 0)], on: false });
         }
     }
+}
 
-    /// The claim in this record, if only the clone had it and its task ran to the end. It is kept, so that finished
-    /// work does not run again.
-    fn finished_by_clone(&self, one: &Stored) -> Option<Claim> {
-        let DecodedValue::Claim(claim) = one.reading() else { return None };
-        let is_known = self.agent.claim(&claim.id).is_some();
-        (claim.state == ClaimState::Exited && !is_known && *one.record.key.id == claim.id.hex())
-            .then(|| Claim::clone(claim))
+/// The claim in this record, if only the clone had it and its task ran to the end. It is kept, so that finished
+/// work does not run again.
+fn finished_by_clone(agent: &Agent, one: &Stored) -> Option<Claim> {
+    let DecodedValue::Claim(claim) = one.reading() else { return None };
+    let is_known = agent.claim(&claim.id).is_some();
+    (claim.state == ClaimState::Exited && !is_known && *one.record.key.id == claim.id.hex())
+        .then(|| Claim::clone(claim))
+}
+
+fn merge_foreign(
+    env: &mut Env,
+    agent: &mut Agent,
+    retention: &mut Retention,
+    gossip: &mut Gossip,
+    repaired: &Repaired,
+    one: &Arc<Stored>,
+) {
+    let (me, key) = (env.cx.me(), &one.record.key);
+    if key.kind == Kind::MACHINE {
+        // Other peers ignore an incarnation below the highest that they know.
+        let life = one.record.value.as_deref().and_then(|value| decode::<Machine>(value).ok()).map(|m| m.life);
+        if let Some(machine) = env.own_machine() {
+            agent.write_machine(env, Machine { life: machine.life.max(life.unwrap_or(0)), ..machine });
+        }
     }
-
-    fn merge_foreign(&mut self, one: &Arc<Stored>) {
-        let (me, key) = (self.cx.me(), &one.record.key);
-        if key.kind == Kind::MACHINE {
-            // Other peers ignore an incarnation below the highest that they know.
-            let life = one.record.value.as_deref().and_then(|value| decode::<Machine>(value).ok()).map(|m| m.life);
-            if let Some(machine) = self.own_machine() {
-                self.write_machine(Machine { life: machine.life.max(life.unwrap_or(0)), ..machine });
-            }
-        }
-        let is_latest = self.state.ledger().owner(&me).is_some_and(|held| held.wants(one, false));
-        if !is_latest || self.cx.writer().is_writing(key) || self.must_keep_lost_claim(&one.record) {
-            return;
-        }
-        if let Some(claim) = self.finished_by_clone(one) {
-            self.agent.restore_finished(claim);
-        } else if key.kind.properties().describes_machine {
-            let own = self.state.ledger().get(&me, key).and_then(|own| own.record.value.clone());
-            return self.cx.write(key.kind, &key.id, own, Urgency::Now);
-        }
-        if self.preserves_admissions(&one.record) {
-            let purged = self.state.insert_own(std::slice::from_ref(one));
-            self.cx.store(StoreOp::Put(one.clone()));
-            self.drop_collected(&purged);
-            self.gossip.track_tombstones(&self.cx, std::slice::from_ref(one));
-            self.read(me, key, Value::Stored(one), None);
-        }
+    let is_latest = env.state.ledger().owner(&me).is_some_and(|held| held.wants(one, false));
+    if !is_latest || env.cx.writer().is_writing(key) || repaired.must_keep_lost_claim(agent, &one.record) {
+        return;
+    }
+    if let Some(claim) = finished_by_clone(agent, one) {
+        agent.restore_finished(claim);
+    } else if key.kind.properties().describes_machine {
+        let own = env.state.ledger().get(&me, key).and_then(|own| own.record.value.clone());
+        return env.cx.write(key.kind, &key.id, own, Urgency::Now);
+    }
+    if preserves_admissions(&env.cx, &one.record) {
+        let purged = env.state.insert_own(std::slice::from_ref(one));
+        env.cx.store(StoreOp::Put(one.clone()));
+        retention.drop_collected(env, agent, &purged);
+        gossip.track_tombstones(&env.cx, std::slice::from_ref(one));
+        env.apply(me, key, Value::Stored(one), None);
     }
 }
 
@@ -230,13 +249,20 @@ mod tests {
         for (kind, value) in [(Kind::LISTENERS, listeners), (Kind::OVERFLOW, encode(&OverflowSetting::new(None, None)))]
         {
             let mut brain = founder();
-            let (owner, key) = (brain.cx.me(), RecordKey { kind, id: "".into() });
+            let (owner, key) = (brain.env.cx.me(), RecordKey { kind, id: "".into() });
             brain.ledger_mut().restore_owner(owner, 1, 0);
             let record = Record { owner, key: key.clone(), seq: 9, stamp: 0, schema: SCHEMA, value: Some(value) };
             let proof = Proof { prev: 8, path: Vec::new(), signature: Signature([0; 64]) };
-            brain.merge_foreign(&Arc::new(Stored::new(Arc::new(record), proof)));
-            assert!(brain.state.ledger().get(&owner, &key).is_none(), "the clone's {} was adopted", kind.name());
-            assert!(brain.cx.writer().is_writing(&key), "the clone's {} stays at other peers", kind.name());
+            merge_foreign(
+                &mut brain.env,
+                &mut brain.agent,
+                &mut brain.retention,
+                &mut brain.gossip,
+                &brain.repaired,
+                &Arc::new(Stored::new(Arc::new(record), proof)),
+            );
+            assert!(brain.env.state.ledger().get(&owner, &key).is_none(), "the clone's {} was adopted", kind.name());
+            assert!(brain.env.cx.writer().is_writing(&key), "the clone's {} stays at other peers", kind.name());
         }
     }
 }

@@ -18,7 +18,13 @@ use std::collections::BTreeSet;
 use self::fork::Fork;
 use self::witness::Witness;
 use crate::base::ids::PeerId;
-use crate::brain::Brain;
+use crate::brain::agent::Agent;
+use crate::brain::cluster::Cluster;
+use crate::brain::context::Context;
+use crate::brain::env::{Env, Standing};
+use crate::brain::gossip::Gossip;
+use crate::brain::repair::Repaired;
+use crate::brain::retention::Retention;
 use crate::effect::Effect;
 use crate::model::hardware::{HardwareRecord, Host};
 use crate::wire::check_in::CheckIn;
@@ -93,13 +99,13 @@ impl Identity {
         [own.awaits_witness_ms, own.awaits_rival_ms, own.fork.deadline()].into_iter().flatten().min()
     }
 
-    pub(super) fn is_held(&self) -> bool {
-        self.own.as_ref().is_some_and(Instance::is_held)
-    }
-
-    /// Identifies this boot and this data directory, once the driver has identified the host.
-    pub(super) fn place(&self) -> Option<u64> {
-        self.own.as_ref()?.check_in.place
+    /// What the other components need to know about this daemon.
+    pub(super) fn standing(&self) -> Standing {
+        self.own.as_ref().map_or_else(Standing::default, |own| Standing {
+            is_held: own.is_held(),
+            changed_hardware: own.record.changed.clone(),
+            place: own.check_in.place,
+        })
     }
 
     /// Whether to ignore a message because it may be meant for another daemon of this identity. The sender retries.
@@ -124,51 +130,59 @@ impl Identity {
             None => {}
         }
     }
-}
 
-impl Brain {
-    pub(super) fn identity_tick(&mut self) {
-        let now = self.cx.now().ms;
-        let Some(own) = &mut self.identity.own else { return };
-        own.awaits_witness_ms.take_if(|ms| *ms <= now);
-        own.awaits_rival_ms.take_if(|ms| *ms <= now);
-        self.fork_tick();
-        let Some(own) = &mut self.identity.own else { return };
-        if own.poll_ms <= now {
-            own.poll_ms = now + POLL_MS;
-            self.confirm_by_peers();
-            self.check_in();
-        }
-        self.update_lock_traffic();
-        let Some(own) = &mut self.identity.own else { return };
-        self.cx.pause_writes(own.is_held() || own.fork.has_work() || self.cx.is_retired());
-        if own.tasks_deferred && !own.is_held() && !self.cx.is_retired() {
-            self.tasks_found();
-        }
+    /// Whether the agent had to wait with resuming its tasks, and may do so now.
+    pub(super) fn releases_tasks(&self, cx: &Context) -> bool {
+        self.own.as_ref().is_some_and(|own| own.tasks_deferred && !own.is_held() && !cx.is_retired())
     }
 
-    /// Whether any other member relays check-ins.
-    fn has_witnesses(&self) -> bool {
-        let index = self.state.index();
-        let mut others = index.machines.keys().filter(|peer| **peer != self.cx.me());
-        others.any(|peer| !index.departed.contains_key(peer) && self.state.supports(peer, PROTOCOL_SAFETY))
+    pub(super) fn tick(
+        &mut self,
+        env: &mut Env,
+        agent: &mut Agent,
+        retention: &mut Retention,
+        gossip: &mut Gossip,
+        repaired: &Repaired,
+        cluster: &Cluster,
+    ) {
+        let now = env.cx.now().ms;
+        let Some(own) = &mut self.own else { return };
+        own.awaits_witness_ms.take_if(|ms| *ms <= now);
+        own.awaits_rival_ms.take_if(|ms| *ms <= now);
+        self.fork_tick(env, agent, retention, gossip, repaired);
+        let Some(own) = &mut self.own else { return };
+        if own.poll_ms <= now {
+            own.poll_ms = now + POLL_MS;
+            self.confirm_by_peers(env, agent);
+            self.check_in(env, gossip, cluster);
+        }
+        self.update_lock_traffic(env);
+        let Some(own) = &mut self.own else { return };
+        env.cx.pause_writes(own.is_held() || own.fork.has_work() || env.cx.is_retired());
     }
 
     /// Keeps a possible copy out of the lock group, where it would vote with the original's replica id.
-    fn update_lock_traffic(&mut self) {
-        let Some(own) = &self.identity.own else { return };
+    fn update_lock_traffic(&mut self, env: &mut Env) {
+        let Some(own) = &self.own else { return };
         // Older members cannot vouch for this daemon, and they may be the only ones that it reaches.
         let is_vouched_for = || {
             own.witnessed_ms.is_some()
                 || own.lock_traffic == Some(true)
-                || !self.has_witnesses()
-                || !self.state.older_than(PROTOCOL_SAFETY).is_empty()
+                || !has_witnesses(env)
+                || !env.state.older_than(PROTOCOL_SAFETY).is_empty()
         };
         let allowed = !own.check_in.unconfirmed && !own.is_held() && is_vouched_for();
-        if let Some(own) = &mut self.identity.own
+        if let Some(own) = &mut self.own
             && own.lock_traffic.replace(allowed) != Some(allowed)
         {
-            self.cx.emit(Effect::LockTraffic { allowed });
+            env.cx.emit(Effect::LockTraffic { allowed });
         }
     }
+}
+
+/// Whether any other member relays check-ins.
+fn has_witnesses(env: &Env) -> bool {
+    let index = env.state.index();
+    let mut others = index.machines.keys().filter(|peer| **peer != env.cx.me());
+    others.any(|peer| !index.departed.contains_key(peer) && env.state.supports(peer, PROTOCOL_SAFETY))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Identity;
 use super::contest::RIVAL_MS;
 use crate::base::ids::PeerId;
-use crate::brain::Brain;
+use crate::brain::env::Env;
 use crate::effect::BadInput;
 use crate::wire::Message;
 use crate::wire::check_in::{CheckIn, SIGHTINGS_MAX, Sighting, Sightings};
@@ -63,22 +63,20 @@ impl Identity {
             daemon.ended_ms = Some(now_ms);
         }
     }
-}
 
-impl Brain {
-    pub(in crate::brain) fn take_check_in(&mut self, from: PeerId, check_in: CheckIn) {
+    pub(in crate::brain) fn take_check_in(&mut self, env: &mut Env, from: PeerId, check_in: CheckIn) {
         if !check_in.is_within_limits() {
-            return self.cx.report(Some(from), BadInput::Malformed);
+            return env.cx.report(Some(from), BadInput::Malformed);
         }
-        let record = self.hardware_of(&from).unwrap_or_default();
+        let record = env.state.hardware_of(&from).unwrap_or_default();
         let sightings = Sightings {
-            all: self.identity.witness.record(self.cx.now().ms, from, check_in),
-            wall: self.majority_now().wall,
-            yours: self.state.ledger().mark(&from),
+            all: self.witness.record(env.cx.now().ms, from, check_in),
+            wall: env.majority_now().wall,
+            yours: env.state.ledger().mark(&from),
             generation: record.generation,
             unconfirmed: record.changed.is_some(),
         };
-        self.cx.send(from, Message::Sightings(Box::new(sightings)));
+        env.cx.send(from, Message::Sightings(Box::new(sightings)));
     }
 }
 

@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 
 use crate::base::ids::{AppId, ClaimId, TaskId};
-use crate::brain::Brain;
+use crate::brain::agent::Agent;
+use crate::brain::env::Env;
+use crate::brain::volumes;
 use crate::effect::RequestError;
 use crate::ledger::Document;
 use crate::market::bidder::LocalClaim;
@@ -33,93 +35,90 @@ fn is_bound(task: &TaskId, service: &ServiceSpec, volume: &str, machine: &str) -
     has(Some(machine)) && (service.mode == Mode::Global || !has(None))
 }
 
-impl Brain {
-    /// The group of one of this machine's volumes, by its stored name.
-    pub(super) fn group_of(&self, first: &str) -> Result<Group, RequestError> {
-        let (me, shown, machine) = (self.cx.me(), unqualify(first).1, self.state.machine_name(&self.cx.me()));
-        let (mut queue, mut seen) = (vec![first.to_string()], BTreeSet::from([first.to_string()]));
-        let (mut volumes, mut tasks) = (Vec::new(), BTreeSet::new());
-        while let Some(name) = queue.pop() {
-            let Some((_, volume)) = self.holder(&name).filter(|(holder, _)| *holder == me) else { continue };
-            let tied = self.tasks_tied_to(&name);
-            match tied.iter().find(|(task, service)| is_bound(task, service, &name, &machine)) {
-                Some((task, _)) if name == first => {
-                    return Err(RequestError::Invalid(format!(
-                        "volume {shown} belongs to its machine, because {}.{} has one on each machine",
-                        task.app.name, task.service
-                    )));
-                }
-                Some(_) => continue,
-                None => {}
-            }
-            let size = self.state.index().volumes.size(&me, &volume.id);
-            volumes.push(MovedVolume { id: volume.id, name: name.clone(), made_at: volume.made_at, size });
-            let mut related: Vec<String> = Vec::new();
-            for (task, service) in tied {
-                let names = service.container.mounts.task_names(&task, &machine);
-                related.extend(names.into_iter().map(|(name, _)| name));
-                if array::is_own(&task.slot, service.replicas) {
-                    tasks.insert(task);
-                }
-            }
-            // A running task may be of an earlier revision, with other volumes.
-            let specs = self.live_claims().filter_map(|mine| mine.spec.as_ref());
-            let specs = specs.filter(|spec| spec.volumes.values().any(|id| *id == volume.id));
-            related.extend(specs.flat_map(|spec| spec.volumes.keys().cloned()));
-            queue.extend(related.into_iter().filter(|name| seen.insert(name.clone())));
-            if volumes.len() > MOVED_VOLUMES_MAX || tasks.len() > MOVED_TASKS_MAX {
-                return Err(RequestError::Denied(format!(
-                    "volume {shown} is tied to more than {MOVED_VOLUMES_MAX} volumes or {MOVED_TASKS_MAX} tasks, which \
-                     is the limit of one move"
+/// The group of one of this machine's volumes, by its stored name.
+pub(super) fn group_of(env: &Env, agent: &Agent, first: &str) -> Result<Group, RequestError> {
+    let (me, shown, machine) = (env.cx.me(), unqualify(first).1, env.state.machine_name(&env.cx.me()));
+    let (mut queue, mut seen) = (vec![first.to_string()], BTreeSet::from([first.to_string()]));
+    let (mut volumes, mut tasks) = (Vec::new(), BTreeSet::new());
+    while let Some(name) = queue.pop() {
+        let Some((_, volume)) = volumes::holder(env, &name).filter(|(holder, _)| *holder == me) else { continue };
+        let tied = tasks_tied_to(env, &name);
+        match tied.iter().find(|(task, service)| is_bound(task, service, &name, &machine)) {
+            Some((task, _)) if name == first => {
+                return Err(RequestError::Invalid(format!(
+                    "volume {shown} belongs to its machine, because {}.{} has one on each machine",
+                    task.app.name, task.service
                 )));
             }
+            Some(_) => continue,
+            None => {}
         }
-        Ok(Group { volumes, tasks: tasks.into_iter().collect() })
-    }
-
-    /// The tasks that mount a volume or share a network namespace with one that does. They include those that a
-    /// scale-down has removed, because a scale-up needs their volumes on one machine again.
-    fn tasks_tied_to(&self, volume: &str) -> Vec<(TaskId, &ServiceSpec)> {
-        // Single runs and the tasks of frameworks count only while they run.
-        let is_deployed = |app: &AppId, document: &Document| {
-            app.namespace == unqualify(volume).0
-                && !(app.is_framework() || document.deleted || document.spec.single_run)
-        };
-        let mut found = Vec::new();
-        for (app, document) in self.state.documents().iter().filter(|(app, document)| is_deployed(app, document)) {
-            for (name, service) in &document.spec.services {
-                let slots: Vec<String> = match service.container.mounts.names(app).any(|(one, _)| one == volume) {
-                    true => array::slots(None, service.replicas.clamp(1, MOVED_TASKS_MAX as u32 + 1)).collect(),
-                    false => self.state.slots_mounting((app, name, service), u32::MAX, volume),
-                };
-                for slot in slots {
-                    let task = |name: &String| TaskId { app: app.clone(), service: name.clone(), slot: slot.clone() };
-                    found.extend(family(&document.spec, service).map(|(name, member)| (task(name), member)));
-                }
+        let size = env.state.index().volumes.size(&me, &volume.id);
+        volumes.push(MovedVolume { id: volume.id, name: name.clone(), made_at: volume.made_at, size });
+        let mut related: Vec<String> = Vec::new();
+        for (task, service) in tied {
+            let names = service.container.mounts.task_names(&task, &machine);
+            related.extend(names.into_iter().map(|(name, _)| name));
+            if array::is_own(&task.slot, service.replicas) {
+                tasks.insert(task);
             }
         }
-        found
+        // A running task may be of an earlier revision, with other volumes.
+        let specs = live_claims(agent).filter_map(|mine| mine.spec.as_ref());
+        let specs = specs.filter(|spec| spec.volumes.values().any(|id| *id == volume.id));
+        related.extend(specs.flat_map(|spec| spec.volumes.keys().cloned()));
+        queue.extend(related.into_iter().filter(|name| seen.insert(name.clone())));
+        if volumes.len() > MOVED_VOLUMES_MAX || tasks.len() > MOVED_TASKS_MAX {
+            return Err(RequestError::Denied(format!(
+                "volume {shown} is tied to more than {MOVED_VOLUMES_MAX} volumes or {MOVED_TASKS_MAX} tasks, which \
+                 is the limit of one move"
+            )));
+        }
     }
+    Ok(Group { volumes, tasks: tasks.into_iter().collect() })
+}
 
-    /// The current specification of a task's service, unless it was removed.
-    pub(super) fn desired_service(&self, task: &TaskId) -> Option<&ServiceSpec> {
-        let document = self.state.documents().get(&task.app).filter(|document| !document.deleted)?;
-        document.spec.services.get(&task.service)
+/// The tasks that mount a volume or share a network namespace with one that does. They include those that a
+/// scale-down has removed, because a scale-up needs their volumes on one machine again.
+fn tasks_tied_to<'a>(env: &'a Env, volume: &str) -> Vec<(TaskId, &'a ServiceSpec)> {
+    // Single runs and the tasks of frameworks count only while they run.
+    let is_deployed = |app: &AppId, document: &Document| {
+        app.namespace == unqualify(volume).0 && !(app.is_framework() || document.deleted || document.spec.single_run)
+    };
+    let mut found = Vec::new();
+    for (app, document) in env.state.documents().iter().filter(|(app, document)| is_deployed(app, document)) {
+        for (name, service) in &document.spec.services {
+            let slots: Vec<String> = match service.container.mounts.names(app).any(|(one, _)| one == volume) {
+                true => array::slots(None, service.replicas.clamp(1, MOVED_TASKS_MAX as u32 + 1)).collect(),
+                false => env.state.slots_mounting((app, name, service), u32::MAX, volume),
+            };
+            for slot in slots {
+                let task = |name: &String| TaskId { app: app.clone(), service: name.clone(), slot: slot.clone() };
+                found.extend(family(&document.spec, service).map(|(name, member)| (task(name), member)));
+            }
+        }
     }
+    found
+}
 
-    fn live_claims(&self) -> impl Iterator<Item = &LocalClaim> {
-        self.agent.bidder().claims.values().filter(|mine| !mine.claim.state.has_ended())
-    }
+/// The current specification of a task's service, unless it was removed.
+pub(super) fn desired_service<'a>(env: &'a Env, task: &TaskId) -> Option<&'a ServiceSpec> {
+    let document = env.state.documents().get(&task.app).filter(|document| !document.deleted)?;
+    document.spec.services.get(&task.service)
+}
 
-    /// This machine's live claims that use a volume of the move, and those whose network namespace they have joined.
-    pub(super) fn users_of(&self, record: &VolumeMove) -> Vec<&LocalClaim> {
-        let uses = |mine: &LocalClaim| match &mine.spec {
-            Some(spec) => spec.volumes.values().any(|id| record.has(id)),
-            // The specification was lost with a damaged ledger.
-            None => record.tasks.contains(&mine.claim.task),
-        };
-        let guests = self.live_claims().filter(|mine| uses(mine));
-        let owners: BTreeSet<ClaimId> = guests.filter_map(|mine| mine.claim.network_of).collect();
-        self.live_claims().filter(|mine| uses(mine) || owners.contains(&mine.claim.id)).collect()
-    }
+fn live_claims(agent: &Agent) -> impl Iterator<Item = &LocalClaim> {
+    agent.bidder().claims.values().filter(|mine| !mine.claim.state.has_ended())
+}
+
+/// This machine's live claims that use a volume of the move, and those whose network namespace they have joined.
+pub(super) fn users_of<'a>(agent: &'a Agent, record: &VolumeMove) -> Vec<&'a LocalClaim> {
+    let uses = |mine: &LocalClaim| match &mine.spec {
+        Some(spec) => spec.volumes.values().any(|id| record.has(id)),
+        // The specification was lost with a damaged ledger.
+        None => record.tasks.contains(&mine.claim.task),
+    };
+    let guests = live_claims(agent).filter(|mine| uses(mine));
+    let owners: BTreeSet<ClaimId> = guests.filter_map(|mine| mine.claim.network_of).collect();
+    live_claims(agent).filter(|mine| uses(mine) || owners.contains(&mine.claim.id)).collect()
 }

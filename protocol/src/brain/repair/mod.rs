@@ -13,8 +13,11 @@ use std::sync::Arc;
 
 use crate::base::codec::decode;
 use crate::base::ids::ClaimId;
-use crate::brain::Brain;
-use crate::brain::state::Value;
+use crate::brain::agent::Agent;
+use crate::brain::env::Env;
+use crate::brain::gossip::Gossip;
+use crate::brain::retention::Retention;
+use crate::brain::state::{Value, preserves_admissions};
 use crate::ledger::record::{Kind, Record, Stored};
 use crate::ledger::store_op::StoreOp;
 pub use fetch::{LedgerRepair, RepairError};
@@ -33,50 +36,57 @@ impl Repaired {
     pub(super) fn restore(local: &BTreeMap<String, Vec<u8>>) -> Self {
         Self { skipped_through: local.get(SKIPPED_KEY).and_then(|bytes| decode(bytes).ok()).unwrap_or(0) }
     }
-}
 
-impl Brain {
     /// Whether this peer has written nothing since a repair. Other peers accept the skipped range only when a signed
     /// record follows it.
-    pub(in crate::brain) fn must_prove_skip(&self) -> bool {
-        self.state.ledger().mark(&self.cx.me()).seq < self.repaired.skipped_through
+    pub(super) fn must_prove_skip(&self, env: &Env) -> bool {
+        env.state.ledger().mark(&env.cx.me()).seq < self.skipped_through
     }
 
     /// Whether an own record is a claim from before a repair whose container may still be running. Other peers must
     /// keep such a claim, or they would replace the task too early.
-    pub(in crate::brain) fn must_keep_lost_claim(&self, record: &Record) -> bool {
+    pub(super) fn must_keep_lost_claim(&self, agent: &Agent, record: &Record) -> bool {
         record.key.kind == Kind::CLAIM
-            && record.seq <= self.repaired.skipped_through
-            && ClaimId::from_hex(&record.key.id).is_some_and(|id| self.may_have_stray(&id))
+            && record.seq <= self.skipped_through
+            && ClaimId::from_hex(&record.key.id).is_some_and(|id| agent.may_have_stray(&id))
     }
 
     /// Takes back the own records from before a repair that the repair did not find. A record that cannot be taken now
     /// arrives again with a later anti-entropy exchange.
-    pub(in crate::brain) fn adopt_lost_records(&mut self, records: &[Arc<Stored>]) {
-        let me = self.cx.me();
+    pub(super) fn adopt_lost_records(
+        &self,
+        env: &mut Env,
+        agent: &mut Agent,
+        retention: &mut Retention,
+        gossip: &mut Gossip,
+        records: &[Arc<Stored>],
+    ) {
+        let me = env.cx.me();
         for one in records {
             let record = &one.record;
             let is_lost = record.owner == me
-                && record.seq <= self.repaired.skipped_through
-                && self.state.ledger().owner(&me).is_some_and(|own| own.wants(one, false))
-                && !self.cx.writer().is_writing(&record.key);
-            if !is_lost || !self.preserves_admissions(record) {
+                && record.seq <= self.skipped_through
+                && env.state.ledger().owner(&me).is_some_and(|own| own.wants(one, false))
+                && !env.cx.writer().is_writing(&record.key);
+            if !is_lost || !preserves_admissions(&env.cx, record) {
                 continue;
             }
             match record.key.kind {
                 // These describe the machine's present state, so a new version replaces the lost one.
-                Kind::CLAIM => ClaimId::from_hex(&record.key.id).into_iter().for_each(|id| self.restate_claim(id)),
-                Kind::BUNDLE => self.restate_bundle(&record.key.id),
-                Kind::MACHINE => self.own_machine().into_iter().for_each(|machine| self.write_machine(machine)),
+                Kind::CLAIM => {
+                    ClaimId::from_hex(&record.key.id).into_iter().for_each(|id| agent.restate_claim(env, id))
+                }
+                Kind::BUNDLE => agent.restate_bundle(env, &record.key.id),
+                Kind::MACHINE => env.own_machine().into_iter().for_each(|machine| agent.write_machine(env, machine)),
                 _ => {
                     let one_record = std::slice::from_ref(one);
-                    let purged = self.state.insert_own(one_record);
-                    self.drop_collected(&purged);
-                    self.cx.store(StoreOp::Put(one.clone()));
-                    self.gossip.track_tombstones(&self.cx, one_record);
-                    self.state.begin_sync();
-                    self.read(me, &record.key, Value::Stored(one), None);
-                    self.state.end_sync();
+                    let purged = env.state.insert_own(one_record);
+                    retention.drop_collected(env, agent, &purged);
+                    env.cx.store(StoreOp::Put(one.clone()));
+                    gossip.track_tombstones(&env.cx, one_record);
+                    env.state.begin_sync();
+                    env.apply(me, &record.key, Value::Stored(one), None);
+                    env.state.end_sync();
                 }
             }
         }

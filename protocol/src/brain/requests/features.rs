@@ -1,30 +1,29 @@
 //! Keeps the features that older peers would misread out of a mixed cluster.
 
+use super::shipped::check_shipped;
 use crate::base::ids::AppId;
-use crate::brain::Brain;
+use crate::brain::env::Env;
 use crate::effect::RequestError;
 use crate::model::{AppSpec, shipped};
 use crate::wire::features::{Requirement, required_protocol};
 
-impl Brain {
-    /// Checks a spec against the members' protocol versions. A feature that a member lacks is removed if it has a
-    /// fallback, and refused otherwise.
-    pub(super) fn with_supported_features(&mut self, app: &AppId, mut spec: AppSpec) -> Result<AppSpec, RequestError> {
-        // Each fallback removes its feature, so the loop visits a feature at most once.
-        while let Some(Requirement { protocol, feature, fallback }) = required_protocol(&app.name, &spec) {
-            if feature == shipped::FEATURE {
-                // Missing content is reported first, and keeps no older peer from joining.
-                self.check_shipped(app, &spec)?;
-            }
-            let Err(refusal) = self.require_protocol(protocol, &feature) else { break };
-            let Some(fallback) = fallback else { return Err(refusal) };
-            spec.services.values_mut().for_each(fallback.remove);
-            if let Some(warning) = fallback.warning {
-                self.note_in(&app.namespace, "ignored", app.name.clone(), format!("{warning}: {refusal}"));
-            }
+/// Checks a spec against the members' protocol versions. A feature that a member lacks is removed if it has a
+/// fallback, and refused otherwise.
+pub(super) fn with_supported_features(env: &mut Env, app: &AppId, mut spec: AppSpec) -> Result<AppSpec, RequestError> {
+    // Each fallback removes its feature, so the loop visits a feature at most once.
+    while let Some(Requirement { protocol, feature, fallback }) = required_protocol(&app.name, &spec) {
+        if feature == shipped::FEATURE {
+            // Missing content is reported first, and keeps no older peer from joining.
+            check_shipped(env, app, &spec)?;
         }
-        Ok(spec)
+        let Err(refusal) = env.require_protocol(protocol, &feature) else { break };
+        let Some(fallback) = fallback else { return Err(refusal) };
+        spec.services.values_mut().for_each(fallback.remove);
+        if let Some(warning) = fallback.warning {
+            env.note_in(&app.namespace, "ignored", app.name.clone(), format!("{warning}: {refusal}"));
+        }
     }
+    Ok(spec)
 }
 
 #[cfg(test)]
@@ -49,17 +48,18 @@ mod tests {
     #[test]
     fn a_mixed_cluster_gets_a_plain_bind_mount() {
         let spec = AppSpec { services: [("proxy".to_string(), proxy())].into(), ..AppSpec::default() };
-        assert_eq!(founder().with_supported_features(&app("shop"), spec.clone()), Ok(spec.clone()));
+        assert_eq!(with_supported_features(&mut founder().env, &app("shop"), spec.clone()), Ok(spec.clone()));
         let mut mixed = founder();
         mixed.index_mut().machine(PeerId([9; 32]), Arc::new(Machine { protocol: PROTOCOL_SAFETY - 1, ..machine(0) }));
-        let deployed = mixed.with_supported_features(&app("shop"), spec).unwrap();
+        let deployed = with_supported_features(&mut mixed.env, &app("shop"), spec).unwrap();
         assert_eq!(deployed.services["proxy"].container.asks(), ["bind=/var/run/docker.sock"]);
     }
 
     #[test]
     fn a_machine_without_the_permission_drops_the_real_socket() {
         let app = AppId { namespace: "default".into(), ..AppId::default() };
-        let container = founder().permitted_container(&app, &proxy().container);
+        let brain = founder();
+        let container = brain.agent.permitted_container(&brain.env, &app, &proxy().container);
         assert_eq!(container.mounts.docker_api_paths().collect::<Vec<_>>(), ["/docker.sock"]);
     }
 }

@@ -1,86 +1,46 @@
-//! Keeps the change records of namespaces apart.
-//!
-//! The history of a removed app outlives its namespace. Each change therefore records the incarnation of its namespace,
-//! and a later namespace of the same name sees only its own.
-
-use serde::Deserialize;
+//! Keeps a namespace from overwriting the change records of another, or from taking more than its share of them.
 
 use crate::base::codec::decode;
 use crate::base::ids::{AppId, ChangeId};
-use crate::brain::Brain;
+use crate::brain::env::Env;
 use crate::effect::RequestError;
 use crate::ledger::budget::CHANGED_BYTES_MAX;
-use crate::ledger::change::with_field;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::ledger::{ChangeValue, Edit};
 
-/// The field of a change record that holds the incarnation. It is absent for the first one.
-const FIELD: &str = "incarnation";
-
-#[derive(Deserialize)]
-struct Recorded {
-    #[serde(default)]
-    incarnation: u32,
-}
-
-impl Brain {
-    /// How often a namespace of this name has been removed.
-    pub(crate) fn incarnation(&self, namespace: &str) -> u32 {
-        self.state.index().namespaces.record(namespace).map_or(0, |record| record.namespace.incarnation)
+/// Rejects a change that would overwrite a record of another namespace, or take the storage that others need.
+pub(super) fn check_isolation(env: &Env, app: &AppId, change: &ChangeId, edit: &Edit) -> Result<(), RequestError> {
+    if env.state.index().namespaces.is_single() {
+        return Ok(());
     }
-
-    /// Adds the incarnation of an app's namespace to the value of a change record.
-    pub(in crate::brain) fn with_incarnation(&self, app: &AppId, value: Vec<u8>) -> Vec<u8> {
-        match self.incarnation(&app.namespace) {
-            0 => value,
-            incarnation => with_field(value, FIELD, &incarnation),
-        }
+    let (me, key) = (env.cx.me(), RecordKey { kind: Kind::CHANGE, id: change.hex().into() });
+    let taken = env.applied_record(&me, &key).and_then(|(_, value)| decode::<ChangeValue>(value).ok());
+    if taken.is_some_and(|taken| taken.app.namespace != app.namespace) {
+        return Err(RequestError::Invalid(format!("cannot use the change id {change}; generate a random one")));
     }
-
-    /// Whether an app is a remnant of an earlier namespace with the same name. An app that exists or runs never is.
-    pub(crate) fn is_inherited(&self, app: &AppId) -> bool {
-        let incarnation = self.incarnation(&app.namespace);
-        let exists = || self.state.documents().get(app).is_some_and(|document| !document.deleted);
-        if incarnation == 0 || exists() || self.state.may_run(app) {
-            return false;
-        }
-        let mut records = self.state.index().changes_of(app).filter_map(|(owner, key)| self.applied_record(owner, key));
-        !records.any(|(_, value)| decode::<Recorded>(value).is_ok_and(|recorded| recorded.incarnation >= incarnation))
+    let Some(own) = env.state.ledger().owner(&me) else { return Ok(()) };
+    let free = CHANGED_BYTES_MAX.saturating_sub(own.bytes);
+    if own.bytes <= free || matches!(edit, Edit::Delete) {
+        return Ok(());
     }
-
-    /// Rejects a change that would overwrite a record of another namespace, or take the storage that others need.
-    pub(super) fn check_isolation(&self, app: &AppId, change: &ChangeId, edit: &Edit) -> Result<(), RequestError> {
-        if self.state.index().namespaces.is_single() {
-            return Ok(());
-        }
-        let (me, key) = (self.cx.me(), RecordKey { kind: Kind::CHANGE, id: change.hex().into() });
-        let taken = self.applied_record(&me, &key).and_then(|(_, value)| decode::<ChangeValue>(value).ok());
-        if taken.is_some_and(|taken| taken.app.namespace != app.namespace) {
-            return Err(RequestError::Invalid(format!("cannot use the change id {change}; generate a random one")));
-        }
-        let Some(own) = self.state.ledger().owner(&me) else { return Ok(()) };
-        let free = CHANGED_BYTES_MAX.saturating_sub(own.bytes);
-        if own.bytes <= free || matches!(edit, Edit::Delete) {
-            return Ok(());
-        }
-        let keys = self.state.index().changes_in(&app.namespace).filter(|(owner, _)| *owner == me);
-        let held: u64 = keys.map(|(_, key)| own.bytes_of(key)).sum();
-        if held > free {
-            return Err(RequestError::Denied(format!(
-                "the history of namespace {} takes {} MiB at this peer, which is more than its share; send the change \
-                 to another peer",
-                app.namespace,
-                held >> 20
-            )));
-        }
-        Ok(())
+    let keys = env.state.index().changes_in(&app.namespace).filter(|(owner, _)| *owner == me);
+    let held: u64 = keys.map(|(_, key)| own.bytes_of(key)).sum();
+    if held > free {
+        return Err(RequestError::Denied(format!(
+            "the history of namespace {} takes {} MiB at this peer, which is more than its share; send the change \
+             to another peer",
+            app.namespace,
+            held >> 20
+        )));
     }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::ids::KeyId;
+    use crate::brain::Brain;
     use crate::brain::test_support::founder;
     use crate::effect::Effect;
     use crate::event::{Event, Request};

@@ -8,7 +8,6 @@
 //! - `images`: resolves image names to digests.
 //! - `isolation`: keeps the change records of namespaces apart.
 //! - `replicas`: checks that replicas have their stable addresses.
-//! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
 
 mod features;
@@ -16,43 +15,51 @@ mod images;
 mod isolation;
 mod replicas;
 mod rollout;
-mod secret_versions;
 mod shipped;
 
 use std::sync::Arc;
 
+use self::features::with_supported_features;
+use self::images::with_digests;
+use self::isolation::check_isolation;
+use self::shipped::check_shipped;
 use crate::api::listed;
 use crate::base::codec::{MESSAGE_BYTES_MAX, decode, encode};
 use crate::base::ids::{AppId, ChangeId, PeerId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
+use crate::brain::env::{Env, Signal};
+use crate::brain::gossip::Gossip;
+use crate::brain::{edits, resources, steward};
 use crate::effect::{Effect, Reply, RequestError};
-use crate::event::Request;
 use crate::ledger::budget::{CHANGED_BYTES_MAX, HELD_BYTES_MAX};
 use crate::ledger::change::change_id;
 use crate::ledger::document::{ChangeValue, EditorId};
-use crate::ledger::index::Image;
 use crate::ledger::record::{Kind, Stored, VALUE_BYTES_MAX};
 use crate::ledger::{Document, Edit};
-use crate::membership::State;
 use crate::model::access::Scope;
-use crate::model::namespace::qualify;
 use crate::model::{AppSpec, Mode, ServiceSpec};
 use crate::wire::Message;
+pub(super) use images::record_image;
+pub(crate) use images::{names_to_resolve, with_resolved};
 
-/// The user in events about a request that names none.
-const UNNAMED_USER: &str = "an administrator";
 /// How long a reply waits for copies, in ms.
 const COPIES_MS: u64 = 1_000;
-/// Number of other peers that should store a change before it is acknowledged.
-const COPIES: usize = 2;
 /// Maximum size of the document history that is sent with a change, in bytes.
 const COPY_BYTES_MAX: usize = 512 << 10;
 /// Maximum overhead of a change record, in bytes.
 const CHANGE_BYTES: usize = 4 << 10;
 /// Maximum number of changes that wait for copies. Further requests are rejected as busy.
 const WAITING_MAX: usize = 4_096;
+
+/// Where a change to an app comes from.
+pub(super) struct Origin {
+    /// The request to respond to.
+    pub request: u64,
+    /// The ID that the client chose, which makes a repeated request harmless.
+    pub change: ChangeId,
+    pub by: Scope,
+}
 
 /// A change that is being copied to other peers.
 #[derive(Debug)]
@@ -74,21 +81,9 @@ struct PendingChange {
 pub(super) struct Requests {
     pending: Vec<PendingChange>,
     next_token: u64,
-    /// The user whose request is being handled.
-    user: Option<String>,
 }
 
 impl Requests {
-    /// The end of a sentence that names the user of the current request, such as ` by alice`. Empty without a user.
-    pub(super) fn by_user(&self) -> String {
-        self.user.as_ref().map(|user| format!(" by {user}")).unwrap_or_default()
-    }
-
-    /// Whether a user made the current request.
-    pub(super) fn has_user(&self) -> bool {
-        self.user.is_some()
-    }
-
     pub(super) fn deadline(&self) -> Option<u64> {
         self.pending.iter().map(|pending| pending.done_ms).min()
     }
@@ -108,129 +103,32 @@ impl Requests {
             pending.done_ms = now + COPIES_MS;
         }
     }
-}
 
-impl Brain {
-    pub(super) fn requested(&mut self, id: u64, request: Request) {
-        self.requested_by(id, &Scope::administrator(UNNAMED_USER), request);
-    }
-
-    fn requested_by(&mut self, id: u64, scope: &Scope, request: Request) {
-        let by = |user: String| Scope { user, ..scope.clone() };
-        let refused = match request {
-            Request::Scoped { scope, request } => {
-                self.requests.user = Some(scope.user.clone());
-                self.requested_by(id, &scope, *request);
-                self.requests.user = None;
-                return;
-            }
-            Request::SetNamespace(namespace) => self.set_namespace(id, &scope.user, namespace),
-            Request::RemoveNamespace { name } => self.remove_namespace(id, &scope.user, &name),
-            Request::Deploy { change, author, app, spec } => self.deploy(id, change, &by(author), &app, spec, false),
-            Request::Scale { change, author, app, service, replicas } => {
-                self.scale(id, change, &by(author), &app, service, replicas)
-            }
-            Request::Renew { change, author, app, service } => self.renew(id, change, &by(author), &app, service),
-            Request::Remove { change, author, app } => self.remove(id, change, &by(author), &app),
-            Request::Rollback { change, author, app, to } => self.roll_back(id, change, &by(author), &app, &to),
-            Request::Run { change, author, app, service } => self.run_once(id, change, &by(author), &app, &service),
-            Request::Rollout { change, author, app, service, word } => {
-                self.order_rollout(id, change, &by(author), &app, service.as_deref(), word)
-            }
-            Request::Framework { name, call } => return self.call_framework(id, scope, &name, call),
-            Request::Unfreeze => {
-                self.unfreeze();
-                let others: Vec<PeerId> = self.cluster.members().live().filter(|peer| *peer != self.cx.me()).collect();
-                others.into_iter().for_each(|peer| self.cx.send(peer, Message::Unfreeze));
-                self.cx.reply_when_durable(id, Reply::Done);
-                Ok(())
-            }
-            Request::Depart { peer, force, last } => self.depart(id, peer, force, last),
-            Request::Drain { on } => self.drain(id, on),
-            Request::LabelMachine(changes) => self.label_machine(id, changes),
-            Request::Relocate(all) => {
-                self.relocate(all);
-                self.cx.reply_when_durable(id, Reply::Done);
-                Ok(())
-            }
-            Request::Restart(claim) => self.restart(id, &scope.namespace, claim),
-            Request::ShutDown => {
-                self.shut_down();
-                self.cx.reply_when_durable(id, Reply::Done);
-                Ok(())
-            }
-            Request::Invite { invitation, secret_hash, uses, ttl_ms } => {
-                self.invite(id, invitation, secret_hash, Some(uses), ttl_ms)
-            }
-            Request::InviteReusable { invitation, secret_hash, ttl_ms } => {
-                self.invite(id, invitation, secret_hash, None, ttl_ms)
-            }
-            Request::Revoke { invitation, inviter } => self.revoke(id, invitation, inviter),
-            Request::CreateToken { id: token, body, by } => self.create_token(id, token, body, &by),
-            Request::RevokeToken { grant, by } => self.revoke_token(id, &grant, &by),
-            Request::Admit { key, cluster, invitation, secret_hash } => {
-                self.admit(id, key, cluster, invitation, secret_hash)
-            }
-            Request::Image { name, digest, bytes, layers, present, brought } => {
-                let name = qualify(&scope.namespace, &name);
-                let at = if brought { self.cx.now().wall } else { self.state.index().brought(&name, &digest) };
-                let value = present.then(|| encode(&Image { digest, bytes, at, layers }));
-                self.write_and_read(Kind::IMAGE, &name, value, Urgency::Now);
-                self.cx.reply_when_durable(id, Reply::Done);
-                Ok(())
-            }
-            Request::VolumeMake { name } => self.volume_make(id, &scope.namespace, &name),
-            Request::VolumeRemove { id: volume, force } => self.volume_remove(id, &scope.namespace, &volume, force),
-            Request::VolumeRelease { name } => self.volume_release(id, &scope.namespace, &name),
-            Request::VolumeMove { id: name, volume, to } => self.start_move(id, &scope.namespace, (name, volume), to),
-            Request::CancelMove(name) => self.cancel_move(id, &scope.namespace, name),
-            Request::Secret { secret, anew } => self.secret_put(id, secret, anew),
-            Request::Seal(seal) => self.seal_put(id, seal),
-            Request::Identify(host) => self.identify(id, host),
-            Request::ConfirmHardware => self.confirm_hardware(id),
-            Request::Describe(description) => self.describe(id, description),
-            Request::SetOverflow(setting) => self.set_overflow(id, setting),
-            Request::SetListeners(listeners) => self.set_listeners(id, listeners),
-            Request::AdvertiseTls(listener) => self.advertise_tls(id, listener),
-            Request::RequireProtocol { protocol, feature } => {
-                self.require_protocol(protocol, &feature).map(|()| self.cx.reply_when_durable(id, Reply::Done))
-            }
-            Request::Restarting { until } => {
-                if let Some(mut machine) = self.own_machine() {
-                    machine.restarting_until = Some(until);
-                    self.write_machine(machine);
-                }
-                self.cx.reply_when_durable(id, Reply::Done);
-                Ok(())
-            }
-        };
-        if let Err(refusal) = refused {
-            self.cx.emit(Effect::Reply { request: id, reply: Err(refusal) });
-        }
-    }
-
-    fn deploy(
+    pub(super) fn deploy(
         &mut self,
-        request: u64,
-        change: ChangeId,
-        by: &Scope,
+        env: &mut Env,
+        origin: &Origin,
         name: &str,
         spec: AppSpec,
         is_back: bool,
     ) -> Result<(), RequestError> {
-        let app = match self.state.app_named(&by.namespace, name) {
+        let app = match env.state.app_named(&origin.by.namespace, name) {
             Some(app) => app.clone(),
-            None if self.state.table(&AppId::of_framework(&by.namespace, name)).is_some_and(|one| one.is_open()) => {
+            None if env
+                .state
+                .table(&AppId::of_framework(&origin.by.namespace, name))
+                .is_some_and(|one| one.is_open()) =>
+            {
                 return Err(RequestError::Invalid(format!("a framework is named {name}; give the app another name")));
             }
             None => {
-                let last = self
+                let last = env
                     .state
-                    .generations_of(&by.namespace, name)
+                    .generations_of(&origin.by.namespace, name)
                     .rfind(|app| !app.is_drawn())
                     .map_or(0, |app| app.generation);
-                let generation = if spec.single_run { AppId::draw_generation(&change) } else { last + 1 };
-                let app = AppId { namespace: by.namespace.clone(), name: name.into(), generation };
+                let generation = if spec.single_run { AppId::draw_generation(&origin.change) } else { last + 1 };
+                let app = AppId { namespace: origin.by.namespace.clone(), name: name.into(), generation };
                 if app.is_drawn() != spec.single_run {
                     let message = format!("app {name} has used up its generation numbers; choose another name");
                     return Err(RequestError::Invalid(message));
@@ -238,76 +136,41 @@ impl Brain {
                 app
             }
         };
-        if let Some(clash) = self.port_clash(&app, &spec) {
+        if let Some(clash) = resources::port_clash(env, &app, &spec) {
             return Err(RequestError::Invalid(clash));
         }
         if let Some(fault) = spec.dependency_fault() {
             return Err(RequestError::Invalid(fault.message));
         }
-        let spec = self.with_supported_features(&app, spec)?;
-        self.check_shipped(&app, &spec)?;
-        let spec = self.with_sizes(&app, spec);
-        let spec = self.with_digests(&app, self.with_changed_secrets(&app, self.with_restarts(&app, spec)));
-        let spec = self.with_addresses(&app, self.with_times(&app, spec));
+        let spec = with_supported_features(env, &app, spec)?;
+        check_shipped(env, &app, &spec)?;
+        let spec = with_sizes(env, &app, spec);
+        let spec = with_digests(env, &app, edits::with_changed_secrets(env, &app, with_restarts(env, &app, spec)));
+        let spec = resources::with_addresses(env, &app, with_times(env, &app, spec));
         replicas::check_addresses(&spec)?;
         let (edit, word) = if is_back { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
-        self.change(request, change, by, app, &edit, word)
+        self.change(env, origin, app, &edit, word)
     }
 
-    /// Carries the restart counters over to a new spec. An app file does not contain them and must not reset them.
-    fn with_restarts(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
-        let before = self.state.documents().get(app).map(|document| &document.spec.services);
-        for (name, service) in &mut spec.services {
-            let held = before.and_then(|services| services.get(name)).map_or(0, |held| held.restarts);
-            service.restarts = service.restarts.max(held);
-        }
-        spec
-    }
-
-    /// Carries the current size of each autoscaled service over to a new spec.
-    fn with_sizes(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
-        spec.keep_sizes(self.state.documents().get(app).map(|document| &*document.spec));
-        spec
-    }
-
-    /// Sets the start time of each schedule, which an app file does not contain either.
-    fn with_times(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
-        spec.services.iter_mut().for_each(|(name, service)| self.begin_schedule(app, name, service));
-        spec
-    }
-
-    /// Sets the start time of a schedule to now. An unchanged schedule keeps its start time, unless the service was
-    /// stopped until now.
-    pub(super) fn begin_schedule(&self, app: &AppId, name: &str, service: &mut ServiceSpec) {
-        let Some(schedule) = &mut service.schedule else { return };
-        let before = self.state.documents().get(app).and_then(|document| document.spec.services.get(name));
-        let before = before.filter(|before| before.replicas > 0 || service.replicas == 0);
-        let held = before.and_then(|before| before.schedule.as_ref());
-        let held = held.filter(|held| held.is_same(schedule) && held.since > 0);
-        // Use the majority clock, which also decides when runs are due. This peer's own clock may be wrong.
-        schedule.since = held.map_or(self.majority_now().wall, |held| held.since);
-    }
-
-    fn scale(
+    pub(super) fn scale(
         &mut self,
-        request: u64,
-        change: ChangeId,
-        by: &Scope,
+        env: &mut Env,
+        origin: &Origin,
         name: &str,
         service: Option<String>,
         replicas: u32,
     ) -> Result<(), RequestError> {
-        let app = self
+        let app = env
             .state
-            .app_named(&by.namespace, name)
+            .app_named(&origin.by.namespace, name)
             .cloned()
             .ok_or_else(|| RequestError::NotFound(format!("app {name}")))?;
         if let Some(service) = &service
-            && !self.state.documents()[&app].spec.services.contains_key(service)
+            && !env.state.documents()[&app].spec.services.contains_key(service)
         {
             return Err(RequestError::NotFound(format!("service {service} of app {name}")));
         }
-        let services = self.state.documents()[&app].spec.services.iter();
+        let services = env.state.documents()[&app].spec.services.iter();
         let meant = services.filter(|(name, _)| service.as_ref().is_none_or(|service| service == *name));
         for (name, spec) in meant {
             match spec.sidecar_of() {
@@ -337,113 +200,84 @@ impl Brain {
                 return Err(RequestError::Invalid(format!("{name}: {fault}")));
             }
         }
-        let at = self.majority_now().wall;
-        self.change(request, change, by, app, &Edit::Replicas { service, replicas, at }, "scaled")
+        let at = env.majority_now().wall;
+        self.change(env, origin, app, &Edit::Replicas { service, replicas, at }, "scaled")
     }
 
-    fn roll_back(
+    pub(super) fn roll_back(
         &mut self,
-        request: u64,
-        change: ChangeId,
-        by: &Scope,
+        env: &mut Env,
+        origin: &Origin,
         name: &str,
         to: &str,
     ) -> Result<(), RequestError> {
-        let spec = self.spec_after(&by.namespace, name, to)?;
-        let Some(app) = self.state.app_named(&by.namespace, name).cloned() else {
+        let spec = spec_after(env, &origin.by.namespace, name, to)?;
+        let Some(app) = env.state.app_named(&origin.by.namespace, name).cloned() else {
             // A deleted generation stays deleted. The next generation starts from the old spec.
-            return self.deploy(request, change, by, name, spec, true);
+            return self.deploy(env, origin, name, spec, true);
         };
-        if let Some(clash) = self.port_clash(&app, &spec) {
+        if let Some(clash) = resources::port_clash(env, &app, &spec) {
             return Err(RequestError::Invalid(clash));
         }
-        self.check_shipped(&app, &spec)?;
-        let spec = self.with_addresses(&app, self.with_times(&app, self.with_sizes(&app, spec)));
-        self.change(request, change, by, app, &Edit::Again(spec), "rolled back")
+        check_shipped(env, &app, &spec)?;
+        let spec = resources::with_addresses(env, &app, with_times(env, &app, with_sizes(env, &app, spec)));
+        self.change(env, origin, app, &Edit::Again(spec), "rolled back")
     }
 
-    /// An app's spec as of the revision whose id starts with `to`, in any generation.
-    fn spec_after(&mut self, namespace: &str, name: &str, to: &str) -> Result<AppSpec, RequestError> {
-        let living = self.state.app_named(namespace, name);
-        // A single run and a deployed app never count as each other's history.
-        let is_alike =
-            |app: &&AppId| living.is_none_or(|living| living.is_drawn() == app.is_drawn()) && !self.is_inherited(app);
-        let changes = self
-            .state
-            .generations_of(namespace, name)
-            .rev()
-            .filter(is_alike)
-            .flat_map(|app| self.state.index().changes_of(app));
-        let mut meant: Vec<_> = changes.filter(|(_, key)| key.id.starts_with(to)).collect();
-        // A retried change may exist under two owners or in two generations. The later one is used.
-        meant.sort_by(|(_, one), (_, other)| one.id.cmp(&other.id));
-        meant.dedup_by(|(_, one), (_, other)| change_id(one) == change_id(other));
-        let (owner, key) = match meant[..] {
-            [found] => found.clone(),
-            [] => return Err(RequestError::NotFound(format!("revision {to} of app {name}"))),
-            _ => {
-                let all = listed(meant.iter().map(|(_, key)| key.id.to_string()));
-                return Err(RequestError::Invalid(format!(
-                    "revision prefix {to} matches several revisions of {name}: {all}; give more of the id"
-                )));
-            }
-        };
-        let value = self.state.ledger().get(&owner, &key).and_then(|stored| stored.record.value.clone());
-        let value = value.and_then(|value| decode::<ChangeValue>(&value).ok());
-        let unreadable =
-            || RequestError::Invalid(format!("cannot read revision {to} of {name}; deploy the app file again"));
-        let ChangeValue { app, bytes, .. } = value.ok_or_else(unreadable)?;
-        self.state.spec_at(&app, &bytes).ok_or_else(unreadable)
-    }
-
-    fn remove(&mut self, request: u64, change: ChangeId, by: &Scope, name: &str) -> Result<(), RequestError> {
-        let Some(app) = self.state.app_named(&by.namespace, name).cloned() else {
+    pub(super) fn remove(&mut self, env: &mut Env, origin: &Origin, name: &str) -> Result<(), RequestError> {
+        let Some(app) = env.state.app_named(&origin.by.namespace, name).cloned() else {
             // The request may be a retry, and the first attempt removed the app.
-            let gone =
-                self.state.generations_of(&by.namespace, name).find(|app| self.state.is_made(app, &change)).cloned();
+            let gone = env
+                .state
+                .generations_of(&origin.by.namespace, name)
+                .find(|app| env.state.is_made(app, &origin.change))
+                .cloned();
             let app = gone.ok_or_else(|| RequestError::NotFound(format!("app {name}")))?;
-            self.cx.emit(Effect::Reply { request, reply: Ok(Reply::Changed { app, copies: 1, changed: false }) });
+            env.cx.emit(Effect::Reply {
+                request: origin.request,
+                reply: Ok(Reply::Changed { app, copies: 1, changed: false }),
+            });
             return Ok(());
         };
-        self.change(request, change, by, app, &Edit::Delete, "removed")
+        self.change(env, origin, app, &Edit::Delete, "removed")
     }
 
     /// Writes a change, and replies once it has been copied.
     fn change(
         &mut self,
-        request: u64,
-        change: ChangeId,
-        by: &Scope,
+        env: &mut Env,
+        origin: &Origin,
         app: AppId,
         edit: &Edit,
         word: &'static str,
     ) -> Result<(), RequestError> {
-        if self.requests.pending.len() >= WAITING_MAX {
+        let Origin { request, change, ref by } = *origin;
+        if self.pending.len() >= WAITING_MAX {
             return Err(RequestError::Busy);
         }
         // If the app was removed in the meantime, the record of this request may already be garbage-collected.
-        let is_gone = self.state.is_gone(&app) || self.state.is_evicted(&app);
-        let is_known = is_gone || self.state.is_made(&app, &change);
+        let is_gone = env.state.is_gone(&app) || env.state.is_evicted(&app);
+        let is_known = is_gone || env.state.is_made(&app, &change);
         if !is_known {
-            self.fits(&app, edit)?;
-            self.check_policy(by, &app, edit)?;
-            self.check_isolation(&app, &change, edit)?;
+            fits(env, &app, edit)?;
+            resources::check_policy(env, by, &app, edit)?;
+            check_isolation(env, &app, &change, edit)?;
         }
-        if is_known || !self.edit(&app, edit, &by.user, change, Urgency::Now) {
-            self.cx.reply_when_durable(request, Reply::Changed { app, copies: 1, changed: false });
+        if is_known || !edits::edit(env, &app, edit, &by.user, change, Urgency::Now) {
+            env.cx.reply_when_durable(request, Reply::Changed { app, copies: 1, changed: false });
             return Ok(());
         }
-        self.note_in(&app.namespace, word, app.name.clone(), format!("{} {word} {}", by.user, app.name));
-        if self.cx.has(InjectedBug::AnswerEarly) {
+        env.note_in(&app.namespace, word, app.name.clone(), format!("{} {word} {}", by.user, app.name));
+        if env.cx.has(InjectedBug::AnswerEarly) {
             let reply = Ok(Reply::Changed { app, copies: 3, changed: true });
-            self.cx.emit(Effect::Reply { request, reply });
+            env.cx.emit(Effect::Reply { request, reply });
             return Ok(());
         }
-        self.requests.next_token += 1;
-        let token = self.requests.next_token;
-        let done_ms = self.cx.now().ms + COPIES_MS;
+        self.next_token += 1;
+        let token = self.next_token;
+        let done_ms = env.cx.now().ms + COPIES_MS;
         let id = change.hex().into();
-        self.requests.pending.push(PendingChange {
+        self.pending.push(PendingChange {
             request,
             app,
             id,
@@ -456,84 +290,25 @@ impl Brain {
         Ok(())
     }
 
-    /// Checks that a change fits in this peer's storage quota and in one record. A large change is tried on a copy of
-    /// the document.
-    fn fits(&self, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
-        let written = self.state.ledger().owner(&self.cx.me()).map_or(0, |own| own.bytes);
-        if written > CHANGED_BYTES_MAX && !matches!(edit, Edit::Delete) {
-            return Err(RequestError::Invalid(format!(
-                "this peer's records take {} MiB, close to the limit of {} MiB per peer; send the change to \
-                     another peer",
-                written >> 20,
-                HELD_BYTES_MAX >> 20
-            )));
-        }
-        let (Edit::Spec(spec) | Edit::Again(spec)) = edit else { return Ok(()) };
-        if encode(spec).len() < VALUE_BYTES_MAX / 2 {
-            return Ok(());
-        }
-        // An award carries the whole service spec in one message.
-        let is_large = |service: &ServiceSpec| encode(service).len() > MESSAGE_BYTES_MAX / 2;
-        if let Some((name, _)) = spec.services.iter().find(|(_, service)| is_large(service)) {
-            return Err(RequestError::Invalid(format!(
-                "service {name} is too large; put large files in an image or a volume"
-            )));
-        }
-        let known = self.state.documents().get(app).map(|document| Document::clone(document));
-        let mut trial = known.unwrap_or_else(|| Document::new(app.clone()));
-        let bytes =
-            trial.edit(EditorId::new(&self.cx.me(), self.cx.config().seed), edit).map_or(0, |change| change.len());
-        if bytes + CHANGE_BYTES <= VALUE_BYTES_MAX {
-            return Ok(());
-        }
-        Err(RequestError::Invalid(format!(
-            "the app is too large: this change takes {} KiB and the limit is {} KiB; put large files in an \
-                 image or a volume",
-            bytes >> 10,
-            VALUE_BYTES_MAX >> 10
-        )))
-    }
-
     /// Handles own records that became durable: sends changes to their copy holders, and replies to joining peers.
-    pub(super) fn handle_durable(&mut self, stored: &[Arc<Stored>]) {
-        self.gossip.track_tombstones(&self.cx, stored);
+    pub(super) fn handle_durable(&mut self, env: &mut Env, gossip: &Gossip, stored: &[Arc<Stored>]) {
         for one in stored.iter().filter(|one| one.record.key.kind == Kind::CHANGE) {
-            let Some(at) = self.requests.pending.iter().position(|c| c.copies == 0 && c.id == one.record.key.id) else {
+            let Some(at) = self.pending.iter().position(|c| c.copies == 0 && c.id == one.record.key.id) else {
                 continue;
             };
-            let asked = self.copy_holders();
-            let pending = &mut self.requests.pending[at];
+            let asked = gossip.copy_holders(env);
+            let pending = &mut self.pending[at];
             pending.copies = 1;
             pending.asked = asked.clone();
             let token = pending.token;
             for peer in asked {
-                self.cx.send(peer, Message::Keep { token, records: vec![one.clone()] });
+                env.cx.send(peer, Message::Keep { token, records: vec![one.clone()] });
             }
         }
-        self.cluster.reply_to_admitted(&mut self.cx, &self.state);
     }
 
-    /// Chooses two random peers to hold copies, preferring linked peers.
-    pub(super) fn copy_holders(&mut self) -> Vec<PeerId> {
-        let mut peers: Vec<PeerId> = self.gossip.links().filter(|peer| self.can_hold_copies(peer)).collect();
-        if peers.len() < COPIES {
-            peers = self.cluster.members().live().filter(|peer| self.can_hold_copies(peer)).collect();
-        }
-        while peers.len() > COPIES {
-            let at = (self.cx.draw() % peers.len() as u64) as usize;
-            peers.swap_remove(at);
-        }
-        peers
-    }
-
-    pub(super) fn can_hold_copies(&self, peer: &PeerId) -> bool {
-        let is_away = self.state.index().machines.get(peer).is_some_and(|machine| machine.restarting_until.is_some());
-        *peer != self.cx.me() && self.cluster.members().state(peer) == State::Alive && !is_away
-    }
-
-    pub(super) fn handle_copy_ack(&mut self, from: PeerId, token: u64, applicable: bool) {
-        let Some(pending) = self.requests.pending.iter_mut().find(|c| c.token == token && c.asked.contains(&from))
-        else {
+    pub(super) fn handle_copy_ack(&mut self, env: &mut Env, from: PeerId, token: u64, applicable: bool) {
+        let Some(pending) = self.pending.iter_mut().find(|c| c.token == token && c.asked.contains(&from)) else {
             return;
         };
         if applicable {
@@ -547,15 +322,109 @@ impl Brain {
             return;
         }
         pending.sent_all.push(from);
-        let changes = self.state.index().changes_of(&pending.app);
+        let changes = env.state.index().changes_of(&pending.app);
         let records: Vec<Arc<Stored>> =
-            changes.filter_map(|(owner, key)| self.state.ledger().get(owner, key)).cloned().collect();
+            changes.filter_map(|(owner, key)| env.state.ledger().get(owner, key)).cloned().collect();
         if records.iter().map(|one| one.record.size()).sum::<usize>() > COPY_BYTES_MAX {
             // The history does not fit in one message. Anti-entropy delivers it.
-            return self.gossip.request_sync(from);
+            return env.signal(Signal::SyncWanted(from));
         }
-        self.cx.send(from, Message::Keep { token, records });
+        env.cx.send(from, Message::Keep { token, records });
     }
+}
+
+/// Carries the restart counters over to a new spec. An app file does not contain them and must not reset them.
+fn with_restarts(env: &Env, app: &AppId, mut spec: AppSpec) -> AppSpec {
+    let before = env.state.documents().get(app).map(|document| &document.spec.services);
+    for (name, service) in &mut spec.services {
+        let held = before.and_then(|services| services.get(name)).map_or(0, |held| held.restarts);
+        service.restarts = service.restarts.max(held);
+    }
+    spec
+}
+
+/// Carries the current size of each autoscaled service over to a new spec.
+fn with_sizes(env: &Env, app: &AppId, mut spec: AppSpec) -> AppSpec {
+    spec.keep_sizes(env.state.documents().get(app).map(|document| &*document.spec));
+    spec
+}
+
+/// Sets the start time of each schedule, which an app file does not contain either.
+fn with_times(env: &Env, app: &AppId, mut spec: AppSpec) -> AppSpec {
+    spec.services.iter_mut().for_each(|(name, service)| steward::begin_schedule(env, app, name, service));
+    spec
+}
+
+/// An app's spec as of the revision whose id starts with `to`, in any generation.
+fn spec_after(env: &mut Env, namespace: &str, name: &str, to: &str) -> Result<AppSpec, RequestError> {
+    let living = env.state.app_named(namespace, name);
+    // A single run and a deployed app never count as each other's history.
+    let is_alike = |app: &&AppId| {
+        living.is_none_or(|living| living.is_drawn() == app.is_drawn()) && !edits::is_inherited(env, app)
+    };
+    let changes = env
+        .state
+        .generations_of(namespace, name)
+        .rev()
+        .filter(is_alike)
+        .flat_map(|app| env.state.index().changes_of(app));
+    let mut meant: Vec<_> = changes.filter(|(_, key)| key.id.starts_with(to)).collect();
+    // A retried change may exist under two owners or in two generations. The later one is used.
+    meant.sort_by(|(_, one), (_, other)| one.id.cmp(&other.id));
+    meant.dedup_by(|(_, one), (_, other)| change_id(one) == change_id(other));
+    let (owner, key) = match meant[..] {
+        [found] => found.clone(),
+        [] => return Err(RequestError::NotFound(format!("revision {to} of app {name}"))),
+        _ => {
+            let all = listed(meant.iter().map(|(_, key)| key.id.to_string()));
+            return Err(RequestError::Invalid(format!(
+                "revision prefix {to} matches several revisions of {name}: {all}; give more of the id"
+            )));
+        }
+    };
+    let value = env.state.ledger().get(&owner, &key).and_then(|stored| stored.record.value.clone());
+    let value = value.and_then(|value| decode::<ChangeValue>(&value).ok());
+    let unreadable =
+        || RequestError::Invalid(format!("cannot read revision {to} of {name}; deploy the app file again"));
+    let ChangeValue { app, bytes, .. } = value.ok_or_else(unreadable)?;
+    env.state.spec_at(&app, &bytes).ok_or_else(unreadable)
+}
+
+/// Checks that a change fits in this peer's storage quota and in one record. A large change is tried on a copy of
+/// the document.
+fn fits(env: &Env, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
+    let written = env.state.ledger().owner(&env.cx.me()).map_or(0, |own| own.bytes);
+    if written > CHANGED_BYTES_MAX && !matches!(edit, Edit::Delete) {
+        return Err(RequestError::Invalid(format!(
+            "this peer's records take {} MiB, close to the limit of {} MiB per peer; send the change to \
+                 another peer",
+            written >> 20,
+            HELD_BYTES_MAX >> 20
+        )));
+    }
+    let (Edit::Spec(spec) | Edit::Again(spec)) = edit else { return Ok(()) };
+    if encode(spec).len() < VALUE_BYTES_MAX / 2 {
+        return Ok(());
+    }
+    // An award carries the whole service spec in one message.
+    let is_large = |service: &ServiceSpec| encode(service).len() > MESSAGE_BYTES_MAX / 2;
+    if let Some((name, _)) = spec.services.iter().find(|(_, service)| is_large(service)) {
+        return Err(RequestError::Invalid(format!(
+            "service {name} is too large; put large files in an image or a volume"
+        )));
+    }
+    let known = env.state.documents().get(app).map(|document| Document::clone(document));
+    let mut trial = known.unwrap_or_else(|| Document::new(app.clone()));
+    let bytes = trial.edit(EditorId::new(&env.cx.me(), env.cx.config().seed), edit).map_or(0, |change| change.len());
+    if bytes + CHANGE_BYTES <= VALUE_BYTES_MAX {
+        return Ok(());
+    }
+    Err(RequestError::Invalid(format!(
+        "the app is too large: this change takes {} KiB and the limit is {} KiB; put large files in an \
+             image or a volume",
+        bytes >> 10,
+        VALUE_BYTES_MAX >> 10
+    )))
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! Commands for a deployed service: run it once, restart it, and pause, resume, promote or roll back its rollout.
 
-use crate::base::ids::{AppId, ChangeId};
-use crate::brain::Brain;
+use super::{Origin, Requests};
+use crate::base::ids::AppId;
+use crate::brain::env::Env;
+use crate::brain::steward;
 use crate::effect::RequestError;
 use crate::ledger::Edit;
 use crate::model::access::Scope;
@@ -10,18 +12,17 @@ use crate::model::rollout::{Phase, Progress};
 use crate::model::{RequestedRun, RolloutCommand, RolloutRequest};
 use crate::steward::array::{parts, run_name};
 
-impl Brain {
+impl Requests {
     /// Runs a batch service once now, in addition to its regular runs.
-    pub(super) fn run_once(
+    pub(in crate::brain) fn run_once(
         &mut self,
-        request: u64,
-        change: ChangeId,
-        by: &Scope,
+        env: &mut Env,
+        origin: &Origin,
         app: &str,
         service: &str,
     ) -> Result<(), RequestError> {
-        let app = self.known_service(by, app, service)?;
-        let spec = &self.state.documents()[&app].spec.services[service];
+        let app = known_service(env, &origin.by, app, service)?;
+        let spec = &env.state.documents()[&app].spec.services[service];
         if !spec.is_batch() {
             let hint = "only a batch service (restart: no or on-failure) can be run on demand";
             return Err(RequestError::Invalid(format!("{}.{service} is a long-running service; {hint}", app.name)));
@@ -32,63 +33,51 @@ impl Brain {
                 app.name
             )));
         }
-        let unfinished = self.unfinished_runs(&app);
-        if unfinished + u64::from(spec.run_size()) > u64::from(REPLICAS_MAX) && !self.state.is_made(&app, &change) {
+        let unfinished = unfinished_runs(env, &app);
+        if unfinished + u64::from(spec.run_size()) > u64::from(REPLICAS_MAX) && !env.state.is_made(&app, &origin.change)
+        {
             return Err(RequestError::Denied(format!(
                 "earlier runs of {} have {unfinished} unfinished tasks, and the limit is {REPLICAS_MAX}; wait until \
                  they finish",
                 app.name
             )));
         }
-        let asked = RequestedRun { at: self.cx.now().wall, size: spec.run_size() };
-        let edit = Edit::Run { service: service.into(), id: run_name(&change), asked };
-        self.change(request, change, by, app, &edit, "dispatched")
-    }
-
-    /// The number of tasks of an app's requested runs that have no outcome yet.
-    fn unfinished_runs(&self, app: &AppId) -> u64 {
-        let document = &self.state.documents()[app];
-        let unfinished = document.runs.iter().map(|(service, runs)| {
-            let recorded = document.outcomes_of(service).map(|outcome| &outcome.slot);
-            let finished = recorded.filter(|slot| parts(slot).0.is_some_and(|run| runs.contains_key(run)));
-            runs.values().map(|run| u64::from(run.size)).sum::<u64>().saturating_sub(finished.count() as u64)
-        });
-        unfinished.sum()
+        let asked = RequestedRun { at: env.cx.now().wall, size: spec.run_size() };
+        let edit = Edit::Run { service: service.into(), id: run_name(&origin.change), asked };
+        self.change(env, origin, app, &edit, "dispatched")
     }
 
     /// Restarts the tasks of one service, or of all services of an app.
-    pub(super) fn renew(
+    pub(in crate::brain) fn renew(
         &mut self,
-        request: u64,
-        change: ChangeId,
-        by: &Scope,
+        env: &mut Env,
+        origin: &Origin,
         app: &str,
         service: Option<String>,
     ) -> Result<(), RequestError> {
         let app = match &service {
-            Some(service) => self.known_service(by, app, service)?,
-            None => self.known(by, app)?,
+            Some(service) => known_service(env, &origin.by, app, service)?,
+            None => known(env, &origin.by, app)?,
         };
-        self.change(request, change, by, app, &Edit::Restart { service }, "restarted")
+        self.change(env, origin, app, &Edit::Restart { service }, "restarted")
     }
 
     /// Pauses, resumes, promotes or rolls back a rollout.
-    pub(super) fn order_rollout(
+    pub(in crate::brain) fn order_rollout(
         &mut self,
-        request: u64,
-        change: ChangeId,
-        by: &Scope,
+        env: &mut Env,
+        origin: &Origin,
         app: &str,
         service: Option<&str>,
         word: RolloutCommand,
     ) -> Result<(), RequestError> {
         let (app, service) = match service {
-            Some(service) => (self.known_service(by, app, service)?, service.to_string()),
-            None => self.only_rollout(by, app)?,
+            Some(service) => (known_service(env, &origin.by, app, service)?, service.to_string()),
+            None => only_rollout(env, &origin.by, app)?,
         };
         let name = format!("{}.{service}", app.name);
-        let revision = self.state.documents()[&app].revisions.get(&service).copied().unwrap_or_default();
-        let progress = self.state.progress_of(&app, &service);
+        let revision = env.state.documents()[&app].revisions.get(&service).copied().unwrap_or_default();
+        let progress = env.state.progress_of(&app, &service);
         let is_on = progress.as_ref().is_some_and(|held| held.to == revision && held.phase != Phase::Done);
         if word != RolloutCommand::Back {
             if !is_on {
@@ -103,13 +92,13 @@ impl Brain {
             });
             let revision = if word == RolloutCommand::Resume && !has_failed { 0 } else { revision };
             let order = RolloutRequest { revision, word };
-            return self.change(request, change, by, app, &Edit::Order { service, order }, "ordered");
+            return self.change(env, origin, app, &Edit::Order { service, order }, "ordered");
         }
         // If the steward has not reported on this revision yet, use the previous rollout, or else the document.
         let from = match progress {
             Some(held) if held.to == revision => Some(held.from),
             Some(held) => Some(held.last_done()),
-            None => self.state.revision_before(&app, &service, revision),
+            None => env.state.revision_before(&app, &service, revision),
         };
         let from = from.filter(|from| *from != revision);
         let unknown = || {
@@ -119,41 +108,52 @@ impl Brain {
             ))
         };
         let from = from.ok_or_else(unknown)?;
-        let spec = Box::new(self.service_for_rollback(&app, &service, from).ok_or_else(unknown)?);
+        let spec = Box::new(steward::service_for_rollback(env, &app, &service, from).ok_or_else(unknown)?);
         let order = RolloutRequest { revision: from, word };
-        self.change(request, change, by, app, &Edit::Back { service, spec, order }, "rolled back")
+        self.change(env, origin, app, &Edit::Back { service, spec, order }, "rolled back")
     }
+}
 
-    fn known(&self, by: &Scope, app: &str) -> Result<AppId, RequestError> {
-        self.state.app_named(&by.namespace, app).cloned().ok_or_else(|| RequestError::NotFound(format!("app {app}")))
+/// The number of tasks of an app's requested runs that have no outcome yet.
+fn unfinished_runs(env: &Env, app: &AppId) -> u64 {
+    let document = &env.state.documents()[app];
+    let unfinished = document.runs.iter().map(|(service, runs)| {
+        let recorded = document.outcomes_of(service).map(|outcome| &outcome.slot);
+        let finished = recorded.filter(|slot| parts(slot).0.is_some_and(|run| runs.contains_key(run)));
+        runs.values().map(|run| u64::from(run.size)).sum::<u64>().saturating_sub(finished.count() as u64)
+    });
+    unfinished.sum()
+}
+
+fn known(env: &Env, by: &Scope, app: &str) -> Result<AppId, RequestError> {
+    env.state.app_named(&by.namespace, app).cloned().ok_or_else(|| RequestError::NotFound(format!("app {app}")))
+}
+
+fn known_service(env: &Env, by: &Scope, app: &str, service: &str) -> Result<AppId, RequestError> {
+    let id = known(env, by, app)?;
+    match env.state.documents()[&id].spec.services.contains_key(service) {
+        true => Ok(id),
+        false => Err(RequestError::NotFound(format!("service {service} of app {app}"))),
     }
+}
 
-    fn known_service(&self, by: &Scope, app: &str, service: &str) -> Result<AppId, RequestError> {
-        let id = self.known(by, app)?;
-        match self.state.documents()[&id].spec.services.contains_key(service) {
-            true => Ok(id),
-            false => Err(RequestError::NotFound(format!("service {service} of app {app}"))),
-        }
-    }
-
-    /// The only service with a rollout in progress, or else the only service that has had one.
-    fn only_rollout(&self, by: &Scope, app: &str) -> Result<(AppId, String), RequestError> {
-        let id = self.known(by, app)?;
-        let services = self.state.documents()[&id].spec.services.keys();
-        let held = services.filter_map(|name| Some((name.clone(), self.state.progress_of(&id, name)?)));
-        let all: Vec<(String, Progress)> = held.collect();
-        let on: Vec<&String> = all.iter().filter(|(_, one)| one.phase != Phase::Done).map(|(name, _)| name).collect();
-        match (&on[..], &all[..]) {
-            ([one], _) => Ok((id, (*one).clone())),
-            ([], [(one, _)]) => Ok((id, one.clone())),
-            ([], []) => Err(RequestError::Invalid(format!("{app} has had no rollout since it was deployed"))),
-            _ => {
-                let candidates = all.iter().map(|(name, _)| name).filter(|name| on.is_empty() || on.contains(name));
-                let candidates = crate::api::listed(candidates.cloned());
-                Err(RequestError::Invalid(format!(
-                    "several services of {app} have a rollout; choose one with {app}.SERVICE: {candidates}"
-                )))
-            }
+/// The only service with a rollout in progress, or else the only service that has had one.
+fn only_rollout(env: &Env, by: &Scope, app: &str) -> Result<(AppId, String), RequestError> {
+    let id = known(env, by, app)?;
+    let services = env.state.documents()[&id].spec.services.keys();
+    let held = services.filter_map(|name| Some((name.clone(), env.state.progress_of(&id, name)?)));
+    let all: Vec<(String, Progress)> = held.collect();
+    let on: Vec<&String> = all.iter().filter(|(_, one)| one.phase != Phase::Done).map(|(name, _)| name).collect();
+    match (&on[..], &all[..]) {
+        ([one], _) => Ok((id, (*one).clone())),
+        ([], [(one, _)]) => Ok((id, one.clone())),
+        ([], []) => Err(RequestError::Invalid(format!("{app} has had no rollout since it was deployed"))),
+        _ => {
+            let candidates = all.iter().map(|(name, _)| name).filter(|name| on.is_empty() || on.contains(name));
+            let candidates = crate::api::listed(candidates.cloned());
+            Err(RequestError::Invalid(format!(
+                "several services of {app} have a rollout; choose one with {app}.SERVICE: {candidates}"
+            )))
         }
     }
 }

@@ -3,8 +3,8 @@
 use crate::api::listed;
 use crate::base::codec::encode;
 use crate::base::ids::AppId;
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::env::Env;
 use crate::effect::{Reply, RequestError};
 use crate::ledger::Edit;
 use crate::ledger::index::namespaces::NamespaceRecord;
@@ -15,126 +15,109 @@ use crate::model::app::NAMESPACE;
 use crate::model::namespace::{NAMESPACES_MAX, Namespace, unqualify};
 use crate::wire::PROTOCOL_SAFETY;
 
-impl Brain {
-    /// Creates a namespace or replaces its settings.
-    pub(in crate::brain) fn set_namespace(
-        &mut self,
-        request: u64,
-        user: &str,
-        mut namespace: Namespace,
-    ) -> Result<(), RequestError> {
-        if let Some((_, message)) = namespace.fault() {
-            return Err(RequestError::Invalid(message));
-        }
-        let namespaces = &self.state.index().namespaces;
-        let exists = namespaces.get(&namespace.name).is_some();
-        if !exists && namespaces.iter().count() >= NAMESPACES_MAX {
-            let message = format!("the limit of {NAMESPACES_MAX} namespaces is reached; remove one first");
-            return Err(RequestError::Denied(message));
-        }
-        namespace.incarnation = namespaces.record(&namespace.name).map_or(0, |last| last.namespace.incarnation);
-        self.require_protocol(PROTOCOL_SAFETY, "a namespace")?;
-        self.write_namespace(namespace, false, user, if exists { "changed" } else { "created" });
-        self.cx.reply_when_durable(request, Reply::Done);
-        Ok(())
+/// Creates a namespace or replaces its settings.
+pub(in crate::brain) fn set_namespace(
+    env: &mut Env,
+    request: u64,
+    user: &str,
+    mut namespace: Namespace,
+) -> Result<(), RequestError> {
+    if let Some((_, message)) = namespace.fault() {
+        return Err(RequestError::Invalid(message));
     }
+    let namespaces = &env.state.index().namespaces;
+    let exists = namespaces.get(&namespace.name).is_some();
+    if !exists && namespaces.iter().count() >= NAMESPACES_MAX {
+        let message = format!("the limit of {NAMESPACES_MAX} namespaces is reached; remove one first");
+        return Err(RequestError::Denied(message));
+    }
+    namespace.incarnation = namespaces.record(&namespace.name).map_or(0, |last| last.namespace.incarnation);
+    env.require_protocol(PROTOCOL_SAFETY, "a namespace")?;
+    write_namespace(env, namespace, false, user, if exists { "changed" } else { "created" });
+    env.cx.reply_when_durable(request, Reply::Done);
+    Ok(())
+}
 
-    /// Removes an empty namespace.
-    pub(in crate::brain) fn remove_namespace(
-        &mut self,
-        request: u64,
-        user: &str,
-        name: &str,
-    ) -> Result<(), RequestError> {
-        if name == NAMESPACE {
-            return Err(RequestError::Invalid("the default namespace cannot be removed".into()));
+/// Removes an empty namespace.
+pub(in crate::brain) fn remove_namespace(
+    env: &mut Env,
+    request: u64,
+    user: &str,
+    name: &str,
+) -> Result<(), RequestError> {
+    if name == NAMESPACE {
+        return Err(RequestError::Invalid("the default namespace cannot be removed".into()));
+    }
+    let incarnation = existing_namespace(env, name)?.incarnation.saturating_add(1);
+    let contents = contents_of(env, name);
+    if !contents.is_empty() {
+        let contents = listed(contents);
+        return Err(RequestError::Invalid(format!("namespace {name} is not empty; remove these first: {contents}")));
+    }
+    write_namespace(env, Namespace { incarnation, ..Namespace::new(name) }, true, user, "removed");
+    env.cx.reply_when_durable(request, Reply::Done);
+    Ok(())
+}
+
+fn write_namespace(env: &mut Env, namespace: Namespace, removed: bool, user: &str, verb: &str) {
+    let name = namespace.name.clone();
+    let version = env.state.index().namespaces.record(&name).map_or(0, |last| last.version).saturating_add(1);
+    let record = NamespaceRecord { namespace, version, removed };
+    env.write_and_apply(Kind::NAMESPACE, &name, Some(encode(&record)), Urgency::Now);
+    env.cx.note_here("namespace", format!("namespace {name}"), format!("{user} {verb} namespace {name}"));
+}
+
+pub(in crate::brain) fn existing_namespace<'a>(env: &'a Env, name: &str) -> Result<&'a Namespace, RequestError> {
+    env.state.index().namespaces.get(name).ok_or_else(|| RequestError::NotFound(format!("namespace {name}")))
+}
+
+/// Describes the objects in a namespace, such as `app shop` or `secret key`.
+fn contents_of(env: &Env, namespace: &str) -> Vec<String> {
+    let index = env.state.index();
+    let documents = env.state.documents().iter().filter(|(app, _)| app.namespace == namespace);
+    let apps = documents.filter(|(app, document)| !document.deleted && !document.is_empty() || env.state.may_run(app));
+    let mut contents: Vec<String> = apps.map(|(app, _)| format!("app {}", app.name)).collect();
+    let held = index.volumes.iter().filter(|(owner, _)| !index.departed.contains_key(*owner));
+    let awaited = index.volumes.awaited.iter().map(|volume| &volume.name);
+    let volumes = held.map(|(_, volume)| &volume.name).chain(awaited).map(|name| ("volume", name.as_str()));
+    let secrets = index.secrets.iter().map(|secret| ("secret", secret.name.as_str()));
+    for (kind, stored) in volumes.chain(secrets) {
+        let (owner, name) = unqualify(stored);
+        if owner == namespace {
+            contents.push(match crate::model::secret::registry_of(name) {
+                Some(registry) => format!("login {registry}"),
+                None => format!("{kind} {name}"),
+            });
         }
-        let incarnation = self.existing_namespace(name)?.incarnation.saturating_add(1);
-        let contents = self.contents_of(name);
-        if !contents.is_empty() {
-            let contents = listed(contents);
-            return Err(RequestError::Invalid(format!(
-                "namespace {name} is not empty; remove these first: {contents}"
+    }
+    contents
+}
+
+/// Checks the services that an edit would start against the namespace's policy and the user's role.
+pub(in crate::brain) fn check_policy(env: &mut Env, by: &Scope, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
+    let current = env.state.documents().get(app).into_iter().flat_map(|document| &document.spec.services);
+    let started: Vec<(&String, &ServiceSpec)> = match edit {
+        Edit::Spec(spec) | Edit::Again(spec) => spec.services.iter().collect(),
+        Edit::Back { service, spec, .. } => vec![(service, spec)],
+        Edit::Replicas { replicas: 0, .. } => return Ok(()),
+        Edit::Replicas { service, .. } | Edit::Restart { service } => {
+            current.filter(|(name, _)| service.as_ref().is_none_or(|service| service == *name)).collect()
+        }
+        Edit::Run { service, .. } => current.filter(|(name, _)| service == *name).collect(),
+        _ => return Ok(()),
+    };
+    let namespace = existing_namespace(env, &app.namespace)?;
+    for (name, service) in &started {
+        if let Some(role) = service.api.filter(|role| *role > by.role) {
+            return Err(RequestError::Denied(format!(
+                "service {name} has the API role {role}, which is above your role {}",
+                by.role
             )));
         }
-        self.write_namespace(Namespace { incarnation, ..Namespace::new(name) }, true, user, "removed");
-        self.cx.reply_when_durable(request, Reply::Done);
-        Ok(())
+        namespace.refusal(name, service).map_or(Ok(()), |message| Err(RequestError::Denied(message)))?;
     }
-
-    fn write_namespace(&mut self, namespace: Namespace, removed: bool, user: &str, verb: &str) {
-        let name = namespace.name.clone();
-        let version = self.state.index().namespaces.record(&name).map_or(0, |last| last.version).saturating_add(1);
-        let record = NamespaceRecord { namespace, version, removed };
-        self.write_and_read(Kind::NAMESPACE, &name, Some(encode(&record)), Urgency::Now);
-        self.note("namespace", format!("namespace {name}"), format!("{user} {verb} namespace {name}"));
+    if started.iter().any(|(_, service)| service.api.is_some()) {
+        env.require_protocol(PROTOCOL_SAFETY, "x-rialto.api")?;
     }
-
-    pub(in crate::brain) fn existing_namespace(&self, name: &str) -> Result<&Namespace, RequestError> {
-        self.state.index().namespaces.get(name).ok_or_else(|| RequestError::NotFound(format!("namespace {name}")))
-    }
-
-    /// Describes the objects in a namespace, such as `app shop` or `secret key`.
-    pub(crate) fn contents_of(&self, namespace: &str) -> Vec<String> {
-        let index = self.state.index();
-        let documents = self.state.documents().iter().filter(|(app, _)| app.namespace == namespace);
-        let apps =
-            documents.filter(|(app, document)| !document.deleted && !document.is_empty() || self.state.may_run(app));
-        let mut contents: Vec<String> = apps.map(|(app, _)| format!("app {}", app.name)).collect();
-        let held = index.volumes.iter().filter(|(owner, _)| !index.departed.contains_key(*owner));
-        let awaited = index.volumes.awaited.iter().map(|volume| &volume.name);
-        let volumes = held.map(|(_, volume)| &volume.name).chain(awaited).map(|name| ("volume", name.as_str()));
-        let secrets = index.secrets.iter().map(|secret| ("secret", secret.name.as_str()));
-        for (kind, stored) in volumes.chain(secrets) {
-            let (owner, name) = unqualify(stored);
-            if owner == namespace {
-                contents.push(match crate::model::secret::registry_of(name) {
-                    Some(registry) => format!("login {registry}"),
-                    None => format!("{kind} {name}"),
-                });
-            }
-        }
-        contents
-    }
-
-    /// Makes stewards and watchers apply a namespace's new settings.
-    pub(in crate::brain) fn namespace_changed(&mut self, name: &str) {
-        self.limit_changed(name);
-        self.follow_quota(name);
-        let apps = self.state.documents().keys().filter(|app| app.namespace == name);
-        for app in apps.cloned().collect::<Vec<_>>() {
-            self.dirty.touch(app);
-        }
-        self.steward.capacity_changed();
-        self.dirty.notify_machines();
-    }
-
-    /// Checks the services that an edit would start against the namespace's policy and the user's role.
-    pub(in crate::brain) fn check_policy(&mut self, by: &Scope, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
-        let current = self.state.documents().get(app).into_iter().flat_map(|document| &document.spec.services);
-        let started: Vec<(&String, &ServiceSpec)> = match edit {
-            Edit::Spec(spec) | Edit::Again(spec) => spec.services.iter().collect(),
-            Edit::Back { service, spec, .. } => vec![(service, spec)],
-            Edit::Replicas { replicas: 0, .. } => return Ok(()),
-            Edit::Replicas { service, .. } | Edit::Restart { service } => {
-                current.filter(|(name, _)| service.as_ref().is_none_or(|service| service == *name)).collect()
-            }
-            Edit::Run { service, .. } => current.filter(|(name, _)| service == *name).collect(),
-            _ => return Ok(()),
-        };
-        let namespace = self.existing_namespace(&app.namespace)?;
-        for (name, service) in &started {
-            if let Some(role) = service.api.filter(|role| *role > by.role) {
-                return Err(RequestError::Denied(format!(
-                    "service {name} has the API role {role}, which is above your role {}",
-                    by.role
-                )));
-            }
-            namespace.refusal(name, service).map_or(Ok(()), |message| Err(RequestError::Denied(message)))?;
-        }
-        if started.iter().any(|(_, service)| service.api.is_some()) {
-            self.require_protocol(PROTOCOL_SAFETY, "x-rialto.api")?;
-        }
-        Ok(())
-    }
+    Ok(())
 }

@@ -3,8 +3,8 @@
 
 use crate::base::codec::encode;
 use crate::base::ids::PeerId;
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::env::Env;
 use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::membership::State;
@@ -20,121 +20,107 @@ const SECRETS_MAX: usize = 4_096;
 /// Maximum size of all secrets of a namespace other than the default one. After a key rotation one peer owns them all.
 const NAMESPACE_BYTES_MAX: usize = 8 << 20;
 
-impl Brain {
-    pub(in crate::brain) fn secrets_changed(&mut self) {
-        self.dirty.mark_secrets();
-        self.dirty.notify_machines();
+/// Drops this peer's obsolete secret and key records.
+pub(in crate::brain) fn secrets_tick(env: &mut Env) {
+    if !env.dirty.take_secrets() {
+        return;
     }
+    let (names, keys) = env.state.index().secrets.spent(&env.cx.me(), &env.state.readers(), env.cx.now().wall);
+    for name in names {
+        env.state.remove_secret(env.cx.me(), &name);
+        env.cx.write(Kind::SECRET, &name, None, Urgency::Ordinary);
+    }
+    for key in keys {
+        env.state.remove_seal(env.cx.me(), key);
+        env.cx.write(Kind::SEAL, &key.hex(), None, Urgency::Ordinary);
+    }
+}
 
-    /// Drops this peer's obsolete secret and key records.
-    pub(in crate::brain) fn secrets_tick(&mut self) {
-        if !self.dirty.take_secrets() {
-            return;
-        }
-        let (names, keys) = self.state.index().secrets.spent(&self.cx.me(), &self.state.readers(), self.cx.now().wall);
-        for name in names {
-            self.state.remove_secret(self.cx.me(), &name);
-            self.cx.write(Kind::SECRET, &name, None, Urgency::Ordinary);
-        }
-        for key in keys {
-            self.state.remove_seal(self.cx.me(), key);
-            self.cx.write(Kind::SEAL, &key.hex(), None, Urgency::Ordinary);
-        }
+/// Writes a sealed secret, or its removal, to the ledger. A user's write gets the latest timestamp. A secret that
+/// is only resealed keeps its timestamp.
+pub(in crate::brain) fn secret_put(
+    env: &mut Env,
+    request: u64,
+    mut secret: Secret,
+    resealed: bool,
+) -> Result<(), RequestError> {
+    if let Some(fault) = secret.fault() {
+        return Err(RequestError::Invalid(fault));
     }
+    if !resealed {
+        check_secret(env, &secret)?;
+        note_secret(env, &secret);
+        secret.at = env.cx.now().wall.max(env.state.index().secrets.after(&secret.name)).min(STAMP_MS_MAX);
+    }
+    let value = encode(&secret);
+    env.write_and_apply(Kind::SECRET, &secret.name, Some(value), Urgency::Now);
+    env.cx.reply_when_durable(request, Reply::Done);
+    Ok(())
+}
 
-    /// Writes a sealed secret, or its removal, to the ledger. A user's write gets the latest timestamp. A secret that
-    /// is only resealed keeps its timestamp.
-    pub(in crate::brain) fn secret_put(
-        &mut self,
-        request: u64,
-        mut secret: Secret,
-        resealed: bool,
-    ) -> Result<(), RequestError> {
-        if let Some(fault) = secret.fault() {
-            return Err(RequestError::Invalid(fault));
-        }
-        if !resealed {
-            self.check_secret(&secret)?;
-            self.note_secret(&secret);
-            secret.at = self.cx.now().wall.max(self.state.index().secrets.after(&secret.name)).min(STAMP_MS_MAX);
-        }
-        let value = encode(&secret);
-        self.read_own(Kind::SECRET, &secret.name, Some(&value));
-        self.cx.write(Kind::SECRET, &secret.name, Some(value), Urgency::Now);
-        self.cx.reply_when_durable(request, Reply::Done);
-        Ok(())
+/// Checks that a secret to remove exists, and that the namespace of a secret to set has capacity for it.
+fn check_secret(env: &Env, secret: &Secret) -> Result<(), RequestError> {
+    let (index, (namespace, name)) = (env.state.index(), unqualify(&secret.name));
+    let is_new = index.secrets.get(&secret.name).is_none();
+    let Some(sealed) = &secret.sealed else {
+        return if is_new { Err(RequestError::NotFound(format!("secret {name}"))) } else { Ok(()) };
+    };
+    // A TLS root must be replaceable however many secrets users have set.
+    if RootName::parse(&secret.name).is_some() {
+        return Ok(());
     }
+    if index.namespaces.get(namespace).is_none() {
+        return Err(RequestError::NotFound(format!("namespace {namespace}")));
+    }
+    let room = |limit, size: fn(&Secret) -> usize| {
+        let others = index.secrets.iter().filter(|other| other.name != secret.name);
+        pool::room(namespace, limit, others.map(|other| (unqualify(&other.name).0, size(other))))
+    };
+    let bytes = |secret: &Secret| secret.sealed.as_ref().map_or(0, Vec::len);
+    let is_full = is_new && room(SECRETS_MAX, |_| 1) == 0;
+    let message = match namespace {
+        NAMESPACE if is_full => format!("the limit of {SECRETS_MAX} secrets is reached; remove one first"),
+        NAMESPACE => return Ok(()),
+        _ if !is_full && sealed.len() <= room(NAMESPACE_BYTES_MAX, bytes) => return Ok(()),
+        _ => format!("namespace {namespace} has used its share of the storage for secrets; remove one first"),
+    };
+    Err(RequestError::Denied(message))
+}
 
-    /// Checks that a secret to remove exists, and that the namespace of a secret to set has capacity for it.
-    fn check_secret(&self, secret: &Secret) -> Result<(), RequestError> {
-        let (index, (namespace, name)) = (self.state.index(), unqualify(&secret.name));
-        let is_new = index.secrets.get(&secret.name).is_none();
-        let Some(sealed) = &secret.sealed else {
-            return if is_new { Err(RequestError::NotFound(format!("secret {name}"))) } else { Ok(()) };
-        };
-        // A TLS root must be replaceable however many secrets users have set.
-        if RootName::parse(&secret.name).is_some() {
-            return Ok(());
-        }
-        if index.namespaces.get(namespace).is_none() {
-            return Err(RequestError::NotFound(format!("namespace {namespace}")));
-        }
-        let room = |limit, size: fn(&Secret) -> usize| {
-            let others = index.secrets.iter().filter(|other| other.name != secret.name);
-            pool::room(namespace, limit, others.map(|other| (unqualify(&other.name).0, size(other))))
-        };
-        let bytes = |secret: &Secret| secret.sealed.as_ref().map_or(0, Vec::len);
-        let is_full = is_new && room(SECRETS_MAX, |_| 1) == 0;
-        let message = match namespace {
-            NAMESPACE if is_full => format!("the limit of {SECRETS_MAX} secrets is reached; remove one first"),
-            NAMESPACE => return Ok(()),
-            _ if !is_full && sealed.len() <= room(NAMESPACE_BYTES_MAX, bytes) => return Ok(()),
-            _ => format!("namespace {namespace} has used its share of the storage for secrets; remove one first"),
-        };
-        Err(RequestError::Denied(message))
+/// Emits an event if a user sets or removes a secret or a registry login.
+fn note_secret(env: &mut Env, secret: &Secret) {
+    if !env.cx.has_user() {
+        return;
     }
+    let (namespace, name) = unqualify(&secret.name);
+    let (what, name) = registry_of(name).map_or(("secret", name), |registry| ("login", registry));
+    let verb = if secret.sealed.is_some() { "set" } else { "removed" };
+    env.note_here_in(namespace, what, name, format!("{what} {name} was {verb}{}", env.cx.by_user()));
+}
 
-    /// Emits an event if a user sets or removes a secret or a registry login.
-    fn note_secret(&mut self, secret: &Secret) {
-        if !self.requests.has_user() {
-            return;
-        }
-        let (namespace, name) = unqualify(&secret.name);
-        let (what, name) = registry_of(name).map_or(("secret", name), |registry| ("login", registry));
-        let verb = if secret.sealed.is_some() { "set" } else { "removed" };
-        self.note_here_in(namespace, what, name, format!("{what} {name} was {verb}{}", self.requests.by_user()));
+/// Writes a key, sealed to a set of peers, to the ledger.
+pub(in crate::brain) fn seal_put(env: &mut Env, request: u64, mut seal: Seal) -> Result<(), RequestError> {
+    if seal.at == 0 {
+        seal.at = env.cx.now().wall.max(env.state.index().secrets.after_keys()).min(STAMP_MS_MAX);
     }
+    let own =
+        env.state.index().secrets.own_seal(&env.cx.me(), &seal.key).map(|own| own.sealed.clone()).unwrap_or_default();
+    let mut new = std::mem::replace(&mut seal.sealed, own);
+    // This peer's own copy goes first, so that it is kept even if the limit drops others.
+    let mine = new.remove_entry(&env.cx.me());
+    for (peer, sealed) in mine.into_iter().chain(new) {
+        if seal.sealed.len() < SEALED_TO_MAX || seal.sealed.contains_key(&peer) {
+            seal.sealed.insert(peer, sealed);
+        }
+    }
+    let value = encode(&seal);
+    env.write_and_apply(Kind::SEAL, &seal.key.hex(), Some(value), Urgency::Now);
+    env.cx.reply_when_durable(request, Reply::Done);
+    Ok(())
+}
 
-    /// Writes a key, sealed to a set of peers, to the ledger.
-    pub(in crate::brain) fn seal_put(&mut self, request: u64, mut seal: Seal) -> Result<(), RequestError> {
-        if seal.at == 0 {
-            seal.at = self.cx.now().wall.max(self.state.index().secrets.after_keys()).min(STAMP_MS_MAX);
-        }
-        let own = self
-            .state
-            .index()
-            .secrets
-            .own_seal(&self.cx.me(), &seal.key)
-            .map(|own| own.sealed.clone())
-            .unwrap_or_default();
-        let mut new = std::mem::replace(&mut seal.sealed, own);
-        // This peer's own copy goes first, so that it is kept even if the limit drops others.
-        let mine = new.remove_entry(&self.cx.me());
-        for (peer, sealed) in mine.into_iter().chain(new) {
-            if seal.sealed.len() < SEALED_TO_MAX || seal.sealed.contains_key(&peer) {
-                seal.sealed.insert(peer, sealed);
-            }
-        }
-        let value = encode(&seal);
-        self.read_own(Kind::SEAL, &seal.key.hex(), Some(&value));
-        self.cx.write(Kind::SEAL, &seal.key.hex(), Some(value), Urgency::Now);
-        self.cx.reply_when_durable(request, Reply::Done);
-        Ok(())
-    }
-
-    /// The keys and secrets that this peer must seal for other peers.
-    pub(crate) fn duty(&self) -> KeyMaintenance {
-        let is_live = |peer: &PeerId| *peer == self.cx.me() || self.cluster.members().state(peer) == State::Alive;
-        self.state.index().secrets.duty(&self.cx.me(), &self.state.readers(), is_live)
-    }
+/// The keys and secrets that this peer must seal for other peers.
+pub(crate) fn duty(env: &Env) -> KeyMaintenance {
+    let is_live = |peer: &PeerId| *peer == env.cx.me() || env.peers.members().state(peer) == State::Alive;
+    env.state.index().secrets.duty(&env.cx.me(), &env.state.readers(), is_live)
 }

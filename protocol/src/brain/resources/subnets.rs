@@ -14,10 +14,11 @@ use std::ops::RangeInclusive;
 
 use super::ResourceState;
 use crate::base::codec::encode;
-use crate::base::ids::{AppId, ClaimId};
+use crate::base::ids::AppId;
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::agent::Agent;
 use crate::brain::context::{Context, Urgency};
+use crate::brain::env::Env;
 use crate::brain::state::{OVERFLOW_FEATURE, State};
 use crate::effect::{Effect, Reply, RequestError};
 use crate::ledger::record::Kind;
@@ -26,226 +27,207 @@ use crate::model::app::NAMESPACE;
 use crate::model::network::{OverflowSetting, stable_number};
 use crate::model::ports::{Holders, HostPorts};
 use crate::model::{AppSpec, Executor, NetworkMode, Range, Ranges, Subnet, TaskNetwork};
-use crate::wire::{PROTOCOL_SAFETY, StopReason};
+use crate::wire::PROTOCOL_SAFETY;
 
 impl ResourceState {
-    /// Restores the address ranges from this machine's records until a new description arrives. Otherwise the machine would
-    /// release its subnet, might then choose a different one, and would have to restart its tasks.
-    pub(in crate::brain) fn restore_range(&mut self, cx: &Context, state: &State) {
-        let own = state.index().machines.get(&cx.me());
-        self.range = own.and_then(|own| own.network).map(|network| network.range);
+    /// At startup, takes the overflow range from this machine's record.
+    pub(in crate::brain) fn restore(&mut self, cx: &Context, state: &State) {
         self.overflow = state.index().overflow_setting(&cx.me());
     }
-}
 
-impl Brain {
     /// Adopts this machine's overflow range. The subnet step of the same tick publishes it.
     pub(in crate::brain) fn set_overflow(
         &mut self,
+        env: &mut Env,
         request: u64,
         setting: OverflowSetting,
     ) -> Result<(), RequestError> {
-        self.resources.overflow = setting;
-        self.dirty.mark_subnets();
-        self.cx.emit(Effect::Reply { request, reply: Ok(Reply::Done) });
+        self.overflow = setting;
+        env.dirty.mark_subnets();
+        env.cx.emit(Effect::Reply { request, reply: Ok(Reply::Done) });
         Ok(())
     }
 
     /// Makes sure that this machine owns its subnet, whenever subnet ownership may have changed.
-    pub(in crate::brain) fn subnets_tick(&mut self) {
-        if !self.dirty.take_subnets() {
+    pub(in crate::brain) fn subnets_tick(&self, env: &mut Env, agent: &mut Agent) {
+        if !env.dirty.take_subnets() {
             return;
         }
-        let Some(mut machine) = self.own_machine() else { return };
-        if self.state.index().overflow_setting(&self.cx.me()) != self.resources.overflow {
-            self.write_and_read(Kind::OVERFLOW, "", Some(encode(&self.resources.overflow)), Urgency::Now);
+        let Some(mut machine) = env.own_machine() else { return };
+        if env.state.index().overflow_setting(&env.cx.me()) != self.overflow {
+            env.write_and_apply(Kind::OVERFLOW, "", Some(encode(&self.overflow)), Urgency::Now);
         }
-        let found = self.resources.range.map(|range| (range, self.subnet_in(range)));
+        let found = agent.task_range().map(|range| (range, self.subnet_in(env, range)));
         let network = found.as_ref().map(|(range, found)| TaskNetwork { range: *range, subnet: found.clone().ok() });
         if machine.network != network {
             let name = machine.name.clone();
             match found {
                 Some((range, Ok(subnet))) => {
                     if !range.has(subnet) {
-                        self.raise_floor(PROTOCOL_SAFETY, OVERFLOW_FEATURE);
+                        env.raise_floor(PROTOCOL_SAFETY, OVERFLOW_FEATURE);
                     }
-                    self.note("subnet", name.clone(), format!("tasks on {name} use subnet {subnet}"));
+                    env.cx.note_here("subnet", name.clone(), format!("tasks on {name} use subnet {subnet}"));
                 }
                 Some((_, Err(reason))) => {
-                    self.note("subnet", name.clone(), format!("no subnet is free for {name}: {reason}"));
+                    env.cx.note_here("subnet", name.clone(), format!("no subnet is free for {name}: {reason}"));
                 }
                 None => {}
             }
             machine.network = network;
-            self.write_machine(machine);
+            agent.write_machine(env, machine);
         }
-        self.leave_lost_addresses(network.and_then(|network| network.subnet));
+        agent.leave_lost_addresses(env, network.and_then(|network| network.subnet));
     }
 
     /// The subnet that this machine has or should take, or the reason why there is none.
-    fn subnet_in(&self, range: Range) -> Result<Subnet, String> {
-        let held = self.state.index().machines.get(&self.cx.me()).and_then(|machine| machine.network?.subnet);
+    fn subnet_in(&self, env: &Env, range: Range) -> Result<Subnet, String> {
+        let held = env.state.index().machines.get(&env.cx.me()).and_then(|machine| machine.network?.subnet);
         let is_own = |held: &Subnet| {
-            self.cx.has(InjectedBug::KeepSubnet) || self.state.index().owner_of(*held) == Some(self.cx.me())
+            env.cx.has(InjectedBug::KeepSubnet) || env.state.index().owner_of(*held) == Some(env.cx.me())
         };
-        let ranges = Ranges::new(range, self.resources.overflow.range);
+        let ranges = Ranges::new(range, self.overflow.range);
         held.filter(|held| ranges.has(*held) && is_own(held))
-            .map_or_else(|| self.state.subnet_for(&self.cx.me(), range), Ok)
+            .map_or_else(|| env.state.subnet_for(&env.cx.me(), range), Ok)
     }
+}
 
-    /// Restarts the tasks whose address is outside this machine's subnet, or that have an address while the machine has
-    /// no subnet.
-    fn leave_lost_addresses(&mut self, subnet: Option<Subnet>) {
-        let is_lost = |address: Ipv4Addr| subnet.is_none_or(|subnet| !subnet.contains(address));
-        let live = self.agent.bidder().claims.values().filter(|mine| !mine.claim.state.has_ended());
-        let lost: Vec<ClaimId> =
-            live.filter(|mine| mine.claim.address.is_some_and(is_lost)).map(|mine| mine.claim.id).collect();
-        lost.into_iter().for_each(|claim| self.stop_claim(claim, StopReason::Readdressed));
-    }
-
-    /// Assigns a virtual address to each service. A service keeps the address that it already has, unless the stable
-    /// addresses of its replicas do not fit after it.
-    pub(in crate::brain) fn with_addresses(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
-        let own = self.state.index().machines.get(&self.cx.me());
-        let range = own.filter(|own| own.executor == Executor::Container).and_then(|own| own.network);
-        let before = self.state.documents().get(app).map(|document| document.spec.clone());
-        let single_run = spec.single_run;
-        let mut given: Vec<RangeInclusive<u32>> = Vec::new();
-        for (name, service) in &mut spec.services {
-            service.address = None;
-            let Some(TaskNetwork { range, .. }) = range else { continue };
-            if single_run || service.network_mode == NetworkMode::Host || service.container.network.is_unattached() {
-                continue;
-            }
-            let held = before.as_ref().and_then(|before| before.services.get(name)?.address);
-            let key = format!("{}/{}/{name}", app.namespace, app.name);
-            let begin = stable_number("rialto service 1", key.as_bytes());
-            let step = service.addresses_from(Ipv4Addr::UNSPECIFIED).count() as u64;
-            let probes = (0..PROBES_MAX).map(|n| range.service(begin.wrapping_add(n * step)));
-            let mut wanted = held.filter(|held| range.is_service(*held)).into_iter().chain(probes);
-            let address = wanted.find(|address| {
-                let block = service.addresses_from(*address);
-                range.is_service(Ipv4Addr::from_bits(*block.end()))
-                    && !given.iter().any(|other| overlap(other, &block))
-                    && !self.is_given(app, name, &block)
-            });
-            service.address = address;
-            given.extend(address.map(|address| service.addresses_from(address)));
+/// Assigns a virtual address to each service. A service keeps the address that it already has, unless the stable
+/// addresses of its replicas do not fit after it.
+pub(in crate::brain) fn with_addresses(env: &Env, app: &AppId, mut spec: AppSpec) -> AppSpec {
+    let own = env.state.index().machines.get(&env.cx.me());
+    let range = own.filter(|own| own.executor == Executor::Container).and_then(|own| own.network);
+    let before = env.state.documents().get(app).map(|document| document.spec.clone());
+    let single_run = spec.single_run;
+    let mut given: Vec<RangeInclusive<u32>> = Vec::new();
+    for (name, service) in &mut spec.services {
+        service.address = None;
+        let Some(TaskNetwork { range, .. }) = range else { continue };
+        if single_run || service.network_mode == NetworkMode::Host || service.container.network.is_unattached() {
+            continue;
         }
-        spec
+        let held = before.as_ref().and_then(|before| before.services.get(name)?.address);
+        let key = format!("{}/{}/{name}", app.namespace, app.name);
+        let begin = stable_number("rialto service 1", key.as_bytes());
+        let step = service.addresses_from(Ipv4Addr::UNSPECIFIED).count() as u64;
+        let probes = (0..PROBES_MAX).map(|n| range.service(begin.wrapping_add(n * step)));
+        let mut wanted = held.filter(|held| range.is_service(*held)).into_iter().chain(probes);
+        let address = wanted.find(|address| {
+            let block = service.addresses_from(*address);
+            range.is_service(Ipv4Addr::from_bits(*block.end()))
+                && !given.iter().any(|other| overlap(other, &block))
+                && !is_given(env, app, name, &block)
+        });
+        service.address = address;
+        given.extend(address.map(|address| service.addresses_from(address)));
     }
+    spec
+}
 
-    /// Whether any other service, or one of its replicas, has one of these virtual addresses.
-    fn is_given(&self, app: &AppId, service: &str, block: &RangeInclusive<u32>) -> bool {
-        self.state.documents().iter().filter(|(_, document)| !document.deleted).any(|(other, document)| {
-            document.spec.services.iter().any(|(name, one)| {
-                one.address.is_some_and(|address| overlap(&one.addresses_from(address), block))
-                    && (other != app || name != service)
-            })
+/// Whether any other service, or one of its replicas, has one of these virtual addresses.
+fn is_given(env: &Env, app: &AppId, service: &str, block: &RangeInclusive<u32>) -> bool {
+    env.state.documents().iter().filter(|(_, document)| !document.deleted).any(|(other, document)| {
+        document.spec.services.iter().any(|(name, one)| {
+            one.address.is_some_and(|address| overlap(&one.addresses_from(address), block))
+                && (other != app || name != service)
         })
-    }
+    })
+}
 
-    /// Describes a conflict over a published port, either within the app or with another app.
-    pub(in crate::brain) fn port_clash(&self, app: &AppId, spec: &AppSpec) -> Option<String> {
-        let mine: Vec<_> =
-            spec.services.iter().flat_map(|(name, one)| ports(one).map(move |port| (name, port))).collect();
-        if mine.is_empty() {
-            // Fast path: most apps publish no port, and there may be thousands of apps.
+/// Describes a conflict over a published port, either within the app or with another app.
+pub(in crate::brain) fn port_clash(env: &Env, app: &AppId, spec: &AppSpec) -> Option<String> {
+    let mine: Vec<_> = spec.services.iter().flat_map(|(name, one)| ports(one).map(move |port| (name, port))).collect();
+    if mine.is_empty() {
+        // Fast path: most apps publish no port, and there may be thousands of apps.
+        return None;
+    }
+    let mut seen = Holders::default();
+    for (name, (port, _)) in mine.iter().filter(|(_, (_, everywhere))| *everywhere) {
+        if let Some(other) = seen.of(port) {
+            return Some(format!("port {port} is published by both {other} and {name}; change one of them"));
+        }
+        seen.add(port.clone(), name);
+    }
+    let tunnel = mine.iter().find(|(_, (port, _))| port.overlaps(&HostPorts::one(TUNNEL_PORT, "udp")));
+    if let Some((name, _)) = tunnel.filter(|_| app.namespace != crate::model::app::NAMESPACE) {
+        return Some(format!(
+            "port {TUNNEL_PORT}/udp of {name} is reserved for the tunnels between machines; choose another port"
+        ));
+    }
+    // Such a range would take the traffic of other namespaces' tasks.
+    let covers_assigned = |port: &HostPorts| {
+        port.following > 0 && port.first <= *PORTS.end() && port.first.saturating_add(port.following) >= *PORTS.start()
+    };
+    let wide = mine.iter().find(|(_, (port, everywhere))| *everywhere && covers_assigned(port));
+    if let Some((name, (port, _))) = wide.filter(|_| app.namespace != crate::model::app::NAMESPACE) {
+        return Some(format!(
+            "the range {port} of {name} overlaps {}-{}, from which machines assign ports; choose another range",
+            PORTS.start(),
+            PORTS.end()
+        ));
+    }
+    for (other, published) in publishers(env).filter(|(other, _)| *other != app) {
+        for (theirs, service) in &published.services {
+            // Two ports conflict only if at least one is published on every machine.
+            let taken: Vec<_> = ports(service).collect();
+            for (name, (port, everywhere)) in &mine {
+                if taken.iter().any(|(taken, all)| (*all || *everywhere) && taken.overlaps(port)) {
+                    let by = match other.namespace == app.namespace {
+                        true => format!("app {} (service {theirs})", other.name),
+                        false => OTHER_NAMESPACE.into(),
+                    };
+                    return Some(format!("port {port} of {name} is already published by {by}; choose another port"));
+                }
+            }
+        }
+    }
+    None
+}
+
+/// Warnings about ports that several services publish because they were deployed concurrently. The first service by
+/// name gets the port on every machine, even where another task wants it on its own machine only.
+///
+/// With `only`, the warnings are those that concern this namespace, and name nothing of another one.
+pub(crate) fn shared_ports(env: &Env, only: Option<&str>) -> Vec<String> {
+    const WARNINGS_MAX: usize = 5;
+    // Without task networking, each task listens on its machine's address and receives the connections made to it.
+    if env.state.index().machines.values().all(|machine| machine.network.is_none()) {
+        return Vec::new();
+    }
+    let published = publishers(env).flat_map(|(app, spec)| {
+        // A service on the host network binds its ports itself, so nothing is forwarded to it.
+        let services = spec.services.iter().filter(|(_, service)| service.network_mode == NetworkMode::Task);
+        services.flat_map(move |(name, service)| {
+            let publisher = [app.namespace.as_str(), app.name.as_str(), name.as_str()];
+            ports(service).map(move |(port, everywhere)| (everywhere, port, publisher))
+        })
+    });
+    let (open, lent): (Vec<_>, Vec<_>) = published.partition(|(everywhere, ..)| *everywhere);
+    let mut holders = Holders::default();
+    let warnings = open.into_iter().chain(lent).filter_map(|(everywhere, port, publisher)| {
+        let Some(holder) = holders.of(&port).copied() else {
+            if everywhere {
+                holders.add(port, publisher);
+            }
             return None;
-        }
-        let mut seen = Holders::default();
-        for (name, (port, _)) in mine.iter().filter(|(_, (_, everywhere))| *everywhere) {
-            if let Some(other) = seen.of(port) {
-                return Some(format!("port {port} is published by both {other} and {name}; change one of them"));
-            }
-            seen.add(port.clone(), name);
-        }
-        let tunnel = mine.iter().find(|(_, (port, _))| port.overlaps(&HostPorts::one(TUNNEL_PORT, "udp")));
-        if let Some((name, _)) = tunnel.filter(|_| app.namespace != crate::model::app::NAMESPACE) {
-            return Some(format!(
-                "port {TUNNEL_PORT}/udp of {name} is reserved for the tunnels between machines; choose another port"
-            ));
-        }
-        // Such a range would take the traffic of other namespaces' tasks.
-        let covers_assigned = |port: &HostPorts| {
-            port.following > 0
-                && port.first <= *PORTS.end()
-                && port.first.saturating_add(port.following) >= *PORTS.start()
         };
-        let wide = mine.iter().find(|(_, (port, everywhere))| *everywhere && covers_assigned(port));
-        if let Some((name, (port, _))) = wide.filter(|_| app.namespace != crate::model::app::NAMESPACE) {
-            return Some(format!(
-                "the range {port} of {name} overlaps {}-{}, from which machines assign ports; choose another range",
-                PORTS.start(),
-                PORTS.end()
-            ));
-        }
-        for (other, published) in self.publishers().filter(|(other, _)| *other != app) {
-            for (theirs, service) in &published.services {
-                // Two ports conflict only if at least one is published on every machine.
-                let taken: Vec<_> = ports(service).collect();
-                for (name, (port, everywhere)) in &mine {
-                    if taken.iter().any(|(taken, all)| (*all || *everywhere) && taken.overlaps(port)) {
-                        let by = match other.namespace == app.namespace {
-                            true => format!("app {} (service {theirs})", other.name),
-                            false => OTHER_NAMESPACE.into(),
-                        };
-                        return Some(format!(
-                            "port {port} of {name} is already published by {by}; choose another port"
-                        ));
-                    }
-                }
-            }
-        }
-        None
-    }
+        let is_shown = only.is_none_or(|only| holder[0] == only || publisher[0] == only);
+        (holder != publisher && is_shown).then(|| {
+            let [one, other] = [holder, publisher].map(|[namespace, app, service]| match only {
+                Some(only) if only != namespace => OTHER_NAMESPACE.into(),
+                None if namespace != NAMESPACE => format!("{app}.{service} in namespace {namespace}"),
+                _ => format!("{app}.{service}"),
+            });
+            format!("port {port} is published by {one} and {other}: connections go to {one}; change one of them")
+        })
+    });
+    warnings.take(WARNINGS_MAX).collect()
+}
 
-    /// Warnings about ports that several services publish because they were deployed concurrently. The first service by
-    /// name gets the port on every machine, even where another task wants it on its own machine only.
-    ///
-    /// With `only`, the warnings are those that concern this namespace, and name nothing of another one.
-    pub(crate) fn shared_ports(&self, only: Option<&str>) -> Vec<String> {
-        const WARNINGS_MAX: usize = 5;
-        // Without task networking, each task listens on its machine's address and receives the connections made to it.
-        if self.state.index().machines.values().all(|machine| machine.network.is_none()) {
-            return Vec::new();
-        }
-        let published = self.publishers().flat_map(|(app, spec)| {
-            // A service on the host network binds its ports itself, so nothing is forwarded to it.
-            let services = spec.services.iter().filter(|(_, service)| service.network_mode == NetworkMode::Task);
-            services.flat_map(move |(name, service)| {
-                let publisher = [app.namespace.as_str(), app.name.as_str(), name.as_str()];
-                ports(service).map(move |(port, everywhere)| (everywhere, port, publisher))
-            })
-        });
-        let (open, lent): (Vec<_>, Vec<_>) = published.partition(|(everywhere, ..)| *everywhere);
-        let mut holders = Holders::default();
-        let warnings = open.into_iter().chain(lent).filter_map(|(everywhere, port, publisher)| {
-            let Some(holder) = holders.of(&port).copied() else {
-                if everywhere {
-                    holders.add(port, publisher);
-                }
-                return None;
-            };
-            let is_shown = only.is_none_or(|only| holder[0] == only || publisher[0] == only);
-            (holder != publisher && is_shown).then(|| {
-                let [one, other] = [holder, publisher].map(|[namespace, app, service]| match only {
-                    Some(only) if only != namespace => OTHER_NAMESPACE.into(),
-                    None if namespace != NAMESPACE => format!("{app}.{service} in namespace {namespace}"),
-                    _ => format!("{app}.{service}"),
-                });
-                format!("port {port} is published by {one} and {other}: connections go to {one}; change one of them")
-            })
-        });
-        warnings.take(WARNINGS_MAX).collect()
-    }
-
-    /// The apps that use their ports, in name order. Finished single runs are excluded.
-    fn publishers(&self) -> impl Iterator<Item = (&AppId, &AppSpec)> {
-        let living = self.state.documents().iter().filter(|(_, document)| !document.deleted);
-        let busy = living.filter(|(_, document)| !document.spec.single_run || !document.has_outcomes());
-        busy.map(|(app, document)| (app, &*document.spec))
-    }
+/// The apps that use their ports, in name order. Finished single runs are excluded.
+fn publishers(env: &Env) -> impl Iterator<Item = (&AppId, &AppSpec)> {
+    let living = env.state.documents().iter().filter(|(_, document)| !document.deleted);
+    let busy = living.filter(|(_, document)| !document.spec.single_run || !document.has_outcomes());
+    busy.map(|(app, document)| (app, &*document.spec))
 }
 
 /// The UDP port of VXLAN. A task that published it would receive the tunnel packets of all namespaces.
@@ -272,7 +254,8 @@ mod tests {
 
     use super::*;
     use crate::Restored;
-    use crate::base::ids::TaskId;
+    use crate::base::ids::{ClaimId, TaskId};
+    use crate::brain::Brain;
     use crate::brain::test_support::{app, founder};
     use crate::event::{Description, Event, Request};
     use crate::ledger::document::EditorId;
@@ -291,38 +274,42 @@ mod tests {
             executor: Executor::Container,
             network,
         };
-        brain.handle(brain.cx.now(), Event::Request { id: 1, request: Request::Describe(description) });
+        brain.handle(brain.env.cx.now(), Event::Request { id: 1, request: Request::Describe(description) });
     }
 
     /// Restarts the peer with this claim in its store.
     fn restarted(brain: &Brain, claim: &Claim) -> Brain {
         let values = [
-            (Kind::ADMISSION, brain.cx.me().hex(), encode(&brain.state.index().admissions[&brain.cx.me()].1)),
-            (Kind::MACHINE, String::new(), encode(&brain.own_machine().unwrap())),
+            (
+                Kind::ADMISSION,
+                brain.env.cx.me().hex(),
+                encode(&brain.env.state.index().admissions[&brain.env.cx.me()].1),
+            ),
+            (Kind::MACHINE, String::new(), encode(&brain.env.own_machine().unwrap())),
             (Kind::CLAIM, claim.id.hex(), encode(claim)),
         ];
         let stored = |(seq, (kind, id, value)): (u64, (Kind, String, Vec<u8>))| {
             let key = RecordKey { kind, id: id.into() };
-            let record = Record { owner: brain.cx.me(), key, seq, stamp: 0, schema: SCHEMA, value: Some(value) };
+            let record = Record { owner: brain.env.cx.me(), key, seq, stamp: 0, schema: SCHEMA, value: Some(value) };
             let proof = Proof { prev: 0, path: Vec::new(), signature: Signature([0; 64]) };
             Arc::new(Stored::new(Arc::new(record), proof))
         };
         let records = (1..).zip(values).map(stored).collect();
-        Brain::new(brain.cx.config().clone(), Restored { records, ..Restored::default() }, brain.cx.now()).0
+        Brain::new(brain.env.cx.config().clone(), Restored { records, ..Restored::default() }, brain.env.cx.now()).0
     }
 
     #[test]
     fn restart_keeps_the_subnet_and_its_tasks() {
         let mut brain = founder();
         describe(&mut brain, Some(Range::DEFAULT));
-        let network = brain.own_machine().unwrap().network;
+        let network = brain.env.own_machine().unwrap().network;
         let subnet = network.and_then(|network| network.subnet).unwrap();
         let (state, address) = (ClaimState::Running, subnet.tasks_after(None).next());
         let task = TaskId { app: app("shop"), service: "web".into(), slot: "1".into() };
         let claim = Claim { id: ClaimId([1; 16]), task, state, address, ..Claim::default() };
         let mut brain = restarted(&brain, &claim);
         let state = |brain: &Brain| brain.agent.bidder().claims[&claim.id].claim.state;
-        assert_eq!((brain.own_machine().unwrap().network, state(&brain)), (network, ClaimState::Running));
+        assert_eq!((brain.env.own_machine().unwrap().network, state(&brain)), (network, ClaimState::Running));
         for (range, expected) in [(Some(Range::DEFAULT), ClaimState::Running), (None, ClaimState::Stopping)] {
             describe(&mut brain, range);
             assert_eq!(state(&brain), expected, "{range:?}");
@@ -352,12 +339,12 @@ mod tests {
             ] {
                 let services = services.into_iter().map(publishes).collect();
                 let mut document = Document::new(app(name));
-                document.edit(EditorId::new(&brain.cx.me(), 1), &Edit::Spec(AppSpec { services, single_run }));
+                document.edit(EditorId::new(&brain.env.cx.me(), 1), &Edit::Spec(AppSpec { services, single_run }));
                 // Each app has an outcome, but only a single run is finished by that.
                 document.expand().insert("run".into(), BTreeMap::new());
                 brain.documents_mut().insert(app(name), Arc::new(document));
             }
-            assert_eq!(brain.view(brain.cx.now()).remarks(), expected, "{range:?}");
+            assert_eq!(brain.view(brain.env.cx.now()).remarks(), expected, "{range:?}");
         }
     }
 }

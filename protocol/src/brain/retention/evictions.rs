@@ -8,10 +8,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::Retention;
+use super::gc::run_kept_ms;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{AppId, ChangeId};
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::edits;
+use crate::brain::env::Env;
 use crate::ledger::Edit;
 use crate::ledger::index::evictions::Eviction;
 use crate::ledger::record::{Kind, RecordKey};
@@ -29,56 +32,56 @@ pub(super) struct OwnEvictions {
     bare: BTreeMap<Arc<str>, u64>,
 }
 
-impl Brain {
+impl Retention {
     /// Removes finished single runs. Older peers understand only removal changes. Only `is_busy`, which means that the
     /// runs exceed their limit, is a reason to keep such peers from joining.
-    pub(in crate::brain) fn remove_runs(&mut self, runs: &[AppId], is_busy: bool) {
-        let has_floor = self.state.floor().is_some_and(|floor| floor.protocol >= PROTOCOL_SAFETY);
+    pub(in crate::brain) fn remove_runs(&mut self, env: &mut Env, runs: &[AppId], is_busy: bool) {
+        let has_floor = env.state.floor().is_some_and(|floor| floor.protocol >= PROTOCOL_SAFETY);
         let may_evict = !runs.is_empty()
             && (is_busy || has_floor)
-            && self.require_protocol(PROTOCOL_SAFETY, "evicting finished single runs").is_ok();
+            && env.require_protocol(PROTOCOL_SAFETY, "evicting finished single runs").is_ok();
         // A deployed app that was turned into a single run keeps its removal, which counts its generations.
         let (evicted, removed): (Vec<AppId>, Vec<AppId>) =
             runs.iter().cloned().partition(|app| may_evict && app.is_drawn());
         for batch in evicted.chunks(RUNS_PER_RECORD) {
-            self.write_eviction(encode(&Eviction::of(batch)));
+            self.write_eviction(env, encode(&Eviction::of(batch)));
         }
         for app in removed {
-            let change = ChangeId(self.cx.draw16());
-            self.edit_as_steward(&app, &Edit::Delete, change, Urgency::Ordinary);
+            let change = ChangeId(env.cx.draw16());
+            edits::edit_as_steward(env, &app, &Edit::Delete, change, Urgency::Ordinary);
         }
     }
 
     /// Writes an eviction record under a new key.
-    pub(in crate::brain) fn write_eviction(&mut self, value: Vec<u8>) {
-        let key = RecordKey { kind: Kind::EVICTION, id: format!("{:016x}", self.cx.draw()).into() };
-        self.write_and_read(key.kind, &key.id, Some(value), Urgency::Urgent);
-        self.retention.evictions.latest = Some(key);
+    pub(in crate::brain) fn write_eviction(&mut self, env: &mut Env, value: Vec<u8>) {
+        let key = RecordKey { kind: Kind::EVICTION, id: format!("{:016x}", env.cx.draw()).into() };
+        env.write_and_apply(key.kind, &key.id, Some(value), Urgency::Urgent);
+        self.evictions.latest = Some(key);
     }
 
     /// Whether one of this peer's eviction records is not durable yet.
-    pub(super) fn is_evicting(&self) -> bool {
-        self.retention.evictions.latest.as_ref().is_some_and(|key| self.cx.writer().is_writing(key))
+    pub(super) fn is_evicting(&self, env: &Env) -> bool {
+        self.evictions.latest.as_ref().is_some_and(|key| env.cx.writer().is_writing(key))
     }
 
     /// Deletes this peer's eviction records that are no longer needed. Peers learn of collections in any order, so a
     /// record outlasts the changes and the tasks of its runs by some time.
-    pub(in crate::brain) fn expire_evictions(&mut self) {
-        let (now, kept_ms) = (self.majority_now(), self.run_kept_ms());
-        let is_left = |app: &AppId| self.state.index().changes_of(app).next().is_some() || self.state.may_run(app);
-        let own = self.state.ledger().owner(&self.cx.me()).into_iter().flat_map(|own| own.of_kind(Kind::EVICTION));
+    pub(in crate::brain) fn expire_evictions(&mut self, env: &mut Env) {
+        let (now, kept_ms) = (env.majority_now(), run_kept_ms(env));
+        let is_left = |app: &AppId| env.state.index().changes_of(app).next().is_some() || env.state.may_run(app);
+        let own = env.state.ledger().owner(&env.cx.me()).into_iter().flat_map(|own| own.of_kind(Kind::EVICTION));
         let (mut bare, mut expired) = (BTreeMap::new(), Vec::new());
         for record in own.map(|one| &one.record).filter(|one| now.wall.abs_diff(one.stamp) >= kept_ms) {
             let Some(value) = &record.value else { continue };
             let is_bare = || !decode(value).map(Eviction::into_runs).unwrap_or_default().iter().any(is_left);
-            match self.retention.evictions.bare.get(&record.key.id) {
+            match self.evictions.bare.get(&record.key.id) {
                 Some(since) if now.ms < since + kept_ms => drop(bare.insert(record.key.id.clone(), *since)),
                 _ if !is_bare() => {}
                 Some(_) => expired.push(record.key.id.clone()),
                 None => drop(bare.insert(record.key.id.clone(), now.ms)),
             }
         }
-        self.retention.evictions.bare = bare;
-        expired.into_iter().for_each(|id| self.write_and_read(Kind::EVICTION, &id, None, Urgency::Ordinary));
+        self.evictions.bare = bare;
+        expired.into_iter().for_each(|id| env.write_and_apply(Kind::EVICTION, &id, None, Urgency::Ordinary));
     }
 }

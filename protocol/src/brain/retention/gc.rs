@@ -12,12 +12,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::Retention;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
-use crate::brain::steward::Timers;
+use crate::brain::env::Env;
+use crate::brain::timers::Timers;
 use crate::ledger::index::Slots;
 use crate::ledger::purge::PurgeMarker;
 use crate::ledger::record::{Kind, Stored};
@@ -66,63 +68,60 @@ impl Collector {
     }
 }
 
-impl Brain {
-    pub(in crate::brain) fn gc_tick(&mut self) {
-        let gone: Vec<AppId> = self.dirty.touched().iter().filter(|app| self.state.is_gone(app)).cloned().collect();
-        let now = self.cx.now().ms;
+impl Retention {
+    pub(in crate::brain) fn tick(&mut self, env: &mut Env) {
+        let gone: Vec<AppId> = env.dirty.touched().iter().filter(|app| env.state.is_gone(app)).cloned().collect();
+        let now = env.cx.now().ms;
         for app in gone {
-            let Some(at_ms) = self.collect_at(&app) else { continue };
-            if self.state.is_evicted(&app) {
-                self.retention.gc.evicted.insert(app);
-                self.retention.gc.evicted_ms.get_or_insert(now + EVICTED_GATHER_MS);
+            let Some(at_ms) = collect_at(env, &app) else { continue };
+            if env.state.is_evicted(&app) {
+                self.gc.evicted.insert(app);
+                self.gc.evicted_ms.get_or_insert(now + EVICTED_GATHER_MS);
             } else {
-                self.retention.gc.timers.schedule(&app, at_ms);
+                self.gc.timers.schedule(&app, at_ms);
             }
         }
-        if self.retention.gc.removed_ms().is_some_and(|ms| ms <= now) {
-            self.retention.gc.again_ms = now + GATHER_MS.min(self.cx.config().forget_after_ms / 4);
-            if self.may_collect() {
-                let due = self.retention.gc.timers.take_due(now);
-                self.collect(due);
+        if self.gc.removed_ms().is_some_and(|ms| ms <= now) {
+            self.gc.again_ms = now + GATHER_MS.min(env.cx.config().forget_after_ms / 4);
+            if self.may_collect(env) {
+                let due = self.gc.timers.take_due(now);
+                self.collect(env, due);
             }
         }
-        if self.retention.gc.evicted_ms.take_if(|ms| *ms <= now).is_some() {
+        if self.gc.evicted_ms.take_if(|ms| *ms <= now).is_some() {
             // No peer may learn of a collection while the eviction that justifies it can still be lost.
-            if self.may_collect() && !self.is_evicting() {
-                let due = std::mem::take(&mut self.retention.gc.evicted);
-                self.collect(due.into_iter().collect());
+            if self.may_collect(env) && !self.is_evicting(env) {
+                let due = std::mem::take(&mut self.gc.evicted);
+                self.collect(env, due.into_iter().collect());
             } else {
-                self.retention.gc.evicted_ms = Some(now + EVICTED_GATHER_MS);
+                self.gc.evicted_ms = Some(now + EVICTED_GATHER_MS);
             }
         }
     }
 
-    fn may_collect(&self) -> bool {
+    fn may_collect(&self, env: &Env) -> bool {
         // A peer on an older protocol would keep the records and restore them repeatedly.
         let is_old =
-            |peer: PeerId| self.state.index().machines.get(&peer).is_some_and(|one| one.protocol < PROTOCOL_FORGETS);
+            |peer: PeerId| env.state.index().machines.get(&peer).is_some_and(|one| one.protocol < PROTOCOL_FORGETS);
         // A clone's marker would also cover the changes that its original wrote under the same numbers.
-        self.has_enough_witnesses() && self.changed_hardware().is_none() && !self.cluster.members().live().any(is_old)
+        self.has_enough_witnesses(env) && env.changed_hardware().is_none() && !env.peers.members().live().any(is_old)
     }
 
     /// Writes the markers that collect this peer's changes to removed apps.
-    fn collect(&mut self, due: Vec<AppId>) {
-        let forgotten: BTreeSet<u64> = due.iter().flat_map(|app| self.forget(app)).collect();
-        self.retention.gc.going.extend(&forgotten);
-        let words = self
-            .state
-            .ledger()
-            .owner(&self.cx.me())
-            .map(|own| PurgeMarker::words(own, &forgotten, &self.retention.gc.going));
+    fn collect(&mut self, env: &mut Env, due: Vec<AppId>) {
+        let forgotten: BTreeSet<u64> = due.iter().flat_map(|app| self.forget(env, app)).collect();
+        self.gc.going.extend(&forgotten);
+        let words =
+            env.state.ledger().owner(&env.cx.me()).map(|own| PurgeMarker::words(own, &forgotten, &self.gc.going));
         for (key, word) in words.into_iter().flatten() {
-            self.cx.write(key.kind, &key.id, Some(encode(&word)), Urgency::Ordinary);
+            env.cx.write(key.kind, &key.id, Some(encode(&word)), Urgency::Ordinary);
         }
     }
 
     /// Records that another peer holds no record of this peer that this peer lacks.
-    pub(in crate::brain) fn witnessed(&mut self, by: PeerId) {
-        if !self.has_enough_witnesses() {
-            self.retention.gc.witnesses.insert(by);
+    pub(in crate::brain) fn witnessed(&mut self, env: &Env, by: PeerId) {
+        if !self.has_enough_witnesses(env) {
+            self.gc.witnesses.insert(by);
         }
     }
 
@@ -131,127 +130,125 @@ impl Brain {
     /// Collection identifies changes by sequence number. An old copy reuses numbers, and would make all peers drop
     /// changes of live apps. One witness is not enough, because it may have been away too. Machines that have been down
     /// for a long time are not counted.
-    fn has_enough_witnesses(&self) -> bool {
-        self.retention.gc.witnesses.len() * 2 + 1
-            >= self.cluster.members().expected_count(self.cx.now().ms, LONG_DOWN_MS)
-    }
-
-    /// How long the records of a removed app are kept, in ms.
-    fn kept_ms(&self, app: &AppId) -> u64 {
-        if app.is_drawn() { self.run_kept_ms() } else { self.cx.config().forget_after_ms }
-    }
-
-    /// How long the records of a removed single run are kept, in ms.
-    pub(super) fn run_kept_ms(&self) -> u64 {
-        RUN_MS.min(self.cx.config().forget_after_ms)
-    }
-
-    /// The monotonic time at which this peer collects its records of a removed app, in ms. `None` if it has none.
-    ///
-    /// The age comes from the timestamp of the last change, so a restart does not reset it. A wrong clock affects only
-    /// how long users can inspect the app.
-    fn collect_at(&self, app: &AppId) -> Option<u64> {
-        let changes = || self.state.index().changes_of(app);
-        if !self.has_stewardship(app) && !changes().any(|(owner, _)| *owner == self.cx.me()) {
-            return None;
-        }
-        let stamps = changes().filter_map(|(owner, key)| Some(self.state.ledger().get(owner, key)?.record.stamp));
-        let age_ms = stamps.max().map_or(0, |last| self.majority_now().wall.saturating_sub(last));
-        Some(self.cx.now().ms + self.kept_ms(app).saturating_sub(age_ms))
-    }
-
-    /// Whether this peer has a stewardship record for an app.
-    fn has_stewardship(&self, app: &AppId) -> bool {
-        self.state.index().stewardships.get(app).is_some_and(|all| all.contains_key(&self.cx.me()))
-    }
-
-    /// Deletes this peer's stewardship record for an app.
-    pub(in crate::brain) fn delete_stewardship(&mut self, app: &AppId) {
-        if self.has_stewardship(app) {
-            self.read_own(Kind::STEWARDSHIP, &app.to_string(), None);
-            self.cx.write(Kind::STEWARDSHIP, &app.to_string(), None, Urgency::Ordinary);
-        }
+    fn has_enough_witnesses(&self, env: &Env) -> bool {
+        self.gc.witnesses.len() * 2 + 1 >= env.peers.members().expected_count(env.cx.now().ms, LONG_DOWN_MS)
     }
 
     /// Returns the sequence numbers of this peer's changes to a removed app that can be collected now.
-    fn forget(&mut self, app: &AppId) -> Vec<u64> {
-        if !self.state.is_gone(app) {
+    fn forget(&mut self, env: &mut Env, app: &AppId) -> Vec<u64> {
+        if !env.state.is_gone(app) {
             return Vec::new();
         }
-        self.delete_stewardship(app);
-        let is_evicted = self.state.is_evicted(app);
+        delete_stewardship(env, app);
+        let is_evicted = env.state.is_evicted(app);
         let is_end = |stored: &Arc<Stored>| {
             !is_evicted && change_of(stored).is_some_and(|change| Document::is_deletion(&change.bytes))
         };
-        let held = self.state.index().changes_of(app).filter_map(|(owner, key)| self.state.ledger().get(owner, key));
+        let held = env.state.index().changes_of(app).filter_map(|(owner, key)| env.state.ledger().get(owner, key));
         let (ends, rest): (Vec<_>, Vec<_>) = held.cloned().partition(is_end);
         if ends.is_empty() && !app.is_drawn() {
             // An earlier version removed the app, and its removal change is not recognized. Keep everything, or the
             // name's generations would restart.
             return Vec::new();
         }
-        let is_bare = rest.is_empty() && !self.state.may_run(app);
+        let is_bare = rest.is_empty() && !env.state.may_run(app);
         let own = |some: Vec<Arc<Stored>>| -> Vec<u64> {
-            some.iter().filter(|one| one.record.owner == self.cx.me()).map(|one| one.record.seq).collect()
+            some.iter().filter(|one| one.record.owner == env.cx.me()).map(|one| one.record.seq).collect()
         };
         let (ends, rest) = (own(ends), own(rest));
-        if self.cx.has(InjectedBug::ForgetRemovals) {
+        if env.cx.has(InjectedBug::ForgetRemovals) {
             return [ends, rest].concat();
         }
         if !app.is_drawn() || ends.is_empty() {
             return rest;
         }
         // Peers learn of collections in any order, so the removal is collected only some time after the rest.
-        let (now, kept_ms) = (self.cx.now().ms, self.kept_ms(app));
-        let since = self.retention.gc.bare.remove(app).filter(|_| is_bare).unwrap_or(now);
+        let (now, kept_ms) = (env.cx.now().ms, kept_ms(env, app));
+        let since = self.gc.bare.remove(app).filter(|_| is_bare).unwrap_or(now);
         if is_bare && since + kept_ms <= now {
             return ends;
         }
         if is_bare {
-            self.retention.gc.bare.insert(app.clone(), since);
+            self.gc.bare.insert(app.clone(), since);
         }
-        self.retention.gc.timers.schedule(app, since + kept_ms);
+        self.gc.timers.schedule(app, since + kept_ms);
         rest
     }
 
     /// Drops changes that their owner has collected.
-    pub(in crate::brain) fn drop_collected(&mut self, changes: &[Arc<Stored>]) {
+    pub(in crate::brain) fn drop_collected(&mut self, env: &mut Env, agent: &mut Agent, changes: &[Arc<Stored>]) {
         let mut apps = BTreeSet::new();
         for one in changes {
             let record = &one.record;
-            if record.owner == self.cx.me() {
-                self.retention.gc.going.remove(&record.seq);
+            if record.owner == env.cx.me() {
+                self.gc.going.remove(&record.seq);
             }
-            self.cx.store(one.deletion());
+            env.cx.store(one.deletion());
             if let Some(change) = change_of(one) {
-                self.state.remove_change(&change.app, record.owner, &record.key);
+                env.state.remove_change(&change.app, record.owner, &record.key);
                 apps.insert(change.app);
             }
         }
-        apps.into_iter().for_each(|app| self.document_collected(app));
+        apps.into_iter().for_each(|app| self.document_collected(env, agent, app));
     }
 
     /// Handles the collection of part of a document. That implies that the app was deleted, even if this peer has not
     /// seen the deletion.
-    fn document_collected(&mut self, app: AppId) {
-        if self.state.index().changes_of(&app).next().is_some() {
-            self.state.truncate_document(&app);
-            if !self.state.is_evicted(&app) && self.collect_at(&app).is_some() {
+    fn document_collected(&mut self, env: &mut Env, agent: &mut Agent, app: AppId) {
+        if env.state.index().changes_of(&app).next().is_some() {
+            env.state.truncate_document(&app);
+            if !env.state.is_evicted(&app) && collect_at(env, &app).is_some() {
                 // A peer that was away may have changed the app since. Collect those changes too.
-                self.retention.gc.timers.schedule(&app, self.cx.now().ms);
+                self.gc.timers.schedule(&app, env.cx.now().ms);
             }
         } else {
-            self.state.remove_document(&app);
-            self.retention.gc.bare.remove(&app);
-            self.delete_stewardship(&app);
+            env.state.remove_document(&app);
+            self.gc.bare.remove(&app);
+            delete_stewardship(env, &app);
             // An unknown app has no steward, so a machine that was away must stop its leftover tasks itself.
             let own =
-                self.state.index().claims.get(&app).into_iter().flat_map(|held| held.values().flat_map(Slots::values));
+                env.state.index().claims.get(&app).into_iter().flat_map(|held| held.values().flat_map(Slots::values));
             let own: Vec<ClaimId> =
-                own.flatten().filter(|entry| entry.owner == self.cx.me()).map(|entry| entry.claim.id).collect();
-            own.into_iter().for_each(|claim| self.stop_claim(claim, StopReason::Unwanted));
+                own.flatten().filter(|entry| entry.owner == env.cx.me()).map(|entry| entry.claim.id).collect();
+            own.into_iter().for_each(|claim| agent.stop_claim(env, claim, StopReason::Unwanted));
         }
-        self.dirty.mark_app(app);
+        env.dirty.mark_app(app);
+    }
+}
+
+/// How long the records of a removed app are kept, in ms.
+fn kept_ms(env: &Env, app: &AppId) -> u64 {
+    if app.is_drawn() { run_kept_ms(env) } else { env.cx.config().forget_after_ms }
+}
+
+/// How long the records of a removed single run are kept, in ms.
+pub(super) fn run_kept_ms(env: &Env) -> u64 {
+    RUN_MS.min(env.cx.config().forget_after_ms)
+}
+
+/// The monotonic time at which this peer collects its records of a removed app, in ms. `None` if it has none.
+///
+/// The age comes from the timestamp of the last change, so a restart does not reset it. A wrong clock affects only
+/// how long users can inspect the app.
+fn collect_at(env: &Env, app: &AppId) -> Option<u64> {
+    let changes = || env.state.index().changes_of(app);
+    if !has_stewardship(env, app) && !changes().any(|(owner, _)| *owner == env.cx.me()) {
+        return None;
+    }
+    let stamps = changes().filter_map(|(owner, key)| Some(env.state.ledger().get(owner, key)?.record.stamp));
+    let age_ms = stamps.max().map_or(0, |last| env.majority_now().wall.saturating_sub(last));
+    Some(env.cx.now().ms + kept_ms(env, app).saturating_sub(age_ms))
+}
+
+/// Whether this peer has a stewardship record for an app.
+fn has_stewardship(env: &Env, app: &AppId) -> bool {
+    env.state.index().stewardships.get(app).is_some_and(|all| all.contains_key(&env.cx.me()))
+}
+
+/// Deletes this peer's stewardship record for an app.
+pub(in crate::brain) fn delete_stewardship(env: &mut Env, app: &AppId) {
+    if has_stewardship(env, app) {
+        env.write_and_apply(Kind::STEWARDSHIP, &app.to_string(), None, Urgency::Ordinary);
     }
 }
 

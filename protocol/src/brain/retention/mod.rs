@@ -1,22 +1,19 @@
 //! Retention: keeps the ledger bounded.
 //!
-//! - `event_log`: writes each app's events to a ring of records and expires old ones.
 //! - `evictions`: removes finished single runs in batches.
 //! - `gc`: garbage-collects the records of removed apps.
 
-mod event_log;
 mod evictions;
 mod gc;
 
-use self::event_log::EventLog;
 use self::evictions::OwnEvictions;
 use self::gc::Collector;
 pub use gc::FORGET_AFTER_MS;
+pub(super) use gc::delete_stewardship;
 
-/// State of the event log, of evictions and of garbage collection.
+/// State of evictions and of garbage collection.
 #[derive(Debug, Default)]
 pub(super) struct Retention {
-    event_log: EventLog,
     evictions: OwnEvictions,
     gc: Collector,
 }

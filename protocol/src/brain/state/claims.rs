@@ -1,49 +1,49 @@
-//! Applies claims to the index, and notifies the components that follow them.
+//! Applies claims to the index.
 
 use std::sync::Arc;
 
-use super::Value;
+use super::State;
+use super::applied::{Applied, ClaimChange};
+use super::apply::{Value, unreadable};
 use crate::base::ids::{AppId, ClaimId, PeerId};
-use crate::brain::Brain;
-use crate::effect::BadInput;
+use crate::brain::context::Context;
 use crate::ledger::index::DecodedValue;
 use crate::ledger::record::{Kind, Stored};
 use crate::model::Claim;
 
-impl Brain {
-    pub(super) fn read_claim(&mut self, owner: PeerId, id: &str, value: Value<'_>) {
-        let Some(id) = ClaimId::from_hex(id) else { return self.cx.report(Some(owner), BadInput::Unreadable) };
+impl State {
+    pub(super) fn read_claim(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        value: Value<'_>,
+    ) -> Option<Applied> {
+        let id = ClaimId::from_hex(id).or_else(|| unreadable(cx, owner))?;
         let claim = match value.reading(Kind::CLAIM) {
             DecodedValue::Gone => None,
             DecodedValue::Claim(claim) if claim.id == id => Some(claim),
-            _ => return self.cx.report(Some(owner), BadInput::Unreadable),
+            _ => return unreadable(cx, owner),
         };
-        self.apply_claim(owner, id, claim, if let Value::Stored(stored) = value { Some(stored) } else { None });
+        Some(Applied::Claim(self.apply_claim(cx, owner, id, claim, value.stored())))
     }
 
     /// Applies a claim, or its deletion. `record` is the record that holds this claim alone.
     pub(in crate::brain) fn apply_claim(
         &mut self,
+        cx: &Context,
         owner: PeerId,
         id: ClaimId,
-        claim: Option<Arc<Claim>>,
+        after: Option<Arc<Claim>>,
         record: Option<&Stored>,
-    ) {
-        let ends = claim.as_ref().is_none_or(|claim| claim.state.has_ended());
-        let frees = ends && self.state.index.claim_of(&owner, &id).is_some_and(|held| !held.state.has_ended());
-        self.account_for(&owner, &id, claim.as_deref());
-        if let Some(claim) = claim.as_ref().filter(|claim| claim.task.app.is_framework()) {
-            self.frameworks.claim_changed(owner, claim);
-        }
+    ) -> ClaimChange {
+        let before = self.index.claim_of(&owner, &id).cloned();
+        let shared = record.filter(|_| self.shared).map(|stored| &stored.posting);
+        let app = self.index.claim_shared(cx.now().ms, owner, id, after.clone(), shared);
         let is_run = |app: &AppId| app.is_drawn() && !app.is_framework();
-        let ended_run = claim.as_ref().filter(|claim| ends && is_run(&claim.task.app)).cloned();
-        let shared = record.filter(|_| self.state.shared).map(|stored| &stored.posting);
-        if let Some(app) = self.state.index.claim_shared(self.cx.now().ms, owner, id, claim, shared) {
-            self.dirty.mark_app(app);
+        if let Some(run) = after.as_ref().filter(|claim| claim.state.has_ended() && is_run(&claim.task.app)) {
+            self.index.run_ended(run.clone());
         }
-        ended_run.into_iter().for_each(|claim| self.state.index.run_ended(claim));
-        if frees {
-            self.steward.task_ended();
-        }
+        ClaimChange { owner, before, after, app }
     }
 }

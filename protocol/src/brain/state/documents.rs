@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::{State, app_of_change};
+use super::State;
+use super::apply::app_of_change;
 use crate::base::ids::AppId;
 use crate::ledger::document::{DocumentError, EditorId};
 use crate::ledger::record::{Edition, Kind, Stored};
@@ -73,7 +74,7 @@ impl State {
     }
 
     /// Edits a document. Returns the change, or `None` if the edit changes nothing.
-    pub(super) fn edit_document(&mut self, app: &AppId, editor: EditorId, edit: &Edit) -> Option<Vec<u8>> {
+    pub(in crate::brain) fn edit_document(&mut self, app: &AppId, editor: EditorId, edit: &Edit) -> Option<Vec<u8>> {
         self.modify(app, |document| document.edit(editor, edit))
     }
 
@@ -119,7 +120,7 @@ impl State {
     }
 
     /// Closes all documents. Each is reopened on its next use.
-    pub(super) fn close_documents(&mut self) {
+    pub(in crate::brain) fn close_documents(&mut self) {
         for app in std::mem::take(&mut self.open) {
             self.documents.get_mut(&app).map(Arc::make_mut).into_iter().for_each(Document::close);
         }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use super::State;
+use super::applied::Applied;
+use super::apply::typed;
 use crate::base::ids::{AppId, PeerId};
-use crate::brain::Brain;
+use crate::brain::context::Context;
 use crate::ledger::index::evictions::Eviction;
 
 impl State {
@@ -12,22 +14,19 @@ impl State {
     pub(crate) fn is_evicted(&self, app: &AppId) -> bool {
         app.is_drawn() && self.index.evictions.contains(app)
     }
-}
 
-impl Brain {
-    pub(super) fn read_eviction(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {
-        let runs = self.typed::<Eviction>(owner, value).map(Eviction::into_runs).unwrap_or_default();
-        Arc::make_mut(&mut self.state.index.evictions).set(owner, id, &runs);
-        for app in runs {
-            if self.state.documents.contains_key(&app) {
-                self.evict_document(app);
-            }
-        }
-    }
-
-    /// Treats an evicted run as removed, whatever its changes contain.
-    pub(super) fn evict_document(&mut self, app: AppId) {
-        self.state.truncate_document(&app);
-        self.dirty.mark_app(app);
+    /// Applies an eviction record. An evicted run counts as removed, whatever its changes contain.
+    pub(super) fn read_eviction(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let mut runs = typed(cx, owner, value).map(Eviction::into_runs).unwrap_or_default();
+        Arc::make_mut(&mut self.index.evictions).set(owner, id, &runs);
+        runs.retain(|app| self.documents.contains_key(app));
+        runs.iter().for_each(|app| self.truncate_document(app));
+        Some(Applied::Evicted { runs })
     }
 }

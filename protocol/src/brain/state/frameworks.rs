@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::State;
-use crate::base::codec::decode;
+use super::applied::{Applied, ClaimChange};
+use super::apply::{checked, unreadable};
 use crate::base::ids::{AppId, ClaimId, PeerId};
-use crate::brain::Brain;
-use crate::effect::BadInput;
-use crate::framework::{Confirmed, Journal, Segment, Table, parse_key};
+use crate::brain::context::Context;
+use crate::framework::{Confirmed, Journal, Segment, Table, Task, parse_key};
 use crate::ledger::Document;
 use crate::ledger::bundle::decode_bundle;
+use crate::model::Claim;
 
 /// The replicated state of all frameworks.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +56,7 @@ impl State {
 
     /// Derives a framework's document from its table, so that placement, quotas and the network treat it as an app.
     /// Returns whether the document changed.
-    fn derive_document(&mut self, app: &AppId) -> bool {
+    pub(in crate::brain) fn derive_document(&mut self, app: &AppId) -> bool {
         if self.frameworks.journals.get(app).is_some_and(|journal| journal.streams().is_empty()) {
             self.frameworks.journals.remove(app);
         }
@@ -72,57 +73,75 @@ impl State {
         self.frameworks.documents.insert(app.clone(), version);
         true
     }
-}
 
-impl Brain {
-    pub(super) fn read_segment(&mut self, owner: PeerId, key: &str, value: Option<&[u8]>) {
-        let (Some((app, index)), Ok(segment)) = (parse_key(key), value.map(decode::<Segment>).transpose()) else {
-            return self.cx.report(Some(owner), BadInput::Unreadable);
-        };
-        self.state.journal_mut(&app).take(self.cx.now().ms, owner, index, segment);
-        self.table_changed(&app);
-        self.frameworks.journal_changed(app);
+    pub(super) fn read_segment(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        key: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let (app, index) = parse_key(key).or_else(|| unreadable(cx, owner))?;
+        let segment = checked::<Segment>(cx, owner, value, |_| true)?;
+        self.journal_mut(&app).take(cx.now().ms, owner, index, segment);
+        Some(Applied::Journal { has_new_spec: self.derive_document(&app), app })
     }
 
-    pub(super) fn read_receipt(&mut self, owner: PeerId, key: &str, value: Option<&[u8]>) {
-        let (Some((app, stream)), Ok(position)) = (parse_key(key), value.map(decode::<Confirmed>).transpose()) else {
-            return self.cx.report(Some(owner), BadInput::Unreadable);
-        };
-        let receipts = self.state.frameworks.receipts.entry(app.clone()).or_default();
+    pub(super) fn read_receipt(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        key: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let (app, stream) = parse_key(key).or_else(|| unreadable(cx, owner))?;
+        let position = checked::<Confirmed>(cx, owner, value, |_| true)?;
+        let receipts = self.frameworks.receipts.entry(app.clone()).or_default();
         match position {
             Some(position) => receipts.insert((stream, owner), position),
             None => receipts.remove(&(stream, owner)),
         };
         if receipts.is_empty() {
-            self.state.frameworks.receipts.remove(&app);
+            self.frameworks.receipts.remove(&app);
         }
-        self.frameworks.journal_changed(app);
+        Some(Applied::Receipt { app })
     }
 
-    /// Updates what is derived from a framework's table.
-    pub(in crate::brain) fn table_changed(&mut self, app: &AppId) {
-        if self.state.derive_document(app) {
-            self.dirty.mark_specs();
-        }
-        self.dirty.mark_app(app.clone());
-    }
-
-    pub(super) fn read_bundle(&mut self, owner: PeerId, key: &str, value: Option<&[u8]>) {
+    pub(super) fn read_bundle(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        key: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
         let (Ok(index), Some(claims)) = (key.parse(), decode_bundle(value.unwrap_or_default())) else {
-            return self.cx.report(Some(owner), BadInput::Unreadable);
+            return unreadable(cx, owner);
         };
         let ids: Vec<ClaimId> = claims.iter().map(|claim| claim.id).collect();
         let before = match ids.is_empty() {
-            true => self.state.frameworks.bundles.remove(&(owner, index)),
-            false => self.state.frameworks.bundles.insert((owner, index), ids.clone()),
+            true => self.frameworks.bundles.remove(&(owner, index)),
+            false => self.frameworks.bundles.insert((owner, index), ids.clone()),
         };
-        for id in before.into_iter().flatten().filter(|id| !ids.contains(id)) {
-            self.apply_claim(owner, id, None, None);
-        }
+        let dropped = before.into_iter().flatten().filter(|id| !ids.contains(id));
+        let mut changes: Vec<ClaimChange> = dropped.map(|id| self.apply_claim(cx, owner, id, None, None)).collect();
         for claim in claims {
-            if self.state.index.claim_of(&owner, &claim.id).is_none_or(|held| **held != claim) {
-                self.apply_claim(owner, claim.id, Some(Arc::new(claim)), None);
+            if self.index.claim_of(&owner, &claim.id).is_none_or(|held| **held != claim) {
+                changes.push(self.apply_claim(cx, owner, claim.id, Some(Arc::new(claim)), None));
             }
         }
+        Some(Applied::Bundle(changes))
+    }
+
+    /// The claim that a task's award has become.
+    pub(crate) fn claim_of_task(&self, app: &AppId, task: &Task) -> Option<&Arc<Claim>> {
+        let placement = task.placement.as_ref()?;
+        let entries = self.index.slots(app, &task.service)?.get(&task.id)?;
+        let own = entries.iter().find(|entry| entry.owner == placement.machine && entry.claim.bid == placement.bid);
+        own.map(|entry| &entry.claim)
+    }
+
+    /// Whether a peer has written one of a framework's streams.
+    pub(in crate::brain) fn has_led(&self, app: &AppId, peer: &PeerId) -> bool {
+        self.journals().get(app).is_some_and(|one| one.streams().values().any(|stream| stream.writer == *peer))
     }
 }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 
 use super::State;
+use super::applied::Applied;
+use super::apply::unreadable;
 use crate::base::codec::decode;
 use crate::base::ids::{InvitationId, PeerId};
-use crate::brain::Brain;
-use crate::effect::BadInput;
+use crate::brain::context::Context;
 use crate::ledger::index::invitations::{InvitationRecord, InvitedAdmission};
 use crate::ledger::record::{Kind, RecordKey, Stored};
 
@@ -95,26 +96,27 @@ impl State {
         void.retain(|peer, _| index.cutoff(peer) != Some(0) || !self.index.departed.contains_key(peer));
         void
     }
-}
 
-/// Decodes a record's key and value. The inner `None` is a deletion.
-pub(super) fn decoded<K, V: DeserializeOwned>(key: Option<K>, value: Option<&[u8]>) -> Option<(K, Option<V>)> {
-    Some((key?, value.map(decode).transpose().ok()?))
-}
-
-impl Brain {
     /// Applies an `invitation`, `revocation` or `cutoff` record.
-    pub(super) fn read_invitation(&mut self, owner: PeerId, key: &RecordKey, value: Option<&[u8]>) {
-        let (index, id) = (Arc::make_mut(&mut self.state.index.invitations), InvitationId::from_hex(&key.id));
+    pub(super) fn read_invitation(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        key: &RecordKey,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let (index, id) = (Arc::make_mut(&mut self.index.invitations), InvitationId::from_hex(&key.id));
         let applied = match key.kind {
             Kind::INVITATION => decoded(id, value).map(|(id, value)| index.issued.set(id, owner, value)),
             Kind::REVOCATION => decoded(id, value).map(|(id, value)| index.revocations.set(id, owner, value)),
             _ => decoded(PeerId::from_hex(&key.id), value).map(|(peer, value)| index.cutoffs.set(peer, owner, value)),
         };
-        if applied.is_none() {
-            self.cx.report(Some(owner), BadInput::Unreadable);
-        } else if key.kind != Kind::INVITATION {
-            self.cluster.admissions_changed();
-        }
+        applied.or_else(|| unreadable(cx, owner))?;
+        (key.kind != Kind::INVITATION).then_some(Applied::Revocation)
     }
+}
+
+/// Decodes a record's key and value. The inner `None` is a deletion.
+fn decoded<K, V: DeserializeOwned>(key: Option<K>, value: Option<&[u8]>) -> Option<(K, Option<V>)> {
+    Some((key?, value.map(decode).transpose().ok()?))
 }

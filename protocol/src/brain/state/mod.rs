@@ -3,25 +3,27 @@
 //! Other components read this state through [`State::ledger`], [`State::index`] and [`State::documents`], and change it
 //! only through the methods here.
 //!
-//! - `apply`: decodes each kind of record, updates the index and the documents, and notifies other components.
+//! - `apply`: decodes each kind of record, updates the index and the documents, and returns what changed.
 //! - `claims`: applies claims.
 //! - `documents`: changes the documents, and limits the memory that they take.
-//! - `edits`: writes edits as change records.
 //! - `evictions`: applies the records that remove finished single runs.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
 //! - `restore`: loads the stored records at startup.
 //! - `subnets`: finds a subnet for a machine, or explains why there is none.
-//! - `volumes`: updates the index of the sizes and the moves of volumes.
+//! - `volumes`: applies the records about volumes, their sizes and their moves.
 //! - `queries`: lookups that several components and the views share.
+//! - `applied`: the typed change that a record makes.
+//! - `machines`: applies the records that describe, admit and remove machines.
 
+mod applied;
 mod apply;
 mod claims;
 mod documents;
-mod edits;
 mod evictions;
 mod frameworks;
 mod invitations;
+mod machines;
 mod queries;
 mod restore;
 mod subnets;
@@ -44,7 +46,10 @@ use crate::model::constraint::Constraint;
 use crate::model::{AppSpec, ServiceSpec};
 use crate::placement::mix::Mix;
 use crate::placement::scarcity::Scarcity;
-pub(super) use apply::{Value, app_of_change};
+pub(super) use applied::{Applied, ClaimChange};
+pub(super) use apply::{SETTLE_MS, Value, app_of_change};
+pub(super) use machines::preserves_admissions;
+pub(super) use restore::in_order_of_dependency;
 pub(super) use subnets::OVERFLOW_FEATURE;
 
 /// This peer's copy of the replicated state.

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::State;
+use crate::base::codec::decode;
 use crate::base::ids::{AppId, ChangeId, KeyId, PeerId, TaskId};
 use crate::ledger::Document;
 use crate::ledger::floor::ProtocolFloor;
 use crate::ledger::index::Slots;
 use crate::ledger::record::{Kind, RecordKey, Stored};
+use crate::model::hardware::HardwareRecord;
 use crate::model::rollout::Progress;
 use crate::model::{Mode, ServiceSpec};
 use crate::steward::array;
@@ -206,5 +208,25 @@ impl State {
 
     pub(in crate::brain) fn is_gone(&self, app: &AppId) -> bool {
         self.documents.get(app).is_some_and(|document| document.deleted)
+    }
+
+    /// The hardware record of a machine, as far as it is durable.
+    pub(crate) fn hardware_of(&self, peer: &PeerId) -> Option<HardwareRecord> {
+        let stored = self.ledger.get(peer, &RecordKey { kind: Kind::HARDWARE, id: "".into() })?;
+        decode(stored.record.value.as_deref()?).ok()
+    }
+
+    /// How often a namespace of this name has been removed.
+    pub(crate) fn incarnation(&self, namespace: &str) -> u32 {
+        self.index.namespaces.record(namespace).map_or(0, |record| record.namespace.incarnation)
+    }
+
+    /// Whether a volume still awaits its data.
+    pub(in crate::brain) fn is_awaited(&self, volume: &str) -> bool {
+        self.index.volumes.awaited.get(volume).is_some()
+    }
+
+    pub(in crate::brain) fn is_draining(&self, peer: &PeerId) -> bool {
+        self.index.machines.get(peer).is_some_and(|machine| machine.draining)
     }
 }

@@ -1,16 +1,97 @@
-//! Updates the index with the records about the sizes and the moves of volumes.
+//! Applies the records about volumes, their sizes and their moves.
+
+use std::sync::Arc;
 
 use super::State;
-use crate::base::ids::{PeerId, VolumeId};
-use crate::ledger::index::volume_moves::VolumeMoves;
+use super::applied::Applied;
+use super::apply::{checked, unreadable};
+use crate::base::ids::{MoveId, PeerId, VolumeId};
+use crate::brain::context::Context;
+use crate::ledger::index::awaited::AwaitedVolume;
+use crate::model::Volume;
+use crate::model::namespace::stored_fault;
+use crate::model::volume::{Released, SIZE_BYTES_MAX, whole_name_fault};
+use crate::model::volume_move::{Arrival, MOVED_VOLUMES_MAX, VolumeMove};
 
 impl State {
-    pub(in crate::brain) fn volume_moves_mut(&mut self) -> &mut VolumeMoves {
-        &mut self.index.volumes.moves
+    pub(super) fn read_volume(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let id = VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?;
+        let volume = checked(cx, owner, value, |one: &Volume| one.id == id && one.fault().is_none())?;
+        let is_shared = volume.as_ref().is_some_and(|volume| !volume.name.contains('/'));
+        self.index.volumes.take(owner, id, volume);
+        Some(Applied::Volume { is_shared })
     }
 
-    /// Sets a volume's size, and returns the size before.
-    pub(in crate::brain) fn set_volume_size(&mut self, owner: PeerId, id: VolumeId, size: u64) -> u64 {
-        self.index.volume_size(owner, id, size)
+    pub(super) fn read_release(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let id = VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?;
+        let is_valid = |one: &Released| one.id == id && stored_fault(&one.name, whole_name_fault).is_none();
+        self.index.volumes.release(owner, id, checked(cx, owner, value, is_valid)?);
+        Some(Applied::Volume { is_shared: false })
+    }
+
+    pub(super) fn read_awaited(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        name: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let awaited = checked(cx, owner, value, |one: &AwaitedVolume| one.name == name && one.fault().is_none())?;
+        self.index.volumes.awaited.take(owner, name, awaited);
+        Some(Applied::AwaitedVolume { name: name.into() })
+    }
+
+    pub(super) fn read_volume_size(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let id = VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?;
+        let size = checked(cx, owner, value, |size: &u64| *size <= SIZE_BYTES_MAX)?.unwrap_or(0);
+        Some(Applied::VolumeSize { owner, before: self.index.volume_size(owner, id, size), size })
+    }
+
+    pub(super) fn read_move(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let id = MoveId::from_hex(id).or_else(|| unreadable(cx, owner))?;
+        let after = checked(cx, owner, value, |one: &VolumeMove| one.is_valid() && one.to != owner)?.map(Arc::new);
+        let before = self.index.volumes.moves.get(&(owner, id)).cloned();
+        self.index.volumes.moves.set_move((owner, id), after.clone());
+        let has_new_phase = before.as_ref().zip(after.as_ref()).is_some_and(|(old, new)| old.phase != new.phase);
+        Some(Applied::VolumeMove { owner, id, record: after.or(before)?, has_new_phase })
+    }
+
+    pub(super) fn read_arrival(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let id = MoveId::from_hex(id).or_else(|| unreadable(cx, owner))?;
+        let arrival = checked(cx, owner, value, |one: &Arrival| one.copies.len() <= MOVED_VOLUMES_MAX)?;
+        let source = arrival.as_ref().map(|arrival| arrival.from);
+        self.index.volumes.moves.set_arrival(owner, id, arrival);
+        let record = source.and_then(|source| self.index.volumes.moves.get(&(source, id))).cloned();
+        Some(Applied::Arrival { owner, source, record })
     }
 }

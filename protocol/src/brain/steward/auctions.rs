@@ -3,13 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::pacing::UNPACED_SIZE_MAX;
+use super::frameworks::{awaits_preferred, framework_slots};
+use super::pacing::{UNPACED_SIZE_MAX, app_size};
+use super::plan::former_of;
+use super::quota::backoff_cap_ms;
+use super::replicas::{awaits_every_bid, with_homes};
+use super::sidecars::fixed_machines;
 use super::{Steward, Waiting};
 use crate::base::ids::{AppId, PeerId};
-use crate::brain::Brain;
-use crate::brain::agent::HOST_IMAGE;
 use crate::brain::context::Context;
+use crate::brain::env::Env;
 use crate::brain::gossip::every_ms;
+use crate::brain::journals::Journals;
+use crate::brain::rules::{self, HOST_IMAGE};
+use crate::brain::volumes;
 use crate::market::auction::{
     ASKED_MAX, Auction, BIDS_MS, Candidate, choose, cost_by, summary, wanted, wanted_for_all,
 };
@@ -17,7 +24,7 @@ use crate::market::penalties::decide_with;
 use crate::market::reasons::FilterReason;
 use crate::membership::Loss;
 use crate::model::rank::Rank;
-use crate::model::{ClaimState, Mode, Resources, ServiceRef, ServiceSpec};
+use crate::model::{ClaimState, Mode, Resources, ServiceSpec};
 use crate::placement::preemption::outranks;
 use crate::placement::score::Demand;
 use crate::placement::spread::SpreadCounts;
@@ -112,47 +119,44 @@ impl Steward {
             auction.close_early(cx.now().ms);
         }
     }
-}
 
-impl Brain {
     /// Opens an auction for slots of one service.
     pub(super) fn call_for_bids(
         &mut self,
-        app: &AppId,
-        name: &str,
-        service: &ServiceSpec,
+        env: &mut Env,
+        (app, name, service): (&AppId, &str, &ServiceSpec),
         mut slots: Vec<Slot>,
         together: bool,
         alone: bool,
     ) {
-        if let Some(machines) = self.fixed_machines(app, name, service) {
-            return self.ask_machines(app, name, service, slots, &machines);
+        if let Some(machines) = fixed_machines(env, app, name, service) {
+            return self.ask_machines(env, app, name, service, slots, &machines);
         }
         if service.container.mounts.has_per_replica() {
-            slots = self.ask_homes(app, name, service, slots);
+            slots = self.ask_homes(env, app, name, service, slots);
             if slots.is_empty() {
                 return;
             }
         }
-        let need = self.need_with_volumes(app, service);
-        let mix = self.state.refresh_mix();
-        let holders = self.state.index().stored_image(&app.namespace, &service.image);
+        let need = volumes::need_with_volumes(env, app, service);
+        let mix = env.state.refresh_mix();
+        let holders = env.state.index().stored_image(&app.namespace, &service.image);
         let has_image =
             |peer: &PeerId| service.image == HOST_IMAGE || holders.is_some_and(|(_, at)| at.contains_key(peer));
-        let has = self.tasks_by_machine(app, name);
-        let crowd = self.spread_counts(app, name, service, &has);
-        let rank = self.rank_of(app, name, service.priority, &slots);
-        let stale_ms = STALE_MS.max(3 * every_ms(self.cluster.members().live_count()));
-        let revision = self.revision_of_any(app, name, service);
-        let penalties = self.penalties(app, name, revision, &slots);
+        let has = self.tasks_by_machine(env, app, name);
+        let crowd = spread_counts(env, app, name, service, &has);
+        let rank = self.rank_of(env, app, name, service.priority, &slots);
+        let stale_ms = STALE_MS.max(3 * every_ms(env.peers.members().live_count()));
+        let revision = rules::revision_of_any(env, app, name, service);
+        let penalties = self.penalties(env, app, name, revision, &slots);
         let fails_on = |peer: &PeerId| {
             penalties.len() == slots.len() && penalties.values().all(|of| of.get(peer).is_some_and(|count| *count > 0))
         };
         let mut candidates = Vec::new();
         let mut unmet: Option<String> = None;
-        for peer in self.cluster.members().live() {
-            let Some(machine) = self.state.index().machines.get(&peer) else { continue };
-            match self.passed_over(app, &peer, machine, service, has.get(&peer).copied().unwrap_or(0)) {
+        for peer in env.peers.members().live() {
+            let Some(machine) = env.state.index().machines.get(&peer) else { continue };
+            match rules::passed_over(env, app, &peer, machine, service, has.get(&peer).copied().unwrap_or(0)) {
                 None => {}
                 Some(FilterReason::Unfit(DeclineReason::Constraint(constraint))) => {
                     unmet = Some(constraint);
@@ -164,7 +168,7 @@ impl Brain {
                 }
                 Some(_) => continue,
             }
-            let vitals = self.state.index().vitals.get(&peer);
+            let vitals = env.state.index().vitals.get(&peer);
             let has = has.get(&peer).copied().unwrap_or(0);
             // The per-machine limit caps a candidate regardless of its free capacity.
             let most = match service.placement.max_per_machine {
@@ -175,29 +179,27 @@ impl Brain {
                 crowd: crowd.at(&peer, &machine.labels),
                 image: has_image(&peer),
                 stale: fails_on(&peer)
-                    || vitals.is_none_or(|heard| self.cx.now().ms.saturating_sub(heard.read_ms) > stale_ms),
-                ..Candidate::of(peer, &machine.capacity, self.state.index().used(&peer), &need, most)
+                    || vitals.is_none_or(|heard| env.cx.now().ms.saturating_sub(heard.read_ms) > stale_ms),
+                ..Candidate::of(peer, &machine.capacity, env.state.index().used(&peer), &need, most)
             });
         }
         let together = service.gang && together;
-        if !candidates.is_empty() && self.place_by_quota((app, name, service), (&slots, together), &candidates, rank) {
+        if !candidates.is_empty()
+            && self.place_by_quota(env, (app, name, service), (&slots, together), &candidates, rank)
+        {
             return;
         }
         let mut wanted = match together {
             true => wanted_for_all(&candidates, slots.len() as u32, &need),
             false => wanted(slots.len() as u32, &need),
         };
-        let tries = self
-            .steward
-            .stewarded
-            .get(app)
-            .and_then(|stewarded| stewarded.waiting.get(name))
-            .map(|waiting| waiting.tries);
+        let tries =
+            self.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(name)).map(|waiting| waiting.tries);
         // If the machines that appear to have capacity declined, try preemption on every second attempt.
         let tries_preemption =
             candidates.iter().all(|candidate| candidate.fits == 0) || tries.is_some_and(|tries| tries % 2 == 1);
         let mut asked = match tries_preemption && !together {
-            true => self.preemption_candidates(&candidates, &need, (&app.namespace, service.priority)),
+            true => preemption_candidates(env, &candidates, &need, (&app.namespace, service.priority)),
             false => Vec::new(),
         };
         let over_others = !asked.is_empty();
@@ -205,8 +207,8 @@ impl Brain {
             let is_preferred = |peer: &PeerId| app.is_framework() && penalties.values().any(|of| of.contains_key(peer));
             let preferred: Vec<PeerId> =
                 candidates.iter().map(|one| one.peer).filter(is_preferred).take(ASKED_MAX).collect();
-            let cost = cost_by(self.state.index(), &need, &mix);
-            asked = choose(candidates, wanted, cost, || self.cx.draw());
+            let cost = cost_by(env.state.index(), &need, &mix);
+            asked = choose(candidates, wanted, cost, || env.cx.draw());
             asked.retain(|peer| !preferred.contains(peer));
             wanted += preferred.len();
             asked.splice(..0, preferred);
@@ -216,117 +218,36 @@ impl Brain {
                 Some(constraint) => format!("no eligible machine: {constraint}"),
                 None => "no machine is accepting tasks".into(),
             };
-            return self.mark_pending(app, name, slots.len() as u32, rank, vec![reason], false);
+            return self.mark_pending(env, (app, name), slots.len() as u32, rank, vec![reason], false);
         }
         let next = asked.split_off(wanted.min(asked.len()));
-        let id = self.steward.next_auction(&mut self.cx);
-        let solicit = self.solicit_for(id, app, name, service, slots.len() as u32);
-        let fell_short = self.steward.stewarded.get(app).is_some_and(|stewarded| stewarded.waiting.contains_key(name));
+        let id = self.next_auction(&mut env.cx);
+        let solicit = rules::solicit_for(env, id, app, name, service, slots.len() as u32);
+        let fell_short = self.stewarded.get(app).is_some_and(|stewarded| stewarded.waiting.contains_key(name));
         let solicit = Arc::new(Solicit { rank, gang: together, presses: together && fell_short, ..solicit });
         for peer in &asked {
-            self.cx.send(*peer, Message::Solicit(solicit.clone()));
+            env.cx.send(*peer, Message::Solicit(solicit.clone()));
         }
-        let former = self.former_of(app, name, service, revision);
+        let former = former_of(env, app, name, service, revision);
         let auction = Auction {
             former,
             wanted,
             next: next.into(),
             alone: alone && !Demand::of(&need).wants_gpus(),
             over_others,
-            ..new_auction(self.cx.now().ms, solicit, revision, slots, asked.into_iter().collect())
+            ..new_auction(env.cx.now().ms, solicit, revision, slots, asked.into_iter().collect())
         };
-        self.steward.auctions.insert(id, auction);
-    }
-
-    /// A random sample of the machines that the ledger shows as full, but on which preemption would free enough
-    /// capacity.
-    fn preemption_candidates(
-        &mut self,
-        candidates: &[Candidate],
-        need: &Resources,
-        (namespace, priority): (&str, i32),
-    ) -> Vec<PeerId> {
-        let could = |peer: &PeerId| {
-            let mut left = self.state.index().used(peer).clone();
-            let prey = self
-                .state
-                .index()
-                .claims_of(peer)
-                .filter(|claim| !claim.state.has_ended() && outranks(namespace, priority, claim));
-            prey.for_each(|claim| left.sub(&claim.need));
-            self.state.index().machines.get(peer).is_some_and(|machine| machine.capacity.copies(&left, need, 1) > 0)
-        };
-        let full = candidates.iter().filter(|candidate| candidate.fits == 0);
-        let mut peers: Vec<PeerId> = full.map(|candidate| candidate.peer).filter(could).collect();
-        let some = peers.len().min(ASKED_MAX);
-        for at in 0..some {
-            let other = at + (self.cx.draw() % (peers.len() - at) as u64) as usize;
-            peers.swap(at, other);
-        }
-        peers.truncate(some);
-        peers
-    }
-
-    /// Builds a solicitation for `count` tasks of a service.
-    pub(in crate::brain) fn solicit_for(
-        &self,
-        auction: u64,
-        app: &AppId,
-        name: &str,
-        spec: &ServiceSpec,
-        count: u32,
-    ) -> Solicit {
-        let (wall, mounts) = (self.majority_now().wall, &spec.container.mounts);
-        // A template stands for a volume that the winner creates.
-        let new_volumes = mounts.templates().map(|template| (template.stored(app), false));
-        Solicit {
-            auction,
-            app: app.clone(),
-            service: name.to_string(),
-            count,
-            need: spec.need(),
-            priority: spec.priority,
-            rank: Rank::of(spec.priority, wall, wall),
-            image: spec.image.clone(),
-            asks: spec.container.asks(),
-            constraints: spec.constraints.clone(),
-            max_per_machine: spec.placement.max_per_machine,
-            apart_from: self.apart_from(app, name, spec),
-            volumes: mounts.names(app).chain(new_volumes).collect(),
-            ports: spec.ingress().map(|(port, ..)| port).collect(),
-            gpus: spec.container.gpus.clone(),
-            gang: false,
-            presses: false,
-            victims: Vec::new(),
-            pinned: self.shares().is_some() && spec.runs_once(),
-            stop_when_isolated_ms: spec.stop_when_isolated_ms,
-            deadline_ms: BIDS_MS,
-        }
-    }
-
-    /// A service's anti-affinities: the services that it names, and the services of its app that name it.
-    pub(crate) fn apart_from(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Vec<ServiceRef> {
-        let named = service.placement.apart_from.iter().filter_map(|other| ServiceRef::read(&app.name, other));
-        let own = ServiceRef { app: app.name.clone(), service: name.to_string() };
-        let mut all: BTreeSet<ServiceRef> = named.collect();
-        for (other, spec) in self.state.documents().get(app).into_iter().flat_map(|doc| &doc.spec.services) {
-            let names_it = |text: &String| ServiceRef::read(&app.name, text).is_some_and(|read| read == own);
-            if spec.placement.apart_from.iter().any(names_it) {
-                all.insert(ServiceRef { app: app.name.clone(), service: other.clone() });
-            }
-        }
-        // Anti-affinity with itself is expressed by `max_per_machine` instead.
-        all.into_iter().filter(|other| *other != own).collect()
+        self.auctions.insert(id, auction);
     }
 
     /// The queue rank of these slots. A preempted task waits from the time of its preemption and keeps credit for the
     /// time that it ran.
-    pub(super) fn rank_of(&self, app: &AppId, service: &str, priority: i32, slots: &[Slot]) -> Rank {
-        let now = self.majority_now();
-        let stewarded = self.steward.stewarded.get(app);
+    pub(super) fn rank_of(&self, env: &Env, app: &AppId, service: &str, priority: i32, slots: &[Slot]) -> Rank {
+        let now = env.majority_now();
+        let stewarded = self.stewarded.get(app);
         let waiting = stewarded.and_then(|stewarded| stewarded.waiting.get(service)).map(|waiting| waiting.rank);
         let waited = stewarded.and_then(|stewarded| stewarded.waited.get(service)).copied();
-        let held = self.state.index().slots(app, service);
+        let held = env.state.index().slots(app, service);
         let preempted = slots.iter().filter_map(|slot| {
             let last = held?.get(&slot.slot)?.iter().max_by_key(|entry| entry.claim.attempt)?;
             (last.claim.state == ClaimState::Preempted).then_some(last)
@@ -346,127 +267,87 @@ impl Brain {
         Rank { ran_ms: ran.max().unwrap_or(0), ..Rank::of(priority, since, now.wall) }
     }
 
-    fn labels(&self, peer: &PeerId) -> Option<&BTreeMap<String, String>> {
-        self.state.index().machines.get(peer).map(|machine| &machine.labels)
-    }
-
-    /// The spread counts of a service. A machine that failed to start a task counts as having it, so another is tried
-    /// first.
-    pub(super) fn spread_counts(
-        &self,
-        app: &AppId,
-        name: &str,
-        spec: &ServiceSpec,
-        has: &BTreeMap<PeerId, u32>,
-    ) -> SpreadCounts {
-        // Pack GPU batch work. Spreading it would leave no whole GPU for the tasks that need one.
-        let packs = spec.is_batch() && spec.placement.spread.is_empty() && Demand::of(&spec.need()).wants_gpus();
-        let mut crowd = match packs {
-            true => SpreadCounts::packed(),
-            false if spec.container.mounts.has_per_replica() => {
-                let has = self.with_homes((app, name, spec), has);
-                SpreadCounts::of_replicas(&spec.placement, &has, |peer| self.labels(peer))
-            }
-            false => SpreadCounts::of(&spec.placement, has, |peer| self.labels(peer)),
-        };
-        if self.state.index().tallies.of(app, name).is_some_and(|tally| tally.failed == 0) {
-            return crowd;
-        }
-        for entry in self.state.index().slots(app, name).into_iter().flat_map(|slots| slots.values()).flatten() {
-            if entry.claim.state == ClaimState::Failed {
-                crowd.shun(&entry.owner);
-            }
-        }
-        crowd
-    }
-
     /// The number of a service's tasks that each machine holds or has been awarded. Lost machines are excluded.
-    pub(super) fn tasks_by_machine(&self, app: &AppId, service: &str) -> BTreeMap<PeerId, u32> {
-        let tally = self.state.index().tallies.of(app, service);
+    pub(super) fn tasks_by_machine(&self, env: &Env, app: &AppId, service: &str) -> BTreeMap<PeerId, u32> {
+        let tally = env.state.index().tallies.of(app, service);
         let mut has = tally.map(|tally| tally.live.clone()).unwrap_or_default();
-        let uncounted = self.state.index().slots(app, service).filter(|_| tally.is_none());
+        let uncounted = env.state.index().slots(app, service).filter(|_| tally.is_none());
         for entry in uncounted.into_iter().flat_map(|slots| slots.values()).flatten() {
             if !entry.claim.state.has_ended() {
                 *has.entry(entry.owner).or_default() += 1;
             }
         }
-        for out in self.steward.outstanding.values().filter(|out| out.app == *app && out.service == service) {
+        for out in self.outstanding.values().filter(|out| out.app == *app && out.service == service) {
             *has.entry(out.machine).or_default() += out.award.slots.len() as u32;
         }
-        let lost_after_ms = self.lost_after_ms(app, service);
-        has.retain(|machine, _| self.cluster.members().loss(self.cx.now(), machine, lost_after_ms) != Loss::Lost);
+        let lost_after_ms = lost_after_ms(env, app, service);
+        has.retain(|machine, _| env.peers.members().loss(env.cx.now(), machine, lost_after_ms) != Loss::Lost);
         has
     }
 
-    /// How long after its machine is marked down a service's task counts as lost, in ms.
-    pub(super) fn lost_after_ms(&self, app: &AppId, service: &str) -> u64 {
-        let spec = self.state.documents().get(app).and_then(|doc| doc.spec.services.get(service));
-        spec.map_or(0, ServiceSpec::lost_after_ms)
-    }
-
-    pub(super) fn decide_auctions(&mut self) {
-        let now = self.cx.now().ms;
+    pub(super) fn decide_auctions(&mut self, env: &mut Env, journals: &mut Journals) {
+        let now = env.cx.now().ms;
         let due: Vec<u64> =
-            self.steward.auctions.iter().filter(|(_, auction)| auction.deadline_ms <= now).map(|(id, _)| *id).collect();
+            self.auctions.iter().filter(|(_, auction)| auction.deadline_ms <= now).map(|(id, _)| *id).collect();
         for id in due {
-            let Some(mut auction) = self.steward.auctions.remove(&id) else { continue };
-            if self.awaits_preferred(&auction) || self.awaits_every_bid(&auction) {
+            let Some(mut auction) = self.auctions.remove(&id) else { continue };
+            if awaits_preferred(env, &auction) || awaits_every_bid(env, &auction) {
                 auction.deadline_ms = auction.round_ms + BIDS_MS;
-                self.steward.auctions.insert(id, auction);
+                self.auctions.insert(id, auction);
                 continue;
             }
             let others = auction.next_round(now);
             if others.is_empty() {
-                self.decide(id, auction);
+                self.decide(env, journals, id, auction);
                 continue;
             }
             for other in others {
-                self.cx.send(other, Message::Solicit(auction.solicit.clone()));
+                env.cx.send(other, Message::Solicit(auction.solicit.clone()));
             }
-            self.steward.auctions.insert(id, auction);
+            self.auctions.insert(id, auction);
         }
     }
 
-    fn decide(&mut self, id: u64, auction: Auction) {
+    fn decide(&mut self, env: &mut Env, journals: &mut Journals, id: u64, auction: Auction) {
         let spares_others = auction.spares_others();
         let counts = |bid: &Bid| bid.cost.is_none() || !spares_others;
         let offered: u64 = auction.bids.values().filter(|bid| counts(bid)).map(|bid| u64::from(bid.count)).sum();
         if offered < auction.slots.len() as u64 && !auction.moves {
-            self.steward.keep_answers(&auction);
+            self.keep_answers(&auction);
         }
-        self.note_refusals(&auction);
-        self.time_auction(&auction);
-        let allowed = self.awardable(&auction);
+        self.note_refusals(env, &auction);
+        self.time_auction(env, &auction);
+        let allowed = self.awardable(env, &auction);
         let Auction { app, service, revision, former, slots, asked, bids, declines, solicit, moves, .. } = auction;
-        let wanted = self.state.documents().get(&app).filter(|doc| !doc.deleted).map(|doc| doc.spec.clone());
+        let wanted = env.state.documents().get(&app).filter(|doc| !doc.deleted).map(|doc| doc.spec.clone());
         let now = wanted.as_ref().and_then(|spec| spec.services.get(&service));
-        let is_auctioned = |now: &&ServiceSpec| self.revision_of_any(&app, &service, now) == revision;
+        let is_auctioned = |now: &&ServiceSpec| rules::revision_of_any(env, &app, &service, now) == revision;
         let spec = now.and_then(|now| former.as_deref().or(Some(now).filter(is_auctioned)));
-        let has = self.tasks_by_machine(&app, &service);
+        let has = self.tasks_by_machine(env, &app, &service);
         let mut awards = match spec {
             Some(spec) => {
-                let crowd = self.spread_counts(&app, &service, spec, &has);
-                let penalties = self.penalties(&app, &service, revision, &slots);
-                decide_with(&slots[..allowed], &bids, crowd, |peer| self.labels(peer), &penalties)
+                let crowd = spread_counts(env, &app, &service, spec, &has);
+                let penalties = self.penalties(env, &app, &service, revision, &slots);
+                decide_with(&slots[..allowed], &bids, crowd, |peer| labels(env, peer), &penalties)
             }
             None => BTreeMap::new(),
         };
         awards.retain(|peer, _| counts(&bids[peer]));
         if let Some(spec) = spec {
-            self.defer_shared_homes((&app, &service, spec), (&asked, &bids), &mut awards);
+            self.defer_shared_homes(env, (&app, &service, spec), (&asked, &bids), &mut awards);
         }
         // A gang gets all its slots or none. A partial placement would hold capacity that another gang may need.
         if solicit.gang && awards.values().map(|(_, slots)| slots.len()).sum::<usize>() < slots.len() {
             awards.clear();
         }
         for (peer, bid) in bids.iter().filter(|(peer, _)| !awards.contains_key(peer)) {
-            self.cx.send(*peer, Message::Release(Release { auction: id, bid: bid.bid }));
+            env.cx.send(*peer, Message::Release(Release { auction: id, bid: bid.bid }));
         }
         let given: usize = awards.values().map(|(_, slots)| slots.len()).sum();
-        self.time_scheduling(solicit.rank, given);
+        self.time_scheduling(env, solicit.rank, given);
         if let Some(spec) = spec {
             for (machine, (bid, slots)) in awards {
-                self.give(machine, id, bid, &app, &service, spec, solicit.gang, slots);
+                self.give(env, journals, machine, id, bid, &app, &service, spec, solicit.gang, slots);
             }
         }
         if given < slots.len() && spec.is_some() && !moves {
@@ -477,62 +358,62 @@ impl Brain {
             } else if reasons.is_empty() && bids.is_empty() {
                 reasons.push("no machine responded".into());
             }
-            let rank = self.rank_of(&app, &service, solicit.priority, &slots);
+            let rank = self.rank_of(env, &app, &service, solicit.priority, &slots);
             let least = if solicit.gang { slots.len() as u32 } else { 1 };
-            let hold = spec.and_then(|spec| self.quota_hold((&app, &service, spec), Some(rank), least));
+            let hold = spec.and_then(|spec| self.quota_hold(env, (&app, &service, spec), Some(rank), least));
             let (hold, text) = hold.unzip();
             let reasons = text.map_or(reasons, |text| vec![text]);
-            self.mark_pending(&app, &service, (slots.len() - given) as u32, rank, reasons, given > 0);
+            self.mark_pending(env, (&app, &service), (slots.len() - given) as u32, rank, reasons, given > 0);
             hold.into_iter().for_each(|hold| self.set_hold(&app, &service, hold));
-        } else if let Some(stewarded) = self.steward.stewarded.get_mut(&app).filter(|_| !moves) {
+        } else if let Some(stewarded) = self.stewarded.get_mut(&app).filter(|_| !moves) {
             stewarded.waiting.remove(&service);
         }
-        self.dirty.touch(app.clone());
-        self.dirty.notify_app(app);
+        env.dirty.touch(app.clone());
+        env.dirty.notify_app(app);
     }
 
     /// Marks tasks that fit nowhere as pending, and schedules a retry. If `progressed` is set, other tasks of the
     /// service were placed, and the retry is immediate.
     pub(super) fn mark_pending(
         &mut self,
-        app: &AppId,
-        service: &str,
+        env: &mut Env,
+        (app, service): (&AppId, &str),
         count: u32,
         rank: Rank,
         reasons: Vec<String>,
         progressed: bool,
     ) {
-        let ms = self.cx.now().ms;
-        let chance = self.cx.draw();
-        let before = self.steward.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(service));
+        let ms = env.cx.now().ms;
+        let chance = env.cx.draw();
+        let before = self.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(service));
         // A service that got part of the room under its limit keeps its claim to the rest.
         let hold = before.filter(|_| progressed).and_then(|before| before.hold);
         let tries = before.filter(|_| !progressed).map_or(0, |before| before.tries + 1);
         let most_ms = 250u64.saturating_mul(1 << tries.min(8)).min(RETRY_MAX_MS);
-        let most_ms = most_ms.min(self.backoff_cap_ms(app, service, tries));
-        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+        let most_ms = most_ms.min(backoff_cap_ms(env, app, service, tries));
+        let Some(stewarded) = self.stewarded.get_mut(app) else { return };
         // Add jitter. Two stewards that retry in step could block each other's capacity forever.
         let again_ms = if progressed { ms } else { ms + most_ms / 2 + chance % (most_ms / 2 + 1) };
         stewarded.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, rank, reasons, hold });
-        self.steward.timers.schedule(app, again_ms);
-        self.steward.waits(app);
+        self.timers.schedule(app, again_ms);
+        self.waits(app);
     }
 
     /// Handles a machine's offer of capacity for a pending service.
-    pub(in crate::brain) fn offered(&mut self, from: PeerId, offer: Offer) {
+    pub(in crate::brain) fn offered(&mut self, env: &mut Env, journals: &mut Journals, from: PeerId, offer: Offer) {
         let Offer { app, service, revision, bid } = offer;
-        if self.steward.outstanding.contains_key(&bid.bid) {
+        if self.outstanding.contains_key(&bid.bid) {
             return;
         }
-        let now = self.cx.now().ms;
+        let now = env.cx.now().ms;
         let release = Message::Release(Release { auction: bid.auction, bid: bid.bid });
-        let spec = self.state.documents().get(&app).filter(|doc| !doc.deleted).map(|doc| doc.spec.clone());
+        let spec = env.state.documents().get(&app).filter(|doc| !doc.deleted).map(|doc| doc.spec.clone());
         let service_spec = spec.as_ref().and_then(|spec| spec.services.get(&service));
-        let stewarded = self.steward.stewarded.get_mut(&app);
+        let stewarded = self.stewarded.get_mut(&app);
         let waiting =
             stewarded.filter(|stewarded| stewarded.settle_until.is_none()).and_then(|t| t.waiting.get_mut(&service));
         let (Some(waiting), Some(spec), Some(service_spec)) = (waiting, &spec, service_spec) else {
-            return self.cx.send(from, release);
+            return env.cx.send(from, release);
         };
         let rank = waiting.rank;
         // Whatever happens to this offer, capacity is free again. A gang backs off, because the capacity may be too
@@ -543,33 +424,104 @@ impl Brain {
             || service_spec.container.mounts.has_per_replica()
             || service_spec.sidecar_of().is_some();
         if service_spec.gang || is_pinned || service_spec.revision() != revision {
-            self.cx.send(from, release);
-        } else if let Some(id) = self.steward.auction_of(&app, &service, revision) {
+            env.cx.send(from, release);
+        } else if let Some(id) = self.auction_of(&app, &service, revision) {
             // An auction is open, so count the offer as a bid. Releasing it would give the capacity to lower-ranked
             // work.
-            self.steward.add_offer_as_bid(&mut self.cx, id, from, bid);
-        } else if self.size_of(&app) > UNPACED_SIZE_MAX {
+            self.add_offer_as_bid(&mut env.cx, id, from, bid);
+        } else if app_size(env, &app) > UNPACED_SIZE_MAX {
             // The app's next reconciliation solicits the machine.
-            self.cx.send(from, release);
+            env.cx.send(from, release);
         } else {
             let mut slots = match app.is_framework() {
-                true => self.framework_slots(&app, &service),
-                false => self.plan(&app, spec, &service).missing,
+                true => framework_slots(env, journals, &app, &service),
+                false => self.plan(env, &app, spec, &service).missing,
             };
             // The room of a task that has just stopped belongs to its prepared replacement.
             let is_replacing = |slot: &Slot| self.prepared_on(&app, &service, revision, &slot.slot).is_some();
-            let allowance = self.allowance(&app, &service, service_spec, Some(rank));
+            let allowance = self.allowance(env, &app, &service, service_spec, Some(rank));
             let most = allowance.map_or(u32::MAX, |one| if slots.iter().any(is_replacing) { 0 } else { one.copies });
             slots.truncate(bid.count.min(most) as usize);
-            self.with_volumes(&app, spec, &service, &mut slots);
-            self.time_scheduling(rank, slots.len());
+            self.with_volumes(env, &app, spec, &service, &mut slots);
+            self.time_scheduling(env, rank, slots.len());
             match slots.is_empty() {
-                true => self.cx.send(from, release),
-                false => self.give(from, bid.auction, bid.bid, &app, &service, service_spec, false, slots),
+                true => env.cx.send(from, release),
+                false => {
+                    self.give(env, journals, from, bid.auction, bid.bid, &app, &service, service_spec, false, slots)
+                }
             }
         }
-        self.dirty.mark_app(app);
+        env.dirty.mark_app(app);
     }
+}
+
+/// A random sample of the machines that the ledger shows as full, but on which preemption would free enough
+/// capacity.
+fn preemption_candidates(
+    env: &mut Env,
+    candidates: &[Candidate],
+    need: &Resources,
+    (namespace, priority): (&str, i32),
+) -> Vec<PeerId> {
+    let could = |peer: &PeerId| {
+        let mut left = env.state.index().used(peer).clone();
+        let prey = env
+            .state
+            .index()
+            .claims_of(peer)
+            .filter(|claim| !claim.state.has_ended() && outranks(namespace, priority, claim));
+        prey.for_each(|claim| left.sub(&claim.need));
+        env.state.index().machines.get(peer).is_some_and(|machine| machine.capacity.copies(&left, need, 1) > 0)
+    };
+    let full = candidates.iter().filter(|candidate| candidate.fits == 0);
+    let mut peers: Vec<PeerId> = full.map(|candidate| candidate.peer).filter(could).collect();
+    let some = peers.len().min(ASKED_MAX);
+    for at in 0..some {
+        let other = at + (env.cx.draw() % (peers.len() - at) as u64) as usize;
+        peers.swap(at, other);
+    }
+    peers.truncate(some);
+    peers
+}
+
+fn labels<'a>(env: &'a Env, peer: &PeerId) -> Option<&'a BTreeMap<String, String>> {
+    env.state.index().machines.get(peer).map(|machine| &machine.labels)
+}
+
+/// The spread counts of a service. A machine that failed to start a task counts as having it, so another is tried
+/// first.
+pub(super) fn spread_counts(
+    env: &Env,
+    app: &AppId,
+    name: &str,
+    spec: &ServiceSpec,
+    has: &BTreeMap<PeerId, u32>,
+) -> SpreadCounts {
+    // Pack GPU batch work. Spreading it would leave no whole GPU for the tasks that need one.
+    let packs = spec.is_batch() && spec.placement.spread.is_empty() && Demand::of(&spec.need()).wants_gpus();
+    let mut crowd = match packs {
+        true => SpreadCounts::packed(),
+        false if spec.container.mounts.has_per_replica() => {
+            let has = with_homes(env, (app, name, spec), has);
+            SpreadCounts::of_replicas(&spec.placement, &has, |peer| labels(env, peer))
+        }
+        false => SpreadCounts::of(&spec.placement, has, |peer| labels(env, peer)),
+    };
+    if env.state.index().tallies.of(app, name).is_some_and(|tally| tally.failed == 0) {
+        return crowd;
+    }
+    for entry in env.state.index().slots(app, name).into_iter().flat_map(|slots| slots.values()).flatten() {
+        if entry.claim.state == ClaimState::Failed {
+            crowd.shun(&entry.owner);
+        }
+    }
+    crowd
+}
+
+/// How long after its machine is marked down a service's task counts as lost, in ms.
+pub(super) fn lost_after_ms(env: &Env, app: &AppId, service: &str) -> u64 {
+    let spec = env.state.documents().get(app).and_then(|doc| doc.spec.services.get(service));
+    spec.map_or(0, ServiceSpec::lost_after_ms)
 }
 
 #[cfg(test)]

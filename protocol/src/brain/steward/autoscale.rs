@@ -4,10 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Steward;
 use crate::base::ids::{AppId, ChangeId, ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::edits;
+use crate::brain::env::Env;
 use crate::ledger::Edit;
 use crate::ledger::index::ClaimEntry;
 use crate::model::autoscale::Autoscale;
@@ -29,47 +31,40 @@ pub(super) struct Autoscaler {
     stabilizer: Stabilizer,
 }
 
-impl Brain {
+impl Steward {
     /// Stores a machine's report, and makes the decisions that are due for the services in it.
-    pub(in crate::brain) fn handle_cpu_report(&mut self, from: PeerId, tasks: &[(ClaimId, u64)]) {
-        let now = self.cx.now().ms;
+    pub(in crate::brain) fn handle_cpu_report(&mut self, env: &mut Env, from: PeerId, tasks: &[(ClaimId, u64)]) {
+        let now = env.cx.now().ms;
         let mut due: BTreeSet<(AppId, String)> = BTreeSet::new();
         for (claim, millis) in tasks {
             // A machine can report only on its own claims.
-            let Some(task) = self.state.index().find(&from, claim).map(|entry| &entry.claim.task) else { continue };
-            if self.autoscaling(&task.app, &task.service).is_none() {
+            let Some(task) = env.state.index().find(&from, claim).map(|entry| &entry.claim.task) else { continue };
+            if autoscaling(env, &task.app, &task.service).is_none() {
                 continue;
             }
-            let Some(stewarded) = self.steward.stewarded.get_mut(&task.app) else { continue };
+            let Some(stewarded) = self.stewarded.get_mut(&task.app) else { continue };
             let autoscaler = stewarded.autoscalers.entry(task.service.clone()).or_default();
             autoscaler.reports.insert(*claim, (*millis, now));
             if autoscaler.stabilizer.decided_ms().is_none_or(|at_ms| now >= at_ms + DECIDE_MS) {
                 due.insert((task.app.clone(), task.service.clone()));
             }
         }
-        due.iter().for_each(|(app, service)| self.autoscale(app, service));
+        due.iter().for_each(|(app, service)| self.autoscale(env, app, service));
     }
 
-    /// The policy and the size of a service. `None` if it does not autoscale or is stopped.
-    pub(crate) fn autoscaling(&self, app: &AppId, service: &str) -> Option<(Autoscale, u32)> {
-        let document = self.state.documents().get(app).filter(|document| !document.deleted)?;
-        let spec = document.spec.services.get(service).filter(|spec| spec.replicas > 0)?;
-        Some((spec.autoscale?, spec.replicas))
-    }
-
-    fn autoscale(&mut self, app: &AppId, service: &str) {
-        let Some((mut policy, size)) = self.autoscaling(app, service) else { return };
-        if self.cx.has(InjectedBug::ShrinkAtOnce) {
+    fn autoscale(&mut self, env: &mut Env, app: &AppId, service: &str) {
+        let Some((mut policy, size)) = autoscaling(env, app, service) else { return };
+        if env.cx.has(InjectedBug::ShrinkAtOnce) {
             policy.scale_down_delay_ms = Some(0);
         }
-        let now = self.cx.now().ms;
-        let load = self.cpu_load(app, service, size);
-        let recommended = match self.autoscale_hold(app, service) {
+        let now = env.cx.now().ms;
+        let load = self.cpu_load(env, app, service, size);
+        let recommended = match self.autoscale_hold(env, app, service) {
             Some(Hold::Pending) => load.recommend(&policy, size).min(size),
             Some(_) => size,
             None => load.recommend(&policy, size),
         };
-        let stewarded = self.steward.stewarded.get_mut(app);
+        let stewarded = self.stewarded.get_mut(app);
         let Some(autoscaler) = stewarded.and_then(|stewarded| stewarded.autoscalers.get_mut(service)) else { return };
         autoscaler.reports.retain(|_, (_, at_ms)| now <= *at_ms + FRESH_MS);
         let replicas = autoscaler.stabilizer.decide(now, &policy, size, recommended);
@@ -78,20 +73,26 @@ impl Brain {
         }
         let (used, target) = (load.percent().unwrap_or(0), policy.cpu_percent);
         let detail = format!("from {size} to {replicas} (CPU {used}%, target {target}%)");
-        self.note_in(&app.namespace, "autoscaled", format!("{}.{service}", app.name), detail.clone());
-        let change = ChangeId(self.cx.draw16());
-        self.edit_as_steward(app, &Edit::Autoscale { service: service.into(), replicas, detail }, change, Urgency::Now);
+        env.note_in(&app.namespace, "autoscaled", format!("{}.{service}", app.name), detail.clone());
+        let change = ChangeId(env.cx.draw16());
+        edits::edit_as_steward(
+            env,
+            app,
+            &Edit::Autoscale { service: service.into(), replicas, detail },
+            change,
+            Urgency::Now,
+        );
     }
 
     /// The reason why this peer does not follow a service's load, if there is one.
-    pub(crate) fn autoscale_hold(&self, app: &AppId, service: &str) -> Option<Hold> {
-        let (members, now) = (self.cluster.members(), self.cx.now().ms);
-        let stewarded = self.steward.stewarded.get(app)?;
+    pub(crate) fn autoscale_hold(&self, env: &Env, app: &AppId, service: &str) -> Option<Hold> {
+        let (members, now) = (env.peers.members(), env.cx.now().ms);
+        let stewarded = self.stewarded.get(app)?;
         if members.live_count() * 2 < members.expected_count(now, LONG_DOWN_MS) {
             Some(Hold::Minority)
-        } else if self.state.documents().get(app).is_some_and(|document| document.is_unsound()) {
+        } else if env.state.documents().get(app).is_some_and(|document| document.is_unsound()) {
             Some(Hold::Conflict)
-        } else if self.identity.is_held() || stewarded.settle_until.is_some_and(|until| now < until) {
+        } else if env.standing.is_held || stewarded.settle_until.is_some_and(|until| now < until) {
             Some(Hold::Settling)
         } else {
             stewarded.waiting.contains_key(service).then_some(Hold::Pending)
@@ -99,18 +100,18 @@ impl Brain {
     }
 
     /// The CPU use of the slots 1 to `size` of a service, according to the recent reports to this peer.
-    pub(crate) fn cpu_load(&self, app: &AppId, service: &str, size: u32) -> Load {
-        let autoscaler = self.steward.stewarded.get(app).and_then(|stewarded| stewarded.autoscalers.get(service));
+    pub(crate) fn cpu_load(&self, env: &Env, app: &AppId, service: &str, size: u32) -> Load {
+        let autoscaler = self.stewarded.get(app).and_then(|stewarded| stewarded.autoscalers.get(service));
         let used = |entry: &ClaimEntry| {
             let (millis, at_ms) = autoscaler?.reports.get(&entry.claim.id)?;
             let reserved = entry.claim.need.get(CPU_MILLIS).max(1);
-            (self.cx.now().ms <= at_ms + FRESH_MS).then(|| millis.saturating_mul(1_000) / reserved)
+            (env.cx.now().ms <= at_ms + FRESH_MS).then(|| millis.saturating_mul(1_000) / reserved)
         };
         // An unhealthy task counts, because overload may be the cause.
         let has_started =
             |entry: &&ClaimEntry| entry.claim.state == ClaimState::Running && entry.claim.health != Health::Starting;
         let mut load = Load::default();
-        let slots = self.state.index().slots(app, service).into_iter().flatten();
+        let slots = env.state.index().slots(app, service).into_iter().flatten();
         for (slot, entries) in slots.filter(|(slot, _)| array::is_own(slot, size)) {
             let mut started = entries.iter().filter(has_started).peekable();
             if started.peek().is_none() {
@@ -125,6 +126,13 @@ impl Brain {
         }
         load
     }
+}
+
+/// The policy and the size of a service. `None` if it does not autoscale or is stopped.
+pub(crate) fn autoscaling(env: &Env, app: &AppId, service: &str) -> Option<(Autoscale, u32)> {
+    let document = env.state.documents().get(app).filter(|document| !document.deleted)?;
+    let spec = document.spec.services.get(service).filter(|spec| spec.replicas > 0)?;
+    Some((spec.autoscale?, spec.replicas))
 }
 
 /// A reason to keep the size of a service.

@@ -1,18 +1,14 @@
-//! The reasons for a steward's decisions: which machines it filters out, how the others responded, and why a service
-//! waits.
+//! The reasons for a steward's decisions: how the machines responded, and why a service waits.
 
 use std::collections::BTreeMap;
 
 use super::{Steward, Waiting};
 use crate::base::ids::{AppId, PeerId};
-use crate::brain::Brain;
+use crate::brain::env::Env;
 use crate::market::auction::Auction;
-use crate::market::reasons::{AuctionResponses, FilterReason};
-use crate::membership::State;
-use crate::model::container::unallowed;
-use crate::model::{AppSpec, Executor, Machine, ServiceSpec, constraint};
+use crate::market::reasons::AuctionResponses;
+use crate::model::AppSpec;
 use crate::steward::reconcile::Plan;
-use crate::wire::market::DeclineReason;
 
 /// The state of this peer's attempts to place one service.
 #[derive(Debug)]
@@ -44,81 +40,40 @@ impl Steward {
             stewarded.answers.insert(auction.service.clone(), AuctionResponses::of(auction));
         }
     }
-}
-
-impl Brain {
-    /// Why a machine with `has` tasks of a service is not solicited for more. `None` if it is eligible.
-    pub(crate) fn passed_over(
-        &self,
-        app: &AppId,
-        peer: &PeerId,
-        machine: &Machine,
-        service: &ServiceSpec,
-        has: u32,
-    ) -> Option<FilterReason> {
-        match self.cluster.members().state(peer) {
-            State::Alive => {}
-            State::Suspect => return Some(FilterReason::Suspect),
-            State::Down | State::Left => return Some(FilterReason::Down),
-        }
-        if let Executor::None(reason) = &machine.executor {
-            return Some(FilterReason::Unfit(DeclineReason::NoExecutor(reason.clone())));
-        }
-        if machine.draining {
-            return Some(FilterReason::Unfit(DeclineReason::Draining));
-        }
-        if machine.restarting_until.is_some() {
-            return Some(FilterReason::Restarting);
-        }
-        if let Some(unmet) = constraint::unmet(&service.constraints, &machine.name, &machine.labels) {
-            return Some(FilterReason::Unfit(DeclineReason::Constraint(unmet.to_string())));
-        }
-        if let Some(unmet) = self.unmet_architecture(app, machine, service) {
-            return Some(FilterReason::Unfit(DeclineReason::Constraint(unmet)));
-        }
-        if let Some(reason) = self.unfit_for_namespace(app, machine).or_else(|| self.forbidden_by_policy(app, service))
-        {
-            return Some(FilterReason::Unfit(reason));
-        }
-        if let Some(ask) = unallowed(&service.container.asks(), &machine.allows) {
-            return Some(FilterReason::Unfit(DeclineReason::Forbidden(ask.into())));
-        }
-        if let Some(reason) = self.astray(peer, service.container.mounts.names(app)) {
-            return Some(FilterReason::Unfit(reason));
-        }
-        if let Some(reason) = self.unfit_for_shared_network(app, peer, machine, service) {
-            return Some(FilterReason::Unfit(reason));
-        }
-        let most = service.placement.max_per_machine;
-        (most > 0 && has >= most).then_some(FilterReason::Unfit(DeclineReason::Crowded(most)))
-    }
 
     /// The state of this peer's attempts to place one service.
-    pub(crate) fn attempts<'a>(&'a self, app: &AppId, spec: &AppSpec, service: &str) -> PlacementAttempts<'a> {
-        let stewarded = self.steward.stewarded.get(app);
+    pub(crate) fn attempts<'a>(
+        &'a self,
+        env: &'a Env,
+        app: &AppId,
+        spec: &AppSpec,
+        service: &str,
+    ) -> PlacementAttempts<'a> {
+        let stewarded = self.stewarded.get(app);
         let mut attempts = PlacementAttempts {
-            plan: self.plan(app, spec, service),
+            plan: self.plan(env, app, spec, service),
             settle_ms: stewarded.and_then(|stewarded| stewarded.settle_until),
             in_auction: BTreeMap::new(),
             asked: (0, 0),
             awarded: BTreeMap::new(),
-            preparations: self.describe_preparations(app, service),
+            preparations: self.describe_preparations(env, app, service),
             waiting: stewarded.and_then(|stewarded| stewarded.waiting.get(service)),
             answers: stewarded.and_then(|stewarded| stewarded.answers.get(service)),
             quota: None,
-            has: self.tasks_by_machine(app, service),
+            has: self.tasks_by_machine(env, app, service),
         };
         if let Some(wanted) = spec.services.get(service) {
             let count = if attempts.plan.together { wanted.run_size() } else { 1 };
-            let hold = self.quota_hold((app, service, wanted), attempts.waiting.map(|waiting| waiting.rank), count);
+            let hold =
+                self.quota_hold(env, (app, service, wanted), attempts.waiting.map(|waiting| waiting.rank), count);
             attempts.quota = hold.map(|(_, text)| text);
         }
-        for auction in self.steward.auctions.values().filter(|one| one.app == *app && one.service == service) {
+        for auction in self.auctions.values().filter(|one| one.app == *app && one.service == service) {
             attempts.in_auction.extend(auction.slots.iter().map(|slot| (slot.slot.as_str(), auction.deadline_ms)));
             attempts.asked.0 += auction.asked.len();
             attempts.asked.1 += auction.bids.len() + auction.declines.len();
         }
-        for out in self.steward.outstanding.values().filter(|out| out.app == *app && out.service == service) {
+        for out in self.outstanding.values().filter(|out| out.app == *app && out.service == service) {
             attempts.awarded.extend(out.award.slots.iter().map(|slot| (slot.slot.as_str(), out.machine)));
         }
         attempts

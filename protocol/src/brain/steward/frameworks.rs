@@ -8,9 +8,11 @@ use std::sync::Arc;
 use super::{SLOTS_MAX, Steward, StewardedApp};
 use crate::base::codec::MESSAGE_BYTES_MAX;
 use crate::base::ids::{AppId, BidId, PeerId};
-use crate::brain::Brain;
 use crate::brain::context::Context;
+use crate::brain::env::Env;
+use crate::brain::journals::Journals;
 use crate::brain::state::State;
+use crate::brain::{retention, rules, volumes};
 use crate::framework::{Op, Placement, Submission, Task};
 use crate::market::auction::{Auction, BIDS_MS, Outstanding};
 use crate::market::penalties::Penalties;
@@ -31,32 +33,25 @@ impl Steward {
     pub(in crate::brain) fn send_award_now(&mut self, cx: &Context, bid: &BidId) {
         self.outstanding.get_mut(bid).into_iter().for_each(|out| out.again_ms = cx.now().ms);
     }
-}
 
-impl Brain {
-    /// Whether other peers may not agree yet that this peer is responsible for an app.
-    pub(in crate::brain) fn is_new_steward(&self, app: &AppId) -> bool {
-        self.steward.is_in_doubt(&self.cx, app) && self.has_other_members()
-    }
-
-    pub(in crate::brain) fn release_framework(&mut self, app: &AppId) {
-        if let Some(stewarded) = self.steward.stewarded.remove(app) {
-            self.release_app(app, *stewarded);
+    pub(in crate::brain) fn release_framework(&mut self, env: &mut Env, app: &AppId) {
+        if let Some(stewarded) = self.stewarded.remove(app) {
+            self.release_app(env, app, *stewarded);
         }
-        self.delete_stewardship(app);
+        retention::delete_stewardship(env, app);
     }
 
     /// Opens an auction for each template that has unplaced tasks.
-    pub(super) fn place_framework_tasks(&mut self, app: &AppId) {
-        let now = self.cx.now().ms;
-        let is_bidding = self.steward.auctions.values().any(|auction| auction.app == *app);
-        let (Some(stewarded), Some(table)) = (self.steward.stewarded.get_mut(app), self.state.table(app)) else {
+    pub(super) fn place_framework_tasks(&mut self, env: &mut Env, journals: &Journals, app: &AppId) {
+        let now = env.cx.now().ms;
+        let is_bidding = self.auctions.values().any(|auction| auction.app == *app);
+        let (Some(stewarded), Some(table)) = (self.stewarded.get_mut(app), env.state.table(app)) else {
             return;
         };
         // Tasks that are in an auction or fit nowhere are still queued, but are no reason to hurry.
         let fresh = if is_bidding || !stewarded.waiting.is_empty() { 0 } else { table.queued_count() };
         if let Some(until_ms) = stewarded.batching.wait_until(now, fresh, table.unfinished_count()) {
-            return self.steward.timers.schedule(app, until_ms);
+            return self.timers.schedule(app, until_ms);
         }
         let services: BTreeSet<String> = table.queued_services().cloned().collect();
         if !services.is_empty() {
@@ -64,96 +59,81 @@ impl Brain {
         }
         stewarded.waiting.retain(|service, _| services.contains(service));
         stewarded.answers.retain(|service, _| services.contains(service));
-        self.drop_settled_framework_awards(app);
-        let spec = self.state.documents().get(app).map(|document| document.spec.clone()).unwrap_or_default();
+        self.drop_settled_framework_awards(env, app);
+        let spec = env.state.documents().get(app).map(|document| document.spec.clone()).unwrap_or_default();
         for name in services {
-            let waiting = self.steward.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(&name));
+            let waiting = self.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(&name));
             let again_ms = waiting.map_or(0, |waiting| waiting.again_ms);
-            let is_open = self.steward.auctions.values().any(|one| one.app == *app && one.service == name);
+            let is_open = self.auctions.values().any(|one| one.app == *app && one.service == name);
             match spec.services.get(&name) {
-                _ if now < again_ms => self.steward.timers.schedule(app, again_ms),
-                _ if !self.may_act_for(app) => self.steward.timers.schedule(app, now + super::RESEND_MS / 2),
+                _ if now < again_ms => self.timers.schedule(app, again_ms),
+                _ if !journals.may_act_for(env, app) => self.timers.schedule(app, now + super::RESEND_MS / 2),
                 Some(service) if !is_open => {
-                    let mut slots = self.framework_slots(app, &name);
-                    self.with_volumes(app, &spec, &name, &mut slots);
+                    let mut slots = framework_slots(env, journals, app, &name);
+                    self.with_volumes(env, app, &spec, &name, &mut slots);
                     if !slots.is_empty() {
-                        self.call_for_bids(app, &name, service, slots, true, false);
+                        self.call_for_bids(env, (app, &name, service), slots, true, false);
                     }
                 }
                 _ => {}
             }
         }
         // Only pending tasks are worth a record.
-        self.write_stewardship(app, &AppSpec { single_run: true, services: self.waiting_services(app, &spec) });
+        self.write_stewardship(env, app, &AppSpec { single_run: true, services: self.waiting_services(app, &spec) });
     }
 
     fn waiting_services(&self, app: &AppId, spec: &AppSpec) -> std::collections::BTreeMap<String, ServiceSpec> {
-        let waiting = self.steward.stewarded.get(app).into_iter().flat_map(|stewarded| stewarded.waiting.keys());
+        let waiting = self.stewarded.get(app).into_iter().flat_map(|stewarded| stewarded.waiting.keys());
         waiting.filter_map(|name| Some((name.clone(), spec.services.get(name)?.clone()))).collect()
     }
 
-    /// The oldest unplaced tasks of a template, as many as fit in one award.
-    pub(super) fn framework_slots(&self, app: &AppId, service: &str) -> Vec<Slot> {
-        let Some(table) = self.state.table(app).filter(|_| self.may_act_for(app)) else { return Vec::new() };
-        let mut bytes = 0;
-        let fitting = table.queue(service).take(SLOTS_MAX).take_while(|task| {
-            bytes += task.overrides.size();
-            bytes <= MESSAGE_BYTES_MAX / 4 * 3
-        });
-        fitting.map(slot_of).collect()
-    }
-
-    /// The machines that each task prefers.
-    pub(super) fn preferences(&self, app: &AppId, slots: &[Slot]) -> Penalties {
-        let of = |slot: &Slot| {
-            let prefer = self.state.table(app)?.find(&slot.slot)?.1.overrides.prefer.as_ref()?;
-            let named = self.state.index().machines.iter().filter(|(_, one)| prefer.machines.contains(&one.name));
-            let holders = prefer.volumes.iter().filter_map(|name| self.holder(&qualify(&app.namespace, name)));
-            let machines = named.map(|(peer, _)| *peer).chain(holders.map(|(peer, _)| peer));
-            Some((slot.slot.clone(), machines.map(|peer| (peer, -1)).collect()))
-        };
-        slots.iter().filter_map(of).collect()
-    }
-
-    /// Whether an auction must not close early, because a machine that a task prefers has not responded.
-    pub(super) fn awaits_preferred(&self, auction: &Auction) -> bool {
-        let is_silent = |peer: &PeerId| {
-            auction.asked.contains(peer) && !auction.bids.contains_key(peer) && !auction.declines.contains_key(peer)
-        };
-        auction.app.is_framework()
-            && self.cx.now().ms < auction.round_ms + BIDS_MS
-            && auction.asked.iter().any(is_silent)
-            && self.preferences(&auction.app, &auction.slots).values().any(|machines| machines.keys().any(is_silent))
-    }
-
     /// Records an award in the journal. Tasks that were cancelled during the auction are left out.
-    pub(super) fn award_framework_tasks(&mut self, machine: PeerId, award: Award) {
+    pub(super) fn award_framework_tasks(
+        &mut self,
+        env: &mut Env,
+        journals: &mut Journals,
+        machine: PeerId,
+        award: Award,
+    ) {
         let is_wanted = |(_, task): &(Submission, &Task)| task.is_unplaced() && task.service == award.service;
-        let find = |slot: &Slot| self.state.table(&award.app)?.find(&slot.slot).filter(is_wanted).map(|(one, _)| one);
+        let find = |slot: &Slot| env.state.table(&award.app)?.find(&slot.slot).filter(is_wanted).map(|(one, _)| one);
         let tasks: Vec<Submission> = award.slots.iter().filter_map(find).collect();
         if tasks.is_empty() {
-            return self.cx.send(machine, Message::Release(Release { auction: award.auction, bid: award.bid }));
+            return env.cx.send(machine, Message::Release(Release { auction: award.auction, bid: award.bid }));
         }
         let placement = Placement { machine, bid: award.bid, gang: award.gang.then_some(award.auction) };
-        self.append(&award.app, [Op::Place(placement, tasks.clone())]);
-        self.hold_award(machine, award, &tasks);
+        journals.append(env, &award.app, [Op::Place(placement, tasks.clone())]);
+        self.hold_award(env, journals, machine, award, &tasks);
     }
 
     /// Sends an award again whose claims are missing. The machine responds with the claims that it holds for the bid,
     /// so a task is placed elsewhere only if it never started.
-    pub(in crate::brain) fn repeat_award(&mut self, app: &AppId, placement: &Placement, tasks: &[Submission]) {
-        let first = tasks.first().and_then(|first| self.state.table(app)?.tasks().get(first));
-        let service =
-            first.and_then(|task| self.state.documents().get(app)?.spec.services.get_key_value(&task.service));
-        let Some((name, service)) = service.filter(|_| !self.steward.outstanding.contains_key(&placement.bid)) else {
+    pub(in crate::brain) fn repeat_award(
+        &mut self,
+        env: &mut Env,
+        journals: &mut Journals,
+        app: &AppId,
+        placement: &Placement,
+        tasks: &[Submission],
+    ) {
+        let first = tasks.first().and_then(|first| env.state.table(app)?.tasks().get(first));
+        let service = first.and_then(|task| env.state.documents().get(app)?.spec.services.get_key_value(&task.service));
+        let Some((name, service)) = service.filter(|_| !self.outstanding.contains_key(&placement.bid)) else {
             return;
         };
-        let award = self.award(0, placement.bid, app, name, service, Vec::new());
-        self.hold_award(placement.machine, Award { gang: placement.gang.is_some(), ..award }, tasks);
+        let award = rules::award(env, 0, placement.bid, app, name, service, Vec::new());
+        self.hold_award(env, journals, placement.machine, Award { gang: placement.gang.is_some(), ..award }, tasks);
     }
 
-    fn hold_award(&mut self, machine: PeerId, mut award: Award, tasks: &[Submission]) {
-        let Some(table) = self.state.table(&award.app) else { return };
+    fn hold_award(
+        &mut self,
+        env: &mut Env,
+        journals: &mut Journals,
+        machine: PeerId,
+        mut award: Award,
+        tasks: &[Submission],
+    ) {
+        let Some(table) = env.state.table(&award.app) else { return };
         let launch = |submission: &Submission| {
             let task = table.tasks().get(submission)?;
             let (command, environment) = (task.overrides.command.clone(), task.overrides.environment.clone());
@@ -169,32 +149,71 @@ impl Brain {
             again_ms: u64::MAX,
             claims: None,
         };
-        self.steward.outstanding.insert(bid, out);
-        self.defer_award(&app, bid);
-    }
-
-    /// Returns the tasks that a machine did not accept to the queue.
-    pub(super) fn framework_award_answered(&mut self, award: &Award, result: &AwardResult) {
-        let held: BTreeSet<&String> = result.answer.iter().flatten().map(|(slot, _)| slot).collect();
-        let others = award.slots.iter().zip(&award.launches).filter(|(slot, _)| !held.contains(&slot.slot));
-        self.award_not_held(&award.app, award.bid, others.map(|(_, launch)| launch.submission));
+        self.outstanding.insert(bid, out);
+        journals.defer_award(env, &app, bid);
     }
 
     /// Drops the awards for which no task awaits a claim any more.
-    fn drop_settled_framework_awards(&mut self, app: &AppId) {
+    fn drop_settled_framework_awards(&mut self, env: &Env, app: &AppId) {
         let is_settled = |out: &Outstanding| {
             let tasks = out.award.launches.iter();
-            let mut tasks = tasks.filter_map(|one| self.state.table(app)?.tasks().get(&Submission(one.submission)));
+            let mut tasks = tasks.filter_map(|one| env.state.table(app)?.tasks().get(&Submission(one.submission)));
             !tasks.any(|task| {
                 let is_awarded = task.placement.as_ref().is_some_and(|placement| placement.bid == out.award.bid);
-                is_awarded && !task.state.is_finished() && self.claim_of_task(app, task).is_none()
+                is_awarded && !task.state.is_finished() && env.state.claim_of_task(app, task).is_none()
             })
         };
-        let settled = self.steward.outstanding.iter().filter(|(_, out)| out.app == *app && is_settled(out));
+        let settled = self.outstanding.iter().filter(|(_, out)| out.app == *app && is_settled(out));
         for bid in settled.map(|(bid, _)| *bid).collect::<Vec<_>>() {
-            self.steward.outstanding.remove(&bid);
+            self.outstanding.remove(&bid);
         }
     }
+}
+
+/// Whether other peers may not agree yet that this peer is responsible for an app.
+pub(in crate::brain) fn is_new_steward(env: &Env, app: &AppId) -> bool {
+    env.assignment.is_in_doubt(&env.cx, app) && env.has_other_members()
+}
+
+/// The oldest unplaced tasks of a template, as many as fit in one award.
+pub(super) fn framework_slots(env: &Env, journals: &Journals, app: &AppId, service: &str) -> Vec<Slot> {
+    let Some(table) = env.state.table(app).filter(|_| journals.may_act_for(env, app)) else { return Vec::new() };
+    let mut bytes = 0;
+    let fitting = table.queue(service).take(SLOTS_MAX).take_while(|task| {
+        bytes += task.overrides.size();
+        bytes <= MESSAGE_BYTES_MAX / 4 * 3
+    });
+    fitting.map(slot_of).collect()
+}
+
+/// The machines that each task prefers.
+pub(super) fn preferences(env: &Env, app: &AppId, slots: &[Slot]) -> Penalties {
+    let of = |slot: &Slot| {
+        let prefer = env.state.table(app)?.find(&slot.slot)?.1.overrides.prefer.as_ref()?;
+        let named = env.state.index().machines.iter().filter(|(_, one)| prefer.machines.contains(&one.name));
+        let holders = prefer.volumes.iter().filter_map(|name| volumes::holder(env, &qualify(&app.namespace, name)));
+        let machines = named.map(|(peer, _)| *peer).chain(holders.map(|(peer, _)| peer));
+        Some((slot.slot.clone(), machines.map(|peer| (peer, -1)).collect()))
+    };
+    slots.iter().filter_map(of).collect()
+}
+
+/// Whether an auction must not close early, because a machine that a task prefers has not responded.
+pub(super) fn awaits_preferred(env: &Env, auction: &Auction) -> bool {
+    let is_silent = |peer: &PeerId| {
+        auction.asked.contains(peer) && !auction.bids.contains_key(peer) && !auction.declines.contains_key(peer)
+    };
+    auction.app.is_framework()
+        && env.cx.now().ms < auction.round_ms + BIDS_MS
+        && auction.asked.iter().any(is_silent)
+        && preferences(env, &auction.app, &auction.slots).values().any(|machines| machines.keys().any(is_silent))
+}
+
+/// Returns the tasks that a machine did not accept to the queue.
+pub(super) fn framework_award_answered(env: &mut Env, journals: &mut Journals, award: &Award, result: &AwardResult) {
+    let held: BTreeSet<&String> = result.answer.iter().flatten().map(|(slot, _)| slot).collect();
+    let others = award.slots.iter().zip(&award.launches).filter(|(slot, _)| !held.contains(&slot.slot));
+    journals.award_not_held(env, &award.app, award.bid, others.map(|(_, launch)| launch.submission));
 }
 
 fn slot_of(task: &Task) -> Slot {

@@ -13,8 +13,11 @@ use std::sync::Arc;
 
 use super::Steward;
 use super::auctions::new_auction;
+use super::plan::former_of;
+use super::replicas::solicit_for_slot;
 use crate::base::ids::{AppId, ClaimId, PeerId};
-use crate::brain::Brain;
+use crate::brain::env::Env;
+use crate::brain::rules;
 use crate::brain::state::State;
 use crate::event::Relocation;
 use crate::market::auction::Auction;
@@ -67,77 +70,65 @@ impl Steward {
             revision: old.claim.revision,
         }
     }
-}
 
-impl Brain {
-    /// Forwards a user's migration requests to each app's steward.
-    pub(in crate::brain) fn relocate(&mut self, all: Vec<Relocation>) {
-        for Relocation { app, claim, to } in all {
-            if let Some(steward) = self.steward_of(&app) {
-                self.cx.send(steward, Message::Move { app, claim, to });
-            }
-        }
-    }
-
-    pub(in crate::brain) fn handle_move(&mut self, app: AppId, claim: ClaimId, to: PeerId) {
-        let Some(stewarded) = self.steward.stewarded.get_mut(&app) else { return };
+    pub(in crate::brain) fn handle_move(&mut self, env: &mut Env, app: AppId, claim: ClaimId, to: PeerId) {
+        let Some(stewarded) = self.stewarded.get_mut(&app) else { return };
         if stewarded.migrations.len() < MIGRATIONS_MAX
             && !stewarded.migrations.iter().any(|migration| migration.claim == claim)
         {
             stewarded.migrations.push_back(Migration { claim, to, until_ms: None });
-            self.dirty.touch(app);
+            env.dirty.touch(app);
         }
     }
 
     /// Advances an app's first migration. Only one task migrates at a time.
-    pub(super) fn advance_migration(&mut self, app: &AppId, spec: &AppSpec) {
-        let now = self.cx.now().ms;
-        while let Some(migration) =
-            self.steward.stewarded.get(app).and_then(|stewarded| stewarded.migrations.front()).cloned()
+    pub(super) fn advance_migration(&mut self, env: &mut Env, app: &AppId, spec: &AppSpec) {
+        let now = env.cx.now().ms;
+        while let Some(migration) = self.stewarded.get(app).and_then(|stewarded| stewarded.migrations.front()).cloned()
         {
-            match self.steward.migration_status(&self.state, app, &migration) {
+            match self.migration_status(&env.state, app, &migration) {
                 MigrationStatus::InProgress if migration.until_ms.is_none_or(|until| now < until) => {
-                    migration.until_ms.into_iter().for_each(|until| self.steward.timers.schedule(app, until));
+                    migration.until_ms.into_iter().for_each(|until| self.timers.schedule(app, until));
                     return;
                 }
                 MigrationStatus::NotStarted { service, slot, revision } if migration.until_ms.is_none() => {
                     let deadline_ms = spec.services.get(&service).map_or(0, ServiceSpec::start_deadline_ms);
                     let until = now.saturating_add(deadline_ms);
                     let is_current = spec.services.get(&service).is_some_and(|wanted| wanted.revision() == revision);
-                    if is_current && self.ask_one(app, spec, &service, slot, migration.to) {
-                        if let Some(first) = self.steward.stewarded.get_mut(app).and_then(|t| t.migrations.front_mut())
-                        {
+                    if is_current && self.ask_one(env, app, spec, &service, slot, migration.to) {
+                        if let Some(first) = self.stewarded.get_mut(app).and_then(|t| t.migrations.front_mut()) {
                             first.until_ms = Some(until);
                         }
-                        return self.steward.timers.schedule(app, until);
+                        return self.timers.schedule(app, until);
                     }
                 }
                 // The target had no capacity, the replacement did not start, or the old task is gone.
                 MigrationStatus::InProgress | MigrationStatus::NotStarted { .. } | MigrationStatus::Gone => {}
             }
-            if let Some(stewarded) = self.steward.stewarded.get_mut(app) {
+            if let Some(stewarded) = self.stewarded.get_mut(app) {
                 stewarded.migrations.pop_front();
-                self.steward.timers.schedule(app, now);
+                self.timers.schedule(app, now);
             }
         }
     }
 
     /// Solicits a bid from one machine. Returns `false` if the machine is not eligible.
-    fn ask_one(&mut self, app: &AppId, spec: &AppSpec, name: &str, slot: Slot, to: PeerId) -> bool {
+    fn ask_one(&mut self, env: &mut Env, app: &AppId, spec: &AppSpec, name: &str, slot: Slot, to: PeerId) -> bool {
         let Some(service) = spec.services.get(name) else { return false };
-        let has = self.tasks_by_machine(app, name).get(&to).copied().unwrap_or(0);
-        let fit = |machine: &Arc<Machine>| self.passed_over(app, &to, machine, service, has).is_none();
-        if !self.state.index().machines.get(&to).is_some_and(fit) {
+        let has = self.tasks_by_machine(env, app, name).get(&to).copied().unwrap_or(0);
+        let fit = |machine: &Arc<Machine>| rules::passed_over(env, app, &to, machine, service, has).is_none();
+        if !env.state.index().machines.get(&to).is_some_and(fit) {
             return false;
         }
         // A migration never preempts.
-        self.ask_alone(app, name, service, slot, to, Purpose::Move);
+        self.ask_alone(env, (app, name, service), slot, to, Purpose::Move);
         true
     }
 
     /// Solicits one machine for each slot.
     pub(super) fn ask_machines(
         &mut self,
+        env: &mut Env,
         app: &AppId,
         name: &str,
         service: &ServiceSpec,
@@ -145,43 +136,51 @@ impl Brain {
         machines: &BTreeMap<String, PeerId>,
     ) {
         let targets = slots.iter().filter_map(|slot| machines.get(&slot.slot)).copied();
-        let mut preemptions = self.preemptions_on((app, name, service), targets, None);
-        if let Some(hold) = self.quota_hold((app, name, service), None, 1).filter(|_| preemptions.is_empty()) {
-            let rank = self.rank_of(app, name, service.priority, &slots);
-            return self.mark_held(app, name, slots.len(), rank, hold);
+        let mut preemptions = self.preemptions_on(env, (app, name, service), targets, None);
+        if let Some(hold) = self.quota_hold(env, (app, name, service), None, 1).filter(|_| preemptions.is_empty()) {
+            let rank = self.rank_of(env, app, name, service.priority, &slots);
+            return self.mark_held(env, app, name, slots.len(), rank, hold);
         }
         for slot in slots {
             if let Some(to) = machines.get(&slot.slot) {
                 let (_, victims) = preemptions.remove(to).unwrap_or_default();
-                self.ask_alone(app, name, service, slot, *to, Purpose::Place(victims));
+                self.ask_alone(env, (app, name, service), slot, *to, Purpose::Place(victims));
             }
         }
     }
 
     pub(super) fn ask_alone(
         &mut self,
-        app: &AppId,
-        name: &str,
-        service: &ServiceSpec,
+        env: &mut Env,
+        (app, name, service): (&AppId, &str, &ServiceSpec),
         slot: Slot,
         to: PeerId,
         purpose: Purpose,
     ) {
-        let id = self.steward.next_auction(&mut self.cx);
-        let asked = self.solicit_for_slot(id, (app, name, service), &slot.slot, &to);
+        let id = self.next_auction(&mut env.cx);
+        let asked = solicit_for_slot(env, id, (app, name, service), &slot.slot, &to);
         let (solicit, moves) = match purpose {
             Purpose::Place(victims) => (Arc::new(Solicit { victims, ..asked }), false),
             Purpose::Move => (Arc::new(Solicit { priority: i32::MIN, ..asked }), true),
         };
-        self.cx.send(to, Message::Solicit(solicit.clone()));
+        env.cx.send(to, Message::Solicit(solicit.clone()));
         let revision = service.revision();
         let auction = Auction {
-            former: self.former_of(app, name, service, revision),
+            former: former_of(env, app, name, service, revision),
             alone: true,
             moves,
-            ..new_auction(self.cx.now().ms, solicit, revision, vec![slot], [to].into())
+            ..new_auction(env.cx.now().ms, solicit, revision, vec![slot], [to].into())
         };
-        self.steward.auctions.insert(id, auction);
+        self.auctions.insert(id, auction);
+    }
+}
+
+/// Forwards a user's migration requests to each app's steward.
+pub(in crate::brain) fn relocate(env: &mut Env, all: Vec<Relocation>) {
+    for Relocation { app, claim, to } in all {
+        if let Some(steward) = env.steward_of(&app) {
+            env.cx.send(steward, Message::Move { app, claim, to });
+        }
     }
 }
 

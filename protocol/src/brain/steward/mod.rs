@@ -1,6 +1,5 @@
 //! The steward: reconciles the apps that are assigned to this peer and places their tasks.
 //!
-//! - `assignment`: computes which peer stewards each app.
 //! - `reconcile`: compares an app's desired state with its claims, and acts on the difference.
 //! - `plan`: computes the plan for one service, and tracks rollouts and schedules.
 //! - `pacing`: limits the time that reconciliation takes.
@@ -18,11 +17,9 @@
 //! - `status`: records outcomes and pending services in the ledger.
 //! - `runs`: selects the finished single runs to remove, and postpones their outcomes under load.
 //! - `explain`: reports the reasons for placement decisions.
-//! - `timers`: the time at which each app is reconciled next.
 //! - `timings`: the durations of auctions and of waits for placement.
+//! - `volumes`: holds back the tasks whose volumes are not available yet.
 
-mod architecture;
-mod assignment;
 mod auctions;
 mod autoscale;
 mod awards;
@@ -40,44 +37,43 @@ mod replicas;
 mod runs;
 mod sidecars;
 mod status;
-mod timers;
 mod timings;
 mod unhealthy;
+mod volumes;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use self::assignment::{Assignment, DOUBT_MS};
 use self::migration::Migration;
 use self::pacing::{Lanes, Place, StopQuota};
-use self::plan::ServiceState;
+use self::plan::{ServiceState, inherit_service_states};
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::base::time::Now;
-use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
-use crate::brain::shares::Hold;
-use crate::brain::state::State;
+use crate::brain::env::{DOUBT_MS, Env, Signal};
+use crate::brain::journals::Journals;
+use crate::brain::retention::{self, Retention};
+use crate::brain::rules::Hold;
+use crate::brain::state::{Applied, ClaimChange, SETTLE_MS, State};
+use crate::brain::timers::Timers;
 use crate::effect::Effect;
 use crate::ledger::index::Stewardship;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::market::auction::{Auction, Outstanding};
 use crate::market::reasons::AuctionResponses;
-use crate::membership::Loss;
-use crate::model::Claim;
 use crate::model::rank::Rank;
-use crate::steward::reconcile::ClusterState;
 use crate::wire::Message;
 use crate::wire::market::Release;
-pub(super) use assignment::{CLOCK_TOLERANCE_MS, maturity_ms};
 pub(crate) use autoscale::Hold as AutoscaleHold;
+pub(crate) use autoscale::autoscaling;
 pub(crate) use explain::PlacementAttempts;
-pub(crate) use plan::revision_of;
-pub(super) use timers::Timers;
+pub(super) use frameworks::is_new_steward;
+pub(super) use migration::relocate;
+pub(crate) use plan::shown_slots;
+pub(super) use plan::{begin_schedule, service_for_rollback};
+pub(crate) use unhealthy::next_unhealthy;
 
-/// The settling period: how long a new steward waits if another may have placed the app, in ms. It is longer than a
-/// reservation lasts.
-pub(super) const SETTLE_MS: u64 = 4_000;
 /// Interval at which every app is reconciled regardless of changes, in ms.
 const SWEEP_MS: u64 = 30_000;
 /// Delay before a stop or start command is repeated, in ms.
@@ -89,7 +85,7 @@ const SLOTS_MAX: usize = 2_048;
 
 /// This peer's state as a steward.
 #[derive(Debug)]
-pub(super) struct Steward {
+pub(crate) struct Steward {
     stewarded: BTreeMap<AppId, Box<StewardedApp>>,
     timers: Timers,
     timings: timings::Timings,
@@ -97,10 +93,8 @@ pub(super) struct Steward {
     auctions: BTreeMap<u64, Auction>,
     next_auction: u64,
     outstanding: BTreeMap<BidId, Outstanding>,
-    assignment: Assignment,
     sweep_ms: u64,
     runs: runs::FinishedRuns,
-    capacity_freed: bool,
     task_ended: bool,
     /// Apps with pending services. It may still contain apps that no longer have any.
     waits: BTreeSet<AppId>,
@@ -108,6 +102,8 @@ pub(super) struct Steward {
     synced: BTreeSet<AppId>,
     /// Apps with a gang that is complete except that this machine's own claims are not durable yet.
     undurable_gangs: BTreeSet<AppId>,
+    /// Apps that wait for another app to create a shared volume, with the monotonic start of the wait in ms.
+    awaiting_volume: BTreeMap<AppId, u64>,
 }
 
 /// The state of one app that this peer stewards.
@@ -188,34 +184,16 @@ impl Steward {
             auctions: BTreeMap::new(),
             next_auction: 0,
             outstanding: BTreeMap::new(),
-            assignment: Assignment::new(now),
+
             sweep_ms: now.ms + SWEEP_MS,
             runs: runs::FinishedRuns::default(),
-            capacity_freed: false,
+
             task_ended: false,
             waits: BTreeSet::new(),
             synced: BTreeSet::new(),
             undurable_gangs: BTreeSet::new(),
+            awaiting_volume: BTreeMap::new(),
         }
-    }
-
-    /// Starts with the steward assignment of another brain in this process.
-    pub(super) fn beside(&mut self, other: &Self) {
-        self.assignment = other.assignment.clone();
-    }
-
-    pub(super) fn share(&mut self, other: &Self) {
-        self.assignment.share(&other.assignment);
-    }
-
-    /// Records that machines joined, left or changed.
-    pub(super) fn members_changed(&mut self) {
-        self.assignment.members_changed();
-    }
-
-    /// Records that an app arrived by anti-entropy, so another steward may have placed it long ago.
-    pub(super) fn mark_synced(&mut self, app: &AppId) {
-        self.synced.insert(app.clone());
     }
 
     /// Records that an app has pending tasks.
@@ -225,21 +203,11 @@ impl Steward {
         }
     }
 
-    /// Records that machines, images or volumes changed, so pending tasks may fit now.
-    pub(super) fn capacity_changed(&mut self) {
-        self.capacity_freed = true;
-    }
-
-    /// Records that a task has ended on some machine.
-    pub(super) fn task_ended(&mut self) {
-        self.task_ended = true;
-    }
-
     pub(super) fn deadline(&self) -> Option<u64> {
         let auctions = self.auctions.values().map(|auction| auction.deadline_ms);
         let awards = self.outstanding.values().filter(|out| out.claims.is_none()).map(|out| out.again_ms);
-        let fixed = [self.sweep_ms, self.assignment.deadline()];
-        auctions.chain(awards).chain(self.timers.next()).chain(self.runs.deadline()).chain(fixed).min()
+
+        auctions.chain(awards).chain(self.timers.next()).chain(self.runs.deadline()).chain([self.sweep_ms]).min()
     }
 
     /// Schedules all apps to be reconciled no later than `ms`.
@@ -248,19 +216,14 @@ impl Steward {
     }
 
     /// Whether this peer is the acting steward of an app.
-    pub(super) fn has_app(&self, app: &AppId) -> bool {
+    pub(crate) fn has_app(&self, app: &AppId) -> bool {
         self.stewarded.contains_key(app)
     }
 
     /// The app and service of every open auction and every outstanding award.
-    pub(super) fn placing(&self) -> impl Iterator<Item = (&AppId, &String)> {
+    fn placing(&self) -> impl Iterator<Item = (&AppId, &String)> {
         let auctions = self.auctions.values().map(|auction| (&auction.app, &auction.service));
         auctions.chain(self.outstanding.values().map(|out| (&out.app, &out.service)))
-    }
-
-    /// Schedules an app to be reconciled no later than the monotonic time `ms`.
-    pub(super) fn reconcile_by(&mut self, app: &AppId, ms: u64) {
-        self.timers.schedule(app, ms);
     }
 
     /// Moves up the retries of the first pending apps, because capacity may be free. Tasks end all the time, so that
@@ -327,168 +290,160 @@ impl Steward {
         // This machine's own claims, on which the command may be based, may not be durable yet.
         cx.hold(Effect::Send { to: owner, message });
     }
-}
 
-impl Brain {
-    pub(super) fn steward_tick(&mut self) {
-        if self.steward.assignment.is_stale(self.cx.now().ms) {
-            if self.find_eligible() {
-                let is_due = |app: &&AppId| !self.dirty.touched().contains(*app) && self.has_work(app);
-                let apps: Vec<AppId> = self.state.documents().keys().filter(is_due).cloned().collect();
+    pub(super) fn tick(&mut self, env: &mut Env, retention: &mut Retention, journals: &mut Journals) {
+        if env.assignment.is_stale(env.cx.now().ms) {
+            if env.find_eligible() {
+                let is_due = |app: &&AppId| !env.dirty.touched().contains(*app) && has_work(env, app);
+                let apps: Vec<AppId> = env.state.documents().keys().filter(is_due).cloned().collect();
                 for app in apps {
-                    self.update_assignment(&app, true);
+                    self.update_assignment(env, &app, true);
                 }
             }
             // A machine that joined, left or was lost affects every plan.
-            self.steward.schedule_all(self.cx.now().ms);
+            self.schedule_all(env.cx.now().ms);
         }
-        let synced = std::mem::take(&mut self.steward.synced);
-        for app in self.dirty.take_touched() {
-            if self.update_assignment(&app, synced.contains(&app)) {
-                self.steward.timers.schedule(&app, self.cx.now().ms);
+        let synced = std::mem::take(&mut self.synced);
+        for app in env.dirty.take_touched() {
+            if self.update_assignment(env, &app, synced.contains(&app)) {
+                self.timers.schedule(&app, env.cx.now().ms);
             }
         }
-        if !self.cx.is_deferring() {
-            self.decide_auctions();
+        if !env.cx.is_deferring() {
+            self.decide_auctions(env, journals);
         }
-        self.resend_awards();
-        let (capacity_freed, task_ended) =
-            (std::mem::take(&mut self.steward.capacity_freed), std::mem::take(&mut self.steward.task_ended));
+        self.resend_awards(env);
+        let (capacity_freed, task_ended) = (env.dirty.take_capacity(), std::mem::take(&mut self.task_ended));
         if capacity_freed || task_ended {
-            self.steward.try_again_soon(&self.cx, capacity_freed);
+            self.try_again_soon(&env.cx, capacity_freed);
         }
-        if self.steward.sweep_ms <= self.cx.now().ms {
-            self.steward.sweep_ms = self.cx.now().ms + SWEEP_MS;
-            self.steward.schedule_all(self.cx.now().ms);
-            self.remove_old_runs();
-            self.expire_evictions();
-            self.expire_events();
-        } else if self.steward.runs.deadline().is_some_and(|ms| ms <= self.cx.now().ms) {
-            self.remove_old_runs();
+        if self.sweep_ms <= env.cx.now().ms {
+            self.sweep_ms = env.cx.now().ms + SWEEP_MS;
+            self.schedule_all(env.cx.now().ms);
+            self.remove_old_runs(env, retention);
+            retention.expire_evictions(env);
+            env.expire_events();
+        } else if self.runs.deadline().is_some_and(|ms| ms <= env.cx.now().ms) {
+            self.remove_old_runs(env, retention);
         }
-        if self.cx.is_deferring() {
+        if env.cx.is_deferring() {
             return;
         }
-        let mut due = self.steward.timers.take_due(self.cx.now().ms);
+        let mut due = self.timers.take_due(env.cx.now().ms);
         // Apps with a higher priority solicit first.
-        due.sort_by_cached_key(|app| Reverse(self.highest_priority(app)));
-        due.iter().for_each(|app| self.reconcile_app(app));
-    }
-
-    fn highest_priority(&self, app: &AppId) -> Option<i32> {
-        self.state.documents().get(app)?.spec.services.values().map(|service| service.priority).max()
-    }
-
-    /// Whether an app needs a steward. A removed app needs one only while any of its tasks may run.
-    fn has_work(&self, app: &AppId) -> bool {
-        self.state.documents().get(app).is_some_and(|document| !document.deleted || self.state.may_run(app))
+        due.sort_by_cached_key(|app| Reverse(highest_priority(env, app)));
+        due.iter().for_each(|app| self.reconcile_app(env, journals, app));
     }
 
     /// Takes over or releases an app according to the current assignment. Returns whether this peer is its steward.
     /// `synced` means that another steward may have placed the app, and its claims may still be in transit.
-    fn update_assignment(&mut self, app: &AppId, synced: bool) -> bool {
+    fn update_assignment(&mut self, env: &mut Env, app: &AppId, synced: bool) -> bool {
         if app.is_framework() {
-            return self.steward.stewarded.contains_key(app);
+            return self.stewarded.contains_key(app);
         }
-        if !self.has_work(app) || !self.steward.is_steward_of(&self.cx, app) {
-            if let Some(stewarded) = self.steward.stewarded.remove(app) {
-                self.release_app(app, *stewarded);
+        if !has_work(env, app) || !env.assignment.is_steward_of(&env.cx, app) {
+            if let Some(stewarded) = self.stewarded.remove(app) {
+                self.release_app(env, app, *stewarded);
             }
             return false;
         }
-        if self.steward.stewarded.contains_key(app) {
+        if self.stewarded.contains_key(app) {
             return true;
         }
-        let now = self.cx.now().ms;
-        let service_states = self.inherit_service_states(app);
+        let now = env.cx.now().ms;
+        let service_states = inherit_service_states(env, app);
         let mut stewarded = Box::<StewardedApp>::default();
-        if self.state.documents()[app].deleted {
+        if env.state.documents()[app].deleted {
             // Nothing has to be placed, so no settling period is needed.
-        } else if synced || self.state.index().services(app).is_some() {
-            stewarded.settle_until = Some(self.settling_end(app));
-            self.sync_with_random_peers();
-        } else if self.steward.is_in_doubt(&self.cx, app) {
+        } else if synced || env.state.index().services(app).is_some() {
+            stewarded.settle_until = Some(env.settling_end(app));
+            sync_with_random_peers(env);
+        } else if env.assignment.is_in_doubt(&env.cx, app) {
             stewarded.settle_until = Some(now + DOUBT_MS);
         }
-        let records = self.state.index().stewardships.get(app);
+        let records = env.state.index().stewardships.get(app);
         stewarded.service_states = service_states;
-        stewarded.record = records.and_then(|all| all.get(&self.cx.me())).cloned();
+        stewarded.record = records.and_then(|all| all.get(&env.cx.me())).cloned();
         stewarded.cursors = stewarded.record.as_ref().map(|record| record.cursors.clone()).unwrap_or_default();
         for pending in records.into_iter().flat_map(|all| all.values()).flat_map(|record| &record.pending) {
             let since = stewarded.waited.entry(pending.service.clone()).or_insert(pending.rank.since);
             *since = pending.rank.since.min(*since);
         }
-        self.steward.stewarded.insert(app.clone(), stewarded);
-        self.steward.timers.schedule(app, now);
+        self.stewarded.insert(app.clone(), stewarded);
+        self.timers.schedule(app, now);
         true
     }
 
     /// Restarts the settling period after this process was paused. Another steward may have acted in the meantime, and
     /// its records are still in transit. With stale state, this steward would treat an ended task as running and its
     /// replacement as a duplicate.
-    pub(super) fn settle_again(&mut self) {
-        let until = self.cx.now().ms + SETTLE_MS;
-        for (app, stewarded) in &mut self.steward.stewarded {
-            if self.state.documents().get(app).is_some_and(|document| !document.deleted) {
+    pub(super) fn settle_again(&mut self, env: &mut Env) {
+        let until = env.cx.now().ms + SETTLE_MS;
+        for (app, stewarded) in &mut self.stewarded {
+            if env.state.documents().get(app).is_some_and(|document| !document.deleted) {
                 stewarded.settle_until = Some(until);
             }
         }
-        self.steward.schedule_all(until);
-        self.sync_with_random_peers();
-    }
-
-    /// Starts anti-entropy with two random peers.
-    pub(super) fn sync_with_random_peers(&mut self) {
-        let mut others: Vec<PeerId> = self.cluster.members().live().filter(|peer| *peer != self.cx.me()).collect();
-        while others.len() > 2 {
-            let at = (self.cx.draw() % others.len() as u64) as usize;
-            others.swap_remove(at);
-        }
-        others.into_iter().for_each(|peer| self.gossip.request_sync(peer));
+        self.schedule_all(until);
+        sync_with_random_peers(env);
     }
 
     /// Releases an app that was removed or has a new steward. Cancels its auctions and releases their reservations.
-    fn release_app(&mut self, app: &AppId, stewarded: StewardedApp) {
-        self.steward.timers.cancel(app);
-        if self.state.documents().get(app).is_none_or(|document| document.deleted) {
-            self.delete_stewardship(app);
+    fn release_app(&mut self, env: &mut Env, app: &AppId, stewarded: StewardedApp) {
+        self.timers.cancel(app);
+        if env.state.documents().get(app).is_none_or(|document| document.deleted) {
+            retention::delete_stewardship(env, app);
         } else if let Some(record) = stewarded.record.filter(|record| !record.pending.is_empty()) {
             // Withdraw the pending services that this peer recorded.
             let nothing = Stewardship { pending: Vec::new(), ..record };
-            self.state.record_stewardship(self.cx.me(), app.clone(), nothing.clone());
+            env.state.record_stewardship(env.cx.me(), app.clone(), nothing.clone());
             let value = encode(&(app.clone(), nothing));
-            self.cx.write(Kind::STEWARDSHIP, &app.to_string(), Some(value), Urgency::Ordinary);
+            env.cx.write(Kind::STEWARDSHIP, &app.to_string(), Some(value), Urgency::Ordinary);
         }
         let doomed: Vec<u64> =
-            self.steward.auctions.iter().filter(|(_, auction)| auction.app == *app).map(|(id, _)| *id).collect();
+            self.auctions.iter().filter(|(_, auction)| auction.app == *app).map(|(id, _)| *id).collect();
         for id in doomed {
-            let Some(auction) = self.steward.auctions.remove(&id) else { continue };
+            let Some(auction) = self.auctions.remove(&id) else { continue };
             for (peer, bid) in auction.bids {
-                self.cx.send(peer, Message::Release(Release { auction: id, bid: bid.bid }));
+                env.cx.send(peer, Message::Release(Release { auction: id, bid: bid.bid }));
             }
         }
-        self.steward.outstanding.retain(|_, out| out.app != *app);
+        self.outstanding.retain(|_, out| out.app != *app);
+    }
+
+    pub(super) fn observe(&mut self, env: &mut Env, applied: &Applied) {
+        self.task_ended |= applied.claims().iter().any(ClaimChange::frees_resources);
+        match applied {
+            Applied::Document { app, is_old: true, .. } => drop(self.synced.insert(app.clone())),
+            // A machine that has prevailed over its clone never writes the claims that the clone accepted.
+            Applied::Hardware { owner } if env.state.hardware_of(owner).is_some_and(|one| one.prevailed_at > 0) => {
+                self.drop_accepted_awards(env, owner);
+            }
+            Applied::Secret => self.retry_failed_preparations(env.cx.now().ms),
+            // Other apps may be waiting for this volume.
+            Applied::Volume { is_shared: true } => {
+                std::mem::take(&mut self.awaiting_volume).into_keys().for_each(|app| env.dirty.mark_app(app));
+            }
+            _ => {}
+        }
     }
 }
 
-impl ClusterState for Brain {
-    fn loss(&self, machine: &PeerId, lost_after_ms: u64) -> Loss {
-        self.cluster.members().loss(self.cx.now(), machine, lost_after_ms)
-    }
+fn highest_priority(env: &Env, app: &AppId) -> Option<i32> {
+    env.state.documents().get(app)?.spec.services.values().map(|service| service.priority).max()
+}
 
-    fn awaited(&self, machine: &PeerId) -> Option<u64> {
-        self.awaited_until(self.cx.now().ms, machine)
-    }
+/// Whether an app needs a steward. A removed app needs one only while any of its tasks may run.
+fn has_work(env: &Env, app: &AppId) -> bool {
+    env.state.documents().get(app).is_some_and(|document| !document.deleted || env.state.may_run(app))
+}
 
-    fn gives_way(&self, claim: &Claim) -> bool {
-        self.steward.is_moving(&claim.task.app, &claim.id)
+/// Starts anti-entropy with two random peers.
+pub(super) fn sync_with_random_peers(env: &mut Env) {
+    let mut others: Vec<PeerId> = env.peers.members().live().filter(|peer| *peer != env.cx.me()).collect();
+    while others.len() > 2 {
+        let at = (env.cx.draw() % others.len() as u64) as usize;
+        others.swap_remove(at);
     }
-
-    fn astray(&self, machine: &PeerId, claim: &Claim) -> bool {
-        self.is_away_from_volumes(machine, claim)
-    }
-
-    fn draining(&self, machine: &PeerId) -> bool {
-        self.state.index().machines.get(machine).is_some_and(|machine| machine.draining)
-    }
+    others.into_iter().for_each(|peer| env.signal(Signal::SyncWanted(peer)));
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::ids::{AppId, PeerId};
-use crate::brain::Brain;
+use crate::brain::env::Env;
 use crate::ledger::Document;
 use crate::ledger::index::Slots;
 
@@ -74,17 +74,15 @@ fn desired_size(document: &Document) -> u64 {
     services.chain(runs).sum()
 }
 
-impl Brain {
-    /// The cost of reconciling an app, in slots.
-    pub(super) fn size_of(&self, app: &AppId) -> u64 {
-        // A framework is reconciled incrementally.
-        if app.is_framework() {
-            return 0;
-        }
-        let document = self.state.documents().get(app).filter(|document| !document.deleted);
-        let claimed: usize = self.state.index().services(app).map_or(0, |held| held.values().map(Slots::len).sum());
-        document.map_or(0, |document| desired_size(document)).max(claimed as u64)
+/// The cost of reconciling an app, in slots.
+pub(super) fn app_size(env: &Env, app: &AppId) -> u64 {
+    // A framework is reconciled incrementally.
+    if app.is_framework() {
+        return 0;
     }
+    let document = env.state.documents().get(app).filter(|document| !document.deleted);
+    let claimed: usize = env.state.index().services(app).map_or(0, |held| held.values().map(Slots::len).sum());
+    document.map_or(0, |document| desired_size(document)).max(claimed as u64)
 }
 
 #[cfg(test)]

@@ -1,19 +1,21 @@
 //! Collects the preferences of individual slots for an auction.
 
+use super::Steward;
+use super::frameworks::preferences;
 use crate::base::ids::AppId;
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::env::Env;
 use crate::market::penalties::Penalties;
 use crate::steward::failures;
 use crate::wire::market::Slot;
 
-impl Brain {
+impl Steward {
     /// The machines that slots avoid because they keep failing there, or prefer because they are prepared there.
-    pub(super) fn penalties(&self, app: &AppId, name: &str, revision: u64, slots: &[Slot]) -> Penalties {
+    pub(super) fn penalties(&self, env: &Env, app: &AppId, name: &str, revision: u64, slots: &[Slot]) -> Penalties {
         if app.is_framework() {
-            return self.preferences(app, slots);
+            return preferences(env, app, slots);
         }
-        let claims = self.state.index().slots(app, name).filter(|_| !self.cx.has(InjectedBug::IgnoreFailures));
+        let claims = env.state.index().slots(app, name).filter(|_| !env.cx.has(InjectedBug::IgnoreFailures));
         let of = |Slot { slot, .. }: &Slot| {
             let entries = claims.and_then(|claims| claims.get(slot));
             let mut penalties = entries.map(|entries| failures::by_machine(entries, revision)).unwrap_or_default();

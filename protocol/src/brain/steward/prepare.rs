@@ -14,9 +14,11 @@ use std::sync::Arc;
 
 use super::Steward;
 use super::migration::Purpose;
+use super::replicas::solicit_for_slot;
 use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::env::Env;
+use crate::brain::rules;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::Loss;
 use crate::model::rollout::Phase;
@@ -144,23 +146,21 @@ impl Steward {
             one.next_ms = one.next_ms.min(now_ms + BACKOFF_MS);
         }
     }
-}
 
-impl Brain {
     fn preparations(&self, app: &AppId, name: &str) -> Option<&Preparations> {
-        self.steward.stewarded.get(app)?.preparations.get(name)
+        self.stewarded.get(app)?.preparations.get(name)
     }
 
     fn preparations_mut(&mut self, app: &AppId, name: &str) -> Option<&mut Preparations> {
-        self.steward.stewarded.get_mut(app)?.preparations.get_mut(name)
+        self.stewarded.get_mut(app)?.preparations.get_mut(name)
     }
 
     /// Summarizes a service's preparations for its plan.
-    pub(super) fn readiness(&self, app: &AppId, name: &str, revision: u64) -> Readiness {
-        if self.cx.has(InjectedBug::StopUnprepared) {
+    pub(super) fn readiness(&self, env: &Env, app: &AppId, name: &str, revision: u64) -> Readiness {
+        if env.cx.has(InjectedBug::StopUnprepared) {
             return Readiness::unchecked();
         }
-        let Some(stewarded) = self.steward.stewarded.get(app) else { return Readiness::default() };
+        let Some(stewarded) = self.stewarded.get(app) else { return Readiness::default() };
         let waiting = stewarded.waiting.get(name);
         let at_quota = waiting.is_some_and(|waiting| waiting.hold.is_some());
         let mut readiness = Readiness { unplaced: waiting.is_some(), at_quota, ..Readiness::default() };
@@ -168,7 +168,7 @@ impl Brain {
             return readiness;
         };
         for (slot, one) in &all.slots {
-            let target = one.target.filter(|_| !self.awaits_other_service(app, one));
+            let target = one.target.filter(|_| !self.awaits_other_service(env, app, one));
             readiness
                 .ready
                 .extend(target.and_then(|target| target.ready).map(|place| (one.replaces, place || at_quota)));
@@ -178,9 +178,9 @@ impl Brain {
             let progress = stewarded.service_states.get(name).and_then(|state| state.progress.as_ref());
             let has_fallen_back = progress.is_some_and(|progress| progress.stop_first.is_some());
             // Only an auction that began in this period proves the shortage.
-            let lasts = waiting.tries > tries && (has_fallen_back || self.cx.now().ms >= since_ms + SHORTAGE_MS);
+            let lasts = waiting.tries > tries && (has_fallen_back || env.cx.now().ms >= since_ms + SHORTAGE_MS);
             readiness.crowded = true;
-            readiness.shortage = (lasts && !self.cx.has(InjectedBug::NeverFallBack))
+            readiness.shortage = (lasts && !env.cx.has(InjectedBug::NeverFallBack))
                 .then(|| waiting.reasons.join(", ").chars().take(REASON_CHARS_MAX).collect());
         }
         readiness
@@ -188,32 +188,32 @@ impl Brain {
 
     /// Drops the preparations that are complete or no longer needed, and gives up silent machines. It runs before each
     /// plan.
-    pub(super) fn review_preparations(&mut self, app: &AppId, spec: &AppSpec, name: &str) {
-        let now = self.cx.now();
-        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+    pub(super) fn review_preparations(&mut self, env: &Env, app: &AppId, spec: &AppSpec, name: &str) {
+        let now = env.cx.now();
+        let Some(stewarded) = self.stewarded.get_mut(app) else { return };
         let progress = stewarded.service_states.get(name).and_then(|state| state.progress.as_ref());
         let is_going = progress.is_some_and(|progress| progress.phase == Phase::Going);
         let tries = stewarded.waiting.get(name).map(|waiting| waiting.tries).filter(|_| is_going);
         let held = stewarded.preparations.remove(name);
         let service = spec.services.get(name).filter(|_| held.is_some() || tries.is_some());
-        let (Some(service), Some(claims)) = (service, self.state.index().slots(app, name)) else { return };
+        let (Some(service), Some(claims)) = (service, env.state.index().slots(app, name)) else { return };
         let revision = service.revision();
         let mut all = held.filter(|held| held.revision == revision).unwrap_or_default();
         all.revision = revision;
 
         let is_live = |entry: &&ClaimEntry| {
-            !entry.claim.state.has_ended() && self.cluster.members().loss(now, &entry.owner, 0) == Loss::No
+            !entry.claim.state.has_ended() && env.peers.members().loss(now, &entry.owner, 0) == Loss::No
         };
         let is_changing = |entries: &Vec<ClaimEntry>| {
             let mut live = entries.iter().filter(is_live);
             live.next().is_some_and(|first| first.claim.state == ClaimState::Stopping || live.next().is_some())
         };
-        let is_awarded = self.steward.outstanding.values().any(|out| out.app == *app && out.service == name);
+        let is_awarded = self.outstanding.values().any(|out| out.app == *app && out.service == name);
         let tries = tries.filter(|_| !is_awarded && !claims.values().any(is_changing));
         all.crowded_since =
             tries.map(|tries| all.crowded_since.filter(|(_, then)| *then <= tries).unwrap_or((now.ms, tries)));
 
-        let wanted = if all.slots.is_empty() { Vec::new() } else { self.wanted_slots(app, name, service) };
+        let wanted = if all.slots.is_empty() { Vec::new() } else { rules::wanted_slots(env, app, name, service) };
         all.slots.retain(|slot, one| {
             let live = || claims.get(slot).into_iter().flatten().filter(is_live);
             // A blocked preparation outlives the old task, because the slot is then restored at the old revision.
@@ -226,7 +226,7 @@ impl Brain {
             }
             all.planned_ms < one.used_ms + UNUSED_MS && !live().any(|entry| entry.claim.revision == revision)
         });
-        if let Some(stewarded) = self.steward.stewarded.get_mut(app)
+        if let Some(stewarded) = self.stewarded.get_mut(app)
             && (!all.slots.is_empty() || all.crowded_since.is_some())
         {
             stewarded.preparations.insert(name.to_string(), all);
@@ -234,9 +234,9 @@ impl Brain {
     }
 
     /// Begins the preparations that a plan asks for, and sends the requests that are due.
-    pub(super) fn advance_preparations(&mut self, app: &AppId, spec: &AppSpec, name: &str, plan: &Plan) {
-        let now = self.cx.now().ms;
-        let (Some(service), Some(stewarded)) = (spec.services.get(name), self.steward.stewarded.get_mut(app)) else {
+    pub(super) fn advance_preparations(&mut self, env: &mut Env, app: &AppId, spec: &AppSpec, name: &str, plan: &Plan) {
+        let now = env.cx.now().ms;
+        let (Some(service), Some(stewarded)) = (spec.services.get(name), self.stewarded.get_mut(app)) else {
             return;
         };
         if plan.prepare.is_empty() && !stewarded.preparations.contains_key(name) {
@@ -270,35 +270,42 @@ impl Brain {
             let Some(mut one) = self.preparations_mut(app, name).and_then(|all| all.slots.remove(&slot)) else {
                 return;
             };
-            self.request_preparation(app, name, service, &mut one);
+            self.request_preparation(env, app, name, service, &mut one);
             self.preparations_mut(app, name).map(|all| all.slots.insert(slot, one));
         }
         // Plan again within the poll interval even during a back-off, so that needed preparations count as used.
         let all = self.preparations(app, name).into_iter().flat_map(|all| all.slots.values());
         if let Some(next_ms) = all.map(|one| one.next_ms).min() {
-            self.steward.timers.schedule(app, next_ms.min(now + POLL_MS));
+            self.timers.schedule(app, next_ms.min(now + POLL_MS));
         }
     }
 
     /// Repeats a request, or sends it to the next candidate.
-    fn request_preparation(&mut self, app: &AppId, name: &str, service: &ServiceSpec, one: &mut Preparation) {
-        let now = self.cx.now().ms;
+    fn request_preparation(
+        &mut self,
+        env: &mut Env,
+        app: &AppId,
+        name: &str,
+        service: &ServiceSpec,
+        one: &mut Preparation,
+    ) {
+        let now = env.cx.now().ms;
         let is_overdue =
             one.target.is_some_and(|target| target.ready.is_some() && now >= target.chosen_ms + EXCHANGE_MS);
-        if is_overdue && self.awaits_other_service(app, one) {
+        if is_overdue && self.awaits_other_service(env, app, one) {
             one.reject("a task of another service still holds the resources", false);
         }
         one.next_ms = now + POLL_MS;
-        let mut outgoing = self.outgoing_tasks(app, name, one);
+        let mut outgoing = self.outgoing_tasks(env, app, name, one);
         // An older peer never responds, so the ledger is consulted again instead.
-        let kept = one.target.filter(|target| self.state.supports(&target.machine, PROTOCOL_SAFETY));
+        let kept = one.target.filter(|target| env.state.supports(&target.machine, PROTOCOL_SAFETY));
         let target = match kept {
             Some(target) => target,
-            None => match self.next_candidate(app, name, service, one, &outgoing) {
+            None => match self.next_candidate(env, app, name, service, one, &outgoing) {
                 Ok(candidate) => {
-                    let is_older = !self.state.supports(&candidate.machine, PROTOCOL_SAFETY);
+                    let is_older = !env.state.supports(&candidate.machine, PROTOCOL_SAFETY);
                     let ready = is_older.then_some(candidate.in_place);
-                    let request = self.steward.next_auction(&mut self.cx);
+                    let request = self.next_auction(&mut env.cx);
                     let target =
                         Target { machine: candidate.machine, request, chosen_ms: now, unanswered_ms: None, ready };
                     one.after = candidate.after;
@@ -306,7 +313,7 @@ impl Brain {
                     if is_older {
                         one.obstacle = None;
                         if !was_ready {
-                            self.steward.timers.schedule(app, now + 1);
+                            self.timers.schedule(app, now + 1);
                         }
                         return;
                     }
@@ -316,20 +323,20 @@ impl Brain {
                     one.target = None;
                     one.back_off(now, obstacle);
                     // The next plan reports the obstacle.
-                    return self.steward.timers.schedule(app, now + 1);
+                    return self.timers.schedule(app, now + 1);
                 }
             },
         };
         one.target = Some(Target { unanswered_ms: target.unanswered_ms.or(Some(now)), ..target });
-        let solicit = self.solicit_for_slot(target.request, (app, name, service), &one.slot.slot, &target.machine);
-        let award = self.award(target.request, Default::default(), app, name, service, vec![one.slot.clone()]);
+        let solicit = solicit_for_slot(env, target.request, (app, name, service), &one.slot.slot, &target.machine);
+        let award = rules::award(env, target.request, Default::default(), app, name, service, vec![one.slot.clone()]);
         let outgoing = outgoing.remove(&target.machine).unwrap_or_default();
         let prepare = Prepare { replaces: one.replaces, solicit, award, outgoing };
-        self.cx.send(target.machine, Message::Prepare(Arc::new(prepare)));
+        env.cx.send(target.machine, Message::Prepare(Arc::new(prepare)));
     }
 
     /// Handles a machine's report about a preparation.
-    pub(in crate::brain) fn handle_prepared(&mut self, from: PeerId, prepared: Prepared) {
+    pub(in crate::brain) fn handle_prepared(&mut self, env: &mut Env, from: PeerId, prepared: Prepared) {
         let Prepared { task: TaskId { app, service, slot }, request, status, after } = prepared;
         let Some(one) = self.preparations_mut(&app, &service).and_then(|all| all.slots.get_mut(&slot)) else { return };
         let Some(target) = one.target.as_mut().filter(|target| (target.machine, target.request) == (from, request))
@@ -351,7 +358,7 @@ impl Brain {
             PrepareStatus::Declined(reason) => one.reject(&reason.to_string(), false),
             PrepareStatus::Failed(reason) => one.reject(&reason, true),
         }
-        self.dirty.touch(app);
+        env.dirty.touch(app);
     }
 
     /// The machine that has prepared a slot's next task at `revision`.
@@ -361,10 +368,10 @@ impl Brain {
 
     /// Solicits the prepared machines for the slots whose old task has ended, and takes those slots out of the plan.
     /// This skips the back-off of pending tasks. A gang is auctioned as a whole and only prefers its machines.
-    pub(super) fn place_prepared(&mut self, app: &AppId, spec: &AppSpec, name: &str, plan: &mut Plan) {
+    pub(super) fn place_prepared(&mut self, env: &mut Env, app: &AppId, spec: &AppSpec, name: &str, plan: &mut Plan) {
         let (Some(service), Some(all)) = (spec.services.get(name), self.preparations(app, name)) else { return };
         let is_due = |one: &Preparation| {
-            let old = self.state.index().find(&one.owner, &one.replaces);
+            let old = env.state.index().find(&one.owner, &one.replaces);
             let has_ended = old.is_none_or(|old| old.claim.state.has_ended());
             has_ended && one.ready_on().is_some() && one.solicitations < SOLICITATIONS_MAX && !service.gang
         };
@@ -373,33 +380,38 @@ impl Brain {
         if due.is_empty() {
             return;
         }
-        self.with_volumes(app, spec, name, &mut due);
-        let now = self.cx.now().ms;
+        self.with_volumes(env, app, spec, name, &mut due);
+        let now = env.cx.now().ms;
         for slot in due {
             let one = self.preparations_mut(app, name).and_then(|all| all.slots.get_mut(&slot.slot));
             let Some((machine, one)) = one.and_then(|one| Some((one.ready_on()?, one))) else { continue };
             (one.solicitations, one.used_ms) = (one.solicitations + 1, now);
             let (owner, replaces) = (one.owner, one.replaces);
-            let old = self.state.index().find(&owner, &replaces).map(|old| &*old.claim);
-            let mut preemptions = self.preemptions_on((app, name, service), [machine].into_iter(), old);
+            let old = env.state.index().find(&owner, &replaces).map(|old| &*old.claim);
+            let mut preemptions = self.preemptions_on(env, (app, name, service), [machine].into_iter(), old);
             let (_, victims) = preemptions.remove(&machine).unwrap_or_default();
-            self.ask_alone(app, name, service, slot, machine, Purpose::Place(victims));
+            self.ask_alone(env, (app, name, service), slot, machine, Purpose::Place(victims));
         }
     }
 
     /// Describes the preparations of a service by slot, for `rialto explain`.
-    pub(super) fn describe_preparations(&self, app: &AppId, name: &str) -> BTreeMap<&str, String> {
+    pub(super) fn describe_preparations<'a>(
+        &'a self,
+        env: &'a Env,
+        app: &AppId,
+        name: &str,
+    ) -> BTreeMap<&'a str, String> {
         let describe = |one: &Preparation| match (&one.obstacle, one.target) {
             (Some(obstacle), _) => obstacle.text.clone(),
             (None, Some(Target { machine, ready: Some(_), .. })) if !one.after.is_empty() => {
-                let machine = self.state.machine_name(&machine);
+                let machine = env.state.machine_name(&machine);
                 format!("its replacement is waiting for a task of another service to stop on {machine}")
             }
             (None, Some(Target { machine, ready: Some(_), .. })) => {
-                format!("its replacement is ready to start on {}", self.state.machine_name(&machine))
+                format!("its replacement is ready to start on {}", env.state.machine_name(&machine))
             }
             (None, Some(Target { machine, .. })) => {
-                let machine = self.state.machine_name(&machine);
+                let machine = env.state.machine_name(&machine);
                 format!("{machine} is obtaining the image, secrets and mounts of its replacement")
             }
             (None, None) => "the steward is looking for a machine for its replacement".into(),

@@ -6,10 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::Steward;
 use super::auctions::new_auction;
+use super::plan::former_of;
 use crate::base::ids::{AppId, ClaimId, PeerId};
-use crate::brain::Brain;
-use crate::brain::shares::Hold;
+use crate::brain::env::Env;
+use crate::brain::rules::{self, Hold};
 use crate::ledger::index::ClaimEntry;
 use crate::market::auction::{ASKED_MAX, Auction, Candidate};
 use crate::model::namespace::quota_amounts;
@@ -47,17 +49,18 @@ pub(super) struct Allowance {
     bound: Headroom,
 }
 
-impl Brain {
+impl Steward {
     /// The quota on new tasks of a service, if there is one. With a `rank`, the services ahead of it in the namespace's
     /// queue get their room under the limit first.
     pub(super) fn allowance(
         &self,
+        env: &Env,
         app: &AppId,
         name: &str,
         spec: &ServiceSpec,
         rank: Option<Rank>,
     ) -> Option<Allowance> {
-        let bounds = self.bounds(app, name, spec, rank).into_iter();
+        let bounds = self.bounds(env, app, name, spec, rank).into_iter();
         let allowance = |(hold, bound): (Hold, Headroom)| Allowance {
             copies: bound.copies(&quota_amounts(&spec.need())),
             hold,
@@ -66,22 +69,29 @@ impl Brain {
         bounds.map(allowance).min_by_key(|allowance| allowance.copies)
     }
 
-    fn bounds(&self, app: &AppId, name: &str, spec: &ServiceSpec, rank: Option<Rank>) -> Vec<(Hold, Headroom)> {
-        let Some(shares) = self.shares() else { return Vec::new() };
+    fn bounds(
+        &self,
+        env: &Env,
+        app: &AppId,
+        name: &str,
+        spec: &ServiceSpec,
+        rank: Option<Rank>,
+    ) -> Vec<(Hold, Headroom)> {
+        let Some(shares) = env.shares() else { return Vec::new() };
         let account = shares.account(&app.namespace);
         let mut bounds = vec![(Hold::Limit, Headroom::under(&account.quota.limit, &account.held))];
         bounds.extend(spec.runs_once().then(|| (Hold::Guarantees, shares.pinned_headroom(account))));
         bounds.retain(|(_, bound)| !bound.is_unlimited());
         for (hold, bound) in &mut bounds {
-            bound.take(&self.in_flight(&app.namespace, *hold == Hold::Guarantees), 1);
+            bound.take(&self.in_flight(env, &app.namespace, *hold == Hold::Guarantees), 1);
             let Some(rank) = rank.filter(|_| *hold == Hold::Limit) else { continue };
-            let ahead = self.pending_in(&app.namespace, AHEAD_MAX);
+            let ahead = env.pending_in(&app.namespace, AHEAD_MAX);
             let ahead =
                 ahead.take_while(|((other, of, service, _), _)| (*other, of, service.as_str()) < (rank, app, name));
             for ((_, of, service, _), pending) in ahead.filter(|(_, pending)| pending.at_limit) {
                 let amounts = quota_amounts(&pending.need);
                 let fits = bound.copies(&amounts).min(pending.count);
-                let is_gang = self.service_spec(of, service).is_some_and(|spec| spec.gang);
+                let is_gang = service_spec(env, of, service).is_some_and(|spec| spec.gang);
                 if (of, service.as_str()) != (app, name) && (fits == pending.count || !is_gang) {
                     bound.take(&amounts, fits);
                 }
@@ -90,26 +100,22 @@ impl Brain {
         bounds
     }
 
-    fn service_spec(&self, app: &AppId, name: &str) -> Option<&ServiceSpec> {
-        self.state.documents().get(app)?.spec.services.get(name)
-    }
-
     /// The amounts that this steward has awarded or set aside in a namespace, and that are not in the ledger yet.
-    fn in_flight(&self, namespace: &str, only_pinned: bool) -> Resources {
-        let awards = self.steward.outstanding.values().filter(|out| out.app.namespace == namespace).map(|out| {
-            let claims = self.state.index().slots(&out.app, &out.service);
+    fn in_flight(&self, env: &Env, namespace: &str, only_pinned: bool) -> Resources {
+        let awards = self.outstanding.values().filter(|out| out.app.namespace == namespace).map(|out| {
+            let claims = env.state.index().slots(&out.app, &out.service);
             let is_claimed = |slot: &&Slot| {
                 let mut entries = claims.and_then(|claims| claims.get(&slot.slot)).into_iter().flatten();
                 entries.any(|entry| entry.claim.bid == out.award.bid)
             };
             (&out.app, &out.service, out.award.slots.iter().filter(|slot| !is_claimed(slot)).count() as u32)
         });
-        let auctions = self.steward.auctions.values().filter(|auction| auction.app.namespace == namespace);
+        let auctions = self.auctions.values().filter(|auction| auction.app.namespace == namespace);
         let promised = auctions.filter(|auction| !auction.solicit.victims.is_empty() || self.is_for_prepared(auction));
         let promised = promised.map(|auction| (&auction.app, &auction.service, auction.solicit.count));
         let mut all = Resources::default();
         for (app, name, count) in awards.chain(promised) {
-            let spec = self.service_spec(app, name).filter(|spec| spec.runs_once() || !only_pinned);
+            let spec = service_spec(env, app, name).filter(|spec| spec.runs_once() || !only_pinned);
             spec.into_iter().for_each(|spec| all.add(&times(&quota_amounts(&spec.need()), count)));
         }
         all
@@ -122,11 +128,11 @@ impl Brain {
     }
 
     /// The number of an auction's slots that the quota allows.
-    pub(super) fn awardable(&self, auction: &Auction) -> usize {
-        let spec = auction.former.as_deref().or_else(|| self.service_spec(&auction.app, &auction.service));
-        let Some(spec) = spec.filter(|_| self.shares().is_some()) else { return auction.slots.len() };
+    pub(super) fn awardable(&self, env: &Env, auction: &Auction) -> usize {
+        let spec = auction.former.as_deref().or_else(|| service_spec(env, &auction.app, &auction.service));
+        let Some(spec) = spec.filter(|_| env.shares().is_some()) else { return auction.slots.len() };
         let rank = (!self.is_for_prepared(auction)).then_some(auction.solicit.rank);
-        let allowance = self.allowance(&auction.app, &auction.service, spec, rank);
+        let allowance = self.allowance(env, &auction.app, &auction.service, spec, rank);
         // The plan has checked the limit for the tasks that have victims.
         let planned = auction.bids.values().filter(|bid| bid.cost.is_some() && !auction.solicit.victims.is_empty());
         let planned = planned.fold(0, |sum: u32, bid| sum.saturating_add(bid.count));
@@ -136,70 +142,58 @@ impl Brain {
     /// The quota that keeps `count` tasks of a service from starting together, with a message for users.
     pub(super) fn quota_hold(
         &self,
+        env: &Env,
         (app, name, spec): (&AppId, &str, &ServiceSpec),
         rank: Option<Rank>,
         count: u32,
     ) -> Option<(Hold, String)> {
-        let Allowance { hold, bound, .. } = self.allowance(app, name, spec, rank)?;
+        let Allowance { hold, bound, .. } = self.allowance(env, app, name, spec, rank)?;
         let (amounts, subject) = (quota_amounts(&spec.need()), if count > 1 { "the gang" } else { "the task" });
-        Some((hold, self.describe_hold(hold, &app.namespace, &bound, &times(&amounts, count), subject)?))
+        Some((hold, rules::describe_hold(env, hold, &app.namespace, &bound, &times(&amounts, count), subject)?))
     }
 
     /// Describes the quota that a task's replacement would exceed, given that `others` are being prepared too.
     pub(super) fn replacement_hold(
         &self,
+        env: &Env,
         (app, name, spec): (&AppId, &str, &ServiceSpec),
         old: Option<&ClaimEntry>,
         others: u32,
     ) -> Option<String> {
-        self.bounds(app, name, spec, None).into_iter().find_map(|(hold, mut bound)| {
+        self.bounds(env, app, name, spec, None).into_iter().find_map(|(hold, mut bound)| {
             let mut growth = quota_amounts(&spec.need());
             let returned = old.filter(|old| hold == Hold::Limit || old.claim.pinned);
             returned.into_iter().for_each(|old| growth.sub(&quota_amounts(&old.claim.need)));
             bound.take(&growth, others);
-            self.describe_hold(hold, &app.namespace, &bound, &growth, "the growth of the task")
+            rules::describe_hold(env, hold, &app.namespace, &bound, &growth, "the growth of the task")
         })
     }
 
     /// Records tasks as pending because of a quota.
     pub(super) fn mark_held(
         &mut self,
+        env: &mut Env,
         app: &AppId,
         name: &str,
         count: usize,
         rank: Rank,
         (hold, text): (Hold, String),
     ) {
-        self.mark_pending(app, name, count as u32, rank, vec![text], false);
+        self.mark_pending(env, (app, name), count as u32, rank, vec![text], false);
         self.set_hold(app, name, hold);
     }
 
     pub(super) fn set_hold(&mut self, app: &AppId, name: &str, hold: Hold) {
-        let waiting = self.steward.stewarded.get_mut(app).and_then(|stewarded| stewarded.waiting.get_mut(name));
+        let waiting = self.stewarded.get_mut(app).and_then(|stewarded| stewarded.waiting.get_mut(name));
         waiting.into_iter().for_each(|waiting| waiting.hold = Some(hold));
     }
 
-    /// The maximum back-off after `tries` attempts, in ms. Preemption and room under a limit are noticed only by an
-    /// attempt.
-    pub(super) fn backoff_cap_ms(&self, app: &AppId, name: &str, tries: u32) -> u64 {
-        let (Some(shares), Some(spec)) = (self.shares(), self.service_spec(app, name)) else { return u64::MAX };
-        let account = shares.account(&app.namespace);
-        let is_next = || self.pending_in(&app.namespace, NEXT_MAX).any(|((_, of, ..), one)| of == app && one.at_limit);
-        if tries < EAGER_TRIES {
-            EAGER_MS
-        } else if account.guaranteed_copies(&account.active, &quota_amounts(&spec.need())) > 0 || is_next() {
-            ENTITLED_MS
-        } else {
-            u64::MAX
-        }
-    }
-
     /// Remembers the machines that did not bid although the ledger gave no reason, so that plans avoid them.
-    pub(super) fn note_refusals(&mut self, auction: &Auction) {
-        let (now, is_shared) = (self.cx.now().ms, self.shares().is_some());
-        let Some(stewarded) = self.steward.stewarded.get_mut(&auction.app).filter(|_| is_shared) else { return };
+    pub(super) fn note_refusals(&mut self, env: &Env, auction: &Auction) {
+        let (now, is_shared) = (env.cx.now().ms, env.shares().is_some());
+        let Some(stewarded) = self.stewarded.get_mut(&auction.app).filter(|_| is_shared) else { return };
         let is_repeated = stewarded.waiting.get(&auction.service).is_some_and(|waiting| waiting.tries >= 2);
-        let (index, need) = (self.state.index(), &auction.solicit.need);
+        let (index, need) = (env.state.index(), &auction.solicit.need);
         stewarded.refusals.retain(|_, until_ms| *until_ms > now);
         for peer in auction.asked.iter().filter(|peer| !auction.bids.contains_key(peer)) {
             let fits = |machine: &Arc<Machine>| machine.capacity.lacks(index.used(peer), need).is_none();
@@ -220,34 +214,33 @@ impl Brain {
     }
 
     /// Whether a machine recently refused a service.
-    fn avoids(&self, app: &AppId, name: &str, peer: &PeerId) -> bool {
-        let refusals = self.steward.stewarded.get(app).map(|stewarded| &stewarded.refusals);
-        refusals
-            .and_then(|all| all.get(&(name.to_string(), *peer)))
-            .is_some_and(|until_ms| *until_ms > self.cx.now().ms)
+    fn avoids(&self, env: &Env, app: &AppId, name: &str, peer: &PeerId) -> bool {
+        let refusals = self.stewarded.get(app).map(|stewarded| &stewarded.refusals);
+        refusals.and_then(|all| all.get(&(name.to_string(), *peer))).is_some_and(|until_ms| *until_ms > env.cx.now().ms)
     }
 
     /// Plans the preemptions for up to `count` tasks. `machines` lists the eligible machines, each with the number of
     /// tasks that it may get. A replacement names the claim that it `replaces`, and need not wait.
     pub(super) fn preemptions(
         &self,
+        env: &Env,
         (app, name, spec): (&AppId, &str, &ServiceSpec),
         (count, gang): (u32, bool),
         machines: &[(PeerId, u32)],
         replaces: Option<&Claim>,
     ) -> Preemptions {
         let mut preemptions = Preemptions::new();
-        let Some(shares) = self.shares() else { return preemptions };
-        let (index, need) = (self.state.index(), spec.need());
-        let waiting = self.steward.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(name));
-        let waited_ms = waiting.map_or(0, |waiting| self.majority_now().wall.saturating_sub(waiting.rank.since));
+        let Some(shares) = env.shares() else { return preemptions };
+        let (index, need) = (env.state.index(), spec.need());
+        let waiting = self.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(name));
+        let waited_ms = waiting.map_or(0, |waiting| env.majority_now().wall.saturating_sub(waiting.rank.since));
         let replaced = replaces.filter(|old| !old.state.has_ended());
         let loses = replaced.map(|old| quota_amounts(&old.need)).unwrap_or_default();
         let mut pinned = Headroom::default();
         if spec.runs_once() {
             pinned = shares.pinned_headroom(shares.account(&app.namespace));
             pinned.give(&loses);
-            pinned.take(&self.in_flight(&app.namespace, true), 1);
+            pinned.take(&self.in_flight(env, &app.namespace, true), 1);
         }
         let most = pinned.copies(&quota_amounts(&need));
         if most == 0 || gang && most < count {
@@ -260,11 +253,11 @@ impl Brain {
             count: if gang { count } else { count.min(most).min(PLANNED_MAX) },
             gang,
             has_waited: replaces.is_some() || waited_ms >= SHARE_AFTER_MS,
-            gains: self.in_flight(&app.namespace, false),
+            gains: self.in_flight(env, &app.namespace, false),
             loses,
         };
         let hosts = || {
-            let apart = self.apart_from(app, name, spec);
+            let apart = rules::apart_from(env, app, name, spec);
             let is_apart = |claim: &Arc<Claim>| {
                 let task = &claim.task;
                 let is_named = apart.iter().any(|other| other.app == task.app.name && other.service == task.service);
@@ -281,7 +274,7 @@ impl Brain {
             };
             machines.iter().filter_map(host).collect()
         };
-        for step in self.plan_preemption(&request, hosts, |_| Some(0)) {
+        for step in rules::plan_preemption(env, &request, hosts, |_| Some(0)) {
             if preemptions.len() == ASKED_MAX && !gang && !preemptions.contains_key(&step.machine) {
                 break;
             }
@@ -292,27 +285,28 @@ impl Brain {
         preemptions
     }
 
-    /// Like [`Self::preemptions`], for one task on each of these machines that the ledger shows as full.
+    /// Like [`Steward::preemptions`], for one task on each of these machines that the ledger shows as full.
     pub(super) fn preemptions_on(
         &self,
+        env: &Env,
         service: (&AppId, &str, &ServiceSpec),
         machines: impl Iterator<Item = PeerId>,
         replaces: Option<&Claim>,
     ) -> Preemptions {
-        if self.shares().is_none() {
+        if env.shares().is_none() {
             return Preemptions::new();
         }
-        let ((app, name, spec), index) = (service, self.state.index());
-        let (need, is_held) = (spec.need(), self.quota_hold(service, None, 1).is_some());
+        let ((app, name, spec), index) = (service, env.state.index());
+        let (need, is_held) = (spec.need(), self.quota_hold(env, service, None, 1).is_some());
         let is_full = |peer: &PeerId| {
             index.machines.get(peer).is_some_and(|machine| machine.capacity.lacks(index.used(peer), &need).is_some())
         };
-        let full = machines.filter(|peer| (is_held || is_full(peer)) && !self.avoids(app, name, peer));
+        let full = machines.filter(|peer| (is_held || is_full(peer)) && !self.avoids(env, app, name, peer));
         let full: Vec<(PeerId, u32)> = full.map(|peer| (peer, 1)).collect();
         if full.is_empty() {
             Preemptions::new()
         } else {
-            self.preemptions(service, (full.len() as u32, false), &full, replaces)
+            self.preemptions(env, service, (full.len() as u32, false), &full, replaces)
         }
     }
 
@@ -320,24 +314,25 @@ impl Brain {
     /// victims, or records them as pending. Returns `false` if an ordinary auction must follow.
     pub(super) fn place_by_quota(
         &mut self,
+        env: &mut Env,
         service: (&AppId, &str, &ServiceSpec),
         (slots, gang): (&[Slot], bool),
         candidates: &[Candidate],
         rank: Rank,
     ) -> bool {
         let (app, name, spec) = service;
-        if self.shares().is_none() {
+        if env.shares().is_none() {
             return false;
         }
         let least = if gang { slots.len() as u32 } else { 1 };
-        let hold = self.quota_hold(service, Some(rank), least);
-        let usable = || candidates.iter().filter(|candidate| !self.avoids(app, name, &candidate.peer));
+        let hold = self.quota_hold(env, service, Some(rank), least);
+        let usable = || candidates.iter().filter(|candidate| !self.avoids(env, app, name, &candidate.peer));
         if hold.is_none() && usable().map(|candidate| u64::from(candidate.fits)).sum::<u64>() >= u64::from(least) {
             return false;
         }
         // Until the claims of an award arrive, its victims still appear to be available.
-        let is_settled = !self.steward.outstanding.values().any(|out| out.app == *app && out.service == name);
-        let has = self.tasks_by_machine(app, name);
+        let is_settled = !self.outstanding.values().any(|out| out.app == *app && out.service == name);
+        let has = self.tasks_by_machine(env, app, name);
         let most = |peer: &PeerId| match spec.placement.max_per_machine {
             0 => u32::MAX,
             most => most.saturating_sub(has.get(peer).copied().unwrap_or(0)),
@@ -345,26 +340,45 @@ impl Brain {
         let machines: Vec<(PeerId, u32)> = usable().map(|candidate| (candidate.peer, most(&candidate.peer))).collect();
         let mut plan = Preemptions::new();
         if is_settled {
-            plan = self.preemptions(service, (slots.len() as u32, gang), &machines, None);
+            plan = self.preemptions(env, service, (slots.len() as u32, gang), &machines, None);
         }
         let victims: Vec<ClaimId> = plan.values().flat_map(|(_, victims)| victims).copied().collect();
         if victims.is_empty() {
             let is_held = hold.is_some();
-            hold.into_iter().for_each(|hold| self.mark_held(app, name, slots.len(), rank, hold));
+            hold.into_iter().for_each(|hold| self.mark_held(env, app, name, slots.len(), rank, hold));
             return is_held;
         }
-        let id = self.steward.next_auction(&mut self.cx);
+        let id = self.next_auction(&mut env.cx);
         let count = plan.values().map(|(count, _)| count).sum();
-        let whole = Solicit { rank, gang, ..self.solicit_for(id, app, name, spec, count) };
+        let whole = Solicit { rank, gang, ..rules::solicit_for(env, id, app, name, spec, count) };
         let asked: BTreeSet<PeerId> = plan.keys().copied().collect();
         for (peer, (count, victims)) in plan {
-            self.cx.send(peer, Message::Solicit(Arc::new(Solicit { count, victims, ..whole.clone() })));
+            env.cx.send(peer, Message::Solicit(Arc::new(Solicit { count, victims, ..whole.clone() })));
         }
         let revision = spec.revision();
         let auction =
-            new_auction(self.cx.now().ms, Arc::new(Solicit { victims, ..whole }), revision, slots.to_vec(), asked);
-        let former = self.former_of(app, name, spec, revision);
-        self.steward.auctions.insert(id, Auction { former, over_others: true, ..auction });
+            new_auction(env.cx.now().ms, Arc::new(Solicit { victims, ..whole }), revision, slots.to_vec(), asked);
+        let former = former_of(env, app, name, spec, revision);
+        self.auctions.insert(id, Auction { former, over_others: true, ..auction });
         true
+    }
+}
+
+fn service_spec<'a>(env: &'a Env, app: &AppId, name: &str) -> Option<&'a ServiceSpec> {
+    env.state.documents().get(app)?.spec.services.get(name)
+}
+
+/// The maximum back-off after `tries` attempts, in ms. Preemption and room under a limit are noticed only by an
+/// attempt.
+pub(super) fn backoff_cap_ms(env: &Env, app: &AppId, name: &str, tries: u32) -> u64 {
+    let (Some(shares), Some(spec)) = (env.shares(), service_spec(env, app, name)) else { return u64::MAX };
+    let account = shares.account(&app.namespace);
+    let is_next = || env.pending_in(&app.namespace, NEXT_MAX).any(|((_, of, ..), one)| of == app && one.at_limit);
+    if tries < EAGER_TRIES {
+        EAGER_MS
+    } else if account.guaranteed_copies(&account.active, &quota_amounts(&spec.need())) > 0 || is_next() {
+        ENTITLED_MS
+    } else {
+        u64::MAX
     }
 }

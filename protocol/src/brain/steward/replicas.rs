@@ -5,8 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::ids::{AppId, BidId, PeerId, TaskId};
-use crate::brain::Brain;
+use super::Steward;
+use crate::base::ids::{AppId, BidId, PeerId};
+use crate::brain::env::Env;
+use crate::brain::rules::{self, task_of, volumes_of};
+use crate::brain::volumes;
 use crate::market::auction::{Auction, BIDS_MS};
 use crate::market::reasons::FilterReason;
 use crate::membership::State;
@@ -14,7 +17,7 @@ use crate::model::namespace::unqualify;
 use crate::model::{ServiceSpec, template};
 use crate::placement::spread::SpreadCounts;
 use crate::steward::array;
-use crate::steward::reconcile::{ClusterState, Plan, Wait};
+use crate::steward::reconcile::{Plan, Wait};
 use crate::wire::market::{Bid, Slot, Solicit};
 
 /// Interval at which a slot that waits for a volume is checked again, in ms.
@@ -22,47 +25,21 @@ const RECHECK_MS: u64 = 1_000;
 /// The number of retries for which new replicas wait for an unused machine before they share one. They take about 3 s.
 const DEFERRALS_MAX: u32 = 3;
 
-fn task_of(app: &AppId, service: &str, slot: &str) -> TaskId {
-    TaskId { app: app.clone(), service: service.into(), slot: slot.into() }
-}
-
-/// The stored names of the volumes that tie a slot to a machine, each with whether it must already exist.
-fn volumes_of((app, name, service): (&AppId, &str, &ServiceSpec), slot: &str) -> Vec<(String, bool)> {
-    service.container.mounts.replica_names(&task_of(app, name, slot), None)
-}
-
-impl Brain {
-    /// The machine that has a slot's own volumes. `None` if it has none yet.
-    pub(super) fn replica_home(&self, service: (&AppId, &str, &ServiceSpec), slot: &str) -> Option<PeerId> {
-        volumes_of(service, slot).iter().find_map(|(name, _)| Some(self.holder(name)?.0))
-    }
-
-    /// Whether the volumes of some slot without a task allow that task on this machine.
-    pub(in crate::brain) fn may_host_replica(&self, app: &AppId, name: &str, service: &ServiceSpec) -> bool {
-        let claims = self.state.index().slots(app, name);
-        let has_task = |slot: &str| {
-            let mut entries = claims.and_then(|claims| claims.get(slot)).into_iter().flatten();
-            entries.any(|entry| {
-                !entry.claim.state.has_ended() && self.cluster.members().state(&entry.owner) <= State::Suspect
-            })
-        };
-        self.wanted_slots(app, name, service).iter().any(|slot| {
-            !has_task(slot) && self.replica_home((app, name, service), slot).is_none_or(|home| home == self.cx.me())
-        })
-    }
-
+impl Steward {
     /// Takes the slots that wait for one of their own volumes out of a plan. They do not count as unplaced, so the
     /// other slots are placed without a back-off.
-    pub(super) fn withhold_for_volumes(&self, service: (&AppId, &str, &ServiceSpec), plan: &mut Plan) {
+    pub(super) fn withhold_for_volumes(&self, env: &Env, service: (&AppId, &str, &ServiceSpec), plan: &mut Plan) {
         if plan.missing.is_empty() || !service.2.container.mounts.has_per_replica() {
             return;
         }
-        let (mut in_creation, before) = (self.volumes_in_placement(), plan.missing.len());
+        let (mut in_creation, before) = (self.volumes_in_placement(env), plan.missing.len());
         plan.missing.retain(|slot| {
             let volumes = volumes_of(service, &slot.slot);
-            let awaited = volumes.iter().find(|(name, is_external)| match self.holder(name) {
-                _ if self.is_awaited(name) || self.transit_of(name).is_some() => true,
-                Some((holder, _)) => self.cluster.members().state(&holder) == State::Down || self.draining(&holder),
+            let awaited = volumes.iter().find(|(name, is_external)| match volumes::holder(env, name) {
+                _ if env.state.is_awaited(name) || volumes::transit_of(env, name).is_some() => true,
+                Some((holder, _)) => {
+                    env.peers.members().state(&holder) == State::Down || env.state.is_draining(&holder)
+                }
                 None => *is_external || in_creation.contains(name),
             });
             if let Some((name, _)) = awaited {
@@ -74,18 +51,18 @@ impl Brain {
             true
         });
         if plan.missing.len() < before {
-            let due_ms = self.cx.now().ms + RECHECK_MS;
+            let due_ms = env.cx.now().ms + RECHECK_MS;
             plan.look_ms = Some(plan.look_ms.map_or(due_ms, |ms| ms.min(due_ms)));
         }
     }
 
     /// The per-replica volumes of the slots that this peer is placing.
-    fn volumes_in_placement(&self) -> BTreeSet<String> {
-        let asked = self.steward.auctions.values().map(|auction| (&auction.app, &auction.service, &auction.slots));
-        let awarded = self.steward.outstanding.values().map(|out| (&out.app, &out.service, &out.award.slots));
+    fn volumes_in_placement(&self, env: &Env) -> BTreeSet<String> {
+        let asked = self.auctions.values().map(|auction| (&auction.app, &auction.service, &auction.slots));
+        let awarded = self.outstanding.values().map(|out| (&out.app, &out.service, &out.award.slots));
         let mut names = BTreeSet::new();
         for (app, name, slots) in asked.chain(awarded) {
-            let service = self.state.documents().get(app).and_then(|document| document.spec.services.get(name));
+            let service = env.state.documents().get(app).and_then(|document| document.spec.services.get(name));
             let Some(service) = service.filter(|service| service.container.mounts.has_per_replica()) else { continue };
             let volumes = slots.iter().flat_map(|slot| volumes_of((app, name.as_str(), service), &slot.slot));
             names.extend(volumes.map(|(name, _)| name));
@@ -94,16 +71,23 @@ impl Brain {
     }
 
     /// Solicits the machines that have the slots' volumes. Returns the slots that have no volumes yet.
-    pub(super) fn ask_homes(&mut self, app: &AppId, name: &str, service: &ServiceSpec, slots: Vec<Slot>) -> Vec<Slot> {
+    pub(super) fn ask_homes(
+        &mut self,
+        env: &mut Env,
+        app: &AppId,
+        name: &str,
+        service: &ServiceSpec,
+        slots: Vec<Slot>,
+    ) -> Vec<Slot> {
         let (mut new, mut pinned, mut blocked) = (Vec::new(), Vec::new(), Vec::new());
         let (mut homes, mut reasons) = (BTreeMap::new(), BTreeSet::new());
         for slot in slots {
-            let Some(home) = self.replica_home((app, name, service), &slot.slot) else {
+            let Some(home) = rules::replica_home(env, (app, name, service), &slot.slot) else {
                 new.push(slot);
                 continue;
             };
-            let machine = self.state.index().machines.get(&home);
-            let why = match machine.map(|machine| self.passed_over(app, &home, machine, service, 0)) {
+            let machine = env.state.index().machines.get(&home);
+            let why = match machine.map(|machine| rules::passed_over(env, app, &home, machine, service, 0)) {
                 Some(None) => {
                     homes.insert(slot.slot.clone(), home);
                     pinned.push(slot);
@@ -112,86 +96,63 @@ impl Brain {
                 Some(Some(FilterReason::Unfit(reason))) => reason.to_string(),
                 _ => "not available".into(),
             };
-            reasons.insert(format!("{}, which has a replica's volume: {why}", self.state.machine_name(&home)));
+            reasons.insert(format!("{}, which has a replica's volume: {why}", env.state.machine_name(&home)));
             blocked.push(slot);
         }
         if !blocked.is_empty() {
-            let rank = self.rank_of(app, name, service.priority, &blocked);
-            self.mark_pending(app, name, blocked.len() as u32, rank, reasons.into_iter().take(3).collect(), false);
+            let rank = self.rank_of(env, app, name, service.priority, &blocked);
+            self.mark_pending(
+                env,
+                (app, name),
+                blocked.len() as u32,
+                rank,
+                reasons.into_iter().take(3).collect(),
+                false,
+            );
         }
         if !pinned.is_empty() {
-            self.ask_machines(app, name, service, pinned, &homes);
+            self.ask_machines(env, app, name, service, pinned, &homes);
         }
         new
     }
 
-    /// Builds a solicitation for one slot on one machine. It names the slot's own volumes.
-    pub(super) fn solicit_for_slot(
-        &self,
-        auction: u64,
-        (app, name, service): (&AppId, &str, &ServiceSpec),
-        slot: &str,
-        machine: &PeerId,
-    ) -> Solicit {
-        let volumes = service.container.mounts.task_names(&task_of(app, name, slot), &self.state.machine_name(machine));
-        Solicit { volumes, ..self.solicit_for(auction, app, name, service, 1) }
-    }
-
-    /// Raises each machine's number of tasks to the number of replicas whose volumes it has.
-    pub(super) fn with_homes(
-        &self,
-        service: (&AppId, &str, &ServiceSpec),
-        tasks: &BTreeMap<PeerId, u32>,
-    ) -> BTreeMap<PeerId, u32> {
-        let mut homes: BTreeMap<PeerId, u32> = BTreeMap::new();
-        for home in array::slots(None, service.2.replicas).filter_map(|slot| self.replica_home(service, &slot)) {
-            *homes.entry(home).or_default() += 1;
-        }
-        for (peer, count) in tasks.iter().filter(|(_, count)| **count > 0) {
-            let held = homes.entry(*peer).or_default();
-            *held = (*held).max(*count);
-        }
-        homes
-    }
-
     /// The number of a service's tasks that each machine runs, or has the volumes of.
-    pub(in crate::brain) fn replicas_by_machine(&self, service: (&AppId, &str, &ServiceSpec)) -> BTreeMap<PeerId, u32> {
-        self.with_homes(service, &self.tasks_by_machine(service.0, service.1))
+    pub(in crate::brain) fn replicas_by_machine(
+        &self,
+        env: &Env,
+        service: (&AppId, &str, &ServiceSpec),
+    ) -> BTreeMap<PeerId, u32> {
+        with_homes(env, service, &self.tasks_by_machine(env, service.0, service.1))
     }
 
     /// The spread counts of a service without its replicas on one machine.
     pub(in crate::brain) fn spread_without(
         &self,
+        env: &Env,
         service: (&AppId, &str, &ServiceSpec),
         peer: &PeerId,
     ) -> SpreadCounts {
-        let mut has = self.replicas_by_machine(service);
+        let mut has = self.replicas_by_machine(env, service);
         has.remove(peer);
-        let labels = |peer: &PeerId| self.state.index().machines.get(peer).map(|machine| &machine.labels);
+        let labels = |peer: &PeerId| env.state.index().machines.get(peer).map(|machine| &machine.labels);
         SpreadCounts::of_replicas(&service.2.placement, &has, labels)
-    }
-
-    /// Whether an auction of new replicas still waits for a response. It does not close early.
-    pub(super) fn awaits_every_bid(&self, auction: &Auction) -> bool {
-        auction.solicit.volumes.iter().any(|(name, _)| template::is_template(name))
-            && self.cx.now().ms < auction.round_ms + BIDS_MS
-            && auction.bids.len() + auction.declines.len() < auction.asked.len()
     }
 
     /// Withdraws the awards that would put a second replica on a machine, while a solicited machine without one has not
     /// bid. That machine may be slow, or may not know the image yet.
     pub(super) fn defer_shared_homes(
         &self,
+        env: &Env,
         service: (&AppId, &str, &ServiceSpec),
         (asked, bids): (&BTreeSet<PeerId>, &BTreeMap<PeerId, Bid>),
         awards: &mut BTreeMap<PeerId, (BidId, Vec<Slot>)>,
     ) {
         let (app, name, spec) = service;
-        let waiting = self.steward.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(name));
+        let waiting = self.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(name));
         if !spec.container.mounts.has_per_replica() || waiting.is_some_and(|waiting| waiting.tries >= DEFERRALS_MAX) {
             return;
         }
-        let has = self.replicas_by_machine(service);
+        let has = self.replicas_by_machine(env, service);
         if asked.iter().any(|peer| !bids.contains_key(peer) && !has.contains_key(peer)) {
             awards.retain(|peer, (_, slots)| {
                 slots.truncate(1);
@@ -199,4 +160,40 @@ impl Brain {
             });
         }
     }
+}
+
+/// Builds a solicitation for one slot on one machine. It names the slot's own volumes.
+pub(super) fn solicit_for_slot(
+    env: &Env,
+    auction: u64,
+    (app, name, service): (&AppId, &str, &ServiceSpec),
+    slot: &str,
+    machine: &PeerId,
+) -> Solicit {
+    let volumes = service.container.mounts.task_names(&task_of(app, name, slot), &env.state.machine_name(machine));
+    Solicit { volumes, ..rules::solicit_for(env, auction, app, name, service, 1) }
+}
+
+/// Raises each machine's number of tasks to the number of replicas whose volumes it has.
+pub(super) fn with_homes(
+    env: &Env,
+    service: (&AppId, &str, &ServiceSpec),
+    tasks: &BTreeMap<PeerId, u32>,
+) -> BTreeMap<PeerId, u32> {
+    let mut homes: BTreeMap<PeerId, u32> = BTreeMap::new();
+    for home in array::slots(None, service.2.replicas).filter_map(|slot| rules::replica_home(env, service, &slot)) {
+        *homes.entry(home).or_default() += 1;
+    }
+    for (peer, count) in tasks.iter().filter(|(_, count)| **count > 0) {
+        let held = homes.entry(*peer).or_default();
+        *held = (*held).max(*count);
+    }
+    homes
+}
+
+/// Whether an auction of new replicas still waits for a response. It does not close early.
+pub(super) fn awaits_every_bid(env: &Env, auction: &Auction) -> bool {
+    auction.solicit.volumes.iter().any(|(name, _)| template::is_template(name))
+        && env.cx.now().ms < auction.round_ms + BIDS_MS
+        && auction.bids.len() + auction.declines.len() < auction.asked.len()
 }

@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::StewardedApp;
+use super::{Steward, StewardedApp};
 use crate::base::ids::AppId;
-use crate::brain::Brain;
+use crate::brain::env::Env;
+use crate::brain::retention::Retention;
 use crate::ledger::Document;
 use crate::model::pool::sort_for_eviction;
 use crate::model::{AppSpec, Mode, Outcome};
@@ -115,62 +116,63 @@ fn is_plain(document: &Document) -> bool {
     has_one_task && document.spec.single_run && !document.deleted && document.runs.is_empty()
 }
 
-impl Brain {
+impl Steward {
     /// Decides whether the unrecorded `outcomes` of an app wait, because an eviction will probably replace them.
     pub(super) fn postpone_outcome(
         &mut self,
+        env: &Env,
         app: &AppId,
         spec: &Arc<AppSpec>,
         outcomes: &BTreeMap<String, Vec<Outcome>>,
     ) -> bool {
-        let now = self.cx.now().ms;
-        let (Some(stewarded), true) = (self.steward.stewarded.get_mut(app), app.is_drawn()) else { return false };
+        let now = env.cx.now().ms;
+        let (Some(stewarded), true) = (self.stewarded.get_mut(app), app.is_drawn()) else { return false };
         let mut all = outcomes.values().flatten();
         // Only the steward knows that a task was lost, so that outcome cannot wait.
         let only = all.next().filter(|only| !only.lost && only.exit_code.is_some() && array::is_own(&only.slot, 1));
         let is_plain =
-            |_: &u64| all.next().is_none() && self.state.documents().get(app).is_some_and(|run| is_plain(run));
+            |_: &u64| all.next().is_none() && env.state.documents().get(app).is_some_and(|run| is_plain(run));
         let Some(ended_at) = only.and_then(|only| only.ended_at).filter(is_plain) else {
             stewarded.postponed = None;
             return false;
         };
         let until_ms = match &stewarded.postponed {
             Some(postponed) => postponed.until_ms,
-            None if self.steward.runs.is_busy(now) => {
-                self.steward.runs.count(now);
+            None if self.runs.is_busy(now) => {
+                self.runs.count(now);
                 now + POSTPONE_MS
             }
             None => return false,
         };
         stewarded.postponed = Some(Postponed { spec: spec.clone(), ended_at, until_ms });
         if now < until_ms {
-            self.steward.timers.schedule(app, until_ms);
+            self.timers.schedule(app, until_ms);
         }
         now < until_ms
     }
 
     /// Removes the single runs that finished long ago or exceed the limit.
-    pub(super) fn remove_old_runs(&mut self) {
+    pub(super) fn remove_old_runs(&mut self, env: &mut Env, retention: &mut Retention) {
         // Use this peer's own clock for the age, because the machine's may be wrong.
-        let (now, kept_ms) = (self.cx.now().ms, SINGLE_RUN_MS.min(self.cx.config().forget_after_ms));
+        let (now, kept_ms) = (env.cx.now().ms, SINGLE_RUN_MS.min(env.cx.config().forget_after_ms));
         let mut finished: Vec<(u64, &AppId, bool, &StewardedApp)> = Vec::new();
-        for (app, stewarded) in &mut self.steward.stewarded {
+        for (app, stewarded) in &mut self.stewarded {
             let Some(last) = stewarded.ended_at else { continue };
             let is_old = now.saturating_sub(*stewarded.finished_ms.get_or_insert(now)) > kept_ms;
             finished.push((last, app, is_old, stewarded));
         }
         finished.sort_unstable_by_key(|(last, app, ..)| (*last, *app));
         let surplus = finished.len().saturating_sub(SINGLE_RUNS_MAX);
-        if surplus > 0 && !self.state.index().namespaces.is_single() {
+        if surplus > 0 && !env.state.index().namespaces.is_single() {
             sort_for_eviction(&mut finished, |(_, app, ..)| &app.namespace);
         }
         let due = finished.iter().enumerate().filter(|(at, (_, _, is_old, _))| *at < surplus || *is_old);
         // A run may have changed since its last reconciliation.
         let if_ended = |(_, app, _, stewarded): &(u64, &AppId, bool, &StewardedApp)| {
-            stewarded.run_ended_at(self.state.documents().get(app)?).map(|_| AppId::clone(app))
+            stewarded.run_ended_at(env.state.documents().get(app)?).map(|_| AppId::clone(app))
         };
         let due: Vec<AppId> = due.filter_map(|(_, run)| if_ended(run)).collect();
-        (self.steward.runs.count, self.steward.runs.due_ms) = (finished.len() - due.len(), None);
-        self.remove_runs(&due, surplus > 0);
+        (self.runs.count, self.runs.due_ms) = (finished.len() - due.len(), None);
+        retention.remove_runs(env, &due, surplus > 0);
     }
 }

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use super::Steward;
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, ChangeId, PeerId};
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
-use crate::brain::shares::Hold;
+use crate::brain::edits;
+use crate::brain::env::Env;
+use crate::brain::rules::Hold;
 use crate::ledger::Edit;
 use crate::ledger::index::{Pending, Stewardship};
 use crate::ledger::record::Kind;
@@ -25,26 +27,26 @@ const RECORD_MS: u64 = 1_000;
 /// The number of changes that the cursors of a frequent schedule add to its document in three weeks.
 const LONG_HISTORY: usize = 1_000;
 
-impl Brain {
+impl Steward {
     /// Records outcomes and schedule cursors, for all of an app's services in one change.
-    pub(super) fn settle(&mut self, app: &AppId, outcomes: BTreeMap<String, Vec<Outcome>>) {
-        let now = self.cx.now().ms;
-        let Some(stewarded) = self.steward.stewarded.get(app) else { return };
+    pub(super) fn settle(&mut self, env: &mut Env, app: &AppId, outcomes: BTreeMap<String, Vec<Outcome>>) {
+        let now = env.cx.now().ms;
+        let Some(stewarded) = self.stewarded.get(app) else { return };
         let settled = stewarded.service_states.iter().filter(|(_, service_state)| service_state.settled > 0);
         let mut cursors: BTreeMap<String, u64> =
             settled.map(|(service, service_state)| (service.clone(), service_state.settled)).collect();
-        let are_apart = !cursors.is_empty() && self.keeps_cursors_apart(app);
-        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+        let are_apart = !cursors.is_empty() && keeps_cursors_apart(env, app);
+        let Some(stewarded) = self.stewarded.get_mut(app) else { return };
         if are_apart {
             stewarded.cursors.append(&mut cursors);
         }
         if outcomes.is_empty() && cursors.is_empty() {
             return;
         }
-        let together_ms = if app.is_drawn() { self.steward.runs.outcomes_due_ms(now) } else { 0 };
+        let together_ms = if app.is_drawn() { self.runs.outcomes_due_ms(now) } else { 0 };
         let due_ms = together_ms.max(stewarded.outcomes_ms + OUTCOMES_MS);
         if now < due_ms {
-            return self.steward.timers.schedule(app, due_ms);
+            return self.timers.schedule(app, due_ms);
         }
         stewarded.outcomes_ms = now;
         let was_postponed = stewarded.postponed.take().is_some();
@@ -53,16 +55,16 @@ impl Brain {
             outcomes.into_iter().flat_map(|(service, some)| some.into_iter().map(move |one| (service.clone(), one)));
         let all: Vec<(String, Outcome)> = all.collect();
         for (service, lost) in all.iter().filter(|(_, outcome)| outcome.lost) {
-            let machine = lost.machine.map(|peer| self.state.machine_name(&peer)).unwrap_or_default();
+            let machine = lost.machine.map(|peer| env.state.machine_name(&peer)).unwrap_or_default();
             let task = format!("{}.{service}.{}", app.name, lost.slot);
-            self.note_in(
+            env.note_in(
                 &app.namespace,
                 "lost",
                 task,
                 format!("{machine} was lost; the task may have run and will not be retried"),
             );
         }
-        let by = self.cx.me().hex()[..16].to_string();
+        let by = env.cx.me().hex()[..16].to_string();
         let mut batches: Vec<&[(String, Outcome)]> = all.chunks(OUTCOMES_MAX).collect();
         if batches.is_empty() {
             batches.push(&[]);
@@ -72,47 +74,21 @@ impl Brain {
             for (service, outcome) in some {
                 outcomes.entry(service.clone()).or_default().push(outcome.clone());
             }
-            let batch = crate::base::ids::hex(&self.cx.draw16()[..8]);
-            let change = ChangeId(self.cx.draw16());
+            let batch = crate::base::ids::hex(&env.cx.draw16()[..8]);
+            let change = ChangeId(env.cx.draw16());
             let edit = Edit::Outcomes { batch, by: by.clone(), outcomes, cursors: std::mem::take(&mut cursors) };
-            self.edit_as_steward(app, &edit, change, Urgency::Ordinary);
+            edits::edit_as_steward(env, app, &edit, change, Urgency::Ordinary);
         }
         if app.is_drawn() {
-            self.steward.runs.recorded(now, was_postponed);
+            self.runs.recorded(now, was_postponed);
         }
     }
 
-    /// Whether an app's cursors go into the stewardship record, where each replaces the last. Older peers read only the
-    /// document, which keeps every change. Only a long history is a reason to keep such peers from joining.
-    fn keeps_cursors_apart(&mut self, app: &AppId) -> bool {
-        let has_floor = self.state.floor().is_some_and(|floor| floor.protocol >= PROTOCOL_SAFETY);
-        let is_long = self.state.index().changes.get(app).is_some_and(|changes| changes.len() >= LONG_HISTORY);
-        (has_floor || is_long) && self.require_protocol(PROTOCOL_SAFETY, "a schedule with a long history").is_ok()
-    }
-
-    /// Logs the placement of tasks. Batch tasks are skipped: their exit is logged anyway, and thousands of short runs
-    /// would flush the log.
-    pub(super) fn log_placement(&mut self, award: &Award, machine: &PeerId) {
-        let service =
-            self.state.documents().get(&award.app).and_then(|document| document.spec.services.get(&award.service));
-        if service.is_none_or(ServiceSpec::is_batch) {
-            return;
-        }
-        let name = format!("{}.{}", award.app.name, award.service);
-        let on = format!("on {}", self.state.machine_name(machine));
-        if award.slots.len() > PLACED_MAX {
-            return self.note_in(&award.app.namespace, "placed", name, format!("{} tasks {on}", award.slots.len()));
-        }
-        for slot in &award.slots {
-            self.note_in(&award.app.namespace, "placed", format!("{name}.{}", slot.slot), on.clone());
-        }
-    }
-
-    pub(super) fn log_overlap(&mut self, app: &AppId, overlaps: u32) {
-        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+    pub(super) fn log_overlap(&mut self, env: &mut Env, app: &AppId, overlaps: u32) {
+        let Some(stewarded) = self.stewarded.get_mut(app) else { return };
         let before = std::mem::replace(&mut stewarded.overlaps, overlaps);
         if overlaps > before {
-            self.note_in(
+            env.note_in(
                 &app.namespace,
                 "overlap",
                 app.name.clone(),
@@ -122,11 +98,11 @@ impl Brain {
     }
 
     /// Writes this peer's stewardship record for an app: revisions, rollouts, cursors and pending services.
-    pub(super) fn write_stewardship(&mut self, app: &AppId, spec: &AppSpec) {
-        let now = self.cx.now().ms;
-        let revisions = self.state.documents().get(app).filter(|document| !document.deleted && !app.is_framework());
+    pub(super) fn write_stewardship(&mut self, env: &mut Env, app: &AppId, spec: &AppSpec) {
+        let now = env.cx.now().ms;
+        let revisions = env.state.documents().get(app).filter(|document| !document.deleted && !app.is_framework());
         let revisions = revisions.map(|document| BTreeMap::clone(&document.revisions)).unwrap_or_default();
-        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+        let Some(stewarded) = self.stewarded.get_mut(app) else { return };
         stewarded.service_states.retain(|service, _| spec.services.contains_key(service));
         let service_states = stewarded.service_states.iter();
         let rollouts = service_states
@@ -156,14 +132,39 @@ impl Brain {
             return;
         }
         if now < stewarded.record_ms + RECORD_MS && stewarded.record_ms > 0 {
-            self.steward.timers.schedule(app, stewarded.record_ms + RECORD_MS);
+            self.timers.schedule(app, stewarded.record_ms + RECORD_MS);
             return;
         }
         stewarded.record_ms = now;
         stewarded.record = Some(record.clone());
         let value = encode(&(app.clone(), record.clone()));
-        self.state.record_stewardship(self.cx.me(), app.clone(), record);
-        self.dirty.notify_app(app.clone());
-        self.cx.write(Kind::STEWARDSHIP, &app.to_string(), Some(value), Urgency::Ordinary);
+        env.state.record_stewardship(env.cx.me(), app.clone(), record);
+        env.dirty.notify_app(app.clone());
+        env.cx.write(Kind::STEWARDSHIP, &app.to_string(), Some(value), Urgency::Ordinary);
+    }
+}
+
+/// Whether an app's cursors go into the stewardship record, where each replaces the last. Older peers read only the
+/// document, which keeps every change. Only a long history is a reason to keep such peers from joining.
+fn keeps_cursors_apart(env: &mut Env, app: &AppId) -> bool {
+    let has_floor = env.state.floor().is_some_and(|floor| floor.protocol >= PROTOCOL_SAFETY);
+    let is_long = env.state.index().changes.get(app).is_some_and(|changes| changes.len() >= LONG_HISTORY);
+    (has_floor || is_long) && env.require_protocol(PROTOCOL_SAFETY, "a schedule with a long history").is_ok()
+}
+
+/// Logs the placement of tasks. Batch tasks are skipped: their exit is logged anyway, and thousands of short runs
+/// would flush the log.
+pub(super) fn log_placement(env: &mut Env, award: &Award, machine: &PeerId) {
+    let service = env.state.documents().get(&award.app).and_then(|document| document.spec.services.get(&award.service));
+    if service.is_none_or(ServiceSpec::is_batch) {
+        return;
+    }
+    let name = format!("{}.{}", award.app.name, award.service);
+    let on = format!("on {}", env.state.machine_name(machine));
+    if award.slots.len() > PLACED_MAX {
+        return env.note_in(&award.app.namespace, "placed", name, format!("{} tasks {on}", award.slots.len()));
+    }
+    for slot in &award.slots {
+        env.note_in(&award.app.namespace, "placed", format!("{name}.{}", slot.slot), on.clone());
     }
 }

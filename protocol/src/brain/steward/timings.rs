@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::Steward;
 use crate::base::histogram::Histogram;
-use crate::base::ids::AppId;
-use crate::brain::Brain;
+use crate::brain::env::Env;
 use crate::market::auction::Auction;
 use crate::model::rank::Rank;
 
@@ -20,31 +20,24 @@ impl Default for Timings {
     }
 }
 
-impl Brain {
+impl Steward {
+    pub(in crate::brain) fn auction_durations(&self) -> Histogram {
+        self.timings.auctions
+    }
+
+    pub(in crate::brain) fn scheduling_delays(&self) -> Histogram {
+        self.timings.scheduling
+    }
+
     /// Records that an auction is being decided.
-    pub(super) fn time_auction(&mut self, auction: &Auction) {
-        let took_ms = self.cx.now().ms.saturating_sub(auction.begun_ms);
-        self.steward.timings.auctions.record(Duration::from_millis(took_ms), 1);
+    pub(super) fn time_auction(&mut self, env: &Env, auction: &Auction) {
+        let took_ms = env.cx.now().ms.saturating_sub(auction.begun_ms);
+        self.timings.auctions.record(Duration::from_millis(took_ms), 1);
     }
 
     /// Records that `tasks` tasks with this position in the queue are being awarded.
-    pub(super) fn time_scheduling(&mut self, rank: Rank, tasks: usize) {
-        let waited_ms = self.majority_now().wall.saturating_sub(rank.since);
-        self.steward.timings.scheduling.record(Duration::from_millis(waited_ms), tasks as u32);
-    }
-
-    /// The durations of the auctions that this peer has decided.
-    pub fn auction_durations(&self) -> Histogram {
-        self.steward.timings.auctions
-    }
-
-    /// How long the tasks that this peer has placed waited for their awards.
-    pub fn scheduling_delays(&self) -> Histogram {
-        self.steward.timings.scheduling
-    }
-
-    /// Whether this peer is the acting steward of an app, or the leader of a framework.
-    pub(crate) fn is_acting_steward(&self, app: &AppId) -> bool {
-        self.steward.has_app(app)
+    pub(super) fn time_scheduling(&mut self, env: &Env, rank: Rank, tasks: usize) {
+        let waited_ms = env.majority_now().wall.saturating_sub(rank.since);
+        self.timings.scheduling.record(Duration::from_millis(waited_ms), tasks as u32);
     }
 }

@@ -6,7 +6,7 @@ use super::NAMES_MAX;
 use super::format::{amount, dimension, of, time};
 use crate::api::MachineReason;
 use crate::base::ids::{AppId, PeerId};
-use crate::brain::PlacementAttempts;
+use crate::brain::{PlacementAttempts, rules};
 use crate::market::reasons::FilterReason;
 use crate::membership::State;
 use crate::model::resources::{GPU_PREFIX, PORT_PREFIX};
@@ -55,7 +55,7 @@ impl View<'_> {
                 // This machine already has its task.
                 continue;
             }
-            let why = match self.brain.passed_over(app, peer, machine, spec, has) {
+            let why = match rules::passed_over(&self.brain.env, app, peer, machine, spec, has) {
                 Some(passed_over) => self.passed_over_words(peer, passed_over),
                 None => match &attempts.quota {
                     Some(text) => declined(DeclineReason::Quota(text.clone())),

@@ -13,11 +13,11 @@ mod volumes;
 
 use crate::api::{Explanation, ServiceExplained};
 use crate::base::ids::{AppId, PeerId};
+use crate::brain::steward;
 use crate::ledger::Document;
 use crate::model::format;
-use crate::view::View;
-
 pub(crate) use crate::model::format::{amount, of};
+use crate::view::View;
 pub use volumes::{NoVolume, VolumeAt};
 
 /// The maximum number of tasks that are listed per service.
@@ -70,7 +70,7 @@ impl View<'_> {
             let has = || services.keys().cloned().collect::<Vec<_>>().join(", ");
             let no_service = || ExplainError::NoService { app: app.name.clone(), service: service.clone(), has: has() };
             let spec = services.get(service).ok_or_else(no_service)?;
-            let shown = self.brain.shown_slots(app, document, service, spec);
+            let shown = steward::shown_slots(&self.brain.env, app, document, service, spec);
             let is_one = |slot: &String| app.is_framework() || shown.contains(slot);
             if let Some(slot) = subject.slot.as_ref().filter(|slot| !is_one(slot)) {
                 let (app, service, replicas) = (app.name.clone(), service.clone(), spec.replicas);
@@ -81,9 +81,9 @@ impl View<'_> {
         Ok(Explanation {
             app: app.name.clone(),
             generation: app.generation,
-            steward: self.brain.steward_of(app).map(|peer| self.brain.state().machine_name(&peer)),
+            steward: self.brain.env.steward_of(app).map(|peer| self.brain.state().machine_name(&peer)),
             told_by: self.brain.state().machine_name(&self.brain.me()),
-            by_steward: self.brain.steward_of(app) == Some(self.brain.me()),
+            by_steward: self.brain.env.steward_of(app) == Some(self.brain.me()),
             services: meant
                 .map(|service| self.explain_service(app, document, service, subject.slot.as_deref()))
                 .filter(|one| one.wanted > 0 || !app.is_framework() || subject.service.is_some())
@@ -94,16 +94,20 @@ impl View<'_> {
 
     /// The steward of the existing app, or the leader of the open framework, with this name.
     pub fn steward(&self, app: &str) -> Option<PeerId> {
-        self.brain.steward_of(&self.document_named(app)?.app)
+        self.brain.env.steward_of(&self.document_named(app)?.app)
     }
 
     fn explain_service(&self, app: &AppId, document: &Document, name: &str, slot: Option<&str>) -> ServiceExplained {
         let spec = &document.spec.services[name];
-        let mut attempts = self.brain.attempts(app, &document.spec, name);
+        let mut attempts = self.brain.steward.attempts(&self.brain.env, app, &document.spec, name);
         attempts.plan.together |= app.is_framework() && spec.gang;
         let mut told = ServiceExplained {
             service: name.to_string(),
-            wanted: if slot.is_some() { 1 } else { self.brain.shown_slots(app, document, name, spec).len() as u32 },
+            wanted: if slot.is_some() {
+                1
+            } else {
+                steward::shown_slots(&self.brain.env, app, document, name, spec).len() as u32
+            },
             running: 0,
             finished: 0,
             waiting: 0,

@@ -10,7 +10,7 @@ use crate::view::View;
 impl View<'_> {
     /// Describes the guarantee and the share of a service's namespace, if the cluster is shared.
     pub(super) fn explain_share(&self, namespace: &str, spec: &ServiceSpec) -> Vec<String> {
-        let Some(shares) = self.brain.shares() else { return Vec::new() };
+        let Some(shares) = self.brain.env.shares() else { return Vec::new() };
         let (account, amounts) = (shares.account(namespace), quota_amounts(&spec.need()));
         let is_guaranteed = account.guaranteed_copies(&account.active, &amounts) > 0;
         let mut lines = Vec::new();

@@ -6,8 +6,7 @@ use super::TASKS_MAX;
 use super::format::{count, time};
 use crate::api::{ServiceExplained, WaitingTask};
 use crate::base::ids::{AppId, PeerId};
-use crate::brain::PlacementAttempts;
-use crate::brain::revision_of;
+use crate::brain::{PlacementAttempts, revision_of, steward};
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
@@ -32,7 +31,7 @@ impl View<'_> {
         let volume = self.waits_for_volume(app, spec);
         let missing: BTreeSet<&str> = attempts.plan.missing.iter().map(|missing| missing.slot.as_str()).collect();
         let mut placeless = 0;
-        for slot in self.brain.shown_slots(app, document, service, spec) {
+        for slot in steward::shown_slots(&self.brain.env, app, document, service, spec) {
             if only.is_some_and(|only| only != slot) {
                 continue;
             }
@@ -164,7 +163,7 @@ impl View<'_> {
     /// An estimate of a machine's wall clock in ms. Its claims use that clock.
     fn wall_at(&self, machine: &PeerId) -> u64 {
         let right_ms = self.brain.majority_offset_ms(self.now);
-        let offset_ms = self.brain.clock_offset_ms(self.now, machine, right_ms).unwrap_or(0);
+        let offset_ms = self.brain.env.clock_offset_ms(self.now, machine, right_ms).unwrap_or(0);
         self.now.wall.saturating_add_signed(right_ms.saturating_add(offset_ms))
     }
 
@@ -172,7 +171,7 @@ impl View<'_> {
     pub(super) fn explain_steward(&self, attempts: &PlacementAttempts<'_>, placeless: u32) -> Vec<String> {
         let mut said = Vec::new();
         if let Some(waiting) = attempts.waiting.filter(|_| placeless > 0) {
-            let since = time(self.brain.majority_now().wall.saturating_sub(waiting.rank.since));
+            let since = time(self.brain.env.majority_now().wall.saturating_sub(waiting.rank.since));
             let again = time(waiting.again_ms.saturating_sub(self.now.ms));
             let tries = count(u64::from(waiting.tries) + 1, "time");
             let tasks = count(u64::from(waiting.count), "task");

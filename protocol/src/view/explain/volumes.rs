@@ -4,6 +4,7 @@ use super::format::time;
 use crate::api::{LoginRow, SecretRow, VolumeRow};
 use crate::base::ids::{AppId, KeyId, PeerId, VolumeId};
 use crate::base::time::rfc3339;
+use crate::brain::{resources, steward, volumes};
 use crate::membership::State;
 use crate::model::container::unallowed;
 use crate::model::namespace::{cli_for, qualify, unqualify};
@@ -77,7 +78,7 @@ impl View<'_> {
             if let Some(reason) = self.transit_reason(&stored) {
                 return Some(reason);
             }
-            let Some((holder, _)) = self.brain.holder(&stored) else {
+            let Some((holder, _)) = volumes::holder(&self.brain.env, &stored) else {
                 if is_external {
                     return Some(format!("volume {name} does not exist; create it with `{cli} volume create {name}`"));
                 }
@@ -138,7 +139,7 @@ impl View<'_> {
     /// Messages about how a service's volumes restrict its placement.
     pub(crate) fn held_by_volumes(&self, app: &AppId, spec: &ServiceSpec) -> Vec<String> {
         let said = spec.container.mounts.names(app).map(|(stored, _)| {
-            match (self.brain.holder(&stored), unqualify(&stored).1) {
+            match (volumes::holder(&self.brain.env, &stored), unqualify(&stored).1) {
                 (Some((holder, _)), name) => {
                     format!(
                         "volume {name} is on {}, so the tasks run only there",
@@ -163,7 +164,7 @@ impl View<'_> {
             let (app, spec) = (&document.app, &document.spec.services[name]);
             let of_replica = || {
                 let has_own = spec.container.mounts.has_per_replica();
-                let slots = has_own.then(|| self.brain.shown_slots(app, document, name, spec))?;
+                let slots = has_own.then(|| steward::shown_slots(&self.brain.env, app, document, name, spec))?;
                 slots.iter().find_map(|slot| self.waits_for_own_volume(app, name, spec, slot))
             };
             let volume = self.waits_for_volume(app, spec).or_else(of_replica)?;
@@ -188,7 +189,7 @@ impl View<'_> {
             owner: *owner,
             machine: self.brain.state().machine_name(owner),
             reachable: self.brain.members().state(owner) <= State::Suspect,
-            counts: self.brain.volume_counts(owner, volume),
+            counts: volumes::volume_counts(&self.brain.env, owner, volume),
         };
         // An id takes precedence over a name that looks like it, because peers forward requests by id.
         let is_id = VolumeId::from_hex(name).is_some_and(|id| all().any(|(_, volume)| volume.id == id));
@@ -224,7 +225,7 @@ impl View<'_> {
     /// The volumes of the view's namespace, sorted by name.
     pub fn volumes(&self) -> Vec<VolumeRow> {
         let row = |(owner, volume): (&PeerId, &Volume)| {
-            let counts = self.brain.volume_counts(owner, volume);
+            let counts = volumes::volume_counts(&self.brain.env, owner, volume);
             let state = match self.brain.members().state(owner) {
                 State::Left => "gone",
                 _ if !counts => "given up",
@@ -319,7 +320,7 @@ impl View<'_> {
 
     /// A task of this machine that uses a volume.
     pub fn volume_user(&self, id: &VolumeId) -> Option<String> {
-        self.brain.user_of(id).map(|claim| self.brain.bidder().claims[&claim].claim.task.to_string())
+        self.brain.agent.user_of(id).map(|claim| self.brain.bidder().claims[&claim].claim.task.to_string())
     }
 
     /// The peers that a new key must be encrypted for.
@@ -329,6 +330,6 @@ impl View<'_> {
 
     /// The keys that this peer must encrypt for other peers.
     pub fn secret_duty(&self) -> KeyMaintenance {
-        self.brain.duty()
+        resources::duty(&self.brain.env)
     }
 }

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use crate::base::ids::{ClaimId, PeerId, TaskId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
+use crate::brain::agent::Agent;
+use crate::brain::env::Env;
 use crate::market::bidder::{BidResponse, Bidder, Reservation};
 use crate::model::namespace::quota_amounts;
 use crate::model::{Claim, Resources};
@@ -72,27 +73,32 @@ impl<'a> Usage<'a> {
     }
 }
 
-impl Brain {
+impl Agent {
     /// Reduces a bid to the copies for which this machine has rights or expects to get them.
-    pub(in crate::brain::agent) fn within_rights(&mut self, solicit: &Solicit, response: BidResponse) -> BidResponse {
+    pub(in crate::brain::agent) fn within_rights(
+        &mut self,
+        env: &Env,
+        solicit: &Solicit,
+        response: BidResponse,
+    ) -> BidResponse {
         let namespace = &solicit.app.namespace;
         let BidResponse::Bid(bid) = &response else { return response };
-        let (Some(at), Some(reservation)) = (self.situation(namespace), self.agent.bidder.reservation(&bid.bid)) else {
+        let (Some(at), Some(reservation)) = (self.situation(env, namespace), self.bidder.reservation(&bid.bid)) else {
             return response;
         };
-        let state = self.agent.rights.of(namespace, self.cx.now().ms);
-        let mut usage = Usage::of(&self.agent.bidder, namespace);
+        let state = self.rights.of(namespace, env.cx.now().ms);
+        let mut usage = Usage::of(&self.bidder, namespace);
         let mut first_short = None;
         for copy in 0..bid.count {
             usage.add_copy(reservation, copy as usize);
             first_short = first_short.or_else(|| Some((copy, state.holder.shortfall(&at, &usage.total)?)));
         }
         let wanted = first_short.is_some().then_some(usage.total);
-        self.note_demand(namespace, &at, &solicit.need, wanted);
+        self.note_demand(env, namespace, &at, &solicit.need, wanted);
         match first_short {
             None => response,
             Some((0, shortfall)) => {
-                self.agent.bidder.withdraw(&bid.bid);
+                self.bidder.withdraw(&bid.bid);
                 BidResponse::Decline(Decline { auction: solicit.auction, reason: DeclineReason::Rights(shortfall) })
             }
             Some((count, _)) => BidResponse::Bid(Bid { count, ..bid.clone() }),
@@ -102,73 +108,75 @@ impl Brain {
     /// Whether this machine's rights cover an award. If not, the award waits for a draw or is rejected.
     pub(in crate::brain::agent) fn has_rights_for(
         &mut self,
+        env: &mut Env,
         steward: PeerId,
         award: &Arc<Award>,
         reservation: &Reservation,
     ) -> bool {
         let namespace = &award.app.namespace;
-        if self.state.index().namespaces.get(namespace).is_none() {
+        if env.state.index().namespaces.get(namespace).is_none() {
             // The namespace's record may be in transit, and may set a hard limit.
-            self.reject_award(steward, award);
+            self.reject_award(env, steward, award);
             return false;
         }
-        let Some(at) = self.situation(namespace) else { return true };
-        let after = Usage::of(&self.agent.bidder, namespace).with(reservation, award.slots.len());
-        let now = self.cx.now().ms;
-        let state = self.agent.rights.of(namespace, now);
-        if state.holder.deficit(&at, &after).0.is_empty() || self.cx.has(InjectedBug::SpendUndrawn) {
+        let Some(at) = self.situation(env, namespace) else { return true };
+        let after = Usage::of(&self.bidder, namespace).with(reservation, award.slots.len());
+        let now = env.cx.now().ms;
+        let state = self.rights.of(namespace, now);
+        if state.holder.deficit(&at, &after).0.is_empty() || env.cx.has(InjectedBug::SpendUndrawn) {
             return true;
         }
         if state.holder.is_cut_off() {
-            self.reject_award(steward, award);
+            self.reject_award(env, steward, award);
         } else if state.awards.iter().all(|(_, waiting)| waiting.bid != award.bid) {
             state.awards.push((steward, award.clone()));
-            self.agent.rights.schedule(namespace, now);
+            self.rights.schedule(namespace, now);
         }
         false
     }
 
     /// Rejects an award for which there are no rights. The steward's next auction gets a lower bid.
-    pub(super) fn reject_award(&mut self, steward: PeerId, award: &Award) {
+    pub(super) fn reject_award(&mut self, env: &mut Env, steward: PeerId, award: &Award) {
         let (auction, bid) = (award.auction, award.bid);
         // The award may have been resent and accepted while it waited.
-        if self.agent.bidder.claims_of(&bid).is_none() {
-            self.released(&Release { auction, bid });
-            self.cx.send(steward, Message::Verdict(AwardResult { auction, bid, answer: Err(NackReason::NoRoom) }));
+        if self.bidder.claims_of(&bid).is_none() {
+            self.released(env, &Release { auction, bid });
+            env.cx.send(steward, Message::Verdict(AwardResult { auction, bid, answer: Err(NackReason::NoRoom) }));
         }
     }
 
     /// Declines a preparation if the replacement would lack rights even after the old task has ended.
     pub(in crate::brain::agent) fn decline_without_rights(
         &mut self,
+        env: &Env,
         task: &TaskId,
         prepare: &Prepare,
     ) -> Option<DeclineReason> {
         let namespace = &task.app.namespace;
-        let at = self.situation(namespace)?;
-        let entries = self.state.index().slots(&task.app, &task.service)?.get(&task.slot)?;
+        let at = self.situation(env, namespace)?;
+        let entries = env.state.index().slots(&task.app, &task.service)?.get(&task.slot)?;
         let old = entries.iter().find(|old| old.claim.id == prepare.replaces && !old.claim.state.has_ended())?;
-        let holder = &self.agent.rights.of(namespace, self.cx.now().ms).holder;
+        let holder = &self.rights.of(namespace, env.cx.now().ms).holder;
         let mut need = quota_amounts(&prepare.solicit.need);
-        if old.owner != self.cx.me() && !holder.is_cut_off() {
+        if old.owner != env.cx.me() && !holder.is_cut_off() {
             // The old task's machine returns these rights through the lock group.
             need.sub(&quota_amounts(&old.claim.need));
         }
-        let mut usage = Usage::of(&self.agent.bidder, namespace);
+        let mut usage = Usage::of(&self.bidder, namespace);
         usage.add(&need, &[&[prepare.replaces][..], &prepare.outgoing[..]].concat());
         let shortfall = holder.shortfall(&at, &usage.total);
         let wanted = shortfall.is_some().then_some(usage.total);
-        self.note_demand(namespace, &at, &prepare.solicit.need, wanted);
+        self.note_demand(env, namespace, &at, &prepare.solicit.need, wanted);
         shortfall.map(DeclineReason::Rights)
     }
 
     /// Whether a claim from before a restart may start. It may not if its rights ended with a reboot or a repair.
-    pub(super) fn has_rights_to_resume(&self, id: &ClaimId) -> bool {
-        let Some(namespace) = self.agent.bidder.claims.get(id).map(|mine| &mine.claim.task.app.namespace) else {
+    pub(super) fn has_rights_to_resume(&self, env: &Env, id: &ClaimId) -> bool {
+        let Some(namespace) = self.bidder.claims.get(id).map(|mine| &mine.claim.task.app.namespace) else {
             return false;
         };
-        let Some(at) = self.situation(namespace) else { return true };
-        let rights = self.agent.rights.namespaces.get(namespace).map(|state| &state.holder.rights);
+        let Some(at) = self.situation(env, namespace) else { return true };
+        let rights = self.rights.namespaces.get(namespace).map(|state| &state.holder.rights);
         limited(&at.used, &at.limit).0.iter().all(|(name, used)| rights.is_some_and(|all| all.get(name) >= *used))
     }
 }

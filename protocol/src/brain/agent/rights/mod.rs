@@ -17,10 +17,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use self::gate::Usage;
+use super::Agent;
+use super::machine::drains;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{BidId, ClaimId, PeerId};
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::env::Env;
 use crate::effect::Effect;
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
@@ -128,194 +130,184 @@ impl Rights {
     }
 }
 
-impl Brain {
+impl Agent {
     /// The facts about a namespace, or `None` if it has no hard limit.
-    fn situation(&self, namespace: &str) -> Option<Situation> {
-        let quota = &self.state.index().namespaces.get(namespace).filter(|found| found.quota.hard)?.quota;
-        let (used, machines) = (Usage::of(&self.agent.bidder, namespace).total, self.live_machines());
-        let is_old = |state: &NamespaceRights| self.cx.now().ms > state.solicited_ms + IDLE_MS;
+    fn situation(&self, env: &Env, namespace: &str) -> Option<Situation> {
+        let quota = &env.state.index().namespaces.get(namespace).filter(|found| found.quota.hard)?.quota;
+        let (used, machines) = (Usage::of(&self.bidder, namespace).total, live_machines(env));
+        let is_old = |state: &NamespaceRights| env.cx.now().ms > state.solicited_ms + IDLE_MS;
         let is_idle = machines > SMALL_CLUSTER_MAX
             && used.0.is_empty()
-            && self.agent.rights.namespaces.get(namespace).is_some_and(is_old);
-        let is_recalled = is_idle || self.drains() || self.has_shortage(namespace);
+            && self.rights.namespaces.get(namespace).is_some_and(is_old);
+        let is_recalled = is_idle || drains(env) || self.has_shortage(env, namespace);
         Some(Situation { limit: quota.limit.clone(), used, machines, is_recalled })
     }
 
-    fn live_machines(&self) -> u64 {
-        self.cluster.members().live_count() as u64
+    fn has_shortage(&self, env: &Env, namespace: &str) -> bool {
+        let mut short = self.rights.shortages.get(namespace).into_iter().flatten();
+        short.any(|machine| *machine == env.cx.me() || env.peers.members().state(machine) == State::Alive)
     }
 
-    fn has_shortage(&self, namespace: &str) -> bool {
-        let mut short = self.agent.rights.shortages.get(namespace).into_iter().flatten();
-        short.any(|machine| *machine == self.cx.me() || self.cluster.members().state(machine) == State::Alive)
-    }
-
-    fn reports_shortage(&self, namespace: &str) -> bool {
-        self.agent.rights.shortages.get(namespace).is_some_and(|short| short.contains(&self.cx.me()))
-    }
-
-    fn audit_ms(&self) -> u64 {
-        AUDIT_MS.max(self.live_machines() * AUDIT_MS_PER_MACHINE)
+    fn reports_shortage(&self, env: &Env, namespace: &str) -> bool {
+        self.rights.shortages.get(namespace).is_some_and(|short| short.contains(&env.cx.me()))
     }
 
     /// Schedules a request for a cause that all machines see at the same time.
-    fn settle_spread(&mut self, namespace: &str) {
-        let delay_ms = self.cx.draw() % (1 + self.live_machines() * SPREAD_MS_PER_MACHINE);
-        self.agent.rights.schedule(namespace, self.cx.now().ms + delay_ms);
+    fn settle_spread(&mut self, env: &mut Env, namespace: &str) {
+        let delay_ms = env.cx.draw() % (1 + live_machines(env) * SPREAD_MS_PER_MACHINE);
+        self.rights.schedule(namespace, env.cx.now().ms + delay_ms);
     }
 
     /// Schedules a request that no award waits for. After a failure, the retry is already scheduled.
-    fn settle_soon(&mut self, namespace: &str) {
-        let now = self.cx.now().ms;
-        let state = self.agent.rights.of(namespace, now);
+    fn settle_soon(&mut self, env: &Env, namespace: &str) {
+        let now = env.cx.now().ms;
+        let state = self.rights.of(namespace, now);
         if state.failures == 0 {
             let at_ms = now.max(state.sent_ms + PAUSE_MS);
-            self.agent.rights.schedule(namespace, at_ms);
+            self.rights.schedule(namespace, at_ms);
         }
     }
 
     /// Notes that a task of this size was solicited. `wanted` is set if the bid was reduced for lack of rights.
-    fn note_demand(&mut self, namespace: &str, at: &Situation, need: &Resources, wanted: Option<Resources>) {
-        let now = self.cx.now().ms;
-        let state = self.agent.rights.of(namespace, now);
+    fn note_demand(&mut self, env: &Env, namespace: &str, at: &Situation, need: &Resources, wanted: Option<Resources>) {
+        let now = env.cx.now().ms;
+        let state = self.rights.of(namespace, now);
         (state.holder.unit, state.solicited_ms) = (quota_amounts(need), now);
         let asks = wanted.is_some() || state.holder.wants_chunk(at);
         if let Some(wanted) = wanted {
             state.wanted = Some(state.wanted.take().unwrap_or_default().most(&wanted));
         }
         if asks {
-            self.settle_soon(namespace);
+            self.settle_soon(env, namespace);
         }
     }
 
     /// Reports this machine's use after a namespace's settings have changed.
-    pub(in crate::brain) fn limit_changed(&mut self, namespace: &str) {
-        let is_hard = self.state.index().namespaces.get(namespace).is_some_and(|found| found.quota.hard);
-        if is_hard || self.agent.rights.namespaces.contains_key(namespace) {
-            self.settle_spread(namespace);
+    pub(super) fn limit_changed(&mut self, env: &mut Env, namespace: &str) {
+        let is_hard = env.state.index().namespaces.get(namespace).is_some_and(|found| found.quota.hard);
+        if is_hard || self.rights.namespaces.contains_key(namespace) {
+            self.settle_spread(env, namespace);
         }
     }
 
     /// Applies a `shortage` record, whose key is the namespace.
-    pub(in crate::brain) fn read_shortage(&mut self, owner: PeerId, namespace: &str, exists: bool) {
-        let before = self.has_shortage(namespace);
-        let short = self.agent.rights.shortages.entry(namespace.into()).or_default();
+    pub(super) fn shortage_changed(&mut self, env: &mut Env, owner: PeerId, namespace: &str, exists: bool) {
+        let before = self.has_shortage(env, namespace);
+        let short = self.rights.shortages.entry(namespace.into()).or_default();
         if exists {
             short.insert(owner);
         } else {
             short.remove(&owner);
         }
         if short.is_empty() {
-            self.agent.rights.shortages.remove(namespace);
+            self.rights.shortages.remove(namespace);
         }
         let takes_part = |state: &NamespaceRights| !state.holder.rights.0.is_empty() || !state.holder.unit.0.is_empty();
-        let is_affected = self.agent.rights.namespaces.get(namespace).is_some_and(takes_part);
-        if exists && owner == self.cx.me() || is_affected && before != self.has_shortage(namespace) {
-            self.settle_spread(namespace);
+        let is_affected = self.rights.namespaces.get(namespace).is_some_and(takes_part);
+        if exists && owner == env.cx.me() || is_affected && before != self.has_shortage(env, namespace) {
+            self.settle_spread(env, namespace);
         }
     }
 
     /// Closes the accounts of a removed machine, if this peer removed it or needs its rights.
-    pub(in crate::brain) fn forfeit_rights(&mut self, removed_by: PeerId, machine: PeerId) {
-        let now = self.cx.now().ms;
-        for namespace in self.agent.rights.namespaces.keys().cloned().collect::<Vec<_>>() {
-            if removed_by == self.cx.me() || self.reports_shortage(&namespace) {
-                self.agent.rights.of(&namespace, now).removed.push(machine);
-                self.agent.rights.schedule(&namespace, now);
+    pub(super) fn forfeit_rights(&mut self, env: &Env, removed_by: PeerId, machine: PeerId) {
+        let now = env.cx.now().ms;
+        for namespace in self.rights.namespaces.keys().cloned().collect::<Vec<_>>() {
+            if removed_by == env.cx.me() || self.reports_shortage(env, &namespace) {
+                self.rights.of(&namespace, now).removed.push(machine);
+                self.rights.schedule(&namespace, now);
             }
         }
     }
 
     /// Returns the rights of a task that has ended, if they are surplus.
-    pub(super) fn rights_freed(&mut self, namespace: &str) {
-        let Some(state) = self.agent.rights.namespaces.get(namespace) else { return };
-        if self.situation(namespace).is_some_and(|at| state.holder.has_surplus(&at)) {
-            self.settle_soon(namespace);
+    pub(super) fn rights_freed(&mut self, env: &Env, namespace: &str) {
+        let Some(state) = self.rights.namespaces.get(namespace) else { return };
+        if self.situation(env, namespace).is_some_and(|at| state.holder.has_surplus(&at)) {
+            self.settle_soon(env, namespace);
         }
     }
 
     /// Returns all spare rights, because this machine drains.
-    pub(super) fn return_spare_rights(&mut self) {
-        for namespace in self.agent.rights.namespaces.keys().cloned().collect::<Vec<_>>() {
-            self.settle_soon(&namespace);
+    pub(super) fn return_spare_rights(&mut self, env: &Env) {
+        for namespace in self.rights.namespaces.keys().cloned().collect::<Vec<_>>() {
+            self.settle_soon(env, &namespace);
         }
     }
 
     /// Whether a request is in flight or about to be sent, in a namespace whose last request succeeded.
     pub(crate) fn is_settling_rights(&self, now_ms: u64) -> bool {
-        let mut reachable = self.agent.rights.namespaces.values().filter(|state| state.failures == 0);
+        let mut reachable = self.rights.namespaces.values().filter(|state| state.failures == 0);
         reachable.any(|state| state.in_flight.is_some() || state.due_ms <= now_ms + PAUSE_MS)
     }
 
     /// Reads the stored rights, and withholds the restored claims under hard limits until those rights are verified.
-    pub(super) fn restore_rights(&mut self, local: &BTreeMap<String, Vec<u8>>) {
-        self.agent.rights.restore(local);
-        let is_hard = |name: &str| self.state.index().namespaces.get(name).is_some_and(|found| found.quota.hard);
-        let open = self.agent.bidder.claims.values().map(|mine| &mine.claim).filter(|claim| !claim.state.has_ended());
-        self.agent.rights.withheld =
-            open.filter(|claim| is_hard(&claim.task.app.namespace)).map(|claim| claim.id).collect();
+    pub(super) fn restore_rights(&mut self, env: &Env, local: &BTreeMap<String, Vec<u8>>) {
+        self.rights.restore(local);
+        let is_hard = |name: &str| env.state.index().namespaces.get(name).is_some_and(|found| found.quota.hard);
+        let open = self.bidder.claims.values().map(|mine| &mine.claim).filter(|claim| !claim.state.has_ended());
+        self.rights.withheld = open.filter(|claim| is_hard(&claim.task.app.namespace)).map(|claim| claim.id).collect();
     }
 
     /// Takes over the stored rights that belong to this boot and data directory.
-    pub(super) fn resume_rights(&mut self) {
-        let (now, place) = (self.cx.now().ms, self.identity.place());
-        for (namespace, saved) in std::mem::take(&mut self.agent.rights.saved) {
+    pub(super) fn resume_rights(&mut self, env: &mut Env) {
+        let (now, place) = (env.cx.now().ms, env.standing.place);
+        for (namespace, saved) in std::mem::take(&mut self.rights.saved) {
             if place.is_some() && saved.place == place {
-                self.agent.rights.of(&namespace, now).holder.rights = saved.rights;
+                self.rights.of(&namespace, now).holder.rights = saved.rights;
             } else {
-                self.save_rights(&namespace);
+                self.save_rights(env, &namespace);
             }
-            self.agent.rights.schedule(&namespace, now);
+            self.rights.schedule(&namespace, now);
         }
-        let mut withheld = std::mem::take(&mut self.agent.rights.withheld);
-        withheld.retain(|claim| !self.has_rights_to_resume(claim));
-        self.agent.rights.withheld = withheld;
+        let mut withheld = std::mem::take(&mut self.rights.withheld);
+        withheld.retain(|claim| !self.has_rights_to_resume(env, claim));
+        self.rights.withheld = withheld;
     }
 
-    fn save_rights(&mut self, namespace: &str) {
-        let rights = self.agent.rights.of(namespace, self.cx.now().ms).holder.rights.clone();
-        let value = (!rights.0.is_empty()).then(|| encode(&Saved { place: self.identity.place(), rights }));
-        self.cx.write_local(Local { key: format!("{SAVED_PREFIX}{namespace}"), value }, Urgency::Now);
+    fn save_rights(&mut self, env: &mut Env, namespace: &str) {
+        let rights = self.rights.of(namespace, env.cx.now().ms).holder.rights.clone();
+        let value = (!rights.0.is_empty()).then(|| encode(&Saved { place: env.standing.place, rights }));
+        env.cx.write_local(Local { key: format!("{SAVED_PREFIX}{namespace}"), value }, Urgency::Now);
     }
 
     /// Sends the requests that are due.
-    pub(super) fn rights_tick(&mut self) {
-        let now = self.cx.now().ms;
-        if self.agent.rights.due_ms.is_none_or(|due_ms| due_ms > now) {
+    pub(super) fn rights_tick(&mut self, env: &mut Env) {
+        let now = env.cx.now().ms;
+        if self.rights.due_ms.is_none_or(|due_ms| due_ms > now) {
             return;
         }
-        let due =
-            self.agent.rights.namespaces.iter().filter(|(_, state)| state.due_ms <= now && state.in_flight.is_none());
+        let due = self.rights.namespaces.iter().filter(|(_, state)| state.due_ms <= now && state.in_flight.is_none());
         for namespace in due.map(|(namespace, _)| namespace.clone()).collect::<Vec<_>>() {
-            self.request_rights(&namespace);
+            self.request_rights(env, &namespace);
         }
-        let idle = self.agent.rights.namespaces.values().filter(|state| state.in_flight.is_none());
-        self.agent.rights.due_ms = idle.map(|state| state.due_ms).min().filter(|due_ms| *due_ms < u64::MAX);
+        let idle = self.rights.namespaces.values().filter(|state| state.in_flight.is_none());
+        self.rights.due_ms = idle.map(|state| state.due_ms).min().filter(|due_ms| *due_ms < u64::MAX);
     }
 
-    fn request_rights(&mut self, namespace: &str) {
-        let (now, me) = (self.cx.now().ms, self.cx.me());
-        if !self.agent.found || !self.agent.strays.is_empty() || self.identity.is_held() {
+    fn request_rights(&mut self, env: &mut Env, namespace: &str) {
+        let (now, me) = (env.cx.now().ms, env.cx.me());
+        if !self.found || !self.strays.is_empty() || env.standing.is_held {
             // The machine cannot state its use yet.
-            self.agent.rights.of(namespace, now).due_ms = now + PAUSE_MS;
+            self.rights.of(namespace, now).due_ms = now + PAUSE_MS;
             return;
         }
-        if self.reports_shortage(namespace) && self.agent.rights.of(namespace, now).short_until_ms <= now {
-            self.write_and_read(Kind::SHORTAGE, namespace, None, Urgency::Ordinary);
+        if self.reports_shortage(env, namespace) && self.rights.of(namespace, now).short_until_ms <= now {
+            self.write_and_observe(env, Kind::SHORTAGE, namespace, None, Urgency::Ordinary);
         }
-        let situation = self.situation(namespace);
+        let situation = self.situation(env, namespace);
         let closes = situation.is_none();
-        let state = self.agent.rights.of(namespace, now);
+        let state = self.rights.of(namespace, now);
         (state.due_ms, state.sent_ms) = (u64::MAX, now);
-        if self.changed_hardware().is_some() || self.state.index().departed.contains_key(&me) {
+        if env.changed_hardware().is_some() || env.state.index().departed.contains_key(&me) {
             // The account belongs to the original machine, or has been closed.
-            return self.rights_failed(namespace);
+            return self.rights_failed(env, namespace);
         }
-        if closes && !std::mem::take(&mut self.agent.rights.of(namespace, now).holder.rights).0.is_empty() {
-            self.save_rights(namespace);
+        if closes && !std::mem::take(&mut self.rights.of(namespace, now).holder.rights).0.is_empty() {
+            self.save_rights(env, namespace);
         }
-        let (at, token, bidder) = (situation.unwrap_or_default(), self.cx.draw(), &self.agent.bidder);
-        let state = self.agent.rights.of(namespace, now);
+        let (at, token, bidder) = (situation.unwrap_or_default(), env.cx.draw(), &self.bidder);
+        let state = self.rights.of(namespace, now);
         let operation = if state.removed.is_empty() {
             let award = state.awards.iter().find_map(|(_, award)| {
                 Some((award.bid, Usage::of(bidder, namespace).with(bidder.reservation(&award.bid)?, award.slots.len())))
@@ -330,34 +322,39 @@ impl Brain {
             Operation::Forfeit(batch)
         };
         // A return must be durable here before the lock group can grant the same rights to another machine.
-        self.cx.hold(Effect::Rights { request: RightsRequest::new(namespace, operation) });
+        env.cx.hold(Effect::Rights { request: RightsRequest::new(namespace, operation) });
     }
 
     /// Handles the result of [`Effect::Rights`].
-    pub(in crate::brain) fn handle_rights(&mut self, namespace: &str, result: Result<RightsResponse, String>) {
-        let now = self.cx.now().ms;
-        let Some(state) = self.agent.rights.namespaces.get_mut(namespace) else { return };
+    pub(in crate::brain) fn handle_rights(
+        &mut self,
+        env: &mut Env,
+        namespace: &str,
+        result: Result<RightsResponse, String>,
+    ) {
+        let now = env.cx.now().ms;
+        let Some(state) = self.rights.namespaces.get_mut(namespace) else { return };
         let Some(request) = state.in_flight.take() else { return };
-        let Ok(response) = result else { return self.rights_failed(namespace) };
+        let Ok(response) = result else { return self.rights_failed(env, namespace) };
         let (award, closes) = match request {
             InFlight::Settle { award, closes } => (award, closes),
             InFlight::Forfeit(count) => {
                 state.removed.drain(..count);
-                return self.agent.rights.schedule(namespace, now);
+                return self.rights.schedule(namespace, now);
             }
         };
         let before = state.holder.rights.clone();
         if !state.holder.settled(response) {
-            return self.agent.rights.schedule(namespace, now);
+            return self.rights.schedule(namespace, now);
         }
         // Bids that were withheld for lack of a quorum may be possible now.
-        self.agent.capacity_freed |= std::mem::take(&mut state.failures) > 0;
+        self.capacity_freed |= std::mem::take(&mut state.failures) > 0;
         let (awards, is_changed) = (std::mem::take(&mut state.awards), state.holder.rights != before);
         if is_changed {
-            self.save_rights(namespace);
+            self.save_rights(env, namespace);
         }
-        let at = self.situation(namespace);
-        let state = self.agent.rights.of(namespace, now);
+        let at = self.situation(env, namespace);
+        let state = self.rights.of(namespace, now);
         let lacks = |after: &Resources| at.as_ref().is_some_and(|at| !state.holder.deficit(at, after).0.is_empty());
         let refused = award.filter(|(_, after)| lacks(after));
         if let Some((_, after)) = &refused {
@@ -365,41 +362,41 @@ impl Brain {
         }
         for (steward, award) in awards {
             match &refused {
-                Some((bid, _)) if *bid == award.bid => self.reject_award(steward, &award),
-                _ => self.awarded(steward, &award),
+                Some((bid, _)) if *bid == award.bid => self.reject_award(env, steward, &award),
+                _ => self.awarded(env, steward, &award),
             }
         }
-        match self.situation(namespace) {
-            Some(at) => self.review_rights(namespace, at),
-            None if closes && !self.reports_shortage(namespace) => drop(self.agent.rights.namespaces.remove(namespace)),
+        match self.situation(env, namespace) {
+            Some(at) => self.review_rights(env, namespace, at),
+            None if closes && !self.reports_shortage(env, namespace) => drop(self.rights.namespaces.remove(namespace)),
             None => {
-                self.agent.rights.of(namespace, now).short_until_ms = 0;
-                self.agent.rights.schedule(namespace, now);
+                self.rights.of(namespace, now).short_until_ms = 0;
+                self.rights.schedule(namespace, now);
             }
         }
     }
 
     /// Acts on fresh totals: reports a shortage or offers capacity again, and returns surplus rights.
-    fn review_rights(&mut self, namespace: &str, at: Situation) {
-        let (now, audit_ms) = (self.cx.now().ms, self.audit_ms());
-        let state = self.agent.rights.of(namespace, now);
+    fn review_rights(&mut self, env: &mut Env, namespace: &str, at: Situation) {
+        let (now, audit_ms) = (env.cx.now().ms, audit_ms(env));
+        let state = self.rights.of(namespace, now);
         let is_short = state.wanted.take().map(|wanted| state.holder.shortfall(&at, &wanted).is_some());
-        self.agent.capacity_freed |= is_short == Some(false);
+        self.capacity_freed |= is_short == Some(false);
         if is_short == Some(true) {
             state.short_until_ms = now + SHORTAGE_MS;
-            if !self.has_shortage(namespace) {
-                self.write_and_read(Kind::SHORTAGE, namespace, Some(encode(&true)), Urgency::Now);
+            if !self.has_shortage(env, namespace) {
+                self.write_and_observe(env, Kind::SHORTAGE, namespace, Some(encode(&true)), Urgency::Now);
             }
         }
-        let reports = self.reports_shortage(namespace);
-        let state = self.agent.rights.of(namespace, now);
+        let reports = self.reports_shortage(env, namespace);
+        let state = self.rights.of(namespace, now);
         let mut next_ms = now + audit_ms;
         if reports {
             next_ms = state.short_until_ms.max(now);
             if state.sweep_ms <= now {
                 // The peer that removed a machine may have stopped before it closed the account.
                 (state.removed, state.sweep_ms) =
-                    (self.state.index().departed.keys().copied().collect(), now + audit_ms);
+                    (env.state.index().departed.keys().copied().collect(), now + audit_ms);
             }
         }
         if !state.removed.is_empty() {
@@ -408,27 +405,35 @@ impl Brain {
         // Rights for a waiting award are not surplus.
         if state.awards.is_empty() && state.holder.has_surplus(&at) {
             state.holder.release_surplus(&at);
-            self.save_rights(namespace);
+            self.save_rights(env, namespace);
             next_ms = now;
         }
-        let due_ms = self.agent.rights.of(namespace, now).due_ms;
-        self.agent.rights.schedule(namespace, next_ms.min(due_ms));
+        let due_ms = self.rights.of(namespace, now).due_ms;
+        self.rights.schedule(namespace, next_ms.min(due_ms));
     }
 
     /// Rejects the waiting awards, so that machines with spare rights get them, and schedules a retry.
-    fn rights_failed(&mut self, namespace: &str) {
-        let (now, most_ms) = (self.cx.now().ms, RETRY_MS_MAX.max(self.live_machines() * SPREAD_MS_PER_MACHINE));
-        let state = self.agent.rights.of(namespace, now);
+    fn rights_failed(&mut self, env: &mut Env, namespace: &str) {
+        let (now, most_ms) = (env.cx.now().ms, RETRY_MS_MAX.max(live_machines(env) * SPREAD_MS_PER_MACHINE));
+        let state = self.rights.of(namespace, now);
         state.holder.failed();
         let delay_ms = (PAUSE_MS << state.failures.min(8)).min(most_ms);
         (state.failures, state.due_ms) = (state.failures.saturating_add(1), u64::MAX);
         let awards = std::mem::take(&mut state.awards);
         // Stewards solicit only some machines, so one with spare rights makes offers.
-        self.agent.capacity_freed |= !state.holder.rights.0.is_empty();
-        let delay_ms = delay_ms / 2 + self.cx.draw() % (delay_ms / 2);
-        self.agent.rights.schedule(namespace, now + delay_ms);
-        awards.into_iter().for_each(|(steward, award)| self.reject_award(steward, &award));
+        self.capacity_freed |= !state.holder.rights.0.is_empty();
+        let delay_ms = delay_ms / 2 + env.cx.draw() % (delay_ms / 2);
+        self.rights.schedule(namespace, now + delay_ms);
+        awards.into_iter().for_each(|(steward, award)| self.reject_award(env, steward, &award));
     }
+}
+
+fn live_machines(env: &Env) -> u64 {
+    env.peers.members().live_count() as u64
+}
+
+fn audit_ms(env: &Env) -> u64 {
+    AUDIT_MS.max(live_machines(env) * AUDIT_MS_PER_MACHINE)
 }
 
 #[cfg(test)]

@@ -4,9 +4,11 @@ use super::*;
 use crate::Restored;
 use crate::base::codec::encode;
 use crate::base::ids::ClusterId;
+use crate::brain::Brain;
 use crate::brain::test_support::founder;
 use crate::ledger::index::Admission;
-use crate::ledger::record::{Draft, SCHEMA, Signature};
+use crate::ledger::record::{Draft, Record, SCHEMA, Signature};
+use crate::ledger::sync::Records;
 
 const MEMBER: PeerId = PeerId([2; 32]);
 const OTHER: PeerId = PeerId([3; 32]);
@@ -16,15 +18,15 @@ const NEXT: PeerId = PeerId([4; 32]);
 #[test]
 fn removed_peer_leaves_the_broadcast_tree_when_its_link_closes() {
     let (mut brain, removed) = (founder(), PeerId([2; 32]));
-    brain.linked(removed, true);
+    brain.gossip.linked(&mut brain.env, removed, true);
     assert_eq!(brain.gossip.links().count(), 1);
     brain.index_mut().departed.insert(removed, None);
-    brain.linked(removed, false);
+    brain.gossip.linked(&mut brain.env, removed, false);
     assert_eq!(brain.gossip.links().count(), 0);
 }
 
 fn admission(peer: PeerId, nonce: Option<[u8; 16]>) -> Admission {
-    Admission { peer, cluster: founder().cx.config().cluster, invitation: None, nonce, at: 0 }
+    Admission { peer, cluster: founder().config().cluster, invitation: None, nonce, at: 0 }
 }
 
 /// The record that `owner` writes under the key of its admission of `peer`.
@@ -62,13 +64,13 @@ fn overwriting_an_admission_does_not_revoke_membership() {
         for (message, complete) in ways {
             let mut brain = started(first.clone());
             brain.received(MEMBER, message, true);
-            let held = brain.state.ledger().owner(&MEMBER).unwrap().records().cloned().collect();
-            assert!(started(held).state.ledger().is_admitted(&OTHER), "{value:?}");
-            assert_eq!(brain.state.complete(&MEMBER), complete, "{value:?}");
+            let held = brain.env.state.ledger().owner(&MEMBER).unwrap().records().cloned().collect();
+            assert!(started(held).ledger().is_admitted(&OTHER), "{value:?}");
+            assert_eq!(brain.env.state.complete(&MEMBER), complete, "{value:?}");
         }
         // If the overwrite is already on disk, the original admission from another peer replaces it.
         let mut brain = started(second);
         brain.received(MEMBER, answer(0, 1, first.clone()), true);
-        assert!(brain.state.ledger().is_admitted(&OTHER), "{value:?}");
+        assert!(brain.env.state.ledger().is_admitted(&OTHER), "{value:?}");
     }
 }

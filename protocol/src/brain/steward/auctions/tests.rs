@@ -6,6 +6,7 @@ use crate::base::time::Now;
 use crate::brain::context::Urgency;
 use crate::brain::steward::StewardedApp;
 use crate::brain::test_support::{app, founder, machine};
+use crate::brain::{Brain, edits};
 use crate::ledger::Edit;
 use crate::market::auction::{AWARD_RETRY_MS, Outstanding};
 use crate::membership::{Member, State};
@@ -18,16 +19,21 @@ fn award_that_may_always_be_rejected_is_retried_with_a_delay() {
     let (app, bid) = (app("shop"), BidId([1; 16]));
     for (reason, waits) in [(NackReason::NoPort, true), (NackReason::NoRoom, false), (NackReason::Expired, false)] {
         let mut brain = founder();
-        let machine = brain.cx.me();
+        let machine = brain.env.cx.me();
         brain.steward.stewarded.insert(app.clone(), Box::<StewardedApp>::default());
         let (service, slots) = ("web".to_string(), vec![Slot::default()]);
         let award = Award { app: app.clone(), service: service.clone(), slots, ..Award::default() };
         let (app, award) = (app.clone(), Arc::new(award));
         let out = Outstanding { app, service, machine, award, again_ms: 0, claims: None };
         brain.steward.outstanding.insert(bid, out);
-        brain.handle_award_result(machine, AwardResult { auction: 0, bid, answer: Err(reason) });
+        brain.steward.handle_award_result(
+            &mut brain.env,
+            &mut brain.journals,
+            machine,
+            AwardResult { auction: 0, bid, answer: Err(reason) },
+        );
         let stewarded = brain.steward.stewarded.values().next().unwrap();
-        let waiting = stewarded.waiting.get("web").filter(|waiting| waiting.again_ms > brain.cx.now().ms);
+        let waiting = stewarded.waiting.get("web").filter(|waiting| waiting.again_ms > brain.env.cx.now().ms);
         assert_eq!(waiting.is_some(), waits, "{:?}", stewarded.waiting);
         assert!(brain.steward.outstanding.is_empty());
     }
@@ -49,11 +55,11 @@ fn unanswered_award_stands_until_its_machine_is_lost() {
             let (mut brain, machine) = (founder(), PeerId([9; 32]));
             let web = ServiceSpec { restart, lost_after_ms, ..ServiceSpec::default() };
             let spec = AppSpec { services: [("web".to_string(), web)].into(), single_run: false };
-            brain.edit(&app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
+            edits::edit(&mut brain.env, &app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
             let (app, service, award) = (app("shop"), "web".to_string(), Arc::default());
             let out = Outstanding { app, service, machine, award, again_ms: 0, claims: None };
             brain.steward.outstanding.insert(BidId([1; 16]), out);
-            let mut now = brain.cx.now();
+            let mut now = brain.env.cx.now();
             for id in (9..13).map(|n| PeerId([n; 32])) {
                 let member =
                     Member { id, rack: None, life: 1, restarting_until: None, wall: now.wall, draining: false };
@@ -63,20 +69,20 @@ fn unanswered_award_stands_until_its_machine_is_lost() {
                 true => brain.members_mut().depart(now, &machine),
                 false => brain.members_mut().verdict(now, &PeerId([10; 32]), &machine, 1),
             }
-            while matches!(brain.cluster.members().state(&machine), State::Alive | State::Suspect) {
+            while matches!(brain.env.peers.members().state(&machine), State::Alive | State::Suspect) {
                 assert!(now.ms < 10_000, "the machine is neither down nor removed");
                 now.ms += 500;
                 beat(&mut brain, now);
             }
-            let since_ms = if leaves { brain.cx.now().ms } else { now.ms };
+            let since_ms = if leaves { brain.env.cx.now().ms } else { now.ms };
             for (passed_ms, stands) in [(waits_ms - 1, true), (waits_ms + AWARD_RETRY_MS, false)] {
-                brain.set_now(Now { ms: since_ms + passed_ms, ..brain.cx.now() });
-                while now.ms + 500 < brain.cx.now().ms {
+                brain.set_now(Now { ms: since_ms + passed_ms, ..brain.env.cx.now() });
+                while now.ms + 500 < brain.env.cx.now().ms {
                     now.ms += 500;
                     beat(&mut brain, now);
                 }
-                brain.resend_awards();
-                let loss = brain.cluster.members().loss(brain.cx.now(), &machine, waits_ms);
+                brain.steward.resend_awards(&mut brain.env);
+                let loss = brain.env.peers.members().loss(brain.env.cx.now(), &machine, waits_ms);
                 let is_there = !brain.steward.outstanding.is_empty();
                 assert_eq!(
                     is_there, stands,
@@ -90,7 +96,7 @@ fn unanswered_award_stands_until_its_machine_is_lost() {
 #[test]
 fn batch_work_is_packed_on_gpus_unless_spread_is_requested() {
     let brain = founder();
-    let has = BTreeMap::from([(brain.cx.me(), 3)]);
+    let has = BTreeMap::from([(brain.env.cx.me(), 3)]);
     for (restart, gpu_milli, spread, crowd) in [
         (Restart::No, 500, "", vec![0]),
         (Restart::No, 0, "", vec![3]),
@@ -102,7 +108,8 @@ fn batch_work_is_packed_on_gpus_unless_spread_is_requested() {
         let spread = Some(spread.to_string()).filter(|label| !label.is_empty()).into_iter().collect();
         let placement = Placement { spread, ..Placement::default() };
         let spec = ServiceSpec { restart, reservations, placement, ..ServiceSpec::default() };
-        let found = brain.spread_counts(&app("train"), "work", &spec, &has).at(&brain.cx.me(), &BTreeMap::new());
+        let found =
+            spread_counts(&brain.env, &app("train"), "work", &spec, &has).at(&brain.env.cx.me(), &BTreeMap::new());
         assert_eq!(found, crowd, "{restart:?}, {gpu_milli}");
     }
 }
@@ -110,16 +117,16 @@ fn batch_work_is_packed_on_gpus_unless_spread_is_requested() {
 #[test]
 fn preempted_task_queues_from_the_time_of_preemption() {
     let (mut brain, ran_ms) = (founder(), 3_600_000);
-    let (app, slot, left) = (app("shop"), "1".to_string(), brain.cx.now());
+    let (app, slot, left) = (app("shop"), "1".to_string(), brain.env.cx.now());
     let task = TaskId { app: app.clone(), service: "web".into(), slot: slot.clone() };
     let (accepted_at, ended_at) = (left.wall - ran_ms, Some(left.wall));
     let state = ClaimState::Preempted;
     let claim = Claim { id: ClaimId([1; 16]), task, state, accepted_at, ended_at, ..Claim::default() };
-    brain.write_claim(&claim, Urgency::Now);
+    brain.agent.write_claim(&mut brain.env, &claim, Urgency::Now);
     for (minutes, level) in [(0, 0), (4, 0), (11, 2)] {
         let waited_ms = minutes * 60_000;
         brain.set_now(Now { ms: left.ms + waited_ms, wall: left.wall + waited_ms });
-        let rank = brain.rank_of(&app, "web", 0, &[Slot { slot: slot.clone(), ..Slot::default() }]);
+        let rank = brain.steward.rank_of(&brain.env, &app, "web", 0, &[Slot { slot: slot.clone(), ..Slot::default() }]);
         assert_eq!(rank, Rank { level, since: left.wall, ran_ms }, "after {minutes} minutes");
     }
 }
@@ -129,9 +136,9 @@ fn auction_for(brain: &mut Brain, service: &ServiceSpec, tasks: u32, alone: bool
     let me = brain.me();
     brain.index_mut().machines.insert(me, machine(0).into());
     let spec = AppSpec { services: [("web".to_string(), service.clone())].into(), single_run: false };
-    brain.edit(&app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
+    edits::edit(&mut brain.env, &app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
     let slots = (1..=tasks).map(|slot| Slot { slot: slot.to_string(), ..Slot::default() }).collect();
-    brain.call_for_bids(&app("shop"), "web", service, slots, service.gang, alone);
+    brain.steward.call_for_bids(&mut brain.env, (&app("shop"), "web", service), slots, service.gang, alone);
     brain.steward.auctions.pop_first().unwrap()
 }
 
@@ -149,7 +156,7 @@ fn nothing_is_preempted_while_other_machines_may_have_capacity() {
         let mut brain = founder();
         let (id, auction) = auction_for(&mut brain, &ServiceSpec { gang, ..ServiceSpec::default() }, 3, false);
         let (bids, next) = (bids.iter().cloned().collect(), unasked.into_iter().collect());
-        brain.decide(id, Auction { over_others, bids, next, ..auction });
+        brain.steward.decide(&mut brain.env, &mut brain.journals, id, Auction { over_others, bids, next, ..auction });
         let awarded = |n| brain.steward.outstanding.get(&BidId([n; 16])).map_or(0, |out| out.award.slots.len());
         assert_eq!([2, 3].map(awarded), expected, "gang: {gang}, over others: {over_others}, unasked: {unasked:?}");
     }

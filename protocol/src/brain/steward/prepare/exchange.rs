@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Preparation;
 use crate::base::ids::{AppId, ClaimId, PeerId};
-use crate::brain::Brain;
+use crate::brain::env::Env;
+use crate::brain::steward::Steward;
 use crate::model::ClaimState;
 use crate::model::rollout::Phase;
 
@@ -19,10 +20,10 @@ impl Preparation {
     }
 }
 
-impl Brain {
+impl Steward {
     /// The preparations of an app's active rollouts, each with the name of its service.
     fn active_preparations(&self, app: &AppId) -> Vec<(&str, &Preparation)> {
-        let Some(stewarded) = self.steward.stewarded.get(app) else { return Vec::new() };
+        let Some(stewarded) = self.stewarded.get(app) else { return Vec::new() };
         let mut active = Vec::new();
         for (name, all) in &stewarded.preparations {
             let progress = stewarded.service_states.get(name).and_then(|state| state.progress.as_ref());
@@ -33,19 +34,20 @@ impl Brain {
         active
     }
 
-    /// Whether a claim is stopping or has ended.
-    pub(super) fn is_claim_ending(&self, owner: &PeerId, id: &ClaimId) -> bool {
-        self.state.index().find(owner, id).is_none_or(|entry| entry.claim.state >= ClaimState::Stopping)
-    }
-
     /// By machine, the tasks of other services whose resources a preparation may count on. Those that are most likely
     /// to stop come first.
-    pub(super) fn outgoing_tasks(&self, app: &AppId, name: &str, one: &Preparation) -> BTreeMap<PeerId, Vec<ClaimId>> {
+    pub(super) fn outgoing_tasks(
+        &self,
+        env: &Env,
+        app: &AppId,
+        name: &str,
+        one: &Preparation,
+    ) -> BTreeMap<PeerId, Vec<ClaimId>> {
         let mut outgoing: BTreeMap<PeerId, Vec<ClaimId>> = BTreeMap::new();
         if one.rounds == 0 {
             return outgoing;
         }
-        if self.is_claim_ending(&one.owner, &one.replaces) {
+        if is_claim_ending(env, &one.owner, &one.replaces) {
             // The exchange has begun, and the other preparations may already be complete.
             one.awaited().for_each(|(machine, id)| outgoing.entry(machine).or_default().push(id));
         }
@@ -62,9 +64,9 @@ impl Brain {
     }
 
     /// Whether a replacement needs the resources of another service's task that cannot be stopped yet.
-    pub(super) fn awaits_other_service(&self, app: &AppId, one: &Preparation) -> bool {
+    pub(super) fn awaits_other_service(&self, env: &Env, app: &AppId, one: &Preparation) -> bool {
         let mut queue: Vec<(PeerId, ClaimId)> = one.awaited().collect();
-        if queue.is_empty() || self.is_claim_ending(&one.owner, &one.replaces) {
+        if queue.is_empty() || is_claim_ending(env, &one.owner, &one.replaces) {
             return false;
         }
         // A task that waits for no other is stopped by its own rollout first.
@@ -73,11 +75,16 @@ impl Brain {
         let waiting: BTreeMap<ClaimId, &Preparation> = waiting.map(|other| (other.replaces, other)).collect();
         let mut seen = BTreeSet::from([one.replaces]);
         while let Some((machine, id)) = queue.pop() {
-            if seen.insert(id) && !self.is_claim_ending(&machine, &id) {
+            if seen.insert(id) && !is_claim_ending(env, &machine, &id) {
                 let Some(other) = waiting.get(&id) else { return true };
                 queue.extend(other.awaited());
             }
         }
         false
     }
+}
+
+/// Whether a claim is stopping or has ended.
+fn is_claim_ending(env: &Env, owner: &PeerId, id: &ClaimId) -> bool {
+    env.state.index().find(owner, id).is_none_or(|entry| entry.claim.state >= ClaimState::Stopping)
 }

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::Env;
 use crate::base::codec::encode;
 use crate::base::ids::PeerId;
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
 use crate::effect::Note;
 use crate::ledger::record::Kind;
@@ -63,10 +63,10 @@ pub(super) struct EventLog {
     limited: BTreeMap<String, Limited>,
 }
 
-impl Brain {
+impl Env {
     /// Applies the rate limit. Returns `None` if it drops the event, or else the number of events dropped before it.
     fn admit_event(&mut self, namespace: &str) -> Option<u64> {
-        let (log, now_ms) = (&mut self.retention.event_log, self.cx.now().ms);
+        let (log, now_ms) = (&mut self.event_log, self.cx.now().ms);
         if !log.tokens.take(now_ms, 1) {
             let parts = self.state.index().namespaces.iter().count() as u64;
             let limited = log.limited.entry(namespace.into()).or_default();
@@ -80,12 +80,12 @@ impl Brain {
 
     /// The name of an app's log.
     pub(crate) fn log_name(&self, namespace: &str, app: &str) -> String {
-        LogName { namespace, incarnation: self.incarnation(namespace), app }.stored()
+        LogName { namespace, incarnation: self.state.incarnation(namespace), app }.stored()
     }
 
     /// The qualifier in the subjects of a namespace's local events.
     pub(crate) fn event_source(&self, namespace: &str) -> String {
-        source(namespace, self.incarnation(namespace))
+        source(namespace, self.state.incarnation(namespace))
     }
 
     /// Logs an event in the ledger, unless its app is unknown.
@@ -96,13 +96,13 @@ impl Brain {
         }
         let Some(dropped) = self.admit_event(namespace) else { return };
         let app = self.log_name(namespace, app);
-        let held = self.retention.event_log.last.get(&app).copied();
+        let held = self.event_log.last.get(&app).copied();
         let held = held.or_else(|| {
             let events = self.state.index().happenings.get(&app)?;
             of_owner(events, self.cx.me()).map(|one| one.number).max()
         });
         let number = held.unwrap_or(0) + 1;
-        self.retention.event_log.last.insert(app.clone(), number);
+        self.event_log.last.insert(app.clone(), number);
         let text = match dropped {
             0 => note.text.clone(),
             more => format!("{} ({more} earlier events were dropped by the rate limit)", note.text),
@@ -111,8 +111,7 @@ impl Brain {
         let (what, subject) = (note.what.to_string(), note.subject.clone());
         let at = self.majority_now().wall;
         let value = encode(&EventRecord { app, number, at, what, subject, text });
-        self.read_own(Kind::EVENT, &id, Some(&value));
-        self.cx.write(Kind::EVENT, &id, Some(value), Urgency::Ordinary);
+        self.write_and_apply(Kind::EVENT, &id, Some(value), Urgency::Ordinary);
     }
 
     /// Whether any peer has logged this kind of event for a task.
@@ -126,14 +125,14 @@ impl Brain {
     pub(in crate::brain) fn expire_events(&mut self) {
         let wall = self.majority_now().wall;
         let namespaces = &self.state.index().namespaces;
-        self.retention.event_log.limited.retain(|namespace, _| namespaces.get(namespace).is_some());
+        self.event_log.limited.retain(|namespace, _| namespaces.get(namespace).is_some());
         let mut old: Vec<String> = Vec::new();
         for (app, events) in &self.state.index().happenings {
             let own = of_owner(events, self.cx.me());
             let since = |one: &EventRecord| wall.saturating_sub(one.at);
             let mut forget = |one: &EventRecord| old.push(format!("{app}/{}", one.number % EVENTS_MAX));
             let LogName { namespace, incarnation, app: name } = LogName::parse(app);
-            let is_inherited = incarnation < self.incarnation(namespace);
+            let is_inherited = incarnation < self.state.incarnation(namespace);
             if !is_inherited && self.state.app_named(namespace, name).is_some() {
                 // Keep the last event, because it carries the counter.
                 let last = own.clone().map(|one| one.number).max();
@@ -146,12 +145,11 @@ impl Brain {
                 // Drop all events and the counter together. The next app of that name starts from 1, which a reader can
                 // detect.
                 own.for_each(&mut forget);
-                self.retention.event_log.last.remove(app);
+                self.event_log.last.remove(app);
             }
         }
         for id in old {
-            self.read_own(Kind::EVENT, &id, None);
-            self.cx.write(Kind::EVENT, &id, None, Urgency::Ordinary);
+            self.write_and_apply(Kind::EVENT, &id, None, Urgency::Ordinary);
         }
     }
 
@@ -173,11 +171,6 @@ impl Brain {
         let subject = qualify(&self.event_source(namespace), subject);
         self.cx.note_here(what, subject, text);
     }
-
-    /// Emits an event about the cluster or a machine on this peer only.
-    pub(in crate::brain) fn note(&mut self, what: &'static str, subject: impl Into<String>, text: impl Into<String>) {
-        self.cx.note_here(what, subject, text);
-    }
 }
 
 #[cfg(test)]
@@ -192,11 +185,11 @@ mod tests {
         let mut brain = founder();
         for name in ["run", "shop"] {
             brain.documents_mut().insert(app(name), Arc::new(Document::remains(app(name))));
-            brain.note_in("default", "removed", name, "a user removed it");
+            brain.env.note_in("default", "removed", name, "a user removed it");
         }
         // A deployed app keeps its stub forever, but a single run does not.
         brain.documents_mut().remove(&app("run"));
-        brain.expire_events();
-        assert_eq!(brain.state.index().happenings.keys().collect::<Vec<_>>(), ["shop"]);
+        brain.env.expire_events();
+        assert_eq!(brain.env.state.index().happenings.keys().collect::<Vec<_>>(), ["shop"]);
     }
 }

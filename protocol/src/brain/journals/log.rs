@@ -9,13 +9,15 @@ use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
 
+use super::{Journals, send_about};
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, PeerId};
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
-use crate::framework::{Confirmed, Op, Outcome, Segment, record_key};
-use crate::ledger::budget::{BURST_BYTES, RATE_BYTES};
+use crate::brain::env::{Env, Signal};
+use crate::brain::gossip::{self, Gossip};
+use crate::framework::{Confirmed, Op, Outcome, Refusal, Segment, record_key};
+use crate::ledger::budget::{BURST_BYTES, CHANGED_BYTES_MAX, RATE_BYTES};
 use crate::ledger::record::{Kind, RecordKey};
 use crate::membership::State;
 use crate::wire::Message;
@@ -45,7 +47,7 @@ const OBSOLETE_MS: u64 = 600_000;
 
 /// An action that waits for a confirmation.
 #[derive(Debug)]
-pub(super) enum Deferred {
+pub(in crate::brain) enum Deferred {
     Result { to: PeerId, id: u64, outcome: Outcome },
     Award(BidId),
     Send(PeerId, Body),
@@ -164,15 +166,15 @@ fn cut(ops: Vec<ByteBuf>) -> Vec<Vec<ByteBuf>> {
     all
 }
 
-impl Brain {
+impl Journals {
     /// Applies operations to a framework that this peer leads, and queues them for the next commit.
-    pub(in crate::brain) fn append(&mut self, app: &AppId, ops: impl IntoIterator<Item = Op>) {
-        let wall = self.majority_now().wall;
-        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
-        let stream = self.state.journal_mut(app).stream_mut(log.stream);
+    pub(in crate::brain) fn append(&mut self, env: &mut Env, app: &AppId, ops: impl IntoIterator<Item = Op>) {
+        let wall = env.majority_now().wall;
+        let Some(log) = self.logs.get_mut(app) else { return };
+        let stream = env.state.journal_mut(app).stream_mut(log.stream);
         let Some(table) = stream.and_then(|stream| stream.table.as_mut()) else { return };
         let time = (table.header().time != wall).then_some(Op::Time(wall));
-        let (mut urgency, is_crowded) = (Urgency::Now, self.cx.now().ms < log.crowded_until_ms);
+        let (mut urgency, is_crowded) = (Urgency::Now, env.cx.now().ms < log.crowded_until_ms);
         for op in time.into_iter().chain(ops) {
             // The placement of a new task follows shortly, and must be written too.
             if is_crowded && matches!(op, Op::Submit(..)) {
@@ -182,22 +184,22 @@ impl Brain {
             log.ops.push(ByteBuf::from(encode(&op)));
             table.apply(op);
         }
-        self.cx.promise_write(urgency);
-        self.table_changed(app);
+        env.cx.promise_write(urgency);
+        env.table_changed(app);
     }
 
     /// Has the next commit write the whole table, which was changed without operations.
-    pub(super) fn request_checkpoint(&mut self, app: &AppId) {
-        self.frameworks.leaders.get_mut(app).into_iter().for_each(|leader| leader.log.needs_checkpoint = true);
-        self.cx.promise_write(Urgency::Now);
-        self.table_changed(app);
+    pub(in crate::brain) fn request_checkpoint(&mut self, env: &mut Env, app: &AppId) {
+        self.logs.get_mut(app).into_iter().for_each(|log| log.needs_checkpoint = true);
+        env.cx.promise_write(Urgency::Now);
+        env.table_changed(app);
     }
 
     /// Performs an action once all operations so far are confirmed.
-    pub(super) fn defer(&mut self, app: &AppId, action: Deferred) {
-        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
-        if log.is_confirmed() || self.cx.has(InjectedBug::ActUnconfirmed) {
-            return self.perform_deferred(app, action);
+    pub(in crate::brain) fn defer(&mut self, env: &mut Env, app: &AppId, action: Deferred) {
+        let Some(log) = self.logs.get_mut(app) else { return };
+        if log.is_confirmed() || env.cx.has(InjectedBug::ActUnconfirmed) {
+            return self.perform_deferred(env, app, action);
         }
         if log.deferred.len() < DEFERRED_MAX || matches!(action, Deferred::Award(_)) {
             let is_next = !log.ops.is_empty() || log.needs_checkpoint;
@@ -207,42 +209,34 @@ impl Brain {
     }
 
     /// Sends an award once its placement is confirmed.
-    pub(in crate::brain) fn defer_award(&mut self, app: &AppId, bid: BidId) {
-        self.defer(app, Deferred::Award(bid));
+    pub(in crate::brain) fn defer_award(&mut self, env: &mut Env, app: &AppId, bid: BidId) {
+        self.defer(env, app, Deferred::Award(bid));
     }
 
-    fn perform_deferred(&mut self, app: &AppId, action: Deferred) {
+    fn perform_deferred(&self, env: &mut Env, app: &AppId, action: Deferred) {
         match action {
             Deferred::Result { to, id, outcome } => {
-                let log = self.frameworks.leaders.get(app).map(|leader| &leader.log);
+                let log = self.logs.get(app);
                 let position = log.map(|log| (log.stream, log.confirmed_segment));
-                self.send_about(to, app, Body::Result { id, outcome, position });
+                send_about(env, to, app, Body::Result { id, outcome, position });
             }
-            Deferred::Award(bid) => self.steward.send_award_now(&self.cx, &bid),
-            Deferred::Send(to, body) => self.send_about(to, app, body),
+            Deferred::Award(bid) => env.signal(Signal::AwardConfirmed(bid)),
+            Deferred::Send(to, body) => send_about(env, to, app, body),
         }
     }
 
     /// Writes the queued operations of all frameworks. Call it right before a flush.
-    pub(in crate::brain) fn write_journals(&mut self) {
-        let due = self.frameworks.leaders.iter().filter(|(_, leader)| leader.log.has_batch());
+    pub(in crate::brain) fn write_journals(&mut self, env: &mut Env) {
+        let due = self.logs.iter().filter(|(_, log)| log.has_batch());
         for app in due.map(|(app, _)| app.clone()).collect::<Vec<_>>() {
-            self.write_batch(&app);
+            self.write_batch(env, &app);
         }
     }
 
-    /// Whether no other peer could confirm a batch. A suspected peer still might.
-    fn is_alone(&self) -> bool {
-        let is_away =
-            |peer: &PeerId| self.state.index().machines.get(peer).is_some_and(|m| m.restarting_until.is_some());
-        let members = self.cluster.members();
-        members.live().all(|peer| peer == self.cx.me() || is_away(&peer) && members.state(&peer) == State::Alive)
-    }
-
-    fn write_batch(&mut self, app: &AppId) {
-        let (me, now, is_alone) = (self.cx.me(), self.cx.now().ms, self.is_alone());
-        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
-        let journal = self.state.journal_mut(app);
+    fn write_batch(&mut self, env: &mut Env, app: &AppId) {
+        let (me, now, is_alone) = (env.cx.me(), env.cx.now().ms, is_alone(env));
+        let Some(log) = self.logs.get_mut(app) else { return };
+        let journal = env.state.journal_mut(app);
         let Some(stream) = journal.stream_mut(log.stream) else { return };
         let Some(table) = &stream.table else { return };
         let reaches = Confirmed::all_of(table);
@@ -271,10 +265,10 @@ impl Brain {
             let key = record_key(app, index);
             bytes += value.len() + SEGMENT_OVERHEAD;
             journal.track(me, index, Some((log.stream, number)));
-            self.cx.write(Kind::JOURNAL, &key, Some(value), Urgency::Now);
+            env.cx.write(Kind::JOURNAL, &key, Some(value), Urgency::Now);
             keys.push(RecordKey { kind: Kind::JOURNAL, id: key.into() });
         }
-        self.frameworks.budget.spend(now, bytes);
+        self.budget.spend(now, bytes);
         (log.bytes, log.checkpoint_bytes) =
             if is_checkpoint { (0, bytes) } else { (log.bytes + bytes, log.checkpoint_bytes) };
         (log.is_forced, log.needs_checkpoint, log.published) = (false, false, confirmed);
@@ -288,15 +282,15 @@ impl Brain {
     }
 
     /// Handles a durable commit, which holds every batch that has been written.
-    pub(in crate::brain) fn journals_committed(&mut self) {
+    pub(in crate::brain) fn journals_committed(&mut self, env: &mut Env, gossip: &Gossip) {
         let mut apps = Vec::new();
-        for (app, leader) in &mut self.frameworks.leaders {
-            if let Some(batch) = leader.log.unconfirmed.back_mut().filter(|batch| !batch.is_durable) {
+        for (app, log) in &mut self.logs {
+            if let Some(batch) = log.unconfirmed.back_mut().filter(|batch| !batch.is_durable) {
                 batch.is_durable = true;
                 apps.push(app.clone());
             }
         }
-        apps.iter().for_each(|app| self.request_confirmation(app, false));
+        apps.iter().for_each(|app| self.request_confirmation(env, gossip, app, false));
     }
 
     /// Requests the confirmation of the last durable batch, which confirms all earlier ones too. A retry asks for the
@@ -304,59 +298,65 @@ impl Brain {
     ///
     /// Each request costs its receiver a disk flush. The leader therefore asks only the peer that confirmed last, and
     /// asks two peers if that one is late or unavailable.
-    fn request_confirmation(&mut self, app: &AppId, is_retry: bool) {
-        let last = self.frameworks.leaders.get(app).and_then(|leader| leader.log.keeper);
-        let last = last.filter(|peer| !is_retry && self.can_hold_copies(peer));
-        let (me, keepers) = (self.cx.me(), last.map_or_else(|| self.copy_holders(), |peer| vec![peer]));
-        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
+    fn request_confirmation(&mut self, env: &mut Env, gossip: &Gossip, app: &AppId, is_retry: bool) {
+        let last = self.logs.get(app).and_then(|log| log.keeper);
+        let last = last.filter(|peer| !is_retry && gossip::can_hold_copies(env, peer));
+        let (me, keepers) = (env.cx.me(), last.map_or_else(|| gossip.copy_holders(env), |peer| vec![peer]));
+        let Some(log) = self.logs.get_mut(app) else { return };
         log.keeper = last;
         let earlier_ms = log.retry_ms.take().filter(|_| !is_retry);
         let mut durable = log.unconfirmed.iter().filter(|batch| batch.is_durable);
         let Some(batch) = (if is_retry { durable.next() } else { durable.next_back() }) else { return };
         let (number, token) = (batch.number, log.token(batch.number));
         if batch.is_alone {
-            return self.confirm_batches(app, number);
+            return self.confirm_batches(env, app, number);
         }
         let records: Vec<Arc<_>> =
-            batch.keys.iter().filter_map(|key| self.state.ledger().get(&me, key)).cloned().collect();
-        log.retry_ms = earlier_ms.or(Some(self.cx.now().ms + RETRY_MS));
+            batch.keys.iter().filter_map(|key| env.state.ledger().get(&me, key)).cloned().collect();
+        log.retry_ms = earlier_ms.or(Some(env.cx.now().ms + RETRY_MS));
         for keeper in keepers.into_iter().filter(|_| !records.is_empty()) {
-            self.cx.send(keeper, Message::Keep { token, records: records.clone() });
+            env.cx.send(keeper, Message::Keep { token, records: records.clone() });
         }
     }
 
-    pub(super) fn retry_confirmation(&mut self, app: &AppId) {
-        let now = self.cx.now().ms;
-        if !self.frameworks.leaders.get(app).is_some_and(|leader| leader.log.is_due(now)) {
+    pub(in crate::brain) fn retry_confirmation(&mut self, env: &mut Env, gossip: &Gossip, app: &AppId) {
+        let now = env.cx.now().ms;
+        if !self.is_retry_due(now, app) {
             return;
         }
-        self.request_confirmation(app, true);
-        if self.is_alone() {
-            self.force_batch(app, Urgency::Now);
+        self.request_confirmation(env, gossip, app, true);
+        if is_alone(env) {
+            self.force_batch(env, app, Urgency::Now);
         }
     }
 
-    fn force_batch(&mut self, app: &AppId, urgency: Urgency) {
-        self.frameworks.leaders.get_mut(app).into_iter().for_each(|leader| leader.log.is_forced = true);
-        self.cx.promise_write(urgency);
+    fn force_batch(&mut self, env: &mut Env, app: &AppId, urgency: Urgency) {
+        self.logs.get_mut(app).into_iter().for_each(|log| log.is_forced = true);
+        env.cx.promise_write(urgency);
     }
 
     /// Handles another peer's response to a request for confirmation. Returns `false` if the token is not of one.
-    pub(in crate::brain) fn handle_confirmation(&mut self, from: PeerId, token: u64, is_applied: bool) -> bool {
-        let batch = self.frameworks.leaders.iter_mut().find_map(|(app, super::Leader { log, .. })| {
+    pub(in crate::brain) fn handle_confirmation(
+        &mut self,
+        env: &mut Env,
+        from: PeerId,
+        token: u64,
+        is_applied: bool,
+    ) -> bool {
+        let batch = self.logs.iter_mut().find_map(|(app, log)| {
             let batch = log.unconfirmed.iter().find(|batch| batch.is_durable && log.token(batch.number) == token)?;
             log.keeper = is_applied.then_some(from);
             Some((app.clone(), batch.number))
         });
-        batch.filter(|_| is_applied).into_iter().for_each(|(app, number)| self.confirm_batches(&app, number));
+        batch.filter(|_| is_applied).into_iter().for_each(|(app, number)| self.confirm_batches(env, &app, number));
         token & TOKEN_MARK != 0
     }
 
     /// Marks the batches up to `number` as confirmed, and performs the actions that waited for them.
-    fn confirm_batches(&mut self, app: &AppId, number: u64) {
-        let (me, now) = (self.cx.me(), self.cx.now().ms);
-        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
-        let journal = self.state.journal_mut(app);
+    fn confirm_batches(&mut self, env: &mut Env, app: &AppId, number: u64) {
+        let (me, now) = (env.cx.me(), env.cx.now().ms);
+        let Some(log) = self.logs.get_mut(app) else { return };
+        let journal = env.state.journal_mut(app);
         let mut reached = None;
         while log.unconfirmed.front().is_some_and(|batch| batch.number <= number)
             && let Some(batch) = log.unconfirmed.pop_front()
@@ -373,31 +373,50 @@ impl Brain {
         let ready = log.deferred.iter().take_while(|(batch, _)| *batch <= number).count();
         let actions: Vec<_> = log.deferred.drain(..ready).collect();
         if reached.exceeds(log.published) {
-            self.force_batch(app, Urgency::Ordinary);
+            self.force_batch(env, app, Urgency::Ordinary);
         }
-        actions.into_iter().for_each(|(_, action)| self.perform_deferred(app, action));
-        self.dirty.notify_app(app.clone());
+        actions.into_iter().for_each(|(_, action)| self.perform_deferred(env, app, action));
+        env.dirty.notify_app(app.clone());
     }
 
     /// Writes the rest of a stream that ends, with its last confirmed position.
-    pub(super) fn end_stream(&mut self, app: &AppId) {
-        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
-        let stream = self.state.journals().get(app).and_then(|journal| journal.streams().get(&log.stream));
+    pub(in crate::brain) fn end_stream(&mut self, env: &mut Env, app: &AppId) {
+        let Some(log) = self.logs.get_mut(app) else { return };
+        let stream = env.state.journals().get(app).and_then(|journal| journal.streams().get(&log.stream));
         let is_unpublished = stream.is_some_and(|stream| stream.confirmed.exceeds(log.published));
         // The table has the queued operations, so they are written too. It must equal that of the other peers.
         if is_unpublished || log.has_batch() {
-            self.write_batch(app);
+            self.write_batch(env, app);
         }
+        self.logs.remove(app);
     }
 
     /// Deletes the obsolete segments whose keys were not needed again. `at_once` skips the wait for that.
-    pub(super) fn delete_obsolete_segments(&mut self, app: &AppId, at_once: bool) {
-        let now = self.cx.now().ms;
-        let Some(log) = self.frameworks.leaders.get_mut(app).map(|leader| &mut leader.log) else { return };
+    pub(in crate::brain) fn delete_obsolete_segments(&mut self, env: &mut Env, app: &AppId, at_once: bool) {
+        let now = env.cx.now().ms;
+        let Some(log) = self.logs.get_mut(app) else { return };
         if at_once || log.obsolete_ms + OBSOLETE_MS <= now {
             for index in std::mem::take(&mut log.obsolete) {
-                self.write_and_read(Kind::JOURNAL, &record_key(app, index), None, Urgency::Ordinary);
+                env.write_and_apply(Kind::JOURNAL, &record_key(app, index), None, Urgency::Ordinary);
             }
         }
     }
+
+    /// Refuses new work while this peer writes faster, or holds more, than other peers accept from it.
+    pub(in crate::brain) fn check_write_budget(&self, env: &Env) -> Result<(), Refusal> {
+        let held = env.state.ledger().owner(&env.cx.me()).map_or(0, |own| own.bytes);
+        if held > CHANGED_BYTES_MAX / 2 || self.budget.is_spent(env.cx.now().ms) {
+            return Err(Refusal::Busy(
+                "the framework's leader has reached its write limit; wait a moment, then try again".into(),
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Whether no other peer could confirm a batch. A suspected peer still might.
+fn is_alone(env: &Env) -> bool {
+    let is_away = |peer: &PeerId| env.state.index().machines.get(peer).is_some_and(|m| m.restarting_until.is_some());
+    let members = env.peers.members();
+    members.live().all(|peer| peer == env.cx.me() || is_away(&peer) && members.state(&peer) == State::Alive)
 }

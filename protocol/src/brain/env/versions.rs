@@ -3,14 +3,14 @@
 //! A feature that older peers would misread is refused until every member supports it. Its first use writes a
 //! [`ProtocolFloor`], and from then on older peers cannot join.
 
+use super::Env;
 use crate::base::codec::encode;
-use crate::brain::Brain;
 use crate::brain::context::Urgency;
 use crate::effect::RequestError;
 use crate::ledger::floor::ProtocolFloor;
 use crate::ledger::record::Kind;
 
-impl Brain {
+impl Env {
     /// Allows a feature that needs `protocol` if every member supports that version, and keeps older peers from joining
     /// afterwards. Call it after all other checks of a request. `feature` is the subject of the error message.
     pub(in crate::brain) fn require_protocol(&mut self, protocol: u32, feature: &str) -> Result<(), RequestError> {
@@ -25,7 +25,7 @@ impl Brain {
     pub(in crate::brain) fn raise_floor(&mut self, protocol: u32, feature: &str) {
         if self.state.floor().is_none_or(|floor| floor.protocol < protocol) {
             let floor = ProtocolFloor { protocol, feature: feature.into() };
-            self.write_and_read(Kind::FLOOR, "", Some(encode(&floor)), Urgency::Now);
+            self.write_and_apply(Kind::FLOOR, "", Some(encode(&floor)), Urgency::Now);
         }
     }
 }
@@ -34,8 +34,8 @@ impl Brain {
 mod tests {
     use std::sync::Arc;
 
-    use super::*;
     use crate::base::ids::PeerId;
+    use crate::brain::Brain;
     use crate::brain::test_support::{founder, machine};
     use crate::ledger::index::Departure;
     use crate::model::Machine;
@@ -52,14 +52,14 @@ mod tests {
         let mut brain = founder();
         let (upgraded, removed) = (add(&mut brain, 2, PROTOCOL - 1), add(&mut brain, 3, PROTOCOL - 1));
         add(&mut brain, 4, PROTOCOL);
-        let refusal = brain.require_protocol(PROTOCOL, "the feature").unwrap_err().to_string();
+        let refusal = brain.env.require_protocol(PROTOCOL, "the feature").unwrap_err().to_string();
         assert!(refusal.starts_with("the feature needs") && refusal.contains("on m2, m3, or"), "{refusal}");
         assert_eq!(brain.view(brain.now()).protocol_refusal(PROTOCOL - 1), None, "a refusal sets no floor");
 
         add(&mut brain, 2, PROTOCOL);
         brain.index_mut().departure(&Departure { peer: removed, last: None });
-        assert!(brain.state.supports(&upgraded, PROTOCOL));
-        assert_eq!(brain.require_protocol(PROTOCOL, "the feature"), Ok(()));
+        assert!(brain.env.state.supports(&upgraded, PROTOCOL));
+        assert_eq!(brain.env.require_protocol(PROTOCOL, "the feature"), Ok(()));
         let view = brain.view(brain.now());
         assert!(view.protocol_refusal(PROTOCOL - 1).unwrap().contains("the feature"));
         assert_eq!(view.protocol_refusal(PROTOCOL), None);
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn status_names_an_older_peer_that_joined_during_a_partition() {
         let mut brain = founder();
-        brain.require_protocol(PROTOCOL, "the feature").unwrap();
+        brain.env.require_protocol(PROTOCOL, "the feature").unwrap();
         add(&mut brain, 2, PROTOCOL - 1);
         let warnings = brain.view(brain.now()).status().warnings;
         assert!(warnings.iter().any(|warning| warning.contains("upgrade rialtod on m2")), "{warnings:?}");

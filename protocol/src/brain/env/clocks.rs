@@ -8,10 +8,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use super::Cluster;
+use super::Env;
+use super::peers::Peers;
 use crate::base::ids::PeerId;
 use crate::base::time::Now;
-use crate::brain::Brain;
 use crate::brain::state::State;
 use crate::membership;
 use crate::wire::Stamp;
@@ -119,7 +119,7 @@ fn round_trip_ms(away_ms: u64, kept_ms: u64) -> Option<u64> {
     (kept_ms <= away_ms + away_ms / 50 + 2).then(|| away_ms.saturating_sub(kept_ms))
 }
 
-impl Cluster {
+impl Peers {
     /// The clock offset that a machine reports for itself. The timestamp in its clock report cannot be used for this,
     /// because other peers may have delayed it.
     fn reported_offset_ms(&self, state: &State, of: &PeerId) -> Option<i64> {
@@ -128,12 +128,12 @@ impl Cluster {
     }
 }
 
-impl Brain {
+impl Env {
     /// The current time by the majority of neighbouring wall clocks. Schedules use it so that they do not depend on one
     /// wrong clock.
     pub(crate) fn majority_now(&self) -> Now {
         Now {
-            wall: self.cx.now().wall.saturating_add_signed(self.cluster.clocks.majority_ms(self.cx.now())),
+            wall: self.cx.now().wall.saturating_add_signed(self.peers.clocks.majority_ms(self.cx.now())),
             ..self.cx.now()
         }
     }
@@ -142,10 +142,10 @@ impl Brain {
     /// machine is not a neighbour and the offset is too small to be reported. `majority_ms` is the majority's offset
     /// from this peer's clock.
     pub(crate) fn clock_offset_ms(&self, now: Now, of: &PeerId, majority_ms: i64) -> Option<i64> {
-        let measured = if *of == self.cx.me() { Some(0) } else { self.cluster.clocks.offset_ms(now, of) };
+        let measured = if *of == self.cx.me() { Some(0) } else { self.peers.clocks.offset_ms(now, of) };
         measured
             .map(|offset| offset.saturating_sub(majority_ms))
-            .or_else(|| self.cluster.reported_offset_ms(&self.state, of))
+            .or_else(|| self.peers.reported_offset_ms(&self.state, of))
     }
 }
 
@@ -250,14 +250,14 @@ mod tests {
         for (ahead_ms, known) in [(0, None), (-900, None), (-2_000, Some(-2_000)), (3_600_000, Some(3_600_000))] {
             let (mut off, mut far) = (founder(), founder());
             off.agent.set_capacity(Resources::of(1_000, 1 << 30));
-            off.set_now(Now { ms: off.cx.now().ms + 60_000, ..off.cx.now() });
-            let now = off.cx.now();
+            off.set_now(Now { ms: off.env.cx.now().ms + 60_000, ..off.env.cx.now() });
+            let now = off.env.cx.now();
             for neighbour in [2, 3] {
                 let stamp = Stamp(now.wall.saturating_add_signed(-ahead_ms), 7, Some((now.ms, 0)));
-                off.cluster.clocks.record(now, PeerId([neighbour; 32]), &stamp);
+                off.env.peers.clocks.record(now, PeerId([neighbour; 32]), &stamp);
             }
-            off.clock_report_tick();
-            let Some(Effect::SignVitals { vitals }) = off.cx.take_effects().pop() else {
+            off.gossip.clock_report_tick(&mut off.env, &off.agent);
+            let Some(Effect::SignVitals { vitals }) = off.env.cx.take_effects().pop() else {
                 panic!("a clock report should be due")
             };
 
@@ -266,7 +266,7 @@ mod tests {
             far.members_mut().upsert(now, member);
             let signed = Arc::new(SignedClockReport::new(id, vitals, Signature([0; 64])));
             far.index_mut().vitals.insert(id, ReceivedClockReport { signed, read_ms: now.ms });
-            assert_eq!(far.clock_offset_ms(now, &OTHER, 0), known, "{ahead_ms} ms ahead");
+            assert_eq!(far.env.clock_offset_ms(now, &OTHER, 0), known, "{ahead_ms} ms ahead");
         }
     }
 

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{SETTLE_MS, Steward};
+use super::Env;
 use crate::base::ids::{AppId, PeerId, rendezvous};
 use crate::base::time::Now;
-use crate::brain::Brain;
 use crate::brain::context::Context;
+use crate::brain::state::SETTLE_MS;
 use crate::membership::State;
 use crate::model::Machine;
 
@@ -23,7 +23,7 @@ const COHORT_MS: u64 = 15_000;
 pub(in crate::brain) const CLOCK_TOLERANCE_MS: u64 = 1_000;
 /// How long other peers may still use the previous set of eligible peers after it changes, in ms. A peer that became an
 /// app's steward through the change waits this long before it places a new app.
-pub(super) const DOUBT_MS: u64 = 1_000;
+pub(in crate::brain) const DOUBT_MS: u64 = 1_000;
 /// The settling period after a steward has been marked down, in ms. That steward was suspect for at least the rest of
 /// [`SETTLE_MS`], and would have refuted the suspicion if it could still reach this peer.
 const SUCCESSION_MS: u64 = 2_000;
@@ -41,7 +41,7 @@ type Eligible = Arc<Vec<(PeerId, u64)>>;
 
 /// The peers that are eligible as stewards. Clones share memory.
 #[derive(Clone, Debug)]
-pub(super) struct Assignment {
+pub(in crate::brain) struct Assignment {
     eligible: Eligible,
     /// Recent assignments, by the app's ring position. Ranking all peers for each record of an app would cost more than
     /// applying the record.
@@ -113,6 +113,19 @@ impl Assignment {
             Some(steward)
         })
     }
+
+    /// Whether this peer stewards an app.
+    pub fn is_steward_of(&mut self, cx: &Context, app: &AppId) -> bool {
+        self.find(app) == Some(cx.me())
+    }
+
+    /// Whether other peers may still consider another peer the app's steward, because they learn of membership changes
+    /// at different times. This also holds for a peer that has just started and knows no members yet.
+    pub fn is_in_doubt(&self, cx: &Context, app: &AppId) -> bool {
+        let (now, ring) = (cx.now().ms, app.ring());
+        let former = self.former.iter().filter(|(until_ms, _)| *until_ms > now);
+        former.map(|(_, eligible)| heaviest(eligible, ring)).any(|steward| steward != Some(cx.me()))
+    }
 }
 
 /// The age of a machine's incarnation when its clock shows `wall`, in ms. It is capped where it stops affecting
@@ -121,27 +134,12 @@ pub(in crate::brain) fn maturity_ms(machine: &Machine, wall: u64) -> u64 {
     wall.saturating_sub(machine.life_since).min(MATURE_MS + COHORT_MS)
 }
 
-impl Steward {
-    /// Whether this peer stewards an app.
-    pub(super) fn is_steward_of(&mut self, cx: &Context, app: &AppId) -> bool {
-        self.assignment.find(app) == Some(cx.me())
-    }
-
-    /// Whether other peers may still consider another peer the app's steward, because they learn of membership changes
-    /// at different times. This also holds for a peer that has just started and knows no members yet.
-    pub(super) fn is_in_doubt(&self, cx: &Context, app: &AppId) -> bool {
-        let (now, ring) = (cx.now().ms, app.ring());
-        let former = self.assignment.former.iter().filter(|(until_ms, _)| *until_ms > now);
-        former.map(|(_, eligible)| heaviest(eligible, ring)).any(|steward| steward != Some(cx.me()))
-    }
-}
-
-impl Brain {
+impl Env {
     /// Recomputes the eligible peers, and falls back to all live peers if there are none. Returns whether the set
     /// changed.
-    pub(super) fn find_eligible(&mut self) -> bool {
+    pub(in crate::brain) fn find_eligible(&mut self) -> bool {
         let mut ages = Vec::new();
-        for peer in self.cluster.members().live() {
+        for peer in self.peers.members().live() {
             let Some(machine) = self.state.index().machines.get(&peer) else { continue };
             // A peer that has announced a restart does not respond until it is back.
             if machine.draining || machine.restarting_until.is_some() {
@@ -155,10 +153,10 @@ impl Brain {
         let mut eligible: Vec<(PeerId, u64)> =
             ages.iter().filter(|(_, age)| *age >= ripe).map(|(peer, _)| (*peer, peer.ring())).collect();
         if eligible.is_empty() {
-            eligible.extend(self.cluster.members().live().map(|peer| (peer, peer.ring())));
+            eligible.extend(self.peers.members().live().map(|peer| (peer, peer.ring())));
         }
         let now = self.cx.now().ms;
-        let assignment = &mut self.steward.assignment;
+        let assignment = &mut self.assignment;
         assignment.former.retain(|(until_ms, _)| *until_ms > now);
         let changed = eligible != *assignment.eligible;
         if changed {
@@ -175,12 +173,12 @@ impl Brain {
 
     /// The monotonic end of the settling period for an app that this peer takes over now, in ms. The period is shorter
     /// if the previous steward has just been marked down, but it still covers the stewards before that one.
-    pub(super) fn settling_end(&self, app: &AppId) -> u64 {
-        let (now, assignment) = (self.cx.now().ms, &self.steward.assignment);
+    pub(in crate::brain) fn settling_end(&self, app: &AppId) -> u64 {
+        let (now, assignment) = (self.cx.now().ms, &self.assignment);
         let (last_ms, earlier_ms) = assignment.changed_ms;
         let before = assignment.former.first().filter(|_| last_ms == now);
         match before.and_then(|(_, eligible)| heaviest(eligible, app.ring())) {
-            Some(steward) if self.cluster.members().state(&steward) == State::Down => {
+            Some(steward) if self.peers.members().state(&steward) == State::Down => {
                 (now + SUCCESSION_MS).max(earlier_ms + SETTLE_MS)
             }
             _ => now + SETTLE_MS,
@@ -198,17 +196,25 @@ impl Brain {
     /// The steward of an app: the eligible peer with the highest rendezvous weight.
     pub(crate) fn steward_of(&self, app: &AppId) -> Option<PeerId> {
         let incumbent = app.is_framework().then(|| self.incumbent(app)).flatten();
-        incumbent.or_else(|| self.steward.assignment.steward_of(app))
+        incumbent.or_else(|| self.assignment.steward_of(app))
+    }
+
+    /// The writer of a framework's head stream, if it can go on leading.
+    fn incumbent(&self, app: &AppId) -> Option<PeerId> {
+        let (head, _) = self.state.journals().get(app)?.head()?;
+        let machine = self.state.index().machines.get(&head.writer)?;
+        let stays = !machine.draining && machine.restarting_until.is_none();
+        (stays && self.peers.members().state(&head.writer) <= State::Suspect).then_some(head.writer)
     }
 
     /// Whether a peer could reasonably consider itself an app's steward, given that views of the membership differ.
     /// That is the case if fewer than three eligible peers outrank it, or if it was the steward recently.
-    pub fn may_steward(&self, app: &AppId, peer: &PeerId) -> bool {
-        let (ring, assignment) = (app.ring(), &self.steward.assignment);
+    pub(in crate::brain) fn is_plausible_steward(&self, app: &AppId, peer: &PeerId) -> bool {
+        let (ring, assignment) = (app.ring(), &self.assignment);
         let weight = rendezvous(ring, peer.ring());
         let heavier = assignment.eligible.iter().filter(|(_, place)| rendezvous(ring, *place) > weight);
         heavier.take(PLAUSIBLE).count() < PLAUSIBLE
-            || self.has_led(app, peer)
+            || self.state.has_led(app, peer)
             || assignment.former.iter().any(|(_, eligible)| heaviest(eligible, ring) == Some(*peer))
     }
 }
@@ -232,15 +238,15 @@ mod tests {
             ([15, 5, 0], [true, true, true]),
         ] {
             let (mut brain, peers) = (founder(), [2, 3, 4].map(|n| PeerId([n; 32])));
-            let now = brain.cx.now();
+            let now = brain.env.cx.now();
             for (id, age_s) in peers.into_iter().zip(ages_s) {
                 let member =
                     Member { id, rack: None, life: 1, restarting_until: None, wall: now.wall, draining: false };
                 brain.members_mut().upsert(now, member);
                 brain.index_mut().machines.insert(id, machine(now.wall - age_s * 1_000).into());
             }
-            brain.find_eligible();
-            let eligible = &brain.steward.assignment.eligible;
+            brain.env.find_eligible();
+            let eligible = &brain.env.assignment.eligible;
             let found = peers.map(|peer| eligible.iter().any(|(one, _)| *one == peer));
             assert_eq!(found, expected, "{ages_s:?}");
         }

@@ -6,14 +6,14 @@ use crate::base::ids::AppId;
 
 /// One deadline per app, indexed by app and by time, so that the few due apps are found among thousands.
 #[derive(Debug, Default)]
-pub(in crate::brain) struct Timers {
+pub(super) struct Timers {
     by_app: BTreeMap<AppId, u64>,
     by_time: BTreeSet<(u64, AppId)>,
 }
 
 impl Timers {
     /// Schedules an app for the monotonic time `ms`, unless it is already scheduled earlier.
-    pub(in crate::brain) fn schedule(&mut self, app: &AppId, ms: u64) {
+    pub(super) fn schedule(&mut self, app: &AppId, ms: u64) {
         match self.by_app.get_mut(app) {
             Some(held) if *held <= ms => return,
             Some(held) => {
@@ -26,14 +26,14 @@ impl Timers {
     }
 
     /// Cancels an app's timer.
-    pub(in crate::brain) fn cancel(&mut self, app: &AppId) {
+    pub(super) fn cancel(&mut self, app: &AppId) {
         if let Some(ms) = self.by_app.remove(app) {
             self.by_time.remove(&(ms, app.clone()));
         }
     }
 
     /// Takes the apps that are due. The caller schedules them again if necessary.
-    pub(in crate::brain) fn take_due(&mut self, now_ms: u64) -> Vec<AppId> {
+    pub(super) fn take_due(&mut self, now_ms: u64) -> Vec<AppId> {
         let mut due = Vec::new();
         while self.next().is_some_and(|ms| ms <= now_ms) {
             let Some((_, app)) = self.by_time.pop_first() else { break };
@@ -44,7 +44,7 @@ impl Timers {
     }
 
     /// The earliest deadline.
-    pub(in crate::brain) fn next(&self) -> Option<u64> {
+    pub(super) fn next(&self) -> Option<u64> {
         self.by_time.first().map(|(ms, _)| *ms)
     }
 }

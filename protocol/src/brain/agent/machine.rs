@@ -1,0 +1,67 @@
+//! Takes over this machine's description, and derives whether the machine accepts tasks.
+
+use super::Agent;
+use crate::base::codec::encode;
+use crate::brain::context::Urgency;
+use crate::brain::env::{Env, Signal};
+use crate::ledger::record::Kind;
+use crate::model::{Executor, Machine};
+use crate::wire::market::{DeclineReason, full};
+
+impl Agent {
+    pub(in crate::brain) fn write_machine(&mut self, env: &mut Env, machine: Machine) {
+        let value = encode(&machine);
+        self.take_description(env, &machine);
+        env.write_and_apply(Kind::MACHINE, "", Some(value), Urgency::Now);
+    }
+
+    /// Applies the machine record to the bidder.
+    pub(in crate::brain) fn take_description(&mut self, env: &mut Env, machine: &Machine) {
+        self.bidder.describe(machine);
+        env.signal(Signal::Described);
+        self.null = machine.executor == Executor::Null;
+        self.no_executor = match &machine.executor {
+            Executor::None(reason) => Some(reason.clone()),
+            _ => None,
+        };
+        self.update_availability(machine.draining);
+        if machine.draining {
+            self.return_spare_rights(env);
+        }
+    }
+
+    pub(super) fn update_availability(&mut self, draining: bool) {
+        self.bidder.closed = if let Some(reason) = &self.no_executor {
+            Some(DeclineReason::NoExecutor(reason.clone()))
+        } else if draining {
+            Some(DeclineReason::Draining)
+        } else if !self.found {
+            Some(DeclineReason::NoExecutor("still recovering its tasks after a restart".into()))
+        } else if self.task_range.is_some() && self.bidder.subnet.is_none() {
+            Some(DeclineReason::NoExecutor("no subnet is available for its tasks".into()))
+        } else if !self.strays.is_empty() {
+            Some(DeclineReason::NoExecutor("still stopping the tasks of its previous identity".into()))
+        } else {
+            self.disk_full.then(|| DeclineReason::Full(full::DISK.into()))
+        };
+    }
+
+    pub(in crate::brain) fn measured(&mut self, env: &mut Env, load_millis: u64, images: Vec<String>, disk_full: bool) {
+        self.bidder.load_millis = load_millis;
+        self.images = images.into_iter().collect();
+        if std::mem::replace(&mut self.disk_full, disk_full) != disk_full {
+            env.signal(Signal::DiskChanged);
+            self.update_availability(drains(env));
+            // Work that was declined while the disk was full may fit now.
+            self.capacity_freed |= !disk_full;
+            env.dirty.mark_capacity();
+        }
+        if disk_full {
+            self.stop_for_disk_space(env);
+        }
+    }
+}
+
+pub(super) fn drains(env: &Env) -> bool {
+    env.state.is_draining(&env.cx.me())
+}

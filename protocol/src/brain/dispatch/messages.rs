@@ -1,0 +1,97 @@
+//! Routes the messages of other peers, and those that this peer sent to itself.
+
+use crate::base::ids::PeerId;
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::{Brain, cluster, gossip, journals};
+use crate::effect::{BadInput, Output};
+use crate::wire::{Message, PeerMessage};
+
+impl Brain {
+    pub(in crate::brain) fn received(&mut self, from: PeerId, message: Message, verified: bool) {
+        let env = &mut self.env;
+        if !env.state.ledger().is_admitted(&from) {
+            return env.cx.report(Some(from), BadInput::Unadmitted);
+        }
+        if env.state.index().departed.contains_key(&from) {
+            return self.gossip.notify_removed(&mut env.cx, &env.state, from);
+        }
+        if !verified && !env.cx.has(InjectedBug::TrustUnverified) {
+            return env.cx.report(Some(from), BadInput::Signature);
+        }
+        if self.identity.ignores(&message) {
+            return;
+        }
+        match message {
+            Message::Heartbeat { life, clock } => env.peers.record_heartbeat(env.cx.now(), from, life, &clock),
+            Message::CheckIn(check_in) => self.identity.take_check_in(env, from, *check_in),
+            Message::Sightings(sightings) => self.identity.take_sightings(env, from, &sightings),
+            Message::Frame(frame) => self.take_frame(from, &frame),
+            Message::Vitals(vitals) => self.gossip.take_reports(env, from, vitals),
+            Message::Prune => self.gossip.pruned(&mut env.cx, from),
+            Message::Have(have) => self.gossip.take_have(&mut env.cx, &env.state, from, &have),
+            Message::Graft { after } => self.gossip.take_graft(env, from, &after),
+            Message::Want(rings) => gossip::send_reports(env, from, &rings),
+            Message::Compare { sums, yours } => gossip::take_compare(env, from, &sums, yours),
+            Message::Digest { of, ranges, owners } => self.gossip.take_digest(env, from, of, &ranges, &owners),
+            Message::Pull { after, on } => gossip::answer_pull(env, from, &after, on),
+            Message::Records(records) => self.take_records(from, records),
+            Message::Keep { token, records } => {
+                records.iter().for_each(|one| self.take_alone(one));
+                let is_replayed = journals::confirm_segments(&mut self.env, &records);
+                self.gossip.acknowledge_copies(&mut self.env, from, token, &records, is_replayed);
+            }
+            Message::Kept { token, applicable } => {
+                if !self.journals.handle_confirmation(env, from, token, applicable) {
+                    self.requests.handle_copy_ack(env, from, token, applicable);
+                }
+            }
+            Message::Framework(message) => self.frameworks.handle_framework_message(
+                env,
+                &mut self.agent,
+                &mut self.journals,
+                &mut self.steward,
+                from,
+                *message,
+            ),
+            Message::Told(records) => records.iter().for_each(|one| self.take_alone(one)),
+            Message::Solicit(solicit) => self.agent.solicited(env, from, &solicit),
+            Message::Release(release) => self.agent.released(env, &release),
+            Message::Award(award) => self.agent.awarded(env, from, &award),
+            Message::Offer(offer) => self.steward.offered(env, &mut self.journals, from, offer),
+            Message::Go { claim, .. } => self.agent.start_gang(env, claim),
+            Message::Prepare(prepare) => self.agent.handle_prepare(env, from, &prepare),
+            Message::Prepared(prepared) => {
+                if from == env.cx.me() {
+                    self.moves.move_prepared(env, &prepared);
+                }
+                self.steward.handle_prepared(env, from, prepared);
+            }
+            Message::Stop { claim, why, .. } => self.agent.handle_stop(env, from, claim, why),
+            Message::Move { app, claim, to } => self.steward.handle_move(env, app, claim, to),
+            Message::CpuReport(tasks) => self.steward.handle_cpu_report(env, from, &tasks),
+            Message::Unfreeze => cluster::unfreeze(env),
+            Message::Bid(bid) => self.steward.handle_bid(&mut env.cx, from, bid),
+            Message::Decline(decline) => self.steward.handle_decline(&env.cx, from, decline),
+            Message::Verdict(verdict) => self.steward.handle_award_result(env, &mut self.journals, from, verdict),
+        }
+    }
+
+    /// Delivers the messages that this peer sent to itself. A steward's own machine bids like any other.
+    pub(in crate::brain) fn deliver_loopback(&mut self) {
+        // The longest exchange with itself is solicitation, bid, award and result.
+        for _ in 0..16 {
+            let me = self.env.cx.me();
+            let own = self.env.cx.take_loopback();
+            if own.is_empty() {
+                return;
+            }
+            for output in own {
+                if let Output::Peer { message: PeerMessage::Message(message), .. } = output {
+                    self.received(me, message, true);
+                    self.deliver_changes();
+                }
+            }
+            self.tick();
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Routes the requests of clients.
+
+use crate::brain::requests::{self, Origin};
+use crate::brain::{Brain, cluster, resources, steward};
+use crate::effect::{Effect, Reply};
+use crate::event::Request;
+use crate::ledger::index::Image;
+use crate::model::access::Scope;
+use crate::model::namespace::qualify;
+
+impl Brain {
+    pub(super) fn requested(&mut self, id: u64, scope: &Scope, request: Request) {
+        let env = &mut self.env;
+        let origin = |change, user| Origin { request: id, change, by: Scope { user, ..scope.clone() } };
+        let refused = match request {
+            Request::Scoped { scope, request } => {
+                env.cx.set_user(Some(scope.user.clone()));
+                self.requested(id, &scope, *request);
+                self.env.cx.set_user(None);
+                return;
+            }
+            Request::SetNamespace(namespace) => resources::set_namespace(env, id, &scope.user, namespace),
+            Request::RemoveNamespace { name } => resources::remove_namespace(env, id, &scope.user, &name),
+            Request::Deploy { change, author, app, spec } => {
+                self.requests.deploy(env, &origin(change, author), &app, spec, false)
+            }
+            Request::Scale { change, author, app, service, replicas } => {
+                self.requests.scale(env, &origin(change, author), &app, service, replicas)
+            }
+            Request::Renew { change, author, app, service } => {
+                self.requests.renew(env, &origin(change, author), &app, service)
+            }
+            Request::Remove { change, author, app } => self.requests.remove(env, &origin(change, author), &app),
+            Request::Rollback { change, author, app, to } => {
+                self.requests.roll_back(env, &origin(change, author), &app, &to)
+            }
+            Request::Run { change, author, app, service } => {
+                self.requests.run_once(env, &origin(change, author), &app, &service)
+            }
+            Request::Rollout { change, author, app, service, word } => {
+                self.requests.order_rollout(env, &origin(change, author), &app, service.as_deref(), word)
+            }
+            Request::Framework { name, call } => {
+                return self.frameworks.call_framework(env, &mut self.journals, id, scope, &name, call);
+            }
+            Request::Unfreeze => cluster::unfreeze_all(env, id),
+            Request::Depart { peer, force, last } => cluster::depart(env, &mut self.retention, id, peer, force, last),
+            Request::Drain { on } => cluster::drain(env, &mut self.agent, id, on),
+            Request::LabelMachine(changes) => cluster::label_machine(env, &mut self.agent, id, changes),
+            Request::Relocate(all) => {
+                steward::relocate(env, all);
+                env.cx.reply_when_durable(id, Reply::Done);
+                Ok(())
+            }
+            Request::Restart(claim) => self.agent.restart(env, id, &scope.namespace, claim),
+            Request::ShutDown => {
+                self.cluster.shut_down(env, &mut self.agent);
+                env.cx.reply_when_durable(id, Reply::Done);
+                Ok(())
+            }
+            Request::Invite { invitation, secret_hash, uses, ttl_ms } => {
+                self.cluster.invite(env, id, invitation, secret_hash, Some(uses), ttl_ms)
+            }
+            Request::InviteReusable { invitation, secret_hash, ttl_ms } => {
+                self.cluster.invite(env, id, invitation, secret_hash, None, ttl_ms)
+            }
+            Request::Revoke { invitation, inviter } => cluster::revoke(env, id, invitation, inviter),
+            Request::CreateToken { id: token, body, by } => cluster::create_token(env, id, token, body, &by),
+            Request::RevokeToken { grant, by } => cluster::revoke_token(env, id, &grant, &by),
+            Request::Admit { key, cluster, invitation, secret_hash } => {
+                self.cluster.admit(env, id, key, cluster, invitation, secret_hash)
+            }
+            Request::Image { name, digest, bytes, layers, present, brought } => {
+                let name = qualify(&scope.namespace, &name);
+                requests::record_image(
+                    env,
+                    id,
+                    &name,
+                    present.then_some(Image { digest, bytes, at: 0, layers }),
+                    brought,
+                )
+            }
+            Request::VolumeMake { name } => resources::volume_make(env, id, &scope.namespace, &name),
+            Request::VolumeRemove { id: volume, force } => {
+                resources::volume_remove(env, &mut self.agent, id, &scope.namespace, &volume, force)
+            }
+            Request::VolumeRelease { name } => resources::volume_release(env, id, &scope.namespace, &name),
+            Request::VolumeMove { id: name, volume, to } => {
+                self.moves.start_move(env, &self.agent, &self.steward, id, &scope.namespace, (name, volume, to))
+            }
+            Request::CancelMove(name) => self.moves.cancel_move(env, id, &scope.namespace, name),
+            Request::Secret { secret, anew } => resources::secret_put(env, id, secret, anew),
+            Request::Seal(seal) => resources::seal_put(env, id, seal),
+            Request::Identify(host) => self.identity.identify(env, id, host),
+            Request::ConfirmHardware => self.identity.confirm_hardware(env, &mut self.agent, id),
+            Request::Describe(description) => cluster::describe(env, &mut self.agent, &self.repaired, id, description),
+            Request::SetOverflow(setting) => self.resources.set_overflow(env, id, setting),
+            Request::SetListeners(listeners) => resources::set_listeners(env, id, listeners),
+            Request::AdvertiseTls(listener) => cluster::advertise_tls(env, id, listener),
+            Request::RequireProtocol { protocol, feature } => {
+                env.require_protocol(protocol, &feature).map(|()| env.cx.reply_when_durable(id, Reply::Done))
+            }
+            Request::Restarting { until } => cluster::announce_restart(env, &mut self.agent, id, until),
+        };
+        if let Err(refusal) = refused {
+            env.cx.emit(Effect::Reply { request: id, reply: Err(refusal) });
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Writes the edits of users and stewards as change records.
+//!
+//! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
+//! - `incarnation`: keeps a removed namespace's history from a later namespace of the same name.
+
+mod incarnation;
+mod secret_versions;
+
+use self::incarnation::with_incarnation;
+use self::secret_versions::with_secret_versions;
+use crate::api::plan;
+use crate::base::ids::{AppId, ChangeId};
+use crate::brain::context::Urgency;
+use crate::brain::env::Env;
+use crate::ledger::change::ClassifiedChange;
+use crate::ledger::document::EditorId;
+use crate::ledger::record::{Kind, RecordKey};
+use crate::ledger::{ChangeValue, Edit};
+use crate::model::app::STEWARD;
+use crate::model::change::ChangeClass;
+pub(crate) use incarnation::is_inherited;
+pub(crate) use secret_versions::changed_secrets;
+pub(super) use secret_versions::with_changed_secrets;
+
+/// Edits a document and writes the change as a record. Returns `false` if the edit changes nothing.
+pub(super) fn edit(env: &mut Env, app: &AppId, edit: &Edit, author: &str, change: ChangeId, urgency: Urgency) -> bool {
+    write_edit(env, app, edit, Some(author), change, urgency)
+}
+
+/// Like [`edit`], for a change that the steward makes without a request from a user.
+pub(super) fn edit_as_steward(env: &mut Env, app: &AppId, edit: &Edit, change: ChangeId, urgency: Urgency) {
+    write_edit(env, app, edit, None, change, urgency);
+}
+
+fn write_edit(env: &mut Env, app: &AppId, edit: &Edit, user: Option<&str>, change: ChangeId, urgency: Urgency) -> bool {
+    let hand = EditorId::new(&env.cx.me(), env.cx.config().seed);
+    let document = env.state.documents().get(app);
+    let (before, revisions) = document.map(|one| (one.spec.clone(), one.revisions.clone())).unwrap_or_default();
+    let Some(bytes) = env.state.edit_document(app, hand, edit) else { return false };
+    // Release 0.1.0 classifies changes by these summaries, so their fixed words must not change.
+    let summary = match edit {
+        Edit::Spec(spec) => plan::summary("deploy", &before, spec),
+        Edit::Again(spec) => plan::summary("roll back", &before, spec),
+        Edit::Replicas { service: Some(service), replicas, .. } => format!("scale {service} to {replicas}"),
+        Edit::Replicas { service: None, replicas, .. } => format!("scale to {replicas}"),
+        Edit::Autoscale { service, detail, .. } => format!("autoscale {service} {detail}"),
+        Edit::Restart { service: Some(service) } => format!("restart {service}"),
+        Edit::Restart { service: None } => "restart".to_string(),
+        Edit::Delete => "remove".to_string(),
+        Edit::Outcomes { outcomes, cursors, .. } if outcomes.is_empty() => {
+            format!("{} up to date", cursors.keys().cloned().collect::<Vec<_>>().join(", "))
+        }
+        Edit::Outcomes { outcomes, .. } if outcomes.len() > 3 => {
+            let tasks: usize = outcomes.values().map(Vec::len).sum();
+            format!("{tasks} of {} services finished", outcomes.len())
+        }
+        Edit::Outcomes { outcomes, .. } => {
+            let of = |(service, some): (&String, &Vec<_>)| format!("{} of {service}", some.len());
+            format!("{} finished", outcomes.iter().map(of).collect::<Vec<_>>().join(", "))
+        }
+        Edit::Run { service, .. } => format!("run {service}"),
+        Edit::Order { service, order } => format!("{} the rollout of {service}", order.word.name()),
+        Edit::Back { service, .. } => format!("roll {service} back"),
+    };
+    let value = ChangeValue { app: app.clone(), bytes, author: user.unwrap_or(STEWARD).into(), summary };
+    let class = ChangeClass { kind: edit.kind(), by_steward: user.is_none() };
+    let key = RecordKey { kind: Kind::CHANGE, id: change.hex().into() };
+    env.state.record_change(app, env.cx.me(), key.clone());
+    let value = with_secret_versions(env, app, edit, &revisions, ClassifiedChange { value, class }.encode());
+    let value = with_incarnation(env, app, value);
+    env.cx.write(Kind::CHANGE, &key.id, Some(value), urgency);
+    env.announce_change(env.state.document_change(app.clone(), false));
+    true
+}

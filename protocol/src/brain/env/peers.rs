@@ -1,0 +1,160 @@
+//! What this peer knows about the other machines: which are alive, which are expected back, and their clocks.
+
+use std::collections::BTreeSet;
+
+use super::Env;
+use super::clocks::Clocks;
+use super::shares::Accounts;
+use crate::base::ids::PeerId;
+use crate::base::time::Now;
+use crate::brain::context::Context;
+use crate::brain::state::{Applied, State};
+use crate::membership::{self, Action, Member, Membership};
+use crate::wire::Stamp;
+
+/// How long after its own start a peer waits for the other machines, in ms.
+const RETURN_MS: u64 = 60_000;
+
+/// The failure detector and the measurements that belong to it. The component `cluster` drives it.
+#[derive(Debug)]
+pub(in crate::brain) struct Peers {
+    pub(super) members: Membership,
+    pub(super) clocks: Clocks,
+    awaited: Awaited,
+}
+
+/// The machines that shut down together with this one and have not returned.
+#[derive(Debug, Default)]
+struct Awaited {
+    machines: BTreeSet<PeerId>,
+    /// Monotonic time, in ms.
+    until_ms: u64,
+}
+
+impl Peers {
+    pub(super) fn new(members: Membership) -> Self {
+        Self { members, clocks: Clocks::default(), awaited: Awaited::default() }
+    }
+
+    pub fn members(&self) -> &Membership {
+        &self.members
+    }
+
+    /// How far the majority of neighbouring wall clocks is ahead of this peer's, in ms.
+    pub fn majority_offset_ms(&self, now: Now) -> i64 {
+        self.clocks.majority_ms(now)
+    }
+
+    /// Records that the connection to a peer went up or down.
+    pub fn link_changed(&mut self, now: Now, peer: &PeerId, up: bool) {
+        self.members.link(now, peer, up);
+        if !up {
+            self.clocks.forget(peer);
+        }
+    }
+
+    /// Records a heartbeat for clock estimation and failure detection.
+    pub fn record_heartbeat(&mut self, now: Now, from: PeerId, incarnation: u64, clock: &Stamp) {
+        self.clocks.record(now, from, clock);
+        self.members.heard(now, &from, incarnation);
+    }
+
+    /// Whether a change raises a new suspicion or refutes an open one. Ask before [`Peers::observe`].
+    pub(super) fn is_news_of_life(&self, applied: &Applied) -> bool {
+        match applied {
+            Applied::Machine { owner, life, .. } => self.members.is_relief(owner, *life),
+            Applied::Suspicion { subject, life, .. } => self.members.is_charge(subject, *life),
+            _ => false,
+        }
+    }
+
+    /// Passes machine records, suspicions and removals to the failure detector.
+    pub(super) fn observe(&mut self, cx: &Context, state: &State, applied: &Applied) {
+        let now = cx.now();
+        match applied {
+            Applied::Machine { owner, .. } => {
+                let Some(machine) = state.index().machines.get(owner) else { return };
+                let member = Member {
+                    id: *owner,
+                    rack: machine.labels.get("rack").cloned(),
+                    life: machine.life,
+                    restarting_until: machine.restarting_until,
+                    wall: state.index().vitals.get(owner).map_or(now.wall, |heard| heard.wall(now.ms)),
+                    draining: machine.draining,
+                };
+                self.members.upsert(now, member);
+                self.stop_awaiting(state, owner);
+            }
+            Applied::Suspicion { observer, subject, life } => self.members.verdict(now, observer, subject, *life),
+            Applied::Departure { peer, .. } => self.members.depart(now, peer),
+            _ => {}
+        }
+    }
+
+    /// Returns the failure detector's actions that are due.
+    pub fn tick(&mut self, now: Now) -> Vec<Action> {
+        self.members.tick(now)
+    }
+
+    /// The clocks to send in a heartbeat.
+    pub fn stamp(&mut self, now: Now, to: &PeerId) -> Stamp {
+        self.clocks.stamp(now, to)
+    }
+
+    /// Records that this peer did not run for a while.
+    pub fn woke(&mut self, now: Now) {
+        self.clocks.woke_ms = now.ms;
+    }
+
+    /// Makes the machines that are down or shut down count as lost.
+    pub fn unfreeze(&mut self, now: Now) {
+        self.members.unfreeze(now);
+        self.awaited = Awaited::default();
+    }
+
+    /// Starts to wait for the machines in the ledger that shut down together with this one.
+    pub fn await_switched_off(&mut self, cx: &Context, state: &State) {
+        let others = state.index().machines.keys().filter(|peer| **peer != cx.me() && state.is_switched_off(peer));
+        self.awaited = Awaited { machines: others.copied().collect(), until_ms: cx.now().ms + RETURN_MS };
+    }
+
+    /// Stops waiting for a machine that has returned or was removed.
+    fn stop_awaiting(&mut self, state: &State, peer: &PeerId) {
+        let liveness = self.members.state(peer);
+        if liveness == membership::State::Left || liveness == membership::State::Alive && !state.is_switched_off(peer) {
+            self.awaited.machines.remove(peer);
+        }
+    }
+}
+
+impl Env {
+    /// Follows the failure detector's new verdict about a machine.
+    pub(in crate::brain) fn liveness_changed(&mut self, peer: &PeerId) {
+        self.accounts.iter_mut().for_each(Accounts::recount_machines);
+        self.peers.stop_awaiting(&self.state, peer);
+        self.assignment.members_changed();
+        self.dirty.notify_machines();
+    }
+
+    /// The monotonic time until which a machine's tasks wait for it to return, in ms.
+    pub(crate) fn awaited_until(&self, now_ms: u64, machine: &PeerId) -> Option<u64> {
+        let Awaited { machines, until_ms } = &self.peers.awaited;
+        (now_ms < *until_ms && machines.contains(machine)).then_some(*until_ms)
+    }
+
+    /// The monotonic time until which this peer waits for any machine, in ms.
+    pub(crate) fn awaits_until(&self, now_ms: u64) -> Option<u64> {
+        self.awaited_until(now_ms, self.peers.awaited.machines.first()?)
+    }
+}
+
+#[cfg(test)]
+impl Peers {
+    pub fn members_mut(&mut self) -> &mut Membership {
+        &mut self.members
+    }
+
+    pub fn record_clock(&mut self, now: Now, from: PeerId, clock: &Stamp) {
+        self.clocks.record(now, from, clock);
+    }
+}

@@ -1,0 +1,129 @@
+//! Keeps the account of each namespace up to date with the claims, the machines and the quotas.
+//!
+//! Machines that are down do not count. A cluster that has never had a namespace or a quota keeps no accounts.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Env;
+use crate::base::ids::PeerId;
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::context::Context;
+use crate::brain::state::{Applied, State};
+use crate::ledger::index::{LedgerIndex, Pending, Queued};
+use crate::membership::{self, Membership};
+use crate::model::namespace::quota_amounts;
+use crate::model::{Executor, Machine, Resources};
+use crate::placement::shares::Shares;
+
+/// The accounts, and the machines that they include.
+#[derive(Debug, Default)]
+pub(super) struct Accounts {
+    shares: Shares,
+    machines: BTreeMap<PeerId, Arc<Machine>>,
+    /// The membership epoch that `machines` reflects. `None` after a machine record has changed.
+    epoch: Option<u64>,
+}
+
+impl Accounts {
+    fn of(index: &LedgerIndex, members: &Membership) -> Self {
+        let mut accounts = Self::default();
+        index.namespaces.iter().for_each(|one| accounts.shares.set_quota(&one.name, one.quota.clone()));
+        accounts.follow_machines(index, members);
+        accounts
+    }
+
+    fn follow_machines(&mut self, index: &LedgerIndex, members: &Membership) {
+        if self.epoch.replace(members.epoch()) == Some(members.epoch()) {
+            return;
+        }
+        for (peer, machine) in index.machines.iter() {
+            let now = Some(machine).filter(|_| members.state(peer) <= membership::State::Suspect);
+            if self.machines.get(peer).map(Arc::as_ptr) == now.map(Arc::as_ptr) {
+                continue;
+            }
+            let before = match now {
+                Some(machine) => self.machines.insert(*peer, machine.clone()),
+                None => self.machines.remove(peer),
+            };
+            before.iter().for_each(|machine| self.shares.capacity.sub(&usable(machine)));
+            now.iter().for_each(|machine| self.shares.capacity.add(&usable(machine)));
+            if before.is_some() != now.is_some() {
+                for claim in index.claims_of(peer).map(|claim| Some(&**claim)) {
+                    self.shares.update(claim.filter(|_| before.is_some()), claim.filter(|_| now.is_some()));
+                }
+            }
+        }
+    }
+
+    /// Accounts for changed claims, machines and quotas.
+    pub(super) fn observe(&mut self, cx: &Context, state: &State, applied: &Applied) {
+        for change in applied.claims().iter().filter(|change| self.machines.contains_key(&change.owner)) {
+            self.shares.update(change.before.as_deref(), change.after.as_deref());
+        }
+        match applied {
+            Applied::Machine { .. } => self.recount_machines(),
+            Applied::Namespace { name } => {
+                let mut quota = state.index().namespaces.get(name).map(|one| one.quota.clone()).unwrap_or_default();
+                if cx.has(InjectedBug::IgnoreGuarantees) {
+                    quota.guaranteed = Resources::default();
+                }
+                self.shares.set_quota(name, quota);
+            }
+            _ => {}
+        }
+    }
+
+    /// Has the next tick compare the machines with those that are accounted for.
+    pub(super) fn recount_machines(&mut self) {
+        self.epoch = None;
+    }
+}
+
+/// The capacity that a machine contributes to the cluster.
+fn usable(machine: &Machine) -> Resources {
+    match machine.draining || matches!(machine.executor, Executor::None(_)) {
+        true => Resources::default(),
+        false => quota_amounts(&machine.capacity),
+    }
+}
+
+impl Env {
+    /// The accounts, if the cluster uses namespaces or quotas.
+    pub(crate) fn shares(&self) -> Option<&Shares> {
+        self.accounts.as_ref().map(|accounts| &accounts.shares)
+    }
+
+    /// The accounts, computed on demand if none are kept.
+    pub(crate) fn current_shares(&self) -> Cow<'_, Shares> {
+        let computed = || Cow::Owned(Accounts::of(self.state.index(), self.peers.members()).shares);
+        self.shares().map_or_else(computed, Cow::Borrowed)
+    }
+
+    pub(in crate::brain) fn accounts_tick(&mut self) {
+        let (index, members) = (self.state.index(), self.peers.members());
+        match &mut self.accounts {
+            Some(accounts) => accounts.follow_machines(index, members),
+            None if index.namespaces.is_single() => {}
+            None => self.accounts = Some(Accounts::of(index, members)),
+        }
+    }
+
+    /// The pending services among the first `most` entries of a namespace's queue. Those of former stewards are skipped.
+    pub(crate) fn pending_in(
+        &self,
+        namespace: &str,
+        most: usize,
+    ) -> impl Iterator<Item = (&Queued, &Pending)> + use<'_> {
+        let index = self.state.index();
+        index.queues.of(namespace).take(most).filter_map(move |entry| {
+            let (_, app, service, steward) = entry;
+            // A record that its steward lost in a repair of its ledger can outlive the app.
+            self.state.documents().get(app).filter(|document| !document.deleted)?.spec.services.get(service)?;
+            let record =
+                index.stewardships.get(app)?.get(steward).filter(|_| self.steward_of(app) == Some(*steward))?;
+            Some((entry, record.pending.iter().find(|pending| pending.service == *service)?))
+        })
+    }
+}

@@ -1,0 +1,26 @@
+//! The placement rules that a steward and a bidding machine must both apply. They keep no state.
+//!
+//! - `filter`: why a machine cannot take a task.
+//! - `architecture`, `policy`: the parts of that filter for CPU architectures and for the policies of namespaces.
+//! - `slots`: the slots that a service needs, and the machines that they are tied to.
+//! - `terms`: the contents of solicitations and awards.
+//! - `budgets`: which tasks a disruption budget protects.
+//! - `preemption`: which tasks must give way under quotas, and why a quota holds a task back.
+
+mod architecture;
+mod budgets;
+mod filter;
+mod policy;
+mod preemption;
+mod slots;
+mod terms;
+
+pub(super) use budgets::{budget_for, fits_budget};
+pub(crate) use budgets::{budget_of, down_slots};
+pub(crate) use filter::passed_over;
+pub(super) use filter::{running_on, unfit_for_shared_network};
+pub(super) use policy::unfit_for_namespace;
+pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption};
+pub(super) use slots::{NO_SLOTS, machine_slots, may_host_replica, replica_home, task_of, volumes_of, wanted_slots};
+pub(super) use terms::{HOST_IMAGE, award, digest_to_run, held_digest, revision_of_any, solicit_for};
+pub(crate) use terms::{apart_from, revision_of};

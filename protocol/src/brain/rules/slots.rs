@@ -1,0 +1,84 @@
+//! The slots that a service needs, and the machines that global services and volumes tie them to.
+
+use std::collections::BTreeMap;
+
+use super::filter::passed_over;
+use crate::base::ids::{AppId, PeerId, TaskId};
+use crate::brain::env::Env;
+use crate::brain::volumes;
+use crate::ledger::index::Slots;
+use crate::market::reasons::FilterReason;
+use crate::membership::State;
+use crate::model::{Mode, ServiceSpec};
+use crate::steward::{global, graph};
+
+pub(in crate::brain) static NO_SLOTS: Slots = Slots::new();
+
+/// A service's regular slots, without those of scheduled or on-demand runs.
+pub(in crate::brain) fn wanted_slots(env: &Env, app: &AppId, name: &str, service: &ServiceSpec) -> Vec<String> {
+    match service.mode {
+        Mode::Global => machine_slots(env, app, name, service).into_keys().collect(),
+        Mode::Replicated if service.schedule.is_some() => Vec::new(),
+        Mode::Replicated => graph::own_slots(service),
+    }
+}
+
+/// The slots of a global service, one for each eligible machine.
+pub(in crate::brain) fn machine_slots(
+    env: &Env,
+    app: &AppId,
+    name: &str,
+    service: &ServiceSpec,
+) -> BTreeMap<String, PeerId> {
+    if service.replicas == 0 {
+        // The service is stopped but still defined.
+        return BTreeMap::new();
+    }
+    let fit = |peer: PeerId| {
+        let machine = env.state.index().machines.get(&peer)?;
+        let fits = match passed_over(env, app, &peer, machine, service, 0) {
+            // The machine is briefly unavailable, and its task stays there.
+            None | Some(FilterReason::Suspect | FilterReason::Restarting) => true,
+            Some(_) => false,
+        };
+        fits.then_some((peer, machine.name.as_str()))
+    };
+    let claims = env.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
+    let outcome = |slot: &str| env.state.documents().get(app)?.outcome(name, slot);
+    // A finished slot also belongs to its machine. Another machine with the same name still has to run its own.
+    let runs = |peer: &PeerId, slot: &str| {
+        let of = claims.get(slot).into_iter().flatten();
+        of.filter(|entry| entry.owner == *peer).any(|entry| !entry.claim.state.has_ended())
+            || outcome(slot).is_some_and(|outcome| outcome.machine == Some(*peer))
+    };
+    global::slots(env.peers.members().live().filter_map(fit), runs)
+}
+
+/// The machine that has a slot's own volumes. `None` if it has none yet.
+pub(in crate::brain) fn replica_home(env: &Env, service: (&AppId, &str, &ServiceSpec), slot: &str) -> Option<PeerId> {
+    volumes_of(service, slot).iter().find_map(|(name, _)| Some(volumes::holder(env, name)?.0))
+}
+
+/// Whether the volumes of some slot without a task allow that task on this machine.
+pub(in crate::brain) fn may_host_replica(env: &Env, app: &AppId, name: &str, service: &ServiceSpec) -> bool {
+    let claims = env.state.index().slots(app, name);
+    let has_task = |slot: &str| {
+        let mut entries = claims.and_then(|claims| claims.get(slot)).into_iter().flatten();
+        entries.any(|entry| !entry.claim.state.has_ended() && env.peers.members().state(&entry.owner) <= State::Suspect)
+    };
+    wanted_slots(env, app, name, service).iter().any(|slot| {
+        !has_task(slot) && replica_home(env, (app, name, service), slot).is_none_or(|home| home == env.cx.me())
+    })
+}
+
+pub(in crate::brain) fn task_of(app: &AppId, service: &str, slot: &str) -> TaskId {
+    TaskId { app: app.clone(), service: service.into(), slot: slot.into() }
+}
+
+/// The stored names of the volumes that tie a slot to a machine, each with whether it must already exist.
+pub(in crate::brain) fn volumes_of(
+    (app, name, service): (&AppId, &str, &ServiceSpec),
+    slot: &str,
+) -> Vec<(String, bool)> {
+    service.container.mounts.replica_names(&task_of(app, name, slot), None)
+}

@@ -1,0 +1,84 @@
+//! Holds back the tasks whose volumes are not available, and lets one task create each new volume.
+
+use super::Steward;
+use crate::base::ids::AppId;
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::env::Env;
+use crate::brain::volumes;
+use crate::model::{AppSpec, ServiceSpec};
+use crate::wire::market::Slot;
+
+/// Interval between checks on whether another task has created an awaited volume, in ms.
+const VOLUME_RECHECK_MS: u64 = 1_000;
+/// Time for concurrently deployed apps to learn of each other and agree which one creates a shared volume, in ms.
+const CONCURRENT_DEPLOY_MS: u64 = 500;
+/// How long the other apps wait for that app, whose task may not fit anywhere, in ms.
+const CREATOR_WAIT_MS: u64 = 10_000;
+
+impl Steward {
+    /// Limits `missing` to the slots that may be placed now. One task creates a new volume, and all others wait until
+    /// its machine is known. That includes tasks of other apps, which may have other stewards.
+    pub(super) fn with_volumes(
+        &mut self,
+        env: &Env,
+        app: &AppId,
+        spec: &AppSpec,
+        service: &str,
+        missing: &mut Vec<Slot>,
+    ) {
+        let names = |app: &AppId, spec: &ServiceSpec| {
+            spec.container.mounts.names(app).map(|(name, _)| name).collect::<Vec<String>>()
+        };
+        let Some(wanted) = spec.services.get(service) else { return };
+        if names(app, wanted).iter().any(|name| env.state.is_awaited(name)) {
+            return missing.clear();
+        }
+        if names(app, wanted).iter().any(|name| volumes::transit_of(env, name).is_some()) {
+            self.timers.schedule(app, env.cx.now().ms + VOLUME_RECHECK_MS);
+            return missing.clear();
+        }
+        let new: Vec<String> =
+            names(app, wanted).into_iter().filter(|name| volumes::holder(env, name).is_none()).collect();
+        if new.is_empty() || env.cx.has(InjectedBug::ForgetVolumes) {
+            return;
+        }
+        let makes = |(app, service): (&AppId, &String)| {
+            let spec = env.state.documents().get(app).and_then(|document| document.spec.services.get(service));
+            spec.is_some_and(|spec| names(app, spec).iter().any(|name| new.contains(name)))
+        };
+        let is_made = self.placing().any(makes);
+        let wait_ms = match volume_creator(env, &new) {
+            _ if is_made => VOLUME_RECHECK_MS,
+            None => 0,
+            Some(first) if first == *app => self.awaited_ms(env, app, CONCURRENT_DEPLOY_MS),
+            Some(_) => self.awaited_ms(env, app, CREATOR_WAIT_MS),
+        };
+        missing.truncate(if wait_ms > 0 { 0 } else { 1 });
+        if wait_ms > 0 {
+            self.timers.schedule(app, env.cx.now().ms + wait_ms);
+        }
+    }
+
+    /// How much of `all_ms` an app must still wait before it creates a shared volume, in ms.
+    fn awaited_ms(&mut self, env: &Env, app: &AppId, all_ms: u64) -> u64 {
+        let now = env.cx.now().ms;
+        self.awaiting_volume.retain(|app, _| self.stewarded.contains_key(app));
+        let since = *self.awaiting_volume.entry(app.clone()).or_insert(now);
+        since.saturating_add(all_ms).saturating_sub(now)
+    }
+}
+
+/// The app that creates these shared volumes. `None` if all of them are private to one app.
+fn volume_creator(env: &Env, names: &[String]) -> Option<AppId> {
+    let shared = |name: &&String| !name.contains('/');
+    let shared: Vec<&String> = names.iter().filter(shared).collect();
+    if shared.is_empty() {
+        return None;
+    }
+    let living = env.state.documents().iter().filter(|(_, document)| !document.deleted);
+    let uses = |app: &AppId, spec: &AppSpec| {
+        let services = spec.services.values().filter(|service| service.replicas > 0);
+        services.flat_map(|service| service.container.mounts.names(app)).any(|(name, _)| shared.contains(&&name))
+    };
+    living.filter(|(app, document)| uses(app, &document.spec)).map(|(app, _)| app).min().cloned()
+}
