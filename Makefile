@@ -116,7 +116,7 @@ soak: upgrade package-test guest faults
 	$(TARGET)/sim --seeds $(SEEDS) --peers $(PEERS)
 	$(TARGET)/locks-sim --seeds $(SEEDS)
 	cargo test --workspace --test stories -- --ignored --nocapture
-	cargo test --workspace --lib -- --ignored a_year_of_minutes
+	cargo test --workspace --test rialto_protocol -- --ignored a_year_of_minutes
 	cargo test --workspace --test lab -- --ignored --nocapture --test-threads 1 --skip lab_soak:: --skip lab_examples
 	RIALTO_FLIPS=1000 cargo test --workspace --test lab -- --nocapture flipped_bits
 	ETCD_SEEDS=100 cargo test --workspace --test etcdctl differential
