@@ -328,7 +328,7 @@ impl Brain {
     }
 }
 
-// Names of release 0.1.0.
+// Names of release 0a461c7.
 #[doc(hidden)]
 pub use crate::model::app::NAMESPACE;
 #[doc(hidden)]

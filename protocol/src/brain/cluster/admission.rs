@@ -113,7 +113,7 @@ impl Cluster {
         if env.has_other_members() { until_ms.saturating_sub(now_ms) } else { 0 }
     }
 
-    /// Deletes this peer's closed invitations, and publishes the open ones that release 0.1.0 kept only on disk.
+    /// Deletes this peer's closed invitations, and publishes the open ones that release 0a461c7 kept only on disk.
     fn collect_invitations(&mut self, env: &mut Env) {
         let (me, index) = (env.cx.me(), env.state.index().invitations.clone());
         if self.admissions.invitations.is_empty() && index.issued.of(me).next().is_none() {
@@ -282,7 +282,7 @@ mod tests {
 
     const ID: InvitationId = InvitationId([7; 16]);
 
-    /// A founder whose disk has an invitation that release 0.1.0 stored.
+    /// A founder whose disk has an invitation that release 0a461c7 stored.
     fn upgraded() -> Brain {
         let mut brain = founder();
         let held = Invitation { secret_hash: [8; 32], uses: 3, expires: brain.now().wall + 60_000 };

@@ -37,7 +37,7 @@ fn write_edit(env: &mut Env, app: &AppId, edit: &Edit, user: Option<&str>, chang
     let document = env.state.documents().get(app);
     let (before, revisions) = document.map(|one| (one.spec.clone(), one.revisions.clone())).unwrap_or_default();
     let Some(bytes) = env.state.edit_document(app, hand, edit) else { return false };
-    // Release 0.1.0 classifies changes by these summaries, so their fixed words must not change.
+    // Release 0a461c7 classifies changes by these summaries, so their fixed words must not change.
     let summary = match edit {
         Edit::Spec(spec) => plan::summary("deploy", &before, spec),
         Edit::Again(spec) => plan::summary("roll back", &before, spec),

@@ -1,4 +1,4 @@
-//! Rebuilds a ledger from other peers, with the messages of anti-entropy. Peers of release 0.1.0 can supply it.
+//! Rebuilds a ledger from other peers, with the messages of anti-entropy. Peers of protocol 2 can supply it.
 //!
 //! Each *source* first sends its digest. The owners that it lists are then pulled from whichever source is ahead. This
 //! peer's own records are pulled from every source, because no owner is left to settle a difference.

@@ -49,7 +49,7 @@ impl State {
     }
 
     /// The invitations that removed machines joined with. The counted ones among them are revoked, even if a peer of
-    /// release 0.1.0 made the removal and wrote no revocation.
+    /// release 0a461c7 made the removal and wrote no revocation.
     pub(in crate::brain) fn invitations_of_removed(&self) -> BTreeSet<InvitationId> {
         self.index.departed.keys().filter_map(|peer| self.index.admissions.get(peer)?.1.invitation).collect()
     }
