@@ -7,6 +7,6 @@
 mod release_0a461c7;
 
 #[rustfmt::skip]
-#[allow(warnings, clippy::all)]
+#[allow(warnings, unused_must_use, clippy::all)]
 #[path = "../releases/5dfb702c/signatures.rs"]
 mod release_5dfb702c;
