@@ -172,7 +172,8 @@ mod tests {
     #[test]
     fn a_number_that_a_clone_also_used_is_not_purged() {
         let (mut ledger, _) = written(&[None, None]);
-        ledger.take_frame(&frame(2, 0, RecordKey { kind: Kind::CHANGE, id: "of the clone".into() }, vec![1]));
+        // A machine adopts its clone's changes as its own records.
+        ledger.take_own(frame(2, 0, RecordKey { kind: Kind::CHANGE, id: "of the clone".into() }, vec![1]).stored());
         let (owner, going) = (ledger.owner(&OWNER).unwrap(), BTreeSet::from([1, 2]));
         let (_, marker) = PurgeMarker::words(owner, &going, &going).remove(0);
         let kept = owner.changes(0, 9).filter(|one| !marker.covers(&one.record));
