@@ -3,6 +3,7 @@
 //! The daemon reconnects to each shim that is still running. For a task whose shim is gone, it determines how the task
 //! ended.
 
+mod abandoned;
 mod damage;
 mod orphans;
 
@@ -22,6 +23,7 @@ use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::Health;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::health::Check;
@@ -56,6 +58,7 @@ pub(super) fn adopt(supervisor: &Arc<Supervisor>) -> io::Result<()> {
     }
     let background = supervisor.clone();
     supervisor.job(async move {
+        let found = without_abandoned(&background, found).await;
         if let Some(network) = &background.config.network {
             let live = found.iter().filter(|left| left.shim.is_some()).map(|left| left.claim).collect();
             if let Err(error) = network.sweep(&live).await {
@@ -118,6 +121,20 @@ fn inspect(supervisor: &Arc<Supervisor>, claim: ClaimId) -> Option<Adopted> {
         supervisor.restore_workload(claim);
     }
     Some(Adopted { claim, stop_requests, report, shim, ended })
+}
+
+/// Drops the tasks whose shims give up their start. They are not reported, so the brain starts them again.
+async fn without_abandoned(supervisor: &Supervisor, found: Vec<Adopted>) -> Vec<Adopted> {
+    let (deadline, mut kept) = (Instant::now() + abandoned::WAIT, Vec::new());
+    for left in found {
+        let is_starting = left.shim.is_some() && matches!(left.report, TaskReport::Starting);
+        if is_starting && abandoned::gives_up(&supervisor.dir(left.claim), deadline).await {
+            supervisor.table.remove(left.claim);
+        } else {
+            kept.push(left);
+        }
+    }
+    kept
 }
 
 async fn resume(supervisor: &Arc<Supervisor>, left: Adopted) {
