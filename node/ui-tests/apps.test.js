@@ -153,7 +153,8 @@ test("a viewer opens every view at phone width, without a control or an error", 
   const template = { image: "host", command: ["true"], reservations: { cpu_millis: 64_000 } };
   const tasks = [{ id: "huge", template, labels: { note: HOSTILE } }];
   await call("POST", "/v1/frameworks/etl/tasks", { epoch: framework.epoch, tasks });
-  const { session } = await until(() => call("POST", "/v1/locks/sessions", { ttl_seconds: 60 }));
+  // Nothing renews the session, and the next test breaks its lock.
+  const { session } = await until(() => call("POST", "/v1/locks/sessions", { ttl_seconds: 3600 }));
   await call("POST", `/v1/locks/queues/${encodeURIComponent(HOSTILE)}`, { session, value: HOSTILE });
 
   /** @type {string[]} */

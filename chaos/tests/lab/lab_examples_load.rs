@@ -83,7 +83,8 @@ fn timed_a_rolling_update_of_twenty_replicas_under_wrk_fails_no_request() {
     assert!(page.contains("version 2"), "{page}");
     let asked = read(&String::from_utf8_lossy(&printed.stdout));
     println!("{} replicas changed in {:?}: {asked:?}", REPLICAS, change.took);
-    assert!(asked.requests > 1_000 && asked.failed == 0, "{asked:?}");
+    // The count shows only that there was load. The rate depends on the host.
+    assert!(asked.requests > 100 && asked.failed == 0, "{asked:?}");
 }
 
 #[test]
