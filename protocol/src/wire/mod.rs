@@ -30,15 +30,15 @@ use crate::ledger::record::{Frame, Stored};
 use crate::ledger::sync::OwnerDigest;
 
 /// The protocol version. A machine publishes it in its record, and sends it in `hello` when it joins.
-///
-/// The first feature that peers of protocol 3 would misread raises it to 4.
-pub const PROTOCOL: u32 = 3;
+pub const PROTOCOL: u32 = 4;
 /// The oldest protocol version that this one can interoperate with.
 pub const PROTOCOL_MIN: u32 = 1;
 /// The first protocol version that understands purge markers.
 pub const PROTOCOL_FORGETS: u32 = 2;
 /// The first protocol version after release 0a461c7. `docs/clusters/upgrades.md` lists the features that need it.
 pub const PROTOCOL_SAFETY: u32 = 3;
+/// The first protocol version after release 5dfb702c. `docs/clusters/upgrades.md` lists the features that need it.
+pub const PROTOCOL_POOL: u32 = 4;
 /// The idle timeout of a stream that is not a persistent link, in ms.
 ///
 /// An auction and its awards finish within this time. The next auction usually involves other machines, so a longer

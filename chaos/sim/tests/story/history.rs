@@ -5,7 +5,7 @@ use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::ledger::record::Kind;
 use rialto_protocol::model::{AppSpec, CatchUp, Restart, Schedule, ServiceSpec};
-use rialto_protocol::wire::PROTOCOL;
+use rialto_protocol::wire::{PROTOCOL, PROTOCOL_SAFETY};
 use rialto_sim::invariants::convergence;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -181,10 +181,10 @@ fn a_long_history_stops_growing_and_the_next_steward_repeats_no_run() {
     }
     cluster.run(45 * MINUTE_MS);
     assert_eq!(changes(&cluster, 0), 1_000, "the first cursor is in the document");
-    assert_eq!(cluster.view(0).protocol_refusal(PROTOCOL - 1), None);
+    assert_eq!(cluster.view(0).protocol_refusal(PROTOCOL_SAFETY - 1), None);
     // The claims of the first runs that the document does not cover are gone by now.
     cluster.run(90 * MINUTE_MS);
-    assert!(cluster.view(0).protocol_refusal(PROTOCOL - 1).unwrap().contains("a long history"));
+    assert!(cluster.view(0).protocol_refusal(PROTOCOL_SAFETY - 1).unwrap().contains("a long history"));
     let backup = serde_json::to_value(cluster.view(0).backup()).unwrap();
     let cursor = backup["apps"][0]["cursors"]["minutely"].as_u64().unwrap();
     assert!(cursor + 2 * MINUTE_MS > cluster.view(0).cluster_time(), "a backup has the latest cursor");
