@@ -21,7 +21,7 @@ impl Call {
         let is_idempotent_action = matches!(
             path.split('/').skip(2).collect::<Vec<_>>()[..],
             ["locks", "sessions", _, "renew"]
-                | ["apps", _, "images"]
+                | ["apps", _, "images" | "check"]
                 | ["secrets", _, "compare"]
                 | ["images", _, "pull"]
                 | ["machines", _, "drain" | "undrain"]

@@ -1,11 +1,12 @@
 //! `rialto deploy`: submits an app and waits until it runs.
 //!
 //! `file` loads the Compose files, `paths` transfers the local paths that they mount, `build` builds their images, and
-//! `secrets` stores their secrets.
+//! `secrets` stores their secrets. `admission` finds a refusal before anything is changed.
 //!
 //! While the command waits, `rollout` detects a
 //! failed rollout, `readiness` decides when tasks are ready, and `progress` and `tree` report progress.
 
+pub mod admission;
 pub mod build;
 pub mod file;
 pub mod paths;
@@ -58,23 +59,35 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     let mut plan = plan::compare(client, &app, &mut spec, &secrets, deploy.resolve).await?;
     plan.notes.splice(0..0, paths.notes.drain(..).chain(built.notes.drain(..)));
     show(&plan, deploy.show_secrets);
-    // The peer checks the images of every deploy, but secrets are set before that.
-    if !secrets.is_empty() && spec.services.values().any(|service| service.image != "host") {
+    let check = admission::describe(&spec, &secrets, &paths, built.users(&spec));
+    // The peer checks the images of every deploy, but only after the transfers.
+    let has_transfers =
+        !secrets.is_empty() || !check.built.is_empty() || spec.services.values().any(paths::needs_transfer);
+    if has_transfers && spec.services.values().any(|service| service.image != "host") {
         client.check_images(&app, spec.clone()).await?;
     }
+    admission::require(client, &app, &check, !deploy.detach).await?;
     // An empty plan needs no confirmation.
-    if !plan.is_empty() || paths.has_seeds() {
+    if !plan.is_empty() || !check.seeded.is_empty() {
         deadline.excluding(|| prompt::confirm(&format!("deploy {app}?"), deploy.yes))?;
     }
     built.import(client, deadline).await?;
-    paths.transfer(client, &app, &spec, deadline).await?;
+    let created = paths.transfer(client, &app, &spec, deadline).await?;
     let readiness = match deploy.detach {
         true => None,
         false => Some(track_readiness(client, &app, &spec).await?),
     };
-    secrets::set(client, secrets).await?;
     let before = rollout::latest_rollouts(client, &app).await;
-    let changed = client.deploy_as_planned(&app, spec.clone(), new_change()).await?.data;
+    let changed = match secrets::deploy(client, &app, &spec, &secrets, new_change()).await {
+        Ok(changed) => changed,
+        Err(error) => {
+            // After any other error, the deploy may still take effect.
+            if matches!(error, Error::Refused(_)) {
+                created.remove(client).await;
+            }
+            return Err(error.into());
+        }
+    };
     match (changed.changed, changed.copies) {
         (false, _) => report(format!("{app} is already up to date")),
         (true, 1) => report(format!("{app} accepted; stored only on this peer so far")),

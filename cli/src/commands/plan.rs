@@ -11,28 +11,44 @@ use serde_json::json;
 use super::deploy::file::{self, LoadedApp};
 use super::deploy::paths::LocalPaths;
 use super::deploy::secrets::{self, Secrets};
-use super::deploy::{build, deployed_spec};
+use super::deploy::{admission, build, deployed_spec};
 use crate::args;
 use crate::exit::Failure;
 use crate::human;
 use crate::output::{Output, one_line};
 
-/// Compares the Compose files with the deployed app.
+/// Compares the Compose files with the deployed app. It fails after the plan if a deploy would be refused.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
     let mut loaded = file::read(&plan.files)?;
-    let mut notes = LocalPaths::compare(client, &mut loaded, None).await?.notes;
+    let mut paths = LocalPaths::compare(client, &mut loaded, None).await?;
+    let mut notes = std::mem::take(&mut paths.notes);
     if !loaded.builds.is_empty() {
         let deployed = deployed_spec(client, &loaded.app).await?;
         notes.extend(build::describe(&mut loaded, deployed.as_ref()));
     }
-    let LoadedApp { app, mut spec, secrets, warnings, .. } = loaded;
+    let LoadedApp { app, mut spec, secrets, warnings, builds, .. } = loaded;
     let (secrets, unread) = secrets::load_available(&secrets, &app);
     let mut found = compare(client, &app, &mut spec, &secrets, plan.resolve).await?;
     found.notes.splice(0..0, notes);
     found.notes.extend(unread);
+    // Other services may name the image of one that is built.
+    let is_built =
+        |image: &String| builds.keys().any(|name| spec.services.get(name).is_some_and(|one| one.image == *image));
+    let built = spec.services.iter().filter(|(_, service)| is_built(&service.image)).map(|(name, _)| name.clone());
+    let check = admission::describe(&spec, &secrets, &paths, built.collect());
+    // A missing image is only a note, because it is often pushed between the plan and the deploy.
+    if check.built.is_empty()
+        && spec.services.values().any(|service| service.image != "host")
+        && let Err(error) = client.check_images(&app, spec.clone()).await
+        && error.code() == Some(ErrorCode::Unplaceable)
+    {
+        found.notes.push(one_line(&format!("a deploy would be refused: {error}")));
+    }
+    let refusal = admission::for_plan(client, &app, &check, &mut found.notes).await?;
     file::warn(&warnings);
     let data = json!({"plan": found, "app": spec, "warnings": file::as_json(&warnings)});
-    out.data(&data, || format(&found, true, plan.show_secrets))
+    out.data(&data, || format(&found, true, plan.show_secrets))?;
+    refusal.map_or(Ok(()), Err)
 }
 
 /// Validates the Compose files without a peer.

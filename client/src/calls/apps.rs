@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use hyper::Method;
 use rialto_protocol::api::{
-    App, Apps, Changed, DeployBody, DispatchBody, Envelope, Explanation, History, ImagesBody, LogLine, Resolved,
-    RollbackBody, RolloutBody, Rollouts, RunBody, ScaleBody, Tasks, TypedHistory,
+    App, Apps, Changed, DeployBody, DeployCheck, DeployCheckBody, DispatchBody, Envelope, Explanation, History,
+    ImagesBody, LogLine, Resolved, RollbackBody, RolloutBody, Rollouts, RunBody, ScaleBody, SecretDeployBody, Tasks,
+    TypedHistory,
 };
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
@@ -94,6 +95,17 @@ impl Client {
     ) -> Result<Envelope<Changed>, Error> {
         let body = DeployBody { change: change.hex(), spec, resolve: false, asked: true };
         self.call_json(Call::with(Method::PUT, format!("/v1/apps/{}", escaped(app)), &body)).await
+    }
+
+    /// Like [`Client::deploy_as_planned`], and also sets secrets unless the deploy is refused
+    /// (`POST /v1/apps/{app}/deploy`).
+    pub async fn deploy_with_secrets(&self, app: &str, body: &SecretDeployBody) -> Result<Envelope<Changed>, Error> {
+        self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/deploy", escaped(app)), body)).await
+    }
+
+    /// Checks a deploy without changing anything (`POST /v1/apps/{app}/check`).
+    pub async fn check_deploy(&self, app: &str, body: &DeployCheckBody) -> Result<Envelope<DeployCheck>, Error> {
+        self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/check", escaped(app)), body)).await
     }
 
     /// Resolves the images in `spec` as a deploy would (`POST /v1/apps/{app}/images`).

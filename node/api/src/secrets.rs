@@ -74,7 +74,7 @@ pub async fn remove(
     api.answer_with(SecretSet { name, changed }).await
 }
 
-fn value_of(body: &SecretBody) -> Result<Vec<u8>, Problem> {
+pub(super) fn value_of(body: &SecretBody) -> Result<Vec<u8>, Problem> {
     let value = STANDARD.decode(&body.value);
     let value = value.map_err(|_| Problem::invalid("the value is not valid base64").at("value"))?;
     if value.is_empty() || value.len() > SECRET_BYTES_MAX {

@@ -1,7 +1,7 @@
 //! The data model: plain types and their validation.
 //!
 //! - Desired state: [`app`], with its parts [`container`], [`health`], [`kind`], [`schedule`], [`singleton`],
-//!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
+//!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`]. `scaling` checks a new size.
 //! - Actual state: [`machine`], [`listeners`], [`tls`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`gpus`], [`network`], [`ports`], [`volume`], [`filesystem`],
 //!   [`host_namespace`], [`shipped`] and [`secret`].
@@ -47,6 +47,7 @@ pub mod rank;
 pub(crate) mod replica;
 pub mod resources;
 pub mod rollout;
+mod scaling;
 pub mod schedule;
 pub mod secret;
 pub mod shipped;

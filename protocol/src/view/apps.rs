@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use crate::api::{App, ImageRow, OutdatedSecrets, conflict_remark};
 use crate::base::ids::{AppId, ChangeId};
-use crate::brain::edits;
+use crate::brain::{edits, requests};
+use crate::effect::RequestError;
 use crate::ledger::Document;
 use crate::membership::State;
+use crate::model::access::Scope;
 use crate::model::namespace::unqualify;
 use crate::model::{AppSpec, Executor, ServiceSpec};
 use crate::view::explain::{amount, of};
@@ -34,6 +36,22 @@ impl View<'_> {
     /// The spec of the existing app with this name. Unlike [`View::app`], it copies nothing.
     pub fn app_spec(&self, name: &str) -> Option<Arc<AppSpec>> {
         self.living_of(Some(name)).next().map(|(_, document)| document.spec.clone())
+    }
+
+    /// Makes the brain's checks of a deploy by the user `by`, except that for missing shipped content. `secrets` are
+    /// those that the deploy sets, each with its stored name and its size in bytes.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the error that the deploy would get.
+    pub fn check_deploy(
+        &self,
+        by: &Scope,
+        app: &str,
+        spec: AppSpec,
+        secrets: &[(String, usize)],
+    ) -> Result<(), RequestError> {
+        requests::check_deploy(&self.brain.env, by, app, spec, secrets)
     }
 
     /// The secrets that changed after an app's services were rolled out. `None` if the app does not exist.

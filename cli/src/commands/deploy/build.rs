@@ -124,6 +124,12 @@ pub async fn run(
 }
 
 impl Built {
+    /// The services of `spec` that use one of the images.
+    pub fn users(&self, spec: &AppSpec) -> Vec<String> {
+        let users = spec.services.iter().filter(|(_, service)| self.images.contains_key(&service.image));
+        users.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Imports the images that the cluster does not have yet.
     pub async fn import(self, client: &Client, deadline: &Deadline) -> Result<(), Failure> {
         let Some(builder) = self.builder else { return Ok(()) };

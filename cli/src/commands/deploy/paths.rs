@@ -15,7 +15,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use rialto_client::Client;
 use rialto_protocol::api::{ErrorCode, VOLUME_AWAITED, VolumeRow};
 use rialto_protocol::compose::local_paths::{self, Role, is_local};
-use rialto_protocol::model::AppSpec;
+use rialto_protocol::model::{AppSpec, ServiceSpec};
 
 use super::file::{LoadedApp, direct};
 use crate::commands::deadline::Deadline;
@@ -32,6 +32,22 @@ pub struct LocalPaths {
     seeds: BTreeMap<String, Seed>,
     /// What each path becomes.
     pub notes: Vec<String>,
+}
+
+/// The volumes that a deploy has created before its spec is stored.
+#[derive(Default)]
+pub struct NewVolumes(Vec<VolumeRow>);
+
+impl NewVolumes {
+    /// Removes the volumes because the deploy has failed. The peer keeps a volume that a service mounts.
+    pub async fn remove(self, client: &Client) {
+        for row in self.0 {
+            match client.remove_volume(&row.id, None, false).await {
+                Ok(_) => report(format!("removed the new volume {} again", row.name)),
+                Err(error) => report(format!("warning: cannot remove the new volume {}: {error}", row.name)),
+            }
+        }
+    }
 }
 
 /// A directory that is a volume.
@@ -176,37 +192,69 @@ impl LocalPaths {
         self.notes.push(one_line(&text));
     }
 
-    /// Whether a deploy copies local data into a volume.
-    pub fn has_seeds(&self) -> bool {
-        !self.seeds.is_empty()
+    /// The volumes into which a deploy copies local data.
+    pub fn seeded(&self) -> Vec<String> {
+        self.seeds.keys().cloned().collect()
     }
 
-    /// Creates and fills the volumes that must exist in advance, and uploads the shipped content.
+    /// Uploads the shipped content, and creates and fills the volumes that must exist in advance. Returns those volumes.
     pub async fn transfer(
+        mut self,
+        client: &Client,
+        app: &str,
+        spec: &AppSpec,
+        deadline: &Deadline,
+    ) -> Result<NewVolumes, Failure> {
+        // The cluster collects unused content by itself, so the uploads come first.
+        for shipment in std::mem::take(&mut self.shipments) {
+            shipment.upload(client, app, deadline).await?;
+        }
+        let mut created = NewVolumes::default();
+        match self.prepare_volumes(client, app, spec, deadline, &mut created).await {
+            Ok(()) => Ok(created),
+            Err(failure) => {
+                created.remove(client).await;
+                Err(failure)
+            }
+        }
+    }
+
+    async fn prepare_volumes(
         self,
         client: &Client,
         app: &str,
         spec: &AppSpec,
         deadline: &Deadline,
+        created: &mut NewVolumes,
     ) -> Result<(), Failure> {
-        self.create_volumes(client, app, spec).await?;
+        self.create_volumes(client, app, spec, created).await?;
         for (volume, seed) in self.seeds {
+            // The plan was made earlier, and from one peer's view. Only the volume's machine knows that nothing is lost.
+            if !seed::is_empty(client, &volume).await? {
+                // Another deploy is at work, and needs the volumes.
+                created.0.clear();
+                let message = format!("volume {volume} already has data, so {} was not copied", seed.root.display());
+                return Err(Failure::new(Exit::Failed, message).hint("deploy again to use the volume as it is"));
+            }
             seed.fill_new(client, &volume, deadline).await?;
-        }
-        for shipment in self.shipments {
-            shipment.upload(client, app, deadline).await?;
         }
         Ok(())
     }
 
-    async fn create_volumes(&self, client: &Client, app: &str, spec: &AppSpec) -> Result<(), Failure> {
+    async fn create_volumes(
+        &self,
+        client: &Client,
+        app: &str,
+        spec: &AppSpec,
+        created: &mut NewVolumes,
+    ) -> Result<(), Failure> {
         let mounted = spec.services.values().flat_map(|service| &service.container.mounts.volumes);
         let names: BTreeSet<_> = mounted.filter_map(|volume| volume.name.as_ref()).collect();
         if names.len() < 2 && self.seeds.is_empty() {
             return Ok(());
         }
-        let seeded = self.seeds.keys().cloned().collect();
-        let machines: Vec<(String, Option<String>)> = match client.place_volumes(app, spec.clone(), seeded).await {
+        let machines: Vec<(String, Option<String>)> = match client.place_volumes(app, spec.clone(), self.seeded()).await
+        {
             Ok(answer) => answer.data.machines.into_iter().map(|(volume, machine)| (volume, Some(machine))).collect(),
             // A peer of protocol 2 does not place volumes, so it stores them itself.
             Err(error) if error.code() == Some(ErrorCode::NotFound) => {
@@ -217,9 +265,15 @@ impl LocalPaths {
         for (volume, machine) in machines {
             let row = client.make_volume(&volume, machine.as_deref()).await?.data;
             report(format!("created volume {volume} on {}", row.machine));
+            created.0.push(row);
         }
         Ok(())
     }
+}
+
+/// Whether a deploy may have to upload content or create volumes for a service.
+pub fn needs_transfer(service: &ServiceSpec) -> bool {
+    service.container.mounts.has_named() || !service.container.mounts.shipped.is_empty()
 }
 
 fn untimed<T>(deadline: Option<&Deadline>, work: impl FnOnce() -> T) -> T {

@@ -1,10 +1,11 @@
-//! Reads the secrets that a Compose file refers to and stores them in the cluster, separately from the app.
+//! Reads the secrets that a Compose file refers to and stores them in the cluster with the app.
 
 use std::path::Path;
 
-use rialto_client::Client;
-use rialto_protocol::api::ErrorCode;
+use rialto_client::{Client, Error};
 use rialto_protocol::api::plan::Plan;
+use rialto_protocol::api::{Changed, ErrorCode, SecretBody, SecretDeployBody};
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::compose::ToSet;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::volume::Content;
@@ -12,6 +13,9 @@ use rialto_protocol::model::volume::Content;
 use crate::commands::secret;
 use crate::exit::{Exit, Failure};
 use crate::output::report;
+
+/// The maximum size of a request that holds an app and its secrets. A peer accepts 1 MiB.
+const REQUEST_BYTES_MAX: usize = 1_000_000;
 
 /// The namespace-wide names and the values of the secrets to set before a deploy.
 pub type Secrets = Vec<(String, Vec<u8>)>;
@@ -65,14 +69,34 @@ pub async fn add_to_plan(
     Ok(())
 }
 
-/// Stores the secrets. The deploy that follows restarts the services whose secrets have changed.
-pub async fn set(client: &Client, secrets: Secrets) -> Result<(), Failure> {
+/// Stores the secrets and the spec. The deploy restarts the services whose secrets have changed.
+pub async fn deploy(
+    client: &Client,
+    app: &str,
+    spec: &AppSpec,
+    secrets: &Secrets,
+    change: ChangeId,
+) -> Result<Changed, Error> {
+    let mut body = SecretDeployBody::default();
+    (body.change, body.spec) = (change.hex(), spec.clone());
+    body.secrets = secrets.iter().map(|(name, value)| (name.clone(), SecretBody::of(value))).collect();
+    if !secrets.is_empty() && serde_json::to_vec(&body).is_ok_and(|json| json.len() <= REQUEST_BYTES_MAX) {
+        match client.deploy_with_secrets(app, &body).await {
+            // A peer of protocol 3 lacks the route.
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => {}
+            answer => {
+                let mut changed = answer?.data;
+                changed.remarks.drain(..).for_each(report);
+                return Ok(changed);
+            }
+        }
+    }
     for (name, bytes) in secrets {
-        if client.set_secret(&name, &bytes).await?.data.changed {
+        if client.set_secret(name, bytes).await?.data.changed {
             report(format!("updated secret {name}"));
         }
     }
-    Ok(())
+    Ok(client.deploy_as_planned(app, spec.clone(), change).await?.data)
 }
 
 /// Reads the value of a secret.

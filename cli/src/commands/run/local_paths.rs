@@ -10,7 +10,8 @@ use rialto_protocol::model::volume::Named;
 use crate::commands::deadline::Deadline;
 use crate::commands::deploy::file::LoadedApp;
 use crate::commands::deploy::paths::LocalPaths;
-use crate::exit::Failure;
+use crate::commands::deploy::{admission, deployed_spec};
+use crate::exit::{Exit, Failure};
 use crate::output::report;
 
 /// How long a transfer may make no progress.
@@ -20,6 +21,11 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 pub async fn transfer(client: &Client, app: &str, spec: AppSpec) -> Result<AppSpec, Failure> {
     if !spec.services.values().flat_map(|service| &service.container.mounts.binds).any(|bind| is_local(&bind.host)) {
         return Ok(spec);
+    }
+    // The peer would refuse the name only after the paths had become volumes of that app.
+    if deployed_spec(client, app).await?.is_some() {
+        let failure = Failure::new(Exit::Refused, format!("the app {app} already exists"));
+        return Err(failure.hint(format!("choose another name, or run `rialto rm {app}` first")));
     }
     let mut loaded = LoadedApp {
         app: app.into(),
@@ -32,6 +38,8 @@ pub async fn transfer(client: &Client, app: &str, spec: AppSpec) -> Result<AppSp
     };
     Deadline::enforce(STALL_MAX, async |deadline| {
         let paths = LocalPaths::compare(client, &mut loaded, Some(deadline)).await?;
+        let body = admission::describe(&loaded.spec, &Vec::new(), &paths, Vec::new());
+        admission::require(client, app, &body, false).await?;
         paths.transfer(client, app, &loaded.spec, deadline).await
     })
     .await?;

@@ -2,10 +2,12 @@
 //!
 //! - `validate` checks app specs and names.
 //! - `resolve` pins image names to digests before a deploy, and `missing_images` rejects names that do not exist.
+//! - `admission` checks a deploy in advance, and sets its secrets only if it is accepted.
 //! - `rollouts` controls rolling updates, and `runs` starts one-off runs.
 //! - `revisions` compares the revisions of an app, and `schedules` lists its next runs.
 //! - `events` streams an app's events, and `explain` reports why its tasks are pending.
 
+pub mod admission;
 mod architectures;
 pub mod events;
 pub mod explain;
@@ -35,6 +37,7 @@ use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options, Segment, change_id, switch};
 use crate::tasks::progress::{Target, is_finished, is_running};
 use crate::tasks::{Until, wait as wait_for};
+use admission::Secrets;
 use validate::{check_app_name, check_replicas, check_service_name, check_spec};
 
 /// The pseudo-image that runs the host's own programs. Every machine has it.
@@ -54,6 +57,16 @@ pub async fn deploy(
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<DeployBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
+    deploy_with(api, app, body, Secrets::new()).await
+}
+
+/// Deploys an app and sets its secrets. A refusal changes neither.
+pub async fn deploy_with(
+    api: Shared,
+    app: String,
+    body: DeployBody,
+    secrets: Secrets,
+) -> Result<Json<Envelope<Changed>>, Problem> {
     check_app_name(&app)?;
     check_spec(&body.spec)?;
     let DeployBody { change, spec, resolve, asked } = body;
@@ -66,8 +79,8 @@ pub async fn deploy(
     api.check_images(&app, &spec, lookups).await?;
     let spec = api.with_architectures(&app, spec).await?;
     api.check_bind_mounts(&spec).await?;
-    let mut answer = api.change(Request::Deploy { change, author: api.user(), app, spec }).await?;
-    answer.0.data.remarks = remarks;
+    let mut answer = admission::commit(api, change, app, spec, secrets).await?;
+    answer.0.data.remarks.extend(remarks);
     Ok(answer)
 }
 

@@ -165,14 +165,20 @@ pub async fn deploy(
     let Some(mut loaded) = loaded else { return Err(report.into_problem()) };
     admit(&api, &mut loaded).await?;
     let LoadedApp { app, spec, secrets: values, paths, .. } = loaded;
-    let remarks = transfer::transfer(&api, identity, &app, &spec, paths).await?;
-    for (name, value) in values {
-        api.secrets.put_as(api.caller.scope.clone(), secrets::stored_name(&api, &name)?, Some(value)).await?;
+    let mut created = Vec::new();
+    let deployed = async {
+        let remarks = transfer::transfer(&api, identity, &app, &spec, paths, &mut created).await?;
+        let body = DeployBody { change, spec: spec.clone(), resolve: false, asked: true };
+        let mut changed = apps::deploy_with(api.clone(), app.clone(), body, values).await?;
+        // The plan has shown the secrets, so only the warnings remain.
+        changed.0.data.remarks = remarks;
+        Ok::<_, Problem>(changed)
+    };
+    let deployed = deployed.await;
+    if deployed.is_err() {
+        transfer::remove_volumes(&api, identity, created).await;
     }
-    let body = DeployBody { change, spec, resolve: false, asked: true };
-    let mut changed = apps::deploy(api, Segment(app), Options(NoOptions {}), extract::Json(body)).await?;
-    changed.0.data.remarks.extend(remarks);
-    Ok(changed)
+    deployed
 }
 
 /// Pins the images, and makes the checks of a deploy before anything is changed.
@@ -180,7 +186,8 @@ async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> {
     let mut lookups = Lookups::new();
     let (spec, remarks) = api.resolved(&loaded.app, loaded.spec.clone(), loaded.resolve, &mut lookups).await?;
     api.check_images(&loaded.app, &spec, lookups).await?;
-    api.check_bind_mounts(&spec).await?;
+    let seeded = loaded.paths.seeds.keys().cloned().collect();
+    api.check_deploy(&loaded.app, &spec, apps::admission::sizes(&loaded.secrets), seeded).await?;
     loaded.spec = spec;
     loaded.notes.extend(remarks);
     Ok(())

@@ -26,13 +26,15 @@ const LOOKUP_DELAY: Duration = Duration::from_millis(100);
 /// How long a volume's machine may take to store its content.
 const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Prepares the cluster for the deploy of `spec`. Returns a message for each copy that could not be stored.
+/// Prepares the cluster for the deploy of `spec`. Returns a message for each copy that could not be stored. The
+/// volumes that it creates are added to `created`.
 pub async fn transfer(
     api: &Shared,
     identity: Identity,
     app: &str,
     spec: &AppSpec,
     paths: LocalPaths,
+    created: &mut Vec<String>,
 ) -> Result<Vec<String>, Problem> {
     if !paths.images.is_empty() {
         api.request(Request::RequireProtocol { protocol: PROTOCOL_SAFETY, feature: FEATURE.into() }).await?;
@@ -42,13 +44,18 @@ pub async fn transfer(
     for (name, machine) in placed.map_err(|message| Problem::new(ErrorCode::Unplaceable, message).at("spec"))? {
         let body = VolumeBody { name: name.clone(), machine: Some(machine) };
         successful(volumes::make(api.clone(), identity, Options(NoOptions {}), Json(body)).await?).await?;
+        created.push(name.clone());
         // The deploy must see the volume, or its tasks would create another one.
         measure(api, identity, &name).await?;
     }
     for (volume, archive) in paths.seeds {
         match measure(api, identity, &volume).await? {
             Some(0) => {}
-            Some(_) => continue,
+            // Another deploy has filled the volume, and needs it.
+            Some(_) => {
+                created.retain(|name| *name != volume);
+                continue;
+            }
             None => {
                 let message = format!("cannot tell whether volume {volume} is empty; its machine did not respond");
                 return Err(Problem::new(ErrorCode::Unreachable, message).hint("deploy again"));
@@ -69,6 +76,16 @@ pub async fn transfer(
         remarks.extend(failures.map(|failure| format!("cannot copy files to {failure}; the cluster keeps trying")));
     }
     Ok(remarks)
+}
+
+/// Removes the volumes of a deploy that has failed. A volume stays if a service mounts it or its machine is down.
+pub async fn remove_volumes(api: &Shared, identity: Identity, created: Vec<String>) {
+    for name in created {
+        let removed = volumes::remove(api.clone(), identity, Segment(name.clone()), Options(Default::default())).await;
+        if !removed.is_ok_and(|response| response.status().is_success()) {
+            tracing::warn!(volume = %name, "cannot remove a volume that a failed deploy has created");
+        }
+    }
 }
 
 /// Returns the number of files in a volume, if its machine reports it. It waits until this peer knows the volume.

@@ -220,6 +220,12 @@ fn app_routes() -> Section {
              would change to an [image that its registry lacks](apps/images.md#tags-are-pinned-to-digests).",
         ),
         delete("/v1/apps/{app}", DEPLOYER, apps::remove).about("Remove an app."),
+        post("/v1/apps/{app}/check", DEPLOYER, apps::admission::check)
+            .about("Check whether a deploy would be refused. It changes nothing and asks no registry."),
+        post("/v1/apps/{app}/deploy", DEPLOYER, apps::admission::deploy).about(
+            "Deploy an app and set its secrets. A refusal changes neither. `remarks` names the secrets that have \
+             changed.",
+        ),
         post("/v1/apps/{app}/images", DEPLOYER, apps::resolve::resolve).about("Resolve image names without deploying."),
         post("/v1/apps/{app}/scale", DEPLOYER, apps::scale)
             .about("Scale services. 0 replicas stops the tasks and keeps the app."),

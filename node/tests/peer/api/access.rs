@@ -25,6 +25,8 @@ const EXPECTED: &str = "
     GET    /v1/apps/{app}                     viewer
     PUT    /v1/apps/{app}                     deployer
     DELETE /v1/apps/{app}                     deployer
+    POST   /v1/apps/{app}/check               deployer
+    POST   /v1/apps/{app}/deploy              deployer
     GET    /v1/apps/{app}/events              viewer
     GET    /v1/apps/{app}/history             viewer
     GET    /v1/apps/{app}/history/{revision}  viewer

@@ -14,11 +14,14 @@ impl Env {
     /// Allows a feature that needs `protocol` if every member supports that version, and keeps older peers from joining
     /// afterwards. Call it after all other checks of a request. `feature` is the subject of the error message.
     pub(in crate::brain) fn require_protocol(&mut self, protocol: u32, feature: &str) -> Result<(), RequestError> {
-        if let Some(refusal) = self.state.older_members_refusal(protocol, feature) {
-            return Err(RequestError::Denied(refusal));
-        }
+        self.check_protocol(protocol, feature)?;
         self.raise_floor(protocol, feature);
         Ok(())
+    }
+
+    /// Like [`Env::require_protocol`], but writes nothing.
+    pub(in crate::brain) fn check_protocol(&self, protocol: u32, feature: &str) -> Result<(), RequestError> {
+        self.state.older_members_refusal(protocol, feature).map_or(Ok(()), |refusal| Err(RequestError::Denied(refusal)))
     }
 
     /// Keeps peers below `protocol` from joining. The caller has checked that every member supports it.

@@ -270,7 +270,8 @@ impl Frameworks {
         if !services.is_empty() {
             let spec = AppSpec { services, single_run: false };
             resources::port_clash(env, app, &spec).map_or(Ok(()), |clash| Err(Refusal::Invalid(clash)))?;
-            resources::check_policy(env, by, app, &Edit::Spec(spec)).map_err(refusal_of)?;
+            resources::check_policy(env, by, app, &Edit::Spec(spec.clone())).map_err(refusal_of)?;
+            resources::raise_floor_for_api(env, &spec);
         }
         if ops.is_empty() {
             return Ok(0);

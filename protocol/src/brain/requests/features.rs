@@ -1,29 +1,40 @@
 //! Keeps the features that older peers would misread out of a mixed cluster.
 
-use super::shipped::check_shipped;
 use crate::base::ids::AppId;
 use crate::brain::env::Env;
+use crate::brain::resources;
 use crate::effect::RequestError;
-use crate::model::{AppSpec, shipped};
+use crate::ledger::Edit;
+use crate::model::AppSpec;
 use crate::wire::features::{Requirement, required_protocol};
 
 /// Checks a spec against the members' protocol versions. A feature that a member lacks is removed if it has a
-/// fallback, and refused otherwise.
-pub(super) fn with_supported_features(env: &mut Env, app: &AppId, mut spec: AppSpec) -> Result<AppSpec, RequestError> {
+/// fallback, and refused otherwise. Also returns the warnings about removed features.
+pub(super) fn with_supported_features(
+    env: &Env,
+    app: &AppId,
+    mut spec: AppSpec,
+) -> Result<(AppSpec, Vec<String>), RequestError> {
+    let mut warnings = Vec::new();
     // Each fallback removes its feature, so the loop visits a feature at most once.
     while let Some(Requirement { protocol, feature, fallback }) = required_protocol(&app.name, &spec) {
-        if feature == shipped::FEATURE {
-            // Missing content is reported first, and keeps no older peer from joining.
-            check_shipped(env, app, &spec)?;
-        }
-        let Err(refusal) = env.require_protocol(protocol, &feature) else { break };
+        let Err(refusal) = env.check_protocol(protocol, &feature) else { break };
         let Some(fallback) = fallback else { return Err(refusal) };
         spec.services.values_mut().for_each(fallback.remove);
-        if let Some(warning) = fallback.warning {
-            env.note_in(&app.namespace, "ignored", app.name.clone(), format!("{warning}: {refusal}"));
-        }
+        warnings.extend(fallback.warning.map(|warning| format!("{warning}: {refusal}")));
     }
-    Ok(spec)
+    Ok((spec, warnings))
+}
+
+/// Keeps the peers that would misread an accepted edit from joining.
+pub(super) fn exclude_older_peers(env: &mut Env, app: &AppId, edit: &Edit) {
+    let (Edit::Spec(spec) | Edit::Again(spec)) = edit else { return };
+    if let Some(Requirement { protocol, feature, .. }) = required_protocol(&app.name, spec)
+        && env.check_protocol(protocol, &feature).is_ok()
+    {
+        env.raise_floor(protocol, &feature);
+    }
+    resources::raise_floor_for_api(env, spec);
 }
 
 #[cfg(test)]
@@ -48,10 +59,10 @@ mod tests {
     #[test]
     fn a_mixed_cluster_gets_a_plain_bind_mount() {
         let spec = AppSpec { services: [("proxy".to_string(), proxy())].into(), ..AppSpec::default() };
-        assert_eq!(with_supported_features(&mut founder().env, &app("shop"), spec.clone()), Ok(spec.clone()));
+        assert_eq!(with_supported_features(&founder().env, &app("shop"), spec.clone()), Ok((spec.clone(), vec![])));
         let mut mixed = founder();
         mixed.index_mut().machine(PeerId([9; 32]), Arc::new(Machine { protocol: PROTOCOL_SAFETY - 1, ..machine(0) }));
-        let deployed = with_supported_features(&mut mixed.env, &app("shop"), spec).unwrap();
+        let (deployed, _) = with_supported_features(&mixed.env, &app("shop"), spec).unwrap();
         assert_eq!(deployed.services["proxy"].container.asks(), ["bind=/var/run/docker.sock"]);
     }
 

@@ -3,6 +3,7 @@
 //! A change is acknowledged when it is durable here and on two other peers. After one second it is acknowledged with
 //! the number of copies reached.
 //!
+//! - `dry_run`: makes the checks of a deploy without changing anything.
 //! - `rollout`: runs, restarts and rollout commands for a deployed service.
 //! - `features`: keeps the features that older peers would misread out of a mixed cluster.
 //! - `images`: resolves image names to digests.
@@ -10,6 +11,7 @@
 //! - `replicas`: checks that replicas have their stable addresses.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
 
+mod dry_run;
 mod features;
 mod images;
 mod isolation;
@@ -19,7 +21,7 @@ mod shipped;
 
 use std::sync::Arc;
 
-use self::features::with_supported_features;
+use self::features::{exclude_older_peers, with_supported_features};
 use self::images::with_digests;
 use self::isolation::check_isolation;
 use self::shipped::check_shipped;
@@ -38,8 +40,9 @@ use crate::ledger::document::{ChangeValue, EditorId};
 use crate::ledger::record::{Kind, Stored, VALUE_BYTES_MAX};
 use crate::ledger::{Document, Edit};
 use crate::model::access::Scope;
-use crate::model::{AppSpec, Mode, ServiceSpec};
+use crate::model::{AppSpec, ServiceSpec};
 use crate::wire::Message;
+pub(crate) use dry_run::check_deploy;
 pub(super) use images::record_image;
 pub(crate) use images::{names_to_resolve, with_resolved};
 
@@ -59,6 +62,15 @@ pub(super) struct Origin {
     /// The ID that the client chose, which makes a repeated request harmless.
     pub change: ChangeId,
     pub by: Scope,
+}
+
+/// A deploy that has passed the checks of its spec.
+struct Admitted {
+    app: AppId,
+    /// The spec to store.
+    spec: AppSpec,
+    /// One message for each feature that was removed for the sake of older peers.
+    warnings: Vec<String>,
 }
 
 /// A change that is being copied to other peers.
@@ -112,6 +124,16 @@ impl Requests {
         spec: AppSpec,
         is_back: bool,
     ) -> Result<(), RequestError> {
+        let Admitted { app, spec, warnings } = Self::admit(env, origin, name, spec)?;
+        check_shipped(env, &app, &spec)?;
+        let (edit, word) = if is_back { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
+        self.change(env, origin, app.clone(), &edit, word)?;
+        warnings.into_iter().for_each(|warning| env.note_in(&app.namespace, "ignored", app.name.clone(), warning));
+        Ok(())
+    }
+
+    /// Checks a deploy and completes its spec. A new check belongs here or in [`check_change`], so that a plan finds it.
+    fn admit(env: &Env, origin: &Origin, name: &str, spec: AppSpec) -> Result<Admitted, RequestError> {
         let app = match env.state.app_named(&origin.by.namespace, name) {
             Some(app) => app.clone(),
             None if env
@@ -142,14 +164,12 @@ impl Requests {
         if let Some(fault) = spec.dependency_fault() {
             return Err(RequestError::Invalid(fault.message));
         }
-        let spec = with_supported_features(env, &app, spec)?;
-        check_shipped(env, &app, &spec)?;
+        let (spec, warnings) = with_supported_features(env, &app, spec)?;
         let spec = with_sizes(env, &app, spec);
         let spec = with_digests(env, &app, edits::with_changed_secrets(env, &app, with_restarts(env, &app, spec)));
         let spec = resources::with_addresses(env, &app, with_times(env, &app, spec));
         replicas::check_addresses(&spec)?;
-        let (edit, word) = if is_back { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
-        self.change(env, origin, app, &edit, word)
+        Ok(Admitted { app, spec, warnings })
     }
 
     pub(super) fn scale(
@@ -170,35 +190,8 @@ impl Requests {
         {
             return Err(RequestError::NotFound(format!("service {service} of app {name}")));
         }
-        let services = env.state.documents()[&app].spec.services.iter();
-        let meant = services.filter(|(name, _)| service.as_ref().is_none_or(|service| service == *name));
-        for (name, spec) in meant {
-            match spec.sidecar_of() {
-                Some(owner) if service.is_some() => {
-                    let message = format!("cannot scale {name}: it is a sidecar; scale its owner {owner}");
-                    return Err(RequestError::Invalid(message));
-                }
-                Some(_) => continue,
-                None => {}
-            }
-            if spec.mode == Mode::Global && replicas > 1 {
-                let message = format!(
-                    "cannot scale {name}: it is a global service, which runs one task on each machine that \
-                         meets its constraints"
-                );
-                return Err(RequestError::Invalid(message));
-            }
-            if let Some(policy) = spec.autoscale.filter(|policy| replicas > 0 && policy.bound(replicas) != replicas) {
-                return Err(RequestError::Invalid(format!(
-                    "cannot scale {name} to {replicas}: it autoscales from {} to {} replicas; choose a count in that \
-                     range or 0, or change x-rialto.autoscale and deploy again",
-                    policy.min, policy.max
-                )));
-            }
-            let scaled = ServiceSpec { replicas, ..spec.clone() };
-            if let Some((_, fault)) = scaled.guard_fault().or_else(|| scaled.replica_fault()) {
-                return Err(RequestError::Invalid(format!("{name}: {fault}")));
-            }
+        if let Some(fault) = env.state.documents()[&app].spec.scale_fault(service.as_deref(), replicas) {
+            return Err(RequestError::Invalid(fault));
         }
         let at = env.majority_now().wall;
         self.change(env, origin, app, &Edit::Replicas { service, replicas, at }, "scaled")
@@ -259,9 +252,8 @@ impl Requests {
         let is_gone = env.state.is_gone(&app) || env.state.is_evicted(&app);
         let is_known = is_gone || env.state.is_made(&app, &change);
         if !is_known {
-            fits(env, &app, edit)?;
-            resources::check_policy(env, by, &app, edit)?;
-            check_isolation(env, &app, &change, edit)?;
+            check_change(env, origin, &app, edit)?;
+            exclude_older_peers(env, &app, edit);
         }
         if is_known || !edits::edit(env, &app, edit, &by.user, change, Urgency::Now) {
             env.cx.reply_when_durable(request, Reply::Changed { app, copies: 1, changed: false });
@@ -331,6 +323,13 @@ impl Requests {
         }
         env.cx.send(from, Message::Keep { token, records });
     }
+}
+
+/// Makes the checks that every change to an app must pass.
+fn check_change(env: &Env, origin: &Origin, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
+    fits(env, app, edit)?;
+    resources::check_policy(env, &origin.by, app, edit)?;
+    check_isolation(env, app, &origin.change, edit)
 }
 
 /// Carries the restart counters over to a new spec. An app file does not contain them and must not reset them.

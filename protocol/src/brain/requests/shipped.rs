@@ -8,7 +8,7 @@ use crate::model::shipped::{FEATURE, ShippedMount};
 use crate::wire::PROTOCOL_SAFETY;
 
 /// Checks the content that a spec adds to an app.
-pub(super) fn check_shipped(env: &mut Env, app: &AppId, spec: &AppSpec) -> Result<(), RequestError> {
+pub(super) fn check_shipped(env: &Env, app: &AppId, spec: &AppSpec) -> Result<(), RequestError> {
     if mounts(spec).next().is_none() {
         return Ok(());
     }
@@ -21,7 +21,7 @@ pub(super) fn check_shipped(env: &mut Env, app: &AppId, spec: &AppSpec) -> Resul
             missing.source
         )));
     }
-    env.require_protocol(PROTOCOL_SAFETY, FEATURE)
+    env.check_protocol(PROTOCOL_SAFETY, FEATURE)
 }
 
 fn mounts(spec: &AppSpec) -> impl Iterator<Item = &ShippedMount> {

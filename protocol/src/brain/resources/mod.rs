@@ -16,9 +16,9 @@ mod volumes;
 
 use crate::model::network::OverflowSetting;
 pub(super) use listeners::set_listeners;
-pub(super) use namespaces::{check_policy, existing_namespace, remove_namespace, set_namespace};
+pub(super) use namespaces::{check_policy, existing_namespace, raise_floor_for_api, remove_namespace, set_namespace};
 pub(crate) use secrets::duty;
-pub(super) use secrets::{seal_put, secret_put, secrets_tick};
+pub(super) use secrets::{check_secret_room, seal_put, secret_put, secrets_tick};
 pub(crate) use subnets::shared_ports;
 pub(super) use subnets::{port_clash, with_addresses};
 pub(super) use volumes::{volume_make, volume_release, volume_remove, volumes_tick};

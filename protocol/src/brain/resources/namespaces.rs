@@ -9,11 +9,14 @@ use crate::effect::{Reply, RequestError};
 use crate::ledger::Edit;
 use crate::ledger::index::namespaces::NamespaceRecord;
 use crate::ledger::record::Kind;
-use crate::model::ServiceSpec;
 use crate::model::access::Scope;
 use crate::model::app::NAMESPACE;
 use crate::model::namespace::{NAMESPACES_MAX, Namespace, unqualify};
+use crate::model::{AppSpec, ServiceSpec};
 use crate::wire::PROTOCOL_SAFETY;
+
+/// The name in messages of a service's access to the API.
+const API_FEATURE: &str = "x-rialto.api";
 
 /// Creates a namespace or replaces its settings.
 pub(in crate::brain) fn set_namespace(
@@ -94,7 +97,7 @@ fn contents_of(env: &Env, namespace: &str) -> Vec<String> {
 }
 
 /// Checks the services that an edit would start against the namespace's policy and the user's role.
-pub(in crate::brain) fn check_policy(env: &mut Env, by: &Scope, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
+pub(in crate::brain) fn check_policy(env: &Env, by: &Scope, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
     let current = env.state.documents().get(app).into_iter().flat_map(|document| &document.spec.services);
     let started: Vec<(&String, &ServiceSpec)> = match edit {
         Edit::Spec(spec) | Edit::Again(spec) => spec.services.iter().collect(),
@@ -117,7 +120,14 @@ pub(in crate::brain) fn check_policy(env: &mut Env, by: &Scope, app: &AppId, edi
         namespace.refusal(name, service).map_or(Ok(()), |message| Err(RequestError::Denied(message)))?;
     }
     if started.iter().any(|(_, service)| service.api.is_some()) {
-        env.require_protocol(PROTOCOL_SAFETY, "x-rialto.api")?;
+        env.check_protocol(PROTOCOL_SAFETY, API_FEATURE)?;
     }
     Ok(())
+}
+
+/// Keeps older peers from joining if a service uses the API. The spec has passed [`check_policy`].
+pub(in crate::brain) fn raise_floor_for_api(env: &mut Env, spec: &AppSpec) {
+    if spec.services.values().any(|service| service.api.is_some()) {
+        env.raise_floor(PROTOCOL_SAFETY, API_FEATURE);
+    }
 }

@@ -1,6 +1,8 @@
 //! Stores secrets and their keys in the ledger. The brain handles them only in sealed form; the driver seals and opens
 //! them.
 
+use std::collections::BTreeMap;
+
 use crate::base::codec::encode;
 use crate::base::ids::PeerId;
 use crate::brain::context::Urgency;
@@ -72,19 +74,32 @@ fn check_secret(env: &Env, secret: &Secret) -> Result<(), RequestError> {
     if index.namespaces.get(namespace).is_none() {
         return Err(RequestError::NotFound(format!("namespace {namespace}")));
     }
-    let room = |limit, size: fn(&Secret) -> usize| {
-        let others = index.secrets.iter().filter(|other| other.name != secret.name);
-        pool::room(namespace, limit, others.map(|other| (unqualify(&other.name).0, size(other))))
-    };
-    let bytes = |secret: &Secret| secret.sealed.as_ref().map_or(0, Vec::len);
-    let is_full = is_new && room(SECRETS_MAX, |_| 1) == 0;
-    let message = match namespace {
-        NAMESPACE if is_full => format!("the limit of {SECRETS_MAX} secrets is reached; remove one first"),
-        NAMESPACE => return Ok(()),
-        _ if !is_full && sealed.len() <= room(NAMESPACE_BYTES_MAX, bytes) => return Ok(()),
-        _ => format!("namespace {namespace} has used its share of the storage for secrets; remove one first"),
-    };
-    Err(RequestError::Denied(message))
+    check_secret_room(env, namespace, &[(&secret.name, sealed.len())])
+}
+
+/// Checks that a namespace has capacity for secrets that are set in this order. Each is given as its stored name and
+/// its sealed size in bytes.
+pub(in crate::brain) fn check_secret_room(
+    env: &Env,
+    namespace: &str,
+    secrets: &[(&str, usize)],
+) -> Result<(), RequestError> {
+    let stored = env.state.index().secrets.iter();
+    let mut sizes: BTreeMap<&str, usize> =
+        stored.map(|secret| (secret.name.as_str(), secret.sealed.as_ref().map_or(0, Vec::len))).collect();
+    for &(name, bytes) in secrets {
+        let is_new = sizes.remove(name).is_none();
+        let others = || sizes.iter().map(|(other, bytes)| (unqualify(other).0, *bytes));
+        let is_full = is_new && pool::room(namespace, SECRETS_MAX, others().map(|(owner, _)| (owner, 1))) == 0;
+        if is_full || (namespace != NAMESPACE && bytes > pool::room(namespace, NAMESPACE_BYTES_MAX, others())) {
+            return Err(RequestError::Denied(match namespace {
+                NAMESPACE => format!("the limit of {SECRETS_MAX} secrets is reached; remove one first"),
+                _ => format!("namespace {namespace} has used its share of the storage for secrets; remove one first"),
+            }));
+        }
+        sizes.insert(name, bytes);
+    }
+    Ok(())
 }
 
 /// Emits an event if a user sets or removes a secret or a registry login.

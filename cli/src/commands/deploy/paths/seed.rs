@@ -40,7 +40,7 @@ const LOOKUP_DELAY: Duration = Duration::from_millis(200);
 
 /// A local directory whose files are all readable.
 pub struct Seed {
-    root: PathBuf,
+    pub root: PathBuf,
     fingerprint: String,
     entries: u64,
     files: u64,
@@ -86,13 +86,8 @@ impl Seed {
         format!("{} ({})", human::count(self.files, "file"), human::bytes(self.bytes))
     }
 
-    /// Fills a volume that has just been created.
+    /// Fills an empty volume.
     pub async fn fill_new(self, client: &Client, volume: &str, deadline: &Deadline) -> Result<(), Failure> {
-        // The plan was made earlier, and from one peer's view. Only the volume's machine knows that nothing is lost.
-        if !is_empty(client, volume).await? {
-            let message = format!("volume {volume} already has data, so {} was not copied", self.root.display());
-            return Err(Failure::new(Exit::Failed, message).hint("deploy again to use the volume as it is"));
-        }
         let bar = self.progress_bar(volume);
         deadline.excluding_progress(|| bar.position(), self.copy(client, volume, None, &bar)).await
     }

@@ -1,0 +1,157 @@
+//! Keeps a refused deploy from changing anything.
+//!
+//! A deploy needs its files, volumes and secrets in the cluster first. Clients therefore check it before they store
+//! those. Another change may still cause a refusal afterwards, and [`commit`] then restores the secrets.
+
+use axum::Json;
+use rialto_protocol::api::{Changed, DeployBody, DeployCheck, DeployCheckBody, Envelope, ErrorCode, SecretDeployBody};
+use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::event::Request;
+use rialto_protocol::model::AppSpec;
+
+use super::validate::{check_app_name, check_spec};
+use super::{HOST, deploy_with, placement_error};
+use crate::Shared;
+use crate::http::error::Problem;
+use crate::http::extract::{self, NoOptions, Options, Segment};
+use crate::secrets::{stored_name, value_of};
+
+/// The maximum number of secrets of one deploy.
+const SECRETS_MAX: usize = 4_096;
+
+/// The namespace-wide names and the values of the secrets that a deploy sets.
+pub type Secrets = Vec<(String, Vec<u8>)>;
+
+/// A secret that a deploy has changed.
+struct Replaced {
+    name: String,
+    stored: String,
+    value: Vec<u8>,
+    /// `Some(None)` if the secret was not set, and `None` if its value could not be read.
+    before: Option<Option<Vec<u8>>>,
+}
+
+/// `POST /v1/apps/{app}/check`.
+pub async fn check(
+    api: Shared,
+    Segment(app): Segment,
+    _: Options<NoOptions>,
+    extract::Json(body): extract::Json<DeployCheckBody>,
+) -> Result<Json<Envelope<DeployCheck>>, Problem> {
+    check_app_name(&app)?;
+    let DeployCheckBody { mut spec, secrets, seeded, built, .. } = body;
+    let sizes = secrets.into_iter().map(|(name, bytes)| (name, bytes as usize)).collect();
+    let mut found = DeployCheck::default();
+    match api.check_deploy(&app, &spec, sizes, seeded).await {
+        Err(problem) if problem.body().code == ErrorCode::Busy => return Err(problem),
+        Err(problem) => found.refusal = Some(problem.into_body()),
+        Ok(()) => {
+            spec.services.retain(|_, service| service.replicas > 0);
+            for (_, service) in spec.services.iter_mut().filter(|(name, _)| built.contains(name)) {
+                service.image = HOST.into();
+            }
+            found.unplaceable = api.read(move |view| placement_error(view, &spec)).await?.map(Problem::into_body);
+        }
+    }
+    api.answer_with(found).await
+}
+
+/// `POST /v1/apps/{app}/deploy`.
+pub async fn deploy(
+    api: Shared,
+    Segment(app): Segment,
+    _: Options<NoOptions>,
+    extract::Json(body): extract::Json<SecretDeployBody>,
+) -> Result<Json<Envelope<Changed>>, Problem> {
+    let SecretDeployBody { change, spec, secrets, .. } = body;
+    let secrets: Result<Secrets, Problem> =
+        secrets.into_iter().map(|(name, body)| Ok((name, value_of(&body)?))).collect();
+    deploy_with(api, app, DeployBody { change, spec, resolve: false, asked: true }, secrets?).await
+}
+
+/// The name and the size of each secret.
+pub fn sizes(secrets: &Secrets) -> Vec<(String, usize)> {
+    secrets.iter().map(|(name, value)| (name.clone(), value.len())).collect()
+}
+
+impl Shared {
+    /// Fails if a deploy would be refused. It asks no registry, and assumes that the shipped content will be stored.
+    pub async fn check_deploy(
+        &self,
+        app: &str,
+        spec: &AppSpec,
+        mut secrets: Vec<(String, usize)>,
+        seeded: Vec<String>,
+    ) -> Result<(), Problem> {
+        check_spec(spec)?;
+        if secrets.len() > SECRETS_MAX {
+            return Err(Problem::invalid(format!("a deploy can set at most {SECRETS_MAX} secrets")).at("secrets"));
+        }
+        for (name, _) in &mut secrets {
+            *name = stored_name(self, name)?;
+        }
+        self.check_policy(spec).await?;
+        self.check_bind_mounts(spec).await?;
+        let (app, spec, by) = (app.to_owned(), spec.clone(), self.caller.scope.clone());
+        let checked = self.read(move |view| {
+            view.check_deploy(&by, &app, spec.clone(), &secrets)?;
+            let unplaceable = |message: String| Problem::new(ErrorCode::Unplaceable, message).at("spec");
+            view.place_volumes(&app, &spec, &seeded).map(drop).map_err(unplaceable)
+        });
+        checked.await?
+    }
+}
+
+/// Sets the secrets and stores the spec. The response has a remark for each secret that has changed.
+pub(super) async fn commit(
+    api: Shared,
+    change: ChangeId,
+    app: String,
+    spec: AppSpec,
+    secrets: Secrets,
+) -> Result<Json<Envelope<Changed>>, Problem> {
+    if secrets.is_empty() {
+        return api.change(Request::Deploy { change, author: api.user(), app, spec }).await;
+    }
+    api.check_deploy(&app, &spec, sizes(&secrets), Vec::new()).await?;
+    // A client that disconnects must not stop the work between the secrets and the spec.
+    let slot = api.follower()?;
+    let work = tokio::spawn(async move {
+        let (_slot, mut replaced) = (slot, Vec::new());
+        let mut result = match replace(&api, secrets, &mut replaced).await {
+            Ok(()) => api.change(Request::Deploy { change, author: api.user(), app, spec }).await,
+            Err(problem) => Err(problem),
+        };
+        match &mut result {
+            Ok(answer) => {
+                answer.0.data.remarks.extend(replaced.iter().map(|one| format!("updated secret {}", one.name)))
+            }
+            Err(_) => restore(&api, replaced).await,
+        }
+        result
+    });
+    work.await.map_err(|_| Problem::going_down())?
+}
+
+async fn replace(api: &Shared, secrets: Secrets, replaced: &mut Vec<Replaced>) -> Result<(), Problem> {
+    for (name, value) in secrets {
+        let stored = stored_name(api, &name)?;
+        let before = api.secrets.read(stored.clone()).await.ok();
+        if api.secrets.put_as(api.caller.scope.clone(), stored.clone(), Some(value.clone())).await? {
+            replaced.push(Replaced { name, stored, value, before });
+        }
+    }
+    Ok(())
+}
+
+/// Gives the secrets their earlier values, except those that somebody has set again since.
+async fn restore(api: &Shared, replaced: Vec<Replaced>) {
+    for Replaced { stored, value, before, .. } in replaced {
+        if let Some(before) = before
+            && api.secrets.read(stored.clone()).await == Ok(Some(value))
+            && let Err(error) = api.secrets.put_as(api.caller.scope.clone(), stored.clone(), before).await
+        {
+            tracing::warn!(%error, secret = %stored, "cannot restore a secret after a refused deploy");
+        }
+    }
+}
