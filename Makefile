@@ -12,7 +12,8 @@
 # make guest        resource limits under cgroup v2, in a virtual machine (GUEST_ACCEL=kvm if available)
 # make fuzz         coverage-guided fuzzing of the parsers, a minute each (FUZZ_SECONDS, FUZZ="TARGET...")
 # make faults       30 minutes of random faults on five real peers (RIALTO_SOAK_MINUTES, RIALTO_SOAK_SEED)
-# make soak         the long runs: upgrade, package-test, guest, faults, fuzzing, 10,000 seeds (SEEDS, PEERS) and more
+# make model        an hour of random commands and reboots, checked against a model (RIALTO_MODEL_SEED and more)
+# make soak         the long runs: upgrade, package-test, guest, faults, model, fuzzing, 10,000 seeds (SEEDS, PEERS) and more
 #
 # make bench        latency, throughput and idle cost of real peers (BENCH=--quick for a short run)
 # make bench-locks  the lock group compared with etcd (BENCH=--quick for a short run)
@@ -39,7 +40,7 @@ link-cli = ln -f $(1)/rialtod $(1)/rialto
 triple = $(shell scripts/cross $(ARCH) target)
 programs = $(if $(filter $(NATIVE_ARCH),$(ARCH)),$(TARGET),$(TARGET_DIR)/$(triple)/release)
 
-.PHONY: build install demo check test lab examples upgrade guest fuzz faults soak bench bench-locks openb yardstick size
+.PHONY: build install demo check test lab examples upgrade guest fuzz faults model soak bench bench-locks openb yardstick size
 .PHONY: deb package-test setup setup-build setup-demo clean
 
 build: setup-build
@@ -108,7 +109,10 @@ fuzz:
 faults: setup
 	cargo test --workspace --test lab -- --ignored --nocapture lab_soak::
 
-soak: upgrade package-test guest faults
+model: setup
+	cargo test --workspace --test lab -- --ignored --nocapture lab_model::
+
+soak: upgrade package-test guest faults model
 	$(MAKE) fuzz FUZZ_SECONDS=600
 	$(call release,yardstick sim locks-sim)
 	RIALTO_MUTATIONS=1000000 cargo test --workspace --test compose -- mutations --nocapture
@@ -117,7 +121,7 @@ soak: upgrade package-test guest faults
 	$(TARGET)/locks-sim --seeds $(SEEDS)
 	cargo test --workspace --test stories -- --ignored --nocapture
 	cargo test --workspace --test rialto_protocol -- --ignored a_year_of_minutes
-	cargo test --workspace --test lab -- --ignored --nocapture --test-threads 1 --skip lab_soak:: --skip lab_examples
+	cargo test --workspace --test lab -- --ignored --nocapture --test-threads 1 --skip lab_soak:: --skip lab_model:: --skip lab_examples
 	RIALTO_FLIPS=1000 cargo test --workspace --test lab -- --nocapture flipped_bits
 	ETCD_SEEDS=100 cargo test --workspace --test etcdctl differential
 

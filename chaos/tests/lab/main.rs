@@ -57,6 +57,7 @@ mod lab_lock_namespaces;
 mod lab_locks;
 mod lab_logs;
 mod lab_market;
+mod lab_model;
 mod lab_monitoring;
 mod lab_names;
 mod lab_namespace_network;
