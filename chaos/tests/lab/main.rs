@@ -46,6 +46,7 @@ mod lab_frameworks;
 mod lab_full_disk;
 mod lab_gpus;
 mod lab_guards;
+mod lab_half_close;
 mod lab_hard_limits;
 mod lab_histories;
 mod lab_ingress;

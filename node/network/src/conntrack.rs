@@ -1,4 +1,5 @@
 //! Deletes conntrack entries that still point to tasks that are gone, or that the rules would not have admitted.
+//! Keeps those of half-closed connections.
 //!
 //! The kernel translates an address once per flow. A UDP sender would therefore reach a dead task forever, and a TCP
 //! client would keep retransmitting its SYN to it. `departures` ends the established connections.
@@ -52,6 +53,19 @@ const SENT_FIRST_FIN: u8 = 0x04;
 const ANSWERED: u32 = 1 << 1;
 const TCP: u8 = libc::IPPROTO_TCP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
+
+/// The least time for which the kernel must remember a silent, half-closed TCP connection. Its default is 60 s.
+const HALF_CLOSED_SECONDS: u64 = 3600;
+
+/// Raises the timeout of half-closed connections. Without its entry, a late response is not translated back, and never
+/// reaches a client that has ended its request with a FIN. The setting exists once a rule uses conntrack.
+pub fn keep_half_closed() -> io::Result<()> {
+    const SETTING: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait";
+    if std::fs::read_to_string(SETTING)?.trim().parse().is_ok_and(|seconds: u64| seconds >= HALF_CLOSED_SECONDS) {
+        return Ok(());
+    }
+    std::fs::write(SETTING, HALF_CLOSED_SECONDS.to_string())
+}
 
 /// Deletes the UDP flows and unanswered TCP flows that were translated to a task that `is_stale`. Returns their
 /// number.

@@ -210,6 +210,9 @@ impl Shared {
                 return Err(error);
             }
             state.unrecorded = true;
+            if let Err(error) = conntrack::keep_half_closed() {
+                tracing::warn!(%error, "cannot raise the conntrack timeout; half-closed connections may lose late responses");
+            }
         }
         self.check_connections(state).await;
         if std::mem::take(&mut state.unrecorded)
