@@ -82,6 +82,7 @@ mod lab_restart;
 mod lab_run;
 mod lab_singleton;
 mod lab_soak;
+mod lab_start;
 mod lab_stateful;
 mod lab_terminal;
 mod lab_tls;

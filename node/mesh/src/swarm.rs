@@ -52,6 +52,8 @@ const CONNECTIONS_MAX: u32 = 8;
 const WAITING_MAX: usize = 128;
 /// Timeout for closing all connections at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time that a listener on port 0 waits for the machine's first address.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(NetworkBehaviour)]
 struct Behaviour {
@@ -116,13 +118,18 @@ impl Task {
             strangers,
             logged,
         };
-        let listening = task.listening(listen).await.map_err(failed)?;
-        if listen.ip() == Ipv6Addr::UNSPECIFIED
-            && let Some(first) = listening.first()
-        {
+        let port = match listen.port() {
+            0 => task.assigned_port().await.map_err(failed)?,
+            port => port,
+        };
+        let listening = addresses(SocketAddr::new(listen.ip(), port)).map_err(failed)?;
+        if listening.is_empty() {
+            tracing::warn!(%listen, "this machine has no network address yet; other peers cannot reach it");
+        }
+        if listen.ip() == Ipv6Addr::UNSPECIFIED {
             // These sockets are IPv6-only, and the host may get an IPv4 address later. If the IPv4 port is taken,
             // continue with IPv6 only.
-            let everywhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, first.port()));
+            let everywhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
             if let Err(error) = task.swarm.listen_on(multiaddr(everywhere)) {
                 tracing::debug!(%error, "cannot listen on IPv4; accepting only IPv6 connections");
             }
@@ -130,29 +137,25 @@ impl Task {
         Ok((task, listening))
     }
 
-    /// Waits until the swarm listens, and returns its addresses. A wildcard address expands to one per interface.
-    async fn listening(&mut self, listen: SocketAddr) -> io::Result<Vec<SocketAddr>> {
-        loop {
-            match self.swarm.select_next_some().await {
-                SwarmEvent::NewListenAddr { .. } => break,
-                SwarmEvent::ListenerClosed { reason: Err(error), .. } | SwarmEvent::ListenerError { error, .. } => {
-                    return Err(error);
+    /// Returns the port that the kernel has chosen. The swarm reports it only together with an address.
+    async fn assigned_port(&mut self) -> io::Result<u16> {
+        let reported = async {
+            loop {
+                match self.swarm.select_next_some().await {
+                    SwarmEvent::NewListenAddr { address, .. } => {
+                        if let Some(address) = socket_addr(&address) {
+                            return Ok(address.port());
+                        }
+                    }
+                    SwarmEvent::ListenerClosed { reason: Err(error), .. } | SwarmEvent::ListenerError { error, .. } => {
+                        return Err(error);
+                    }
+                    other => self.on_swarm(other),
                 }
-                other => self.on_swarm(other),
             }
-        }
-        if !listen.ip().is_unspecified() {
-            return Ok(self.swarm.listeners().filter_map(socket_addr).collect());
-        }
-        let port = self.swarm.listeners().find_map(socket_addr).map_or(listen.port(), |address| address.port());
-        let interfaces = nix::ifaddrs::getifaddrs()?;
-        let addresses = interfaces.filter_map(|interface| {
-            let address = interface.address?;
-            let v4 = address.as_sockaddr_in().map(|v4| SocketAddr::new(v4.ip().into(), port));
-            let v6 = address.as_sockaddr_in6().map(|v6| SocketAddr::new(v6.ip().into(), port));
-            v4.or(v6).filter(|one| one.is_ipv4() == listen.is_ipv4())
-        });
-        Ok(addresses.collect())
+        };
+        let reported = timeout(ADDRESS_TIMEOUT, reported).await;
+        reported.unwrap_or_else(|_| Err(io::Error::other("this machine has no network address")))
     }
 
     pub(super) async fn run(mut self) {
@@ -418,6 +421,20 @@ fn watch(stream: &tokio::net::TcpStream) {
 /// half of the connections.
 fn claim(listen: SocketAddr) -> io::Result<()> {
     std::net::TcpListener::bind(listen).map(drop)
+}
+
+/// Returns the addresses of a listener. A wildcard address expands to one per interface, and there may be none yet.
+fn addresses(listen: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    if !listen.ip().is_unspecified() {
+        return Ok(vec![listen]);
+    }
+    let addresses = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
+        let address = interface.address?;
+        let v4 = address.as_sockaddr_in().map(|v4| SocketAddr::new(v4.ip().into(), listen.port()));
+        let v6 = address.as_sockaddr_in6().map(|v6| SocketAddr::new(v6.ip().into(), listen.port()));
+        v4.or(v6).filter(|one| one.is_ipv4() == listen.is_ipv4())
+    });
+    Ok(addresses.collect())
 }
 
 /// Formats a dial error on one line.

@@ -56,6 +56,7 @@ pub use lifecycle::integrity::IntegrityError;
 use lifecycle::join::Joining;
 pub use lifecycle::join_only::join_only;
 use lifecycle::listeners::Listeners;
+use lifecycle::progress::Progress;
 pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
 use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown};
@@ -127,6 +128,7 @@ pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
 pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerError> {
     let mut signals = Signals::listen().map_err(PeerError::Signals)?;
     let warnings = Warnings::default();
+    let progress = Progress::watch("verifying or repairing the data directory");
     let config = settings.config.with_detected_gpus();
     config.cdi_gpus.warnings().iter().for_each(|sentence| warnings::warn(&warnings, sentence.clone()));
     integrity::check_identity(&data_dir, &warnings)?;
@@ -152,6 +154,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     };
     let mesh =
         mesh::Config { identity: identity.clone(), listen: config.listen, cluster, data: data_dir.path().into() };
+    progress.begin("opening the port for other peers");
     let (mesh, mesh_events) = Mesh::start_with_notices(mesh).await?;
     let (membership, is_new) = match mode {
         StartMode::Member { membership, invitation, .. } => {
@@ -161,6 +164,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         }
         StartMode::Founder { membership, .. } => (membership, true),
         StartMode::Joiner { invitation, .. } => {
+            progress.begin("waiting for admission to the cluster");
             let joining = Joining::new(&mesh, &invitation, config.join.as_deref(), &config.bootstrap);
             tokio::select! {
                 joined = joining.run(&data_dir, None) => (joined?, false),
@@ -171,6 +175,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
             }
         }
     };
+    progress.begin("opening the sockets of the API and of DNS");
     let listeners = match Listeners::take(&config, &data_dir, &warnings).await {
         Ok(listeners) => listeners,
         Err(error) => {
@@ -187,7 +192,9 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     }
     let ledger = ledger.map_or_else(|| Store::open(&data_dir.file(LEDGER_FILE)), Ok)?;
     let sockets = Sockets { mesh, mesh_events, listeners, warnings };
+    progress.begin("loading the ledger, and setting up containers and their network");
     let peer = Peer::start(config, data_dir, identity, membership, ledger, sockets).await?;
+    drop(progress);
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
     peer.run_until_stopped(signals).await
 }

@@ -7,6 +7,8 @@
 //! 3. `listeners` binds the API, DNS and etcd sockets.
 //! 4. `executor` starts the executor.
 //! 5. `shutdown` announces a restart or stops the tasks. `service_manager` gets the time for that from systemd.
+//!
+//! `progress` logs a step of the start that takes long.
 
 pub mod bootstrap;
 pub mod data_dir;
@@ -16,6 +18,7 @@ pub mod integrity;
 pub mod join;
 pub mod join_only;
 pub mod listeners;
+pub mod progress;
 pub mod restore;
 mod service_manager;
 pub mod shutdown;
