@@ -57,6 +57,7 @@ mod lab_local_paths;
 mod lab_lock_namespaces;
 mod lab_locks;
 mod lab_logs;
+mod lab_machine_add;
 mod lab_market;
 mod lab_model;
 mod lab_monitoring;

@@ -9,14 +9,22 @@ umask 022
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export PATH DEBIAN_FRONTEND=noninteractive
 work='' stopped=''
+# The systemctl command that ends the peer that an installation starts. That peer has founded a cluster of its own.
+undo=''
 
 respond() { printf '@rialto %s\n' "$*"; }
+
+is_running() { systemctl is-active --quiet rialtod </dev/null; }
 
 finish() {
   trap '' HUP PIPE TERM
   [ -z "$work" ] || rm -rf "$work"
   [ -z "$stopped" ] || systemctl start rialtod </dev/null >/dev/null 2>&1
-  work='' stopped=''
+  # shellcheck disable=SC2086 # It may hold an option.
+  if [ -n "$undo" ] && ! systemctl $undo rialtod </dev/null >/dev/null 2>&1 && is_running; then
+    echo "rialtod still runs there, as a cluster of its own; stop it with: systemctl disable --now rialtod"
+  fi
+  work='' stopped='' undo=''
 }
 
 fail() {
@@ -47,6 +55,11 @@ install_package() {
   found=$(dpkg-deb --show --showformat "\${Package} for \${Architecture}" "$file") ||
     fail "the file is not a Debian package"
   [ "$found" = "rialto for $architecture" ] || fail "the package is $found, but the machine needs rialto for $architecture"
+  if ! command -v rialtod >/dev/null; then
+    undo='disable --now'
+  elif ! is_running; then
+    undo=stop
+  fi
   # A new machine may have no package lists yet.
   apt_get --no-remove install "$file" || { apt_get update && apt_get --no-remove install "$file"; } ||
     fail "cannot install the package"
@@ -56,11 +69,11 @@ install_package() {
 
 join_cluster() {
   rialtod --help | grep -q 'rialtod join' || fail "the installed rialtod is too old; replace it with --package"
-  if systemctl is-active --quiet rialtod </dev/null; then stopped=yes; fi
+  if is_running; then stopped=yes; fi
   systemctl stop rialtod </dev/null || fail "cannot stop the service rialtod"
   id=$(printf '%s\n' "$1" | (read_settings && RIALTO_LOG=error exec rialtod join)) || fail "cannot join the cluster"
   stopped=''
-  systemctl enable --now rialtod </dev/null || fail "cannot start the service; see journalctl -u rialtod there"
+  systemctl enable --now rialtod </dev/null || fail "the machine is admitted, but its service does not start; see journalctl -u rialtod there"
   respond joined "$id"
 }
 
