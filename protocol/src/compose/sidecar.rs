@@ -81,6 +81,12 @@ pub fn connect(reader: &mut Reader, places: Vec<(String, Position)>, services: &
             continue;
         }
         let (need, owner) = (sidecar.need(), sidecar.sidecar_of().unwrap_or_default().to_string());
+        if let Some(owner) = spec.services.get_mut(&owner) {
+            let own = owner.need().get(CPU_MILLIS);
+            if let Some(policy) = &mut owner.autoscale {
+                policy.own_cpu_millis.get_or_insert(own);
+            }
+        }
         for dimension in [CPU_MILLIS, MEMORY_BYTES] {
             // A reservation of 0 would stand for the default, so the sidecar keeps the smallest unit.
             spec.services.entry(name.clone()).and_modify(|sidecar| sidecar.reservations.set(dimension, 1));

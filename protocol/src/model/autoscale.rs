@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::limits::REPLICAS_MAX;
+use super::resources::CPU_MILLIS;
 use super::{AppSpec, Mode, ServiceSpec, Singleton};
 
 /// The default target, as a percentage of the reserved CPU.
@@ -30,12 +31,15 @@ pub struct Autoscale {
     /// The time for which the load must stay low before the service shrinks, in ms. Default: 5 minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scale_down_delay_ms: Option<u64>,
+    /// For the owner of sidecars, its CPU reservation without theirs, in thousandths of a core. The target refers to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own_cpu_millis: Option<u64>,
 }
 
 impl Autoscale {
     /// Creates a policy with the default scale-down delay.
     pub fn new(min: u32, max: u32, cpu_percent: u32) -> Self {
-        Self { min, max, cpu_percent, scale_down_delay_ms: None }
+        Self { min, max, cpu_percent, scale_down_delay_ms: None, own_cpu_millis: None }
     }
 
     /// The time for which the load must stay low before the service shrinks, in ms.
@@ -72,6 +76,14 @@ impl ServiceSpec {
     /// The largest number of replicas that the service can reach without a request from a user.
     pub fn most_replicas(&self) -> u32 {
         self.autoscale.map_or(self.replicas, |policy| policy.max)
+    }
+
+    /// The part of a task's reserved CPU that its own container accounts for, in thousandths of a core. A service
+    /// that an older version parsed does not record that part, but it cannot exceed the container's limit.
+    pub(crate) fn own_cpu_millis(&self, reserved: u64) -> u64 {
+        let recorded = self.autoscale.and_then(|policy| policy.own_cpu_millis);
+        let bounds = recorded.into_iter().chain([self.limits.get(CPU_MILLIS)]);
+        bounds.filter(|millis| *millis > 0).fold(reserved, u64::min).max(1)
     }
 
     /// Returns an error message if the autoscaling policy is invalid or conflicts with another option.

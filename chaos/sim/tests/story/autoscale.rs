@@ -127,3 +127,22 @@ fn autoscaling_is_refused_while_an_older_peer_is_a_member() {
     let refusal = world.call(0, request).unwrap().unwrap_err().to_string();
     assert!(refusal.contains("x-rialto.autoscale") && refusal.contains("m2"), "{refusal}");
 }
+
+#[test]
+fn the_reservations_of_sidecars_do_not_count_towards_the_target() {
+    let text = "services:
+  web:
+    image: host
+    command: [forever]
+    deploy: {resources: {reservations: {cpus: '0.1'}}}
+    x-rialto: {autoscale: {max: 4, cpu: 50%}}
+  logs: {image: host, command: [forever], cpus: 0.2, x-rialto: {sidecar_of: web}}
+  proxy: {image: host, command: [forever], x-rialto: {sidecar_of: web}}
+";
+    let spec = rialto_protocol::compose::parse(text, "compose.yaml").unwrap().spec;
+    let mut cluster = TestCluster::new(71, 2);
+    cluster.deploy(APP, spec.services.iter().map(|(name, service)| (name.as_str(), service.clone())).collect());
+    cluster.run(3_000);
+    load(&mut cluster, 100, 18);
+    assert_eq!((size(&cluster, 0), cluster.running(APP)), (2, 6));
+}

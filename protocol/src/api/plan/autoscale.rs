@@ -11,7 +11,7 @@ pub(super) fn notes(spec: &AppSpec) -> impl Iterator<Item = String> {
 
 fn note(name: &str, service: &ServiceSpec) -> Option<String> {
     let target = service.autoscale?.cpu_percent;
-    let (reserved, limit) = (service.need().get(CPU_MILLIS), service.limits.get(CPU_MILLIS));
+    let (reserved, limit) = (service.own_cpu_millis(service.need().get(CPU_MILLIS)), service.limits.get(CPU_MILLIS));
     let grows_above = reserved.saturating_mul(u64::from(target) * (100 + TOLERANCE_PERCENT)) / 10_000;
     if limit == 0 && service.reservations.get(CPU_MILLIS) == 0 {
         Some(format!(

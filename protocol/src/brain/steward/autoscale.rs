@@ -102,9 +102,10 @@ impl Steward {
     /// The CPU use of the slots 1 to `size` of a service, according to the recent reports to this peer.
     pub(crate) fn cpu_load(&self, env: &Env, app: &AppId, service: &str, size: u32) -> Load {
         let autoscaler = self.stewarded.get(app).and_then(|stewarded| stewarded.autoscalers.get(service));
+        let spec = env.state.documents().get(app).and_then(|document| document.spec.services.get(service));
         let used = |entry: &ClaimEntry| {
             let (millis, at_ms) = autoscaler?.reports.get(&entry.claim.id)?;
-            let reserved = entry.claim.need.get(CPU_MILLIS).max(1);
+            let reserved = spec?.own_cpu_millis(entry.claim.need.get(CPU_MILLIS));
             (env.cx.now().ms <= at_ms + FRESH_MS).then(|| millis.saturating_mul(1_000) / reserved)
         };
         // An unhealthy task counts, because overload may be the cause.
