@@ -14,6 +14,7 @@ use crate::model::schedule::slot_of;
 use crate::model::{CatchUp, Overlap, Schedule, ServiceSpec};
 
 use super::array;
+use super::overlap::RequestedRuns;
 
 /// A scheduled time is missed if no steward could start it for this long, in ms. Steward failover takes much less.
 pub const LATE_MS: u64 = 60_000;
@@ -98,6 +99,18 @@ pub fn due(
     claims: &Slots,
     is_lost: impl Fn(&PeerId) -> bool,
 ) -> Due {
+    due_beside(now, spec, schedule, cursor, (claims, &RequestedRuns::default()), is_lost)
+}
+
+/// Like [`due`], and the overlap policy also covers the runs that users requested.
+pub(crate) fn due_beside(
+    now: Now,
+    spec: &ServiceSpec,
+    schedule: &Schedule,
+    cursor: u64,
+    (claims, requested): (&Slots, &RequestedRuns<'_>),
+    is_lost: impl Fn(&PeerId) -> bool,
+) -> Due {
     let wall = now.wall;
     let mut due = Due::default();
     let Some(instants) = schedule.instants() else { return due };
@@ -115,8 +128,11 @@ pub fn due(
     if spec.replicas == 0 {
         // The schedule is suspended: active runs finish, and no new run starts.
         let open = begun.iter().filter(|(_, run)| !run.settled).map(|(instant, _)| *instant);
-        due.run = open.collect();
-        due.settled = due.run.first().map_or(wall, |first| first - 1).max(cursor);
+        let is_replaced = |instant: &u64| schedule.overlap == Overlap::Replace && Some(*instant) < requested.latest();
+        due.run = open.filter(|instant| !is_replaced(instant)).collect();
+        let live = begun.iter().filter(|(_, run)| run.live).map(|(instant, _)| *instant);
+        due.replaced = live.filter(is_replaced).collect();
+        due.settled = due.replaced.first().or(due.run.first()).map_or(wall, |first| first - 1).max(cursor);
         // Advance the cursor, so that the suspended period is not caught up later.
         let any = instants.after(cursor).is_some_and(|first| first <= due.settled);
         due.write = any && due.settled > cursor + SETTLED_MS;
@@ -155,7 +171,7 @@ pub fn due(
     let through = if fresh.len() < DUE_MAX { wall } else { from };
     // The open runs together stay within the limit on the tasks of an app.
     let runs_max = RUNS_MAX.min((REPLICAS_MAX / spec.run_size()).max(1) as usize);
-    apply_policies(wall, runs_max, schedule, &earlier, &begun, fresh, &mut due);
+    apply_policies(wall, runs_max, schedule, (&earlier, requested), &begun, fresh, &mut due);
     let first_open = due.run.iter().chain(&due.replaced).chain(&due.waits).min().map(|first| first - 1);
     due.settled = first_open.unwrap_or(through).min(through).max(cursor);
     // Write the cursor only if it passes a scheduled time.
@@ -171,12 +187,12 @@ fn apply_policies(
     wall: u64,
     runs_max: usize,
     schedule: &Schedule,
-    earlier: &BTreeMap<u64, Run>,
+    (earlier, requested): (&BTreeMap<u64, Run>, &RequestedRuns<'_>),
     begun: &BTreeMap<u64, Run>,
     fresh: BTreeSet<u64>,
     due: &mut Due,
 ) {
-    let newest = begun.keys().next_back().copied().max(fresh.last().copied());
+    let newest = begun.keys().next_back().copied().max(fresh.last().copied()).max(requested.latest());
     let has_fresh = !fresh.is_empty();
     let all: BTreeSet<u64> = begun.keys().copied().chain(fresh).collect();
     let mut open = 0;
@@ -187,7 +203,7 @@ fn apply_policies(
     }
     // The time until which an earlier run was active. `MAX` means that it still is.
     let until = |run: &Run| if run.live { u64::MAX } else { run.ended };
-    let mut busy_until = earlier.values().map(until).max().unwrap_or(0);
+    let mut busy_until = earlier.values().map(until).max().unwrap_or(0).max(requested.busy_until());
     let mut undecided = false;
     for instant in all {
         let run = begun.get(&instant);

@@ -6,7 +6,7 @@
 //! - [`rollout`]: rolling updates and drains. `readiness` tells which replacements can start.
 //! - `failures` and `unhealthy`: tasks that keep failing or are unhealthy.
 //! - `autoscale`: the size of a service, from its CPU use.
-//! - [`cron`] and [`mod@array`]: schedules and job arrays.
+//! - [`cron`] and [`mod@array`]: schedules and job arrays. `overlap`: requested runs of a schedule.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement.
 //! - [`graph`]: dependencies between services. `ordered`: the order in which replicas start.
 
@@ -18,6 +18,7 @@ mod gang;
 pub mod global;
 pub mod graph;
 pub(crate) mod ordered;
+pub(crate) mod overlap;
 pub(crate) mod readiness;
 pub mod reconcile;
 pub mod rollout;

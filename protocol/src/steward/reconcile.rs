@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cron::{self, Due};
+use super::overlap::RequestedRuns;
 use super::readiness::Readiness;
 use super::rollout::{self, RolloutInput, RolloutTimers};
 use super::slot::{Outdated, SlotContext, SlotStatus, did_well, end, has_worked, restore, serves, unwanted, was_up_as};
@@ -113,7 +114,7 @@ pub enum Wait {
 }
 
 impl Plan {
-    pub(super) fn look(&mut self, ms: u64) {
+    pub(crate) fn look(&mut self, ms: u64) {
         self.look_ms = Some(self.look_ms.map_or(ms, |held| held.min(ms)));
     }
 }
@@ -167,9 +168,10 @@ pub(crate) fn reconcile_with(
     of_own.turns += plan.missing.len().saturating_sub(room(spec, count.live)) as u32;
     of_own.moving -= of_own.turns;
     let mut others = requested_slots(&work);
+    let is_lost = |machine: &PeerId| cluster.loss(machine, spec.lost_after_ms()) == Loss::Lost;
+    let requested = RequestedRuns::new(now, spec, work.runs, |slot| work.outcomes.get(slot), claims);
     if let Some(schedule) = &spec.schedule {
-        let is_lost = |machine: &PeerId| cluster.loss(machine, spec.lost_after_ms()) == Loss::Lost;
-        let due = cron::due(now, spec, schedule, work.cursor, claims, is_lost);
+        let due = cron::due_beside(now, spec, schedule, work.cursor, (claims, &requested), is_lost);
         follow_schedule(now, &work, &due, claims, cluster, &mut plan, &mut count);
         others.extend(due.run.iter().chain(&due.replaced).flat_map(|instant| due.slots(*instant, spec)));
         plan.due = Some(due);
@@ -178,6 +180,10 @@ pub(crate) fn reconcile_with(
         for name in array::slots(Some(run), asked.size) {
             reconcile_slot(now, &work, &name, asked.size, claims, cluster, &mut plan, &mut count, &mut Vec::new());
         }
+    }
+    if let Some(due) = plan.due.take() {
+        requested.apply((spec, revision), &due, (claims, work.given), is_lost, &mut plan);
+        plan.due = Some(due);
     }
     let wanted: BTreeSet<&str> = own.iter().map(String::as_str).chain(others.iter().map(String::as_str)).collect();
     let displaced = stop_surplus(&work, &wanted, claims, cluster, readiness, &mut plan);

@@ -6,6 +6,7 @@ mod backup;
 mod clones;
 mod corruption;
 mod disks;
+mod dispatch;
 mod disruption_budgets;
 mod fair_share;
 mod foresee;

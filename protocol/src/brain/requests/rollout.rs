@@ -42,7 +42,7 @@ impl Requests {
                 app.name
             )));
         }
-        let asked = RequestedRun { at: env.cx.now().wall, size: spec.run_size() };
+        let asked = RequestedRun { at: env.majority_now().wall, size: spec.run_size() };
         let edit = Edit::Run { service: service.into(), id: run_name(&origin.change), asked };
         self.change(env, origin, app, &edit, "dispatched")
     }
