@@ -64,7 +64,7 @@ pub enum InjectedBug {
     StartUnleased,
     /// A machine accepts an award that its rights do not cover.
     SpendUndrawn,
-    /// A service starts without waiting for its dependencies.
+    /// Dependencies are ignored: a service starts without waiting for them, and they stop without waiting for it.
     JumpGates,
     /// A rollout stops all tasks of the service at once.
     RollAllAtOnce,

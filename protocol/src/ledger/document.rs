@@ -8,6 +8,7 @@
 //! values to JSON, and `sizes` stores the sizes of autoscaled services. `direct` handles the most frequent changes
 //! without loading the document, and `operations` encodes a first specification for it. `decode` updates the decoded
 //! fields from a loaded document. `outcomes` and `change_bytes` keep a finished single run small.
+//! `removed` remembers the services that were removed last.
 //! `summary` stands in for a long history. Like `direct`, it continues from a `frontier`.
 
 mod change_bytes;
@@ -20,6 +21,7 @@ mod hashes;
 mod json;
 mod operations;
 mod outcomes;
+mod removed;
 mod sizes;
 mod summary;
 
@@ -109,6 +111,8 @@ pub struct Document {
     /// The services. If the merged state is invalid, this is the latest valid one, which is the same on all peers.
     pub spec: Arc<AppSpec>,
     pub deleted: bool,
+    /// The services that recent changes removed, oldest first.
+    removed: Vec<(String, Arc<ServiceSpec>)>,
     /// The outcomes of finished tasks, by service and slot: the highest attempt of the newest revision seen.
     pub outcomes: Outcomes,
     /// Replaces `outcomes` while the document is compact.
@@ -172,6 +176,7 @@ impl Document {
             app,
             spec: Arc::default(),
             deleted: false,
+            removed: Vec::new(),
             outcomes: BTreeMap::new(),
             only_outcome: None,
             cursors: BTreeMap::new(),

@@ -1,8 +1,8 @@
 //! Dependencies between services: evaluates the conditions of `depends_on` against the ledger.
 //!
-//! A condition delays only a service's *first* start. Once a task of the current revision has been claimed, lost tasks
-//! are replaced immediately. The start order therefore survives steward changes, and restarting a service does not stop
-//! its dependents.
+//! These conditions delay only a revision's *first* start, until one of its tasks has been claimed. The start order
+//! therefore survives steward changes, and restarting a service does not stop its dependents. The brain's module
+//! `steward::dependencies` orders the later starts.
 
 use std::collections::BTreeMap;
 

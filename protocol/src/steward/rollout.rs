@@ -15,7 +15,7 @@ use super::readiness::Readiness;
 use super::slot::Outdated;
 
 /// The longest that a task on a draining machine waits for its replacement or for the service's other tasks, in ms.
-const LEAVE_MS: u64 = 30_000;
+pub(crate) const LEAVE_MS: u64 = 30_000;
 
 impl Progress {
     /// Whether the rollout is unfinished.

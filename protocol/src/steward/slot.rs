@@ -349,7 +349,7 @@ pub fn serves(entry: &ClaimEntry) -> bool {
 }
 
 /// Whether a task exited or failed soon after its start. A deliberate stop does not count.
-pub(super) fn ended_soon(entry: &ClaimEntry) -> bool {
+pub(crate) fn ended_soon(entry: &ClaimEntry) -> bool {
     matches!(entry.claim.state, ClaimState::Exited | ClaimState::Failed) && ran_ms(&entry.claim) < RAN_WELL_MS
 }
 

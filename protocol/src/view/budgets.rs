@@ -1,4 +1,4 @@
-//! Reports the stops that wait for a disruption budget, for `rialto explain` and `rialto foresee`.
+//! Reports the stops that wait for a disruption budget or for other tasks.
 
 use std::sync::Arc;
 
@@ -13,6 +13,11 @@ use crate::view::explain::TASKS_MAX;
 use crate::view::{Reach, View};
 
 impl View<'_> {
+    /// The longest time for which a stop on this machine may still wait for other tasks to end, in ms.
+    pub fn stops_held_ms(&self) -> u64 {
+        self.brain.agent.stops_held_until().map_or(0, |until_ms| until_ms.saturating_sub(self.now.ms))
+    }
+
     /// Describes the tasks of all namespaces whose stop waits for a disruption budget.
     pub fn budget_waits(&self) -> Vec<String> {
         let of = |(document, name): (&Arc<Document>, &String)| self.explain_budget(&document.app, name, None);

@@ -29,6 +29,7 @@ mod namespaces;
 pub mod network;
 pub mod network_members;
 pub mod network_tenancy;
+mod outgoing;
 mod overview;
 mod reach;
 mod rebalance;

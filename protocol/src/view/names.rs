@@ -97,8 +97,8 @@ impl View<'_> {
     }
 
     fn resolve_on_networks(&self, client: &TaskId, name: &str) -> Option<Endpoints> {
-        let spec = &self.brain.documents().get(&client.app)?.spec;
-        let service = spec.services.get(&client.service)?;
+        let document = self.brain.documents().get(&client.app)?;
+        let (spec, service) = (&document.spec, document.known_service(&client.service)?);
         let link = service.membership.links.iter().find(|link| link.alias.eq_ignore_ascii_case(name));
         let name = link.map_or_else(|| name.to_string(), |link| link.target.to_ascii_lowercase());
         let networks = spec.networks_of(&client.app.name, service);
@@ -112,9 +112,15 @@ impl View<'_> {
             };
             apps.flat_map(|(app, document)| Candidate::all(app, &document.spec)).filter(shares).collect::<Vec<_>>()
         };
+        // A removed service keeps its names until its tasks stop, because its dependents stop first.
+        let removed = || {
+            let running = document.removed_services().filter(|(name, _)| !self.answering(&client.app, name).is_empty());
+            running.map(|(name, service)| Candidate { app: &client.app, spec, name, service }).collect::<Vec<_>>()
+        };
         self.resolve_among(&attached, Some(&networks), &name)
             .or_else(|| self.resolve_among(&on_host, None, &name))
             .or_else(|| self.resolve_among(&others(), Some(&networks), &name))
+            .or_else(|| self.resolve_among(&removed(), Some(&networks), &name))
     }
 
     /// Whether a task shares no network with a service of its own app.

@@ -11,7 +11,7 @@ use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::namespace::{qualify, unqualify};
 use crate::model::network::OverflowRange;
-use crate::model::{ClaimState, PortBinding, Range, Ranges, Subnet};
+use crate::model::{ClaimState, PortBinding, PortSpec, Range, Ranges, Subnet};
 use crate::view::View;
 use crate::view::network_members::INTERNAL;
 
@@ -129,16 +129,16 @@ impl View<'_> {
                     continue;
                 }
                 let (mut ingress, mut other_ingress) = (Vec::new(), Vec::new());
-                for port in service.ports.iter().filter(|port| !service.takes(port)) {
+                let predecessors = self.predecessors(app, name, service);
+                let is_lent =
+                    |port: &PortSpec| predecessors.iter().any(|(_, old)| port.host_ports() == Some(old.host_ports()));
+                for port in service.ports.iter().filter(|port| !service.takes(port) && !is_lent(port)) {
                     match port.host {
                         Some(host) if port.is_plain() => ingress.push((host, port.protocol.clone(), port.container)),
                         host => other_ingress.extend(host.map(|host| port.bind(host, true))),
                     }
                 }
-                let tasks = self.answering(app, name).into_iter().filter_map(|entry| entry.claim.address);
-                let mut tasks: Vec<Ipv4Addr> = tasks.collect();
-                tasks.sort_unstable();
-                tasks.dedup();
+                let tasks = self.backends(app, name);
                 // A finished run is kept for a while, but its ports are released.
                 if document.spec.single_run && tasks.is_empty() {
                     continue;
@@ -152,7 +152,13 @@ impl View<'_> {
                     other_ingress,
                 });
                 net.services.extend(self.replica_nets(app, name, service));
+                net.services.extend(predecessors.iter().map(|(old, port)| self.predecessor_net(app, old, port)));
             }
+        }
+        // These come last, because the first service with an address gets it.
+        for document in selected(claims, only).filter_map(|(app, _)| self.brain.documents().get(app)) {
+            let outgoing = self.outgoing_nets(document);
+            apps.entry(key(&document.app)).or_default().services.extend(outgoing);
         }
         apps
     }

@@ -23,11 +23,12 @@ impl View<'_> {
 
     fn declared_networks(&self, task: &TaskId) -> Vec<String> {
         let TaskId { app, service, .. } = task;
-        let spec = self.brain.documents().get(app).map(|document| &document.spec);
+        let document = self.brain.documents().get(app);
+        let spec = document.map(|document| &document.spec);
         let is_divided = || spec.is_some_and(|spec| spec.services.values().any(|one| one.membership.private.is_some()));
-        let networks = match spec.and_then(|spec| Some((spec, spec.services.get(service)?))) {
+        let networks = match spec.zip(document.and_then(|document| document.known_service(service))) {
             Some((spec, service)) => spec.networks_of(&app.name, service),
-            // The service was removed, and its tasks must not gain a network while they stop.
+            // The service is no longer known, and its tasks must not gain a network while they stop.
             None if is_divided() => Vec::new(),
             None => vec![private_network(&app.name, DEFAULT_NETWORK)],
         };

@@ -17,7 +17,7 @@ use rialto_protocol::event::Request;
 use rialto_protocol::model::Mode;
 use rialto_protocol::view::{TaskFilter, View};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::service_manager::extend_stop_timeout;
 
@@ -28,6 +28,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for returning the rights under hard limits, and the interval at which that is checked.
 const RIGHTS_TIMEOUT: Duration = Duration::from_secs(2);
 const RIGHTS_POLL: Duration = Duration::from_millis(20);
+/// The interval at which the time limit for the tasks is renewed while nothing changes.
+const TASKS_POLL: Duration = Duration::from_secs(1);
 /// Time that a task gets to exit after its grace period.
 const KILL_MAX: Duration = Duration::from_secs(5);
 /// Grace period for orphaned tasks, whose service is unknown. It equals the default for services.
@@ -43,35 +45,36 @@ pub async fn announce_restart(handle: &Handle) {
     }
 }
 
-/// Stops all tasks on this machine, each with its grace period, and accepts no new ones. Their final states are
-/// recorded before this returns, so other machines replace them immediately.
+/// Stops all tasks on this machine in order, each with its grace period, and accepts no new ones. Their final states
+/// are recorded before this returns, so other machines replace them immediately.
 pub async fn end_tasks(me: PeerId, handle: &Handle) {
     let _ = timeout(SHUTDOWN_TIMEOUT, handle.request(Request::ShutDown)).await;
-    let mut time_limit = Duration::ZERO;
-    let started = tokio::time::Instant::now();
+    let (mut deadline, mut remaining) = (Instant::now(), usize::MAX);
     let mut changes = handle.changes();
     loop {
         changes.borrow_and_update();
-        let Some(live) = handle.read(move |brain, now| live_tasks(brain.view(now), &me)).await else { return };
+        let state = handle.read(move |brain, now| (live_tasks(brain.view(now), &me), brain.view(now).stops_held_ms()));
+        let Some((live, held_ms)) = state.await else { return };
         if live.is_empty() {
             // Repeating the request changes nothing. Its reply arrives when all claims are durable.
             let _ = timeout(SHUTDOWN_TIMEOUT, handle.request(Request::ShutDown)).await;
             let _ = timeout(RIGHTS_TIMEOUT, rights_returned(handle)).await;
             return;
         }
+        // A task may begin to stop only when another has ended, or when its wait for that is over.
+        let has_progressed = live.len() < std::mem::replace(&mut remaining, live.len());
         let longest = live.into_iter().max().unwrap_or_default();
-        let needed = Duration::from_millis(longest) + KILL_MAX;
-        if needed > time_limit {
-            time_limit = needed;
-            extend_stop_timeout(time_limit.saturating_sub(started.elapsed()));
+        let needed = Duration::from_millis(longest.saturating_add(held_ms)) + KILL_MAX;
+        if (has_progressed || held_ms > 0) && Instant::now() + needed > deadline {
+            deadline = Instant::now() + needed;
+            extend_stop_timeout(needed);
         }
-        match timeout(time_limit.saturating_sub(started.elapsed()), changes.changed()).await {
-            Ok(Ok(())) => (),
-            Ok(Err(_)) => return,
-            Err(_) => {
-                tracing::warn!("some tasks did not stop in time; leaving them to their shims");
-                return;
-            }
+        if Instant::now() >= deadline {
+            tracing::warn!("some tasks did not stop in time; leaving them to their shims");
+            return;
+        }
+        if let Ok(Err(_)) = timeout(TASKS_POLL, changes.changed()).await {
+            return;
         }
     }
 }

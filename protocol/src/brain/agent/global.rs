@@ -5,6 +5,7 @@
 
 use super::Agent;
 use super::machine::drains;
+use super::order::is_drain;
 use crate::base::ids::ClaimId;
 use crate::brain::env::Env;
 use crate::market::bidder::LocalClaim;
@@ -22,15 +23,15 @@ impl Agent {
 
     /// Stops a claim, unless it is a global task that must outlast the other tasks of this draining machine.
     pub(super) fn stop_or_defer(&mut self, env: &mut Env, id: ClaimId, why: StopReason) {
-        // A steward reports a global task on a draining machine as unwanted.
-        let is_drain = matches!(why, StopReason::Unwanted | StopReason::Draining) && drains(env);
+        let is_drain = is_drain(env, why);
         let is_global = |mine: &LocalClaim| mine.claim.state == ClaimState::Running && is_global(env, mine);
         let is_global = self.bidder.claims.get(&id).is_some_and(is_global);
         if is_global && why == StopReason::Unwanted && env.cx.now().ms < self.stale_stops_until_ms {
             // The steward repeats the command if it still applies.
             return;
         }
-        if is_drain && is_global && self.runs_other_tasks(env) {
+        let can_be_last = || self.claim(&id).is_some_and(|claim| !self.needs_local_task(env, claim));
+        if is_drain && is_global && self.runs_other_tasks(env) && can_be_last() {
             let reason = self.deferred.entry(id).or_insert(why);
             if why == StopReason::Draining {
                 *reason = why;
@@ -44,6 +45,7 @@ impl Agent {
 
     /// Stops all tasks for a shutdown, the global ones last.
     pub(in crate::brain) fn stop_for_shutdown(&mut self, env: &mut Env) {
+        self.order.is_shutdown = true;
         let all: Vec<ClaimId> = self.bidder.claims.keys().copied().collect();
         all.into_iter().for_each(|id| self.stop_or_defer(env, id, StopReason::Draining));
     }

@@ -13,6 +13,7 @@
 //! - `frameworks`: carries out the commands of a framework's leader.
 //! - `cpu`: reports the CPU use of autoscaled tasks.
 //! - `stop`: stops tasks, after a drain period where one is configured.
+//! - `order`: holds back a stop until the task's dependents have ended.
 //! - `budget`, `permits`: keep voluntary stops within the disruption budgets of their services.
 //! - `shared_network`: places and stops the tasks that join the network namespace of another.
 //! - `repair`: derives the specs of running tasks that were lost with a damaged ledger.
@@ -34,6 +35,7 @@ mod isolation;
 mod leases;
 mod machine;
 mod offers;
+mod order;
 mod permits;
 mod prepare;
 mod quota;
@@ -78,6 +80,7 @@ pub(crate) struct Agent {
     preparations: prepare::LocalPreparations,
     rights: rights::Rights,
     permits: permits::PermitState,
+    order: order::StopOrder,
     /// Images that are present on this machine.
     images: BTreeSet<String>,
     /// The disk is full, so new tasks would fail.
@@ -123,6 +126,7 @@ impl Agent {
             .chain(self.preparations.deadline())
             .chain(self.rights.deadline())
             .chain(self.permits.deadline())
+            .chain(self.order.deadline())
             .chain(self.bidder.deadline())
             .min()
     }
@@ -194,6 +198,7 @@ impl Agent {
         self.isolation_tick(env);
         self.permits_tick(env);
         self.stop_deferred(env);
+        self.release_stops(env);
         self.stop_drained(env);
         self.stop_overdue(env);
         self.rights_tick(env);

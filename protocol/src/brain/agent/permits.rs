@@ -105,7 +105,9 @@ impl Agent {
     /// Stops a claim as soon as the disruption budget of its service allows it. Without a budget, that is at once.
     pub(super) fn disrupt(&mut self, env: &mut Env, id: ClaimId, disruption: Disruption) {
         let claim = self.bidder.claims.get(&id).map(|mine| &mine.claim);
-        let Some(claim) = claim.filter(|claim| rules::budget_for(env, claim).is_some()) else {
+        let needs_permit =
+            |claim: &&Claim| rules::budget_for(env, claim).is_some() && !self.order.held.contains_key(&id);
+        let Some(claim) = claim.filter(needs_permit) else {
             return self.carry_out(env, id, disruption);
         };
         let now = env.cx.now().ms;
@@ -193,8 +195,10 @@ impl Agent {
         self.own_running(&stop.claim).filter(|_| is_requested)
     }
 
+    /// A running claim of this machine. One whose stop only waits for its dependents has used its permit.
     fn own_running(&self, id: &ClaimId) -> Option<&Claim> {
-        self.bidder.claims.get(id).map(|mine| &mine.claim).filter(|claim| claim.state == ClaimState::Running)
+        let claim = self.bidder.claims.get(id).map(|mine| &mine.claim);
+        claim.filter(|claim| claim.state == ClaimState::Running && !self.order.held.contains_key(id))
     }
 
     /// The claims that wait to take over the resources of `victim`.

@@ -8,7 +8,6 @@ use crate::base::ids::{AppId, ClaimId};
 use crate::brain::env::Env;
 use crate::brain::rules;
 use crate::model::{Claim, ServiceSpec};
-use crate::wire::StopReason;
 use crate::wire::market::{Award, DeclineReason, NackReason};
 
 impl Agent {
@@ -42,7 +41,7 @@ impl Agent {
         let guests: Vec<ClaimId> = self.guests_of(owner.id).map(|guest| guest.id).collect();
         for guest in guests {
             let reason = format!("it shared the network of {}, which has ended", owner.task);
-            self.stop_claim_because(env, guest, StopReason::Readdressed, &reason);
+            self.stop_guest(env, guest, &reason);
         }
     }
 

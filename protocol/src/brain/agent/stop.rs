@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use super::Agent;
+use super::order::{REVIEW_MS, may_wait};
 use super::permits::Disruption;
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
@@ -16,7 +17,7 @@ use crate::wire::StopReason;
 
 impl Agent {
     /// The drain period before a task is stopped, in ms. It gives every client time to learn that the task is stopping.
-    fn drain_ms(&self, state: &State, id: &ClaimId, why: StopReason) -> u64 {
+    pub(super) fn drain_ms(&self, state: &State, id: &ClaimId, why: StopReason) -> u64 {
         let Some(mine) = self.bidder.claims.get(id) else { return 0 };
         let is_wanted = state.documents().get(&mine.claim.task.app).is_some_and(|document| !document.deleted);
         match why {
@@ -49,14 +50,21 @@ impl Agent {
         }
     }
 
-    /// Begins to stop a claim.
+    /// Stops a claim, after the tasks that must end before it.
     pub(in crate::brain) fn stop_claim(&mut self, env: &mut Env, id: ClaimId, why: StopReason) {
         self.stop_claim_because(env, id, why, why.words());
     }
 
     /// Like [`Agent::stop_claim`], with a more specific `reason` for users.
     pub(super) fn stop_claim_because(&mut self, env: &mut Env, id: ClaimId, why: StopReason, reason: &str) {
-        let drain_ms = self.drain_ms(&env.state, &id, why);
+        if !self.hold_stop(env, id, why, reason) {
+            self.begin_stop(env, id, why, reason, self.drain_ms(&env.state, &id, why));
+        }
+    }
+
+    /// Takes a claim out of service. Its task is stopped after `drain_ms`, and after its guests.
+    pub(super) fn begin_stop(&mut self, env: &mut Env, id: ClaimId, why: StopReason, reason: &str, drain_ms: u64) {
+        self.order.held.remove(&id);
         let Some(mine) = self.bidder.claims.get_mut(&id) else { return };
         if mine.claim.state >= ClaimState::Stopping {
             return;
@@ -69,9 +77,13 @@ impl Agent {
         }
         let claim = mine.claim.clone();
         self.write_claim(env, &claim, Urgency::Now);
-        match drain_ms {
-            0 => self.order_stop(env, &id),
-            _ => drop(self.draining.insert(id, env.cx.now().ms + drain_ms)),
+        let drained_ms = env.cx.now().ms + drain_ms;
+        let guests = if may_wait(env, why) { self.leading_guests(env, id) } else { Vec::new() };
+        let guests_ms = guests.into_iter().map(|(_, stop_ms)| stop_ms).max();
+        self.order.hosts.extend(guests_ms.map(|guests_ms| (id, drained_ms.saturating_add(guests_ms))));
+        match (drain_ms, guests_ms) {
+            (0, None) => self.order_stop(env, &id),
+            _ => drop(self.draining.insert(id, drained_ms)),
         }
         if env.cx.has(InjectedBug::FreeRoomEarly) {
             self.bidder.ended(&id);
@@ -154,7 +166,9 @@ impl Agent {
             self.draining.iter().filter(|(_, until_ms)| **until_ms <= now).map(|(id, _)| *id).collect();
         for id in over {
             self.draining.remove(&id);
-            if self.bidder.claims.get(&id).is_some_and(|mine| !mine.claim.state.has_ended()) {
+            if self.awaits_guests(env, id) {
+                self.draining.insert(id, now + REVIEW_MS);
+            } else if self.bidder.claims.get(&id).is_some_and(|mine| !mine.claim.state.has_ended()) {
                 self.order_stop(env, &id);
             }
         }

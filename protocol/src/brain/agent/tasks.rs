@@ -162,6 +162,7 @@ impl Agent {
     /// Releases the resources of a claim that has ended, and retries the work that waited for them.
     pub(super) fn end(&mut self, env: &mut Env, claim: &Claim) {
         let freed = self.bidder.ended(&claim.id);
+        self.order.held.remove(&claim.id);
         self.stop_guests(env, claim);
 
         self.release_lease(&mut env.cx, &claim.id);

@@ -4,6 +4,7 @@
 //! - `architecture`, `policy`: the parts of that filter for CPU architectures and for the policies of namespaces.
 //! - `slots`: the slots that a service needs, and the machines that they are tied to.
 //! - `terms`: the contents of solicitations and awards.
+//! - `stop_order`: which services must end before which.
 //! - `budgets`: which tasks a disruption budget protects.
 //! - `preemption`: which tasks must give way under quotas, and why a quota holds a task back.
 
@@ -13,6 +14,7 @@ mod filter;
 mod policy;
 mod preemption;
 mod slots;
+pub(super) mod stop_order;
 mod terms;
 
 pub(super) use budgets::{budget_for, fits_budget};

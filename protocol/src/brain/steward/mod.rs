@@ -13,6 +13,8 @@
 //! - `autoscale`: resizes services by their CPU use.
 //! - `frameworks`: places the tasks of frameworks.
 //! - `sidecars`: places each sidecar next to its owner.
+//! - `dependencies`: starts tasks in order after a reboot, a stop or a restart.
+//! - `successors`: keeps the tasks of a renamed service until its port has a new one.
 //! - `migration`: moves a running task to another machine.
 //! - `status`: records outcomes and pending services in the ledger.
 //! - `runs`: selects the finished single runs to remove, and postpones their outcomes under load.
@@ -24,6 +26,7 @@ mod auctions;
 mod autoscale;
 mod awards;
 mod batching;
+mod dependencies;
 mod explain;
 mod frameworks;
 mod migration;
@@ -37,6 +40,7 @@ mod replicas;
 mod runs;
 mod sidecars;
 mod status;
+mod successors;
 mod timings;
 mod unhealthy;
 mod volumes;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Steward;
+use super::dependencies::await_recovery;
 use super::sidecars::await_owners;
 use crate::base::ids::{AppId, ChangeId, PeerId};
 use crate::base::injected_bug::InjectedBug;
@@ -17,6 +18,7 @@ use crate::ledger::{Document, Edit};
 use crate::membership::Loss;
 use crate::model::rollout::{Phase, Progress};
 use crate::model::{AppSpec, Claim, Condition, Mode, Outcome, Pace, RolloutCommand, RolloutRequest, ServiceSpec};
+use crate::steward::overlap::RequestedRuns;
 use crate::steward::reconcile::{ClusterState, Plan, Work, reconcile, reconcile_with};
 use crate::steward::rollout::RolloutTimers;
 use crate::steward::{array, cron, graph};
@@ -80,7 +82,9 @@ impl Steward {
         let claims = env.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
         let document = env.state.documents().get(app);
         let (Some(service), Some(document)) = (spec.services.get(name), document) else {
-            return reconcile(env.cx.now(), None, claims, &self.surroundings(env));
+            let mut plan = reconcile(env.cx.now(), None, claims, &self.surroundings(env));
+            document.into_iter().for_each(|document| self.await_successors(env, document, name, &mut plan));
+            return plan;
         };
         let revision = revision_of(document, name, service);
         let outcomes = document.outcomes_by_slot(name).filter(|_| !env.cx.has(InjectedBug::ForgetFinished));
@@ -108,8 +112,12 @@ impl Steward {
             watch: service_state.map(|service_state| service_state.watch).unwrap_or_default(),
         };
         let now = if service.schedule.is_some() { env.majority_now() } else { env.cx.now() };
-        let mut plan =
-            reconcile_with(now, Some(work), claims, &self.surroundings(env), &self.readiness(env, app, name, revision));
+        let readiness = self.readiness(env, app, name, revision);
+        let mut plan = reconcile_with(now, Some(work), claims, &self.surroundings(env), &readiness);
+        if let Some(gate) = &gate {
+            self.restart_in_order(env, (document, name, claims), gate, &readiness, &mut plan);
+        }
+        await_recovery(env, (app, spec), name, &mut plan);
         await_owners(env, app, service, &mut plan);
         self.withhold_for_volumes(env, (app, name, service), &mut plan);
         plan
@@ -336,7 +344,9 @@ pub(crate) fn shown_slots(
         let cursor = env.state.cursor(document, name);
         let claims = env.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
         let now = env.majority_now();
-        let due = cron::due(now, service, schedule, cursor, claims, |machine| {
+        let runs = document.runs.get(name);
+        let requested = RequestedRuns::new(now, service, runs, |slot| document.outcome(name, slot), claims);
+        let due = cron::due_beside(now, service, schedule, cursor, (claims, &requested), |machine| {
             env.peers.members().loss(env.cx.now(), machine, service.lost_after_ms()) == Loss::Lost
         });
         // The steward's clock may be slightly behind, so a due run is shown as pending only after a margin.

@@ -61,6 +61,7 @@ impl Document {
     pub(super) fn set_spec(&mut self, spec: AppSpec) {
         let of = |(name, service): (&String, &ServiceSpec)| (name.clone(), service.revision());
         self.revisions = Arc::new(spec.services.iter().map(of).collect());
+        self.note_removals(&spec);
         self.spec = Arc::new(spec);
     }
 
