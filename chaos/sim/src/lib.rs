@@ -12,7 +12,8 @@
 //! | The hard-limit phase, also as a run of its own | [`hard_limits`] |
 //! | The phase of disruption budgets, also as a run of its own | [`disruptions`] |
 //! | The phase of volume moves, also as a run of its own | [`volume_moves`] |
-//! | The common part of those three phases | `phase` |
+//! | The phase of ordered stops, also as a run of its own | [`stop_order`] |
+//! | The common part of those four phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `transactions` |
@@ -59,6 +60,7 @@ pub mod scenario;
 pub mod signing;
 pub mod size;
 mod steps;
+pub mod stop_order;
 mod tenants;
 pub mod test_cluster;
 mod tokens;

@@ -214,6 +214,9 @@ pub fn run(settings: &Settings) -> Outcome {
             } else if run.world.promises.is_kept() && SimRng::new(*seed, "has volume moves").chance(0.5) {
                 run.end_contention();
                 run.world.exercise_moves(*seed);
+            } else if run.world.promises.is_kept() {
+                run.end_contention();
+                run.world.exercise_stop_order(*seed);
             }
         }
     }

@@ -13,8 +13,8 @@
 //! | Scheduling | [`priority`], [`gangs`], [`graph`], [`cron`], [`volumes`], `writers`, [`addresses`] |
 //! | Rollouts | [`rollout`], [`rollout_ends`] |
 //!
-//! The module `clones` checks [`ONE_IDENTITY`], and `frameworks` checks [`FRAMEWORKS`]. [`history`] records the
-//! container runs on which several checks rely.
+//! The module `clones` checks [`ONE_IDENTITY`], `frameworks` checks [`FRAMEWORKS`], and `stop_order` checks
+//! [`STOP_ORDER`]. [`history`] records the container runs on which several checks rely.
 
 pub mod acknowledged;
 pub mod addresses;
@@ -108,6 +108,8 @@ pub const ONE_WRITER: &str = "one-writer";
 pub const MOVED_DATA: &str = "moved-data";
 /// No task starts before its dependencies are met.
 pub const GRAPH: &str = "graph-order";
+/// No task is stopped before its dependents, and no sidecar before its owner.
+pub const STOP_ORDER: &str = "stop-order";
 /// Every scheduled time runs, and runs only once if there is no fault.
 pub const SCHEDULED_RUNS: &str = "instants-run";
 /// A rollout keeps as many tasks running as its policy requires.

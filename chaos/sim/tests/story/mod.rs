@@ -24,6 +24,7 @@ mod losses;
 mod market;
 mod membership;
 mod mixed_versions;
+mod order;
 mod overload;
 mod packed_frames;
 mod quotas;

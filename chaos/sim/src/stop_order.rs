@@ -1,0 +1,102 @@
+//! The phase of ordered stops: an app with dependencies and a sidecar is stopped, removed or emptied by a deploy,
+//! sometimes just as a machine dies. No task may be signalled while one that must end before it still exists.
+//!
+//! Some seeds of the random workload end with this phase. [`run`] performs it alone on a new cluster.
+
+use std::collections::BTreeSet;
+
+use rialto_protocol::base::ids::{ChangeId, ClaimId};
+use rialto_protocol::event::Request;
+use rialto_protocol::model::{AppSpec, Condition, ServiceSpec};
+
+use crate::executor::{Container, Phase as ContainerPhase};
+use crate::injected_bug::InjectedBug;
+use crate::invariants::{STOP_ORDER, Violation};
+use crate::phase::{Phase, app_of, run_alone};
+use crate::rng::SimRng;
+use crate::test_cluster::service;
+use crate::world::World;
+
+const APP: &str = "layered";
+/// The pairs of services of which the first must end before the second.
+const ORDER: [(&str, &str); 4] = [("worker", "api"), ("api", "db"), ("worker", "db"), ("db", "agent")];
+/// The number of tasks in the app.
+const TASKS: usize = 7;
+/// The time for the placement and for the stop, in ms. It covers a change of the steward.
+const WITHIN_MS: u64 = 90_000;
+/// The interval between checks, in ms.
+const CHECK_MS: u64 = 20;
+
+/// Runs the phase on a new cluster of 3 to 5 machines. Returns the violations.
+pub fn run(seed: u64, plant: Option<InjectedBug>, trace: bool) -> Vec<Violation> {
+    run_alone(seed, plant, trace, |_| (), World::exercise_stop_order)
+}
+
+fn layered() -> AppSpec {
+    let after = |other: &str, replicas| ServiceSpec {
+        depends_on: [(other.to_string(), Condition::ServiceStarted)].into(),
+        ..service(replicas, 10)
+    };
+    let mut agent = service(1, 10);
+    (agent.container.network.shared_with, agent.container.network.sidecar) = (Some("db".into()), true);
+    let services = [("db", service(1, 10)), ("agent", agent), ("api", after("db", 2)), ("worker", after("api", 3))];
+    AppSpec { services: services.map(|(name, service)| (name.to_string(), service)).into(), single_run: false }
+}
+
+impl World {
+    /// Runs the phase on a settled cluster, and adds any violation to [`World::promises`]. Returns `false` if the app
+    /// does not start.
+    pub(crate) fn exercise_stop_order(&mut self, seed: u64) -> bool {
+        let mut phase = Phase::new(self, SimRng::new(seed, "stop order"), ());
+        if phase.machines.is_empty() {
+            return false;
+        }
+        let (at, victim) = (phase.any_machine(), phase.any_machine());
+        let (change, author, app) = (ChangeId(phase.rng.bytes()), "trial".to_string(), APP.to_string());
+        phase.send(at, Request::Deploy { change, author: author.clone(), app: app.clone(), spec: layered() });
+        if !phase.wait(WITHIN_MS, |phase| running(phase.world).len() == TASKS) {
+            return false;
+        }
+        phase.pass(5_000);
+        if victim != at && phase.machines.len() > 2 && phase.rng.chance(0.4) {
+            phase.crash(victim, true);
+        }
+        let change = ChangeId(phase.rng.bytes());
+        let request = match phase.rng.below(3) {
+            0 => Request::Scale { change, author, app, service: None, replicas: 0 },
+            1 => Request::Remove { change, author, app },
+            _ => Request::Deploy { change, author, app, spec: app_of(service(0, 10)) },
+        };
+        let tasks = running(phase.world);
+        phase.send(at, request);
+        let until_ms = phase.world.now_ms() + WITHIN_MS;
+        while phase.world.promises.is_kept() && containers(phase.world).next().is_some() {
+            phase.pass(CHECK_MS);
+            let late = (phase.world.now_ms() >= until_ms).then(|| format!("{APP} still runs after {WITHIN_MS} ms"));
+            if let Some(text) = disorder(phase.world, &tasks).or(late) {
+                phase.world.promises.broken(STOP_ORDER, phase.world.now_ms(), text);
+            }
+        }
+        true
+    }
+}
+
+fn containers(world: &World) -> impl Iterator<Item = (&ClaimId, &Container)> {
+    let live = world.machines.iter().flat_map(|machine| &machine.executor.live);
+    live.filter(|(_, one)| one.spec.task.app.name == APP)
+}
+
+/// The claims whose containers have not been signalled, each with its service.
+fn running(world: &World) -> BTreeSet<(String, ClaimId)> {
+    let running = containers(world).filter(|(_, one)| one.phase == ContainerPhase::Running);
+    running.map(|(claim, one)| (one.spec.task.service.clone(), *claim)).collect()
+}
+
+/// Describes one of `tasks` that was signalled too early.
+fn disorder(world: &World, tasks: &BTreeSet<(String, ClaimId)>) -> Option<String> {
+    let still = running(world);
+    let exists = |service: &str| containers(world).any(|(claim, _)| tasks.contains(&(service.to_string(), *claim)));
+    let is_signalled = |service: &str| tasks.difference(&still).any(|(name, _)| name == service);
+    let (first, second) = ORDER.into_iter().find(|(first, second)| exists(first) && is_signalled(second))?;
+    Some(format!("a task of {APP}.{second} was stopped before all tasks of {first} had ended"))
+}
