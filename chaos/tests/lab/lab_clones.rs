@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rialto_chaos::netns::{Hardware, Lab, until};
+use rialto_chaos::netns::{Hardware, Lab, run, until};
 
 use crate::{TIMEOUT, app_file, cluster_of, exactly};
 
@@ -95,10 +95,18 @@ fn a_clone_yields_to_the_original_and_joins_as_a_new_machine() {
 }
 
 #[test]
-fn a_single_machine_with_a_new_card_starts_its_database_once_confirmed() {
+fn a_single_machine_with_a_new_card_needs_a_confirmation_only_if_its_files_were_copied() {
     let Some((_permit, mut lab)) = cluster_of(1, 1) else { return };
     deploy_database(&lab, 0);
     lab.die(0).unwrap();
+    lab.machine_mut(0).replace_card();
+    lab.revive(0).unwrap();
+    wait_for_starts(&lab, 0, 2);
+
+    lab.die(0).unwrap();
+    let (data, original) = (lab.machine(0).data(), lab.folder().join("original"));
+    std::fs::rename(&data, &original).unwrap();
+    run("cp", &["-ax", &original.to_string_lossy(), &data.to_string_lossy()]).unwrap();
     lab.machine_mut(0).replace_card();
     lab.revive(0).unwrap();
     wait_for_warning(&lab, 0, "the MAC address of m1 changed");
@@ -107,10 +115,10 @@ fn a_single_machine_with_a_new_card_starts_its_database_once_confirmed() {
     };
     lab.machine(0).ps_until("the reason", TIMEOUT, is_declined).unwrap();
     std::thread::sleep(Duration::from_millis(500));
-    assert_eq!(starts(&lab, 0), 1);
+    assert_eq!(starts(&lab, 0), 2);
 
     let confirmed = lab.machine(0).done(&["machine", "confirm", "m1"]).unwrap();
     assert!(confirmed.stderr.contains("confirmed the new hardware of m1"), "{confirmed:?}");
-    wait_for_starts(&lab, 0, 2);
+    wait_for_starts(&lab, 0, 3);
     assert_eq!(lab.machine(0).status().unwrap().warnings, [] as [String; 0]);
 }

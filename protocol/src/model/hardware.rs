@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+/// The name of the weakest identifier. Some network cards get a random address at each boot.
+const MAC_ADDRESS: &str = "MAC address";
+
 /// Hashes of the identifiers that a hypervisor or a provisioning tool changes in a clone. Any of them may be unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -29,7 +32,7 @@ impl Hardware {
         } else if differ(self.machine_id, known.machine_id) {
             Some("machine ID")
         } else if !self.macs.is_empty() && !known.macs.is_empty() && self.macs.is_disjoint(&known.macs) {
-            Some("MAC address")
+            Some(MAC_ADDRESS)
         } else {
             None
         }
@@ -61,6 +64,14 @@ pub struct Host {
 }
 
 impl Host {
+    /// Like [`Hardware::change_from`], but new MAC addresses alone count only with another sign of a copy. The address
+    /// is no such sign for the only machine of a cluster, because DHCP gives a new MAC address a new lease.
+    pub(crate) fn change_from(&self, known: &Host, is_alone: bool) -> Option<&'static str> {
+        let is_readdressed = is_alone && !self.shares_address(known);
+        let is_same = self.differences_from(known) == u64::from(is_readdressed);
+        self.hardware.change_from(&known.hardware).filter(|changed| *changed != MAC_ADDRESS || !is_same)
+    }
+
     /// Whether this host has the name of `known` and one of its addresses.
     pub(crate) fn stands_in_for(&self, known: &Host) -> bool {
         self.name == known.name && self.shares_address(known)
@@ -109,5 +120,27 @@ mod tests {
         assert_eq!(Hardware::default().change_from(&known), None);
         assert_eq!(known.change_from(&Hardware::default()), None);
         assert_eq!(Hardware::default().or(&known), known, "a failed read must not erase what is known");
+    }
+
+    #[test]
+    fn a_new_mac_address_is_a_change_only_with_another_sign_of_a_copy() {
+        let host = |product, mac, name: &str, address: &str, directory| Host {
+            hardware: hardware(Some(1), Some(product), &[mac]),
+            name: name.into(),
+            addresses: vec![address.into()],
+            directory: Some(directory),
+            boot: None,
+        };
+        let (known, mac) = (host(2, 3, "m1", "a", 4), Some(MAC_ADDRESS));
+        for (now, in_cluster, alone) in [
+            (host(2, 9, "m1", "a", 4), None, None),
+            (host(2, 9, "m1", "b", 4), mac, None),
+            (host(2, 9, "m2", "a", 4), mac, mac),
+            (host(2, 9, "m1", "a", 5), mac, mac),
+            (host(2, 9, "m1", "b", 5), mac, mac),
+            (host(9, 9, "m1", "a", 4), Some("product UUID"), Some("product UUID")),
+        ] {
+            assert_eq!((now.change_from(&known, false), now.change_from(&known, true)), (in_cluster, alone), "{now:?}");
+        }
     }
 }

@@ -28,7 +28,7 @@ impl Identity {
         let earlier = self.own.take();
         let stored = earlier.as_ref().map(|own| own.record.clone()).or_else(|| env.state.hardware_of(&env.cx.me()));
         let known = stored.clone().unwrap_or_else(|| first_record(env, &host));
-        let record = match host.hardware.change_from(&known.host.hardware) {
+        let record = match host.change_from(&known.host, !env.has_other_members()) {
             Some(changed) => HardwareRecord { changed: Some(changed.into()), ..known.clone() },
             None => {
                 let host = Host { hardware: host.hardware.or(&known.host.hardware), boot: None, ..host.clone() };
