@@ -150,6 +150,12 @@ fn writable_paths_become_volumes_that_are_filled_once() {
     machine.done(&["restart", "shop.db"]).unwrap();
     exec("shop.db.1", "cat /srv/data/sub/table /srv/acme.json", "old\nnew\nkey");
 
+    // Another owner and mode keep what tasks have written.
+    chown(project.0.join("acme.json"), Some(1001), Some(1002)).unwrap();
+    fs::set_permissions(project.0.join("acme.json"), Permissions::from_mode(0o646)).unwrap();
+    project.run(machine, &["deploy"]).ok().unwrap();
+    exec("shop.db.1", "stat -c '%u:%g %a' /srv/acme.json; cat /srv/acme.json", "1001:1002 646\nkey");
+
     // The command from the note copies the directory in. A changed file replaces the tasks' copy.
     machine.done(&["rm", "--yes", "shop"]).unwrap();
     let restore = || project.run(machine, &["volume", "restore", "shop/dir-data", "data"]).ok();

@@ -42,7 +42,7 @@ pub struct ShippedMount {
     pub copy: Option<WritableCopy>,
 }
 
-/// The place of a shipped file's writable copy. Each version of the file has its own copy.
+/// The place of a shipped file's writable copy. Versions with the same bytes share one copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

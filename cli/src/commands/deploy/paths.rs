@@ -131,7 +131,10 @@ impl LocalPaths {
             paths.note(match (path.exists(), has_changed) {
                 (false, _) => format!("{source} does not exist, so tasks see an empty directory"),
                 (true, true) if !writes.is_empty() => {
-                    format!("{source} has changed, and replaces the copy that tasks may have written to")
+                    format!(
+                        "{source} has changed, and replaces the copy that tasks may have written to, unless only its \
+                         owner or mode differs"
+                    )
                 }
                 (true, true) => format!("{source} has changed and ships with the app ({})", shipment.size()),
                 (true, false) => format!("{source} ships with the app ({}){writes}", shipment.size()),

@@ -6,7 +6,7 @@
 //! | `supervisor` | One job per task: prepares the image, starts the shim, follows it to the exit |
 //! | `prepare` | Obtains a replacement's image, secrets and mounts ahead of its start |
 //! | `task_table` | The phase, last report and stop request of each task |
-//! | `shipped` | Mounts the content that ships with an app |
+//! | `shipped`, `written_file` | Mounts the content that ships with an app; the copy of a file that tasks write to |
 //! | `fork_client` | Starts shims through the fork server |
 //! | `parent_cgroups` | Removes the parents of the tasks' cgroups when no task needs them |
 //! | `shim_client` | The client side of a shim's control socket |
@@ -41,6 +41,7 @@ pub(super) mod stats;
 mod supervisor;
 mod task_table;
 pub(super) mod workload;
+mod written_file;
 
 use std::io;
 use std::sync::Arc;

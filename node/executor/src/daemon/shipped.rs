@@ -14,7 +14,9 @@ use rialto_node_images::Images;
 use rialto_node_task::dir::TaskDir;
 use rialto_node_task::mounts::{Mounted, Source, clear, set_metadata};
 use rialto_protocol::model::TaskSpec;
-use rialto_protocol::model::shipped::{ROOT, ShippedMount, WritableCopy};
+use rialto_protocol::model::shipped::{ROOT, ShippedMount, WritableCopy, image_name};
+
+use super::written_file::{Version, hash};
 
 /// The maximum directory depth.
 const DEPTH_MAX: usize = 256;
@@ -42,18 +44,25 @@ fn add(store: &Images, app: &str, shipped: &ShippedMount, tree: PathBuf, all: &m
         return Err(io::Error::other("the content has the wrong file type"));
     }
     let is_here = |mounted: &Mounted| Path::new(&mounted.at) == Path::new(&shipped.path);
+    let hash_of = |digest: &str| {
+        let (earlier, _lease) = store.shipped_layers(&image_name(app, &shipped.source, digest)).ok()?;
+        hash(&earlier.store.join(earlier.layers.first()?).join(ROOT)).ok()
+    };
+    let provide = |copy: &Path, scratch: &Path| {
+        Version { shipped: &tree, digest: &shipped.digest, copy }.provide(scratch, hash_of)
+    };
     let from = match shipped.copy {
-        None => tree,
+        None => tree.clone(),
         Some(WritableCopy::Volume) => {
             let volume = all.iter().find(|mounted| mounted.at == shipped.path && mounted.source == Source::Volume);
             let data = &volume.ok_or_else(|| io::Error::other("its volume is not mounted"))?.from;
-            return copy_once(&tree, &data.join(&shipped.digest), data.parent().ok_or(io::ErrorKind::InvalidInput)?);
+            return provide(&data.join(&shipped.digest), data.parent().ok_or(io::ErrorKind::InvalidInput)?);
         }
         Some(_) => {
             let copy = store.writable_copy(&name);
             let copies = copy.parent().ok_or(io::ErrorKind::InvalidInput)?;
             fs::DirBuilder::new().recursive(true).mode(0o700).create(copies)?;
-            copy_once(&tree, &copy, copies)?;
+            provide(&copy, copies)?;
             copy
         }
     };
@@ -99,22 +108,7 @@ fn link(from: &Path, to: &Path, depth: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// Atomically creates `to` as a copy of `from`, unless it exists. `scratch` is a directory on the same file system.
-fn copy_once(from: &Path, to: &Path, scratch: &Path) -> io::Result<()> {
-    if fs::symlink_metadata(to).is_ok() {
-        return Ok(());
-    }
-    let temporary = scratch.join(format!("copying-{}", uuid::Uuid::now_v7().simple()));
-    let copied = copy(from, &temporary).and_then(|file| file.sync_all()).and_then(|()| fs::hard_link(&temporary, to));
-    let _ = fs::remove_file(&temporary);
-    match copied {
-        // Another task has created it in the meantime.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        copied => copied,
-    }
-}
-
-fn copy(from: &Path, to: &Path) -> io::Result<File> {
+pub(super) fn copy(from: &Path, to: &Path) -> io::Result<File> {
     let (from, mut to) = (File::open(from)?, File::create_new(to)?);
     sparse::copy(&from, &mut to)?;
     set_metadata(&from, None, &to)?;
