@@ -12,6 +12,7 @@ use crate::model::secret::{Seal, Secret};
 use crate::model::tls::TlsListener;
 use crate::model::token::{Authority, Grant, TokenBody};
 use crate::model::volume_move::TransferReport;
+use crate::model::volume_scan::VolumeScan;
 use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
 use crate::permits::Permits;
 use crate::rights::RightsResponse;
@@ -33,6 +34,8 @@ pub enum Input {
         id: u64,
         request: ClientRequest,
     },
+    /// The volumes on this machine's disks. The first scan precedes [`Event::TasksFound`].
+    Volumes(Box<VolumeScan>),
 }
 
 /// Any request from a client to a brain. [`Request`] is closed, so a new request is a variant here.

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::Event;
 use rialto_protocol::base::ids::{MoveId, PeerId, VolumeId};
 use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::volume_move::{Transfer, TransferReport};
+use rialto_protocol::model::volume_scan::VolumeScan;
+use rialto_protocol::{Event, Input};
 
 use crate::invariants::{MOVED_DATA, ONE_WRITER, settles};
 use crate::world::{SimEvent, World};
@@ -74,6 +75,15 @@ impl VolumeData {
 }
 
 impl World {
+    /// Tells a running brain what its machine's disks hold.
+    pub fn report_volumes(&mut self, machine: usize, scan: VolumeScan) {
+        let now = self.machines[machine].now(self.now_us);
+        let Some(brain) = self.machines[machine].brain.as_mut() else { return };
+        let outputs = brain.step(now, Input::Volumes(Box::new(scan)));
+        self.perform(machine, outputs);
+        self.arm(machine);
+    }
+
     /// Checks the volumes of a container that starts or ends, and has it write to them.
     pub(super) fn write_volumes(&mut self, machine: usize, spec: &TaskSpec) {
         if self.volume_data.app.as_ref() != Some(&spec.task.app.name) {

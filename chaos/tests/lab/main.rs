@@ -89,6 +89,7 @@ mod lab_terminal;
 mod lab_tls;
 mod lab_tokens;
 mod lab_volume_moves;
+mod lab_volume_presence;
 mod lab_volumes;
 mod lab_workload_identity;
 mod permit;

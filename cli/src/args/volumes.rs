@@ -70,13 +70,13 @@ move continues if this command is interrupted.")]
     /// List the current moves, and those of the last hour.
     #[command(after_help = "Example:\n  rialto volume moves")]
     Moves,
-    /// Abandon a volume whose machine is down, so that its tasks can move.
+    /// Abandon a volume whose machine is down or whose data is missing.
     #[command(after_help = "\
 Example:
   rialto volume release shop/pgdata
 
-The volume's tasks start on another machine with a new, empty volume. If the old machine returns,
-its data is still on disk but no longer used. Delete it with `rialto volume rm --machine`.")]
+The volume's tasks start with a new, empty volume on any machine. If the old machine or disk returns,
+its data is still there but no longer used. Delete it with `rialto volume rm --machine`.")]
     Release {
         /// Name of the volume.
         #[arg(value_name = "NAME")]

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long those requests may fail. The peer may be restarting, or may not have heard of the move yet.
 const RETRY_TIME: Duration = Duration::from_secs(15);
 /// The API's states of a volume that its tasks use, on a machine that is up or down.
-const ACTIVE: [&str; 2] = ["here", "down"];
+const ACTIVE: [&str; 3] = ["here", "down", rialto_protocol::api::VOLUME_MISSING];
 
 pub async fn move_volume(client: &Client, out: Output, arguments: MoveVolume) -> Result<(), Failure> {
     let MoveVolume { name, to, detach, cancel } = arguments;

@@ -66,7 +66,9 @@ pub async fn one(
     let id = at.volume.id.hex();
     let rows = api.read(move |view| view.volumes());
     let rows = rows.await?;
-    let row = rows.into_iter().find(|row| row.id == id);
+    // A disk that has changed machines leaves one ID on both.
+    let same = rows.into_iter().filter(|row| row.id == id);
+    let row = same.min_by_key(|row| (row.machine != at.machine, row.state == "gone"));
     let mut row: VolumeRow = row.ok_or_else(|| Problem::not_found(format!("volume {name}")))?;
     if at.owner == api.me {
         let measured = timeout(MEASURE_TIMEOUT, api.containers.measure_volume(at.volume.id)).await;
@@ -151,7 +153,7 @@ pub async fn remove(
     Ok(row)
 }
 
-/// Releases a volume whose machine is down, or one that awaits its data after a restore.
+/// Releases a volume whose machine is down or whose data is missing, or one that awaits its data after a restore.
 pub async fn release(
     api: Shared,
     identity: Identity,

@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use rialto_protocol::{Brain, Config, Event, Output, Restored};
+use rialto_protocol::{Brain, Config, Event, Input, Output, Restored};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -77,11 +77,15 @@ pub struct Channels {
     pub handle: Handle,
     /// Sends events. Send [`Event::Received`] with `verified: false`; the driver verifies it.
     pub events: mpsc::Sender<Event>,
+    /// Sends the inputs that are newer than [`Event`]. It holds one, so a free slot shows that the brain has taken it.
+    #[doc(hidden)]
+    pub inputs: mpsc::Sender<Input>,
     receivers: Receivers,
 }
 
 /// The driver's ends of the channels.
 struct Receivers {
+    inputs: mpsc::Receiver<Input>,
     events: mpsc::Receiver<Event>,
     calls: mpsc::Receiver<Call>,
     changes: watch::Sender<Updates>,
@@ -92,8 +96,9 @@ impl Channels {
         let (events, events_in) = mpsc::channel(EVENTS_QUEUED_MAX);
         let (calls, calls_in) = mpsc::channel(CALLS_QUEUED_MAX);
         let (changes, changes_seen) = watch::channel(Updates::default());
-        let receivers = Receivers { events: events_in, calls: calls_in, changes };
-        Self { handle: Handle::new(calls, changes_seen), events, receivers }
+        let (inputs, inputs_in) = mpsc::channel(1);
+        let receivers = Receivers { inputs: inputs_in, events: events_in, calls: calls_in, changes };
+        Self { handle: Handle::new(calls, changes_seen), events, inputs, receivers }
     }
 
     /// Starts the brain on its thread. The returned channel yields the reason why it ended. If the channel closes
@@ -127,7 +132,7 @@ impl Channels {
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
                 };
-                let why = driver.run(receivers.events, receivers.calls, done_in, stop);
+                let why = driver.run(receivers.inputs, receivers.events, receivers.calls, done_in, stop);
                 // Flush the store before reporting the end.
                 drop(driver);
                 let _ = ended.send(why);
@@ -159,6 +164,7 @@ struct Driver {
 impl Driver {
     fn run(
         &mut self,
+        mut inputs: mpsc::Receiver<Input>,
         mut events: mpsc::Receiver<Event>,
         mut calls: mpsc::Receiver<Call>,
         mut done: mpsc::UnboundedReceiver<Done>,
@@ -176,6 +182,7 @@ impl Driver {
                     () = stop.cancelled() => return Err(Ended::Stopped),
                     report = done.recv() => self.on_durable(report.unwrap_or_else(writer_is_gone))?,
                     Some(result) = self.preparations.next() => result.into_iter().for_each(|event| self.take(event)),
+                    Some(input) = inputs.recv() => self.outputs.append(&mut self.brain.step_queued(clock::now(), input)),
                     Some(event) = events.recv() => self.on_event(event),
                     Some(call) = calls.recv() => self.on_call(call),
                 }

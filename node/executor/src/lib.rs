@@ -35,6 +35,7 @@
 //! | Path | Content |
 //! |---|---|
 //! | `tasks/CLAIM/` | The plan, state, log and control socket of one task |
+//! | `volumes/ID/` | The anonymous volumes of one replica |
 //! | `images/` | The image store |
 //! | `etc/` | The copy of the host's `/etc` for tasks of the image `host` |
 //! | `bench/` | An empty mount point for each shim's private staging directory |

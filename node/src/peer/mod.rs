@@ -282,6 +282,7 @@ impl Peer {
             events: events.clone(),
             counters: counters.clone(),
         };
+        let brain_inputs = driver.inputs.clone();
         let ended = driver.start(brain, restored, store, ports, stop.clone());
 
         // The brain must get the machine's description before any other input. Do not wait for durability: a restarted
@@ -303,6 +304,9 @@ impl Peer {
             let (ports, etcd) = (listeners.ports(), etcd.map(|etcd| etcd.port()));
             task_network::keep(network, handle.clone(), closing.clone(), &config.name, ports, etcd)
         });
+        if let Some(sessions) = sessions.clone() {
+            services::volume_scan::start(sessions, handle.clone(), brain_inputs.clone()).await;
+        }
         tokio::spawn(executor::carry(reports, logs.clone(), brain_events.clone()));
 
         let locks =

@@ -312,7 +312,7 @@ impl TaskDir {
         self.write("config.json", config)
     }
 
-    /// Returns the directory of anonymous volumes, which are deleted with the task.
+    /// Returns the directory of shipped content and of a run's anonymous volumes, which are deleted with the task.
     pub fn volumes(&self) -> PathBuf {
         self.0.join("volumes")
     }

@@ -10,11 +10,13 @@
 //! | `start_gate` | Holds a shim back until the task's network is ready |
 //! | `log_file` | The log format |
 //! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
+//! | `presence`, `anonymous` | Detects missing volumes; keeps the anonymous volumes of replicas |
 //! | `host_image` | The host directories that the image `host` shows |
 //! | `devices`, `cdi` | Device assignment; GPUs and their drivers from CDI specifications |
 //! | `passwd`, `userns` | Users of an image; user namespace remapping |
 //! | `transfer` | Copies a volume to another machine |
 
+pub mod anonymous;
 pub mod cdi;
 pub mod control;
 pub mod devices;
@@ -24,6 +26,7 @@ pub mod host_image;
 pub mod log_file;
 pub mod mounts;
 pub mod passwd;
+pub mod presence;
 pub mod start_gate;
 pub mod transfer;
 pub mod userns;

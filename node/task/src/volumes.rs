@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `data` | The content that tasks see |
 //! | `name` | The volume's name, for administrators |
+//! | `stamp` | Identifies `data`; see [`presence`](crate::presence) |
 //! | `lock`, `starting`, `restore.lock` | Locks for using, preparing and restoring or moving the volume |
 //! | `filling`, `restoring` | New content that replaces `data` once it is complete |
 //! | `arriving` | The incomplete copy of a volume that is moving to this machine. It becomes `data` |
@@ -26,6 +27,7 @@ use rialto_protocol::model::namespace::{cli_for, namespace_fault, unqualify};
 use rialto_protocol::model::volume::whole_name_fault;
 
 use super::mounts::clear;
+use super::presence::lock_marks;
 
 /// The `rialtod enter` flag that replaces the task directory. The volume's directory and the task that uses it follow.
 pub const VOLUME_FLAG: &str = "--volume";
@@ -34,7 +36,7 @@ const VOLUMES: &str = "volumes";
 /// A directory gets this prefix before it is deleted, so that a crash cannot leave a partial volume.
 const GOING: &str = "going-";
 /// The deletion mark. It is written first; then the ledger record is removed, and then the directory.
-const LEAVING: &str = "leaving";
+pub(crate) const LEAVING: &str = "leaving";
 /// The directory that tasks see.
 pub const DATA: &str = "data";
 /// Holds the new content during a restore, and the old content after the swap.
@@ -47,7 +49,7 @@ const DISCARD_PAUSE: Duration = Duration::from_millis(100);
 
 /// The directory `DATA/volumes`.
 #[derive(Clone, Debug)]
-pub struct VolumeStore(PathBuf);
+pub struct VolumeStore(pub(crate) PathBuf);
 
 impl VolumeStore {
     /// Opens the store, creating its directory if necessary.
@@ -72,7 +74,7 @@ impl VolumeStore {
             let done = match VolumeId::from_hex(&name) {
                 _ if name.starts_with(GOING) => remove_tree(&path),
                 Some(id) if path.join(LEAVING).exists() => match known.contains(&id) {
-                    true => clear(&path.join(LEAVING)),
+                    true => self.mark(id, false),
                     false => self.remove(id),
                 },
                 Some(id) => {
@@ -121,18 +123,23 @@ impl VolumeStore {
         ))
     }
 
-    fn dir(&self, id: VolumeId) -> PathBuf {
+    pub(crate) fn dir(&self, id: VolumeId) -> PathBuf {
         self.0.join(id.hex())
     }
 
-    /// Creates the volume if necessary and returns the directory that contains its `data`.
+    /// Returns the directory that contains the volume's `data`, which is created if it never existed. Missing data stays
+    /// missing until a restore has replaced it.
     pub fn around(&self, id: VolumeId, name: &str) -> io::Result<PathBuf> {
+        if self.is_missing(id) {
+            return self.make_empty(id, name);
+        }
         self.make(id, name).map(|_| self.dir(id))
     }
 
     /// Sets or clears the deletion mark.
     pub fn mark(&self, id: VolumeId, leaving: bool) -> io::Result<()> {
-        let mark = self.dir(id).join(LEAVING);
+        let (mark, _marking) = (self.dir(id).join(LEAVING), lock_marks());
+        self.set_removed(id, leaving)?;
         match leaving {
             // The volume was never used, so there is nothing to delete.
             true if !self.dir(id).is_dir() => Ok(()),
@@ -146,14 +153,15 @@ impl VolumeStore {
         self.dir(id).join(DATA)
     }
 
-    /// Creates the volume if necessary and returns its `data` directory.
+    /// Returns the volume's `data` directory, which is created if it never existed. Fails if it is missing.
     pub fn make(&self, id: VolumeId, name: &str) -> io::Result<PathBuf> {
+        self.require(id, name)?;
         let data = self.data(id);
         if !data.is_dir() {
             self.make_empty(id, name)?;
             fs::DirBuilder::new().recursive(true).mode(0o755).create(&data)?;
         }
-        Ok(data)
+        self.hold(id).map(|()| data)
     }
 
     /// Creates the volume's directory without `data`, and returns it.
@@ -170,7 +178,7 @@ impl VolumeStore {
                 Ok(Some(_lock)) if keep_complete && self.data(id).is_dir() => return Ok(()),
                 Ok(Some(_lock)) => return self.remove(id),
                 Ok(None) => std::thread::sleep(DISCARD_PAUSE),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return self.remove(id),
                 Err(error) => return Err(error),
             }
         }
@@ -180,7 +188,10 @@ impl VolumeStore {
     /// Deletes the volume and its content.
     pub fn remove(&self, id: VolumeId) -> io::Result<()> {
         let going = self.0.join(format!("{GOING}{}", id.hex()));
-        match fs::rename(self.dir(id), &going) {
+        let marking = lock_marks();
+        let renamed = self.unmark(id).and_then(|()| fs::rename(self.dir(id), &going));
+        drop(marking);
+        match renamed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
             Ok(()) => remove_tree(&going),

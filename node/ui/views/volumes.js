@@ -17,6 +17,7 @@ import { serviceLinks } from "../workloads/users.js";
 const STATES = {
   here: ["available", "ok"],
   down: ["machine down", "bad"],
+  missing: ["data missing", "bad"],
   awaited: ["awaiting its data", "warn"],
   "given up": ["released", "muted"],
   gone: ["machine removed", "muted"],
@@ -42,7 +43,7 @@ async function inspect({ id }) {
 function release({ name }) {
   return formDialog({
     title: `Release the volume ${name}?`,
-    body: h("p", null, "Its tasks stop waiting for its data, and start with an empty volume on another machine."),
+    body: h("p", null, "Its tasks stop waiting for its data, and start with an empty volume."),
     confirm: "Release",
     danger: true,
     submit: async () => {
@@ -66,7 +67,7 @@ function remove({ name, id, machine }) {
 /** @type {import("../core/router.js").View} */
 export function volumes({ root, signal }) {
   const actions = (/** @type {Api.VolumeRow} */ row) =>
-    ["down", "awaited"].includes(row.state)
+    ["down", "missing", "awaited"].includes(row.state)
       ? can("deployer") && action("Release", () => release(row), { small: true })
       : row.state !== "gone" && [
           action("Measure", () => inspect(row), { small: true }),

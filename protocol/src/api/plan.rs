@@ -1,6 +1,7 @@
 //! Computes the effect of a deploy before it happens: the changed services and fields, and the tasks that start,
 //! restart or stop.
 
+mod anonymous;
 mod autoscale;
 mod networks;
 mod secrets;
@@ -11,8 +12,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::api::VolumeRow;
+use crate::api::{VOLUME_MISSING, VolumeRow};
 use crate::model::{AppSpec, Mode, Sequence, ServiceSpec, template};
+pub use anonymous::image_volume_note;
 
 /// Field values are truncated to this many characters.
 const VALUE_CHARS_MAX: usize = 120;
@@ -95,6 +97,7 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
     let notes = notes(then)
         .into_iter()
         .chain(start_first_notes(app, then))
+        .chain(anonymous::notes(then))
         .chain(autoscale::notes(then))
         .chain(networks::notes(app, now, then))
         .collect();
@@ -301,7 +304,8 @@ pub fn volume_notes(app: &str, spec: &AppSpec, volumes: Option<&[VolumeRow]>) ->
     let of = |(service, spec): (&String, &ServiceSpec)| {
         let names = spec.container.mounts.volumes.iter().filter_map(|volume| Some(volume.name.as_ref()?.of(app)));
         let text = names.collect::<BTreeSet<_>>().into_iter().map(|name| {
-            let counts = |row: &&VolumeRow| row.name == name && matches!(row.state.as_str(), "here" | "down");
+            let counts =
+                |row: &&VolumeRow| row.name == name && matches!(row.state.as_str(), "here" | "down" | VOLUME_MISSING);
             match volumes.map(|rows| rows.iter().find(counts)) {
                 _ if template::is_template(&name) => {
                     format!("each task of {service} has its own volume {name}, and stays on that volume's machine")
@@ -314,6 +318,9 @@ pub fn volume_notes(app: &str, spec: &AppSpec, volumes: Option<&[VolumeRow]>) ->
                 }
                 Some(Some(row)) if row.state == "down" => {
                     format!("{service} waits for {}, which has volume {name} and is down", row.machine)
+                }
+                Some(Some(row)) if row.state == VOLUME_MISSING => {
+                    format!("{service} waits for volume {name}, whose data is missing on {}", row.machine)
                 }
                 Some(Some(row)) => {
                     format!("{service} runs only on {}, which has volume {name}", row.machine)

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// The state of a volume whose data has not come back since the cluster was restored from a backup.
 pub const VOLUME_AWAITED: &str = "awaited";
 
+/// The state of a volume whose machine is up but cannot find its data.
+pub const VOLUME_MISSING: &str = "missing";
+
 /// The response of `GET /v1/volumes`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volumes {
@@ -24,7 +27,8 @@ pub struct VolumeRow {
     /// The machine that holds it.
     pub machine: String,
     /// `here`, `down` (its machine is down), `given up` (released, or superseded by another volume of this name),
-    /// `gone` (its machine was removed) or `awaited` (its data has not come back after a restore).
+    /// `gone` (its machine was removed), `missing` (its machine cannot find its data) or `awaited` (its data has not
+    /// come back after a restore).
     pub state: String,
     /// The time in RFC 3339.
     pub made_at: String,

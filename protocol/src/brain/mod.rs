@@ -241,6 +241,10 @@ impl Brain {
                 Event::Received { from, message, verified }
             }
             Input::Request { id, request: ClientRequest::Request(request) } => Event::Request { id, request },
+            Input::Volumes(scan) => {
+                self.resources.volumes_scanned(&mut self.env, *scan);
+                Event::Woke
+            }
         };
         if let Event::Received { from, message, .. } = &event
             && !self.is_news(message)
@@ -308,6 +312,7 @@ impl Brain {
         self.deliver_changes();
         self.moves.tick(&mut self.env, &mut self.agent, &self.steward);
         self.deliver_changes();
+        self.resources.record_unknown_volumes(&mut self.env);
         resources::volumes_tick(&mut self.env, &mut self.agent);
         resources::secrets_tick(&mut self.env);
         self.deliver_changes();

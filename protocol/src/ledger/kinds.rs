@@ -72,6 +72,8 @@ kinds! {
     /// It sorts after the records of the volumes that it confirms, so one commit gives it a higher sequence number.
     pub(crate) ARRIVAL = 85, "arrival", describes_machine;
     pub OVERFLOW = 86, "overflow", describes_machine;
+    pub(crate) MISSING_VOLUME = 87, "missing volume", describes_machine;
+    pub(crate) ANONYMOUS_VOLUME = 88, "anonymous volume", describes_machine;
     pub EVICTION = 92, "eviction";
     pub(crate) RECEIPT = 95, "receipt";
 }

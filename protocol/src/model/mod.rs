@@ -11,6 +11,7 @@
 //! - The volumes, names and addresses of single replicas: `replica` and `template`.
 //! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
 //! - Options that the closed types cannot hold: [`options`].
+//! - The volumes on a machine's disks: [`volume_scan`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -59,6 +60,7 @@ pub mod tls;
 pub mod token;
 pub mod volume;
 pub mod volume_move;
+pub mod volume_scan;
 
 pub use app::{AppSpec, OnLost, PortSpec, PullPolicy, Restart, ServiceSpec};
 pub use container::Container;

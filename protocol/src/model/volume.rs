@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::container::{OPTIONS_MAX, VALUE_BYTES_MAX, path_fault};
+use super::container::{Container, OPTIONS_MAX, VALUE_BYTES_MAX, path_fault};
 use super::filesystem::{Filesystem, is_tmpfs_option, subpath_fault};
 use super::namespace::{qualify, stored_fault};
 use super::replica::volume_name_fault;
@@ -104,8 +104,8 @@ impl Named {
 pub struct VolumeMount {
     /// The absolute path in the container.
     pub path: String,
-    /// `None` for an anonymous volume, which is removed with the task. With `{{.Task.Slot}}` in the name, each replica
-    /// has its own volume.
+    /// `None` for an anonymous volume, which lasts while its replica stays on one machine. With `{{.Task.Slot}}` in
+    /// the name, each replica has its own volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<Named>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -250,6 +250,19 @@ impl Mounts {
             }
         }
         None
+    }
+}
+
+impl Container {
+    /// Whether the service mounts anything at exactly this path, which then replaces a volume that the image declares.
+    pub fn mounts_at(&self, path: &str) -> bool {
+        let parts = |path: &str| -> Vec<String> {
+            path.split('/').filter(|part| !matches!(*part, "" | ".")).map(String::from).collect()
+        };
+        let Mounts { volumes, binds, filesystems, shipped, .. } = &self.mounts;
+        let stored = volumes.iter().map(|one| &one.path).chain(binds.iter().map(|one| &one.path));
+        let other = filesystems.iter().map(|one| &one.path).chain(shipped.iter().map(|one| &one.path));
+        stored.chain(other).chain(self.tmpfs.iter().map(|one| &one.path)).any(|own| parts(own) == parts(path))
     }
 }
 

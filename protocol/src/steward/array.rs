@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::ids::ChangeId;
+use crate::base::ids::{ChangeId, TaskId};
 use crate::ledger::index::ClaimEntry;
 use crate::model::schedule::instant_of;
 use crate::model::{ClaimState, Restart, ServiceSpec};
@@ -45,6 +45,17 @@ pub fn instant(slot: &str) -> Option<u64> {
 /// Whether a slot is one of the service's own, `1` to `replicas`.
 pub fn is_own(slot: &str, replicas: u32) -> bool {
     matches!(parts(slot), (None, index) if (1..=replicas).contains(&index))
+}
+
+/// The task under whose name a machine keeps the anonymous volumes of `task`. `None` for a task of a run or of a
+/// framework, which has no successor. The slot of a global task is left empty, because it follows the machine's name.
+pub fn anonymous_owner(task: &TaskId) -> Option<TaskId> {
+    match parts(&task.slot) {
+        _ if task.app.is_drawn() || task.app.is_framework() => None,
+        (Some(_), _) => None,
+        (None, 0) => Some(TaskId { slot: String::new(), ..task.clone() }),
+        (None, _) => Some(task.clone()),
+    }
 }
 
 /// The claim that finishes a batch task, if any: one that succeeded, or the last failure once no retries are left.

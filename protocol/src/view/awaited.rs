@@ -19,6 +19,14 @@ impl View<'_> {
     pub fn awaited_reason(&self, name: &str) -> Option<String> {
         let volume = self.brain.index().volumes.awaited.get(&qualify(self.namespace, name))?;
         let cli = cli_for(self.namespace);
+        if let Some((holder, _)) = volumes::holder(&self.brain.env, &volume.name).filter(|(_, own)| own.id == volume.id)
+        {
+            return Some(format!(
+                "volume {name} from before the restore was found on {}; run `{cli} volume release {name}` to start \
+                 with that data, or `{cli} volume restore {name} FILE` to replace it",
+                self.name_of(&holder)
+            ));
+        }
         let place = volume.former_machine().map(|machine| format!(" (it was on {machine})")).unwrap_or_default();
         Some(format!(
             "volume {name} awaits its data after the cluster was restored{place}; run `{cli} volume restore {name} \

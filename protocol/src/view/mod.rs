@@ -47,6 +47,7 @@ mod usage;
 mod versions;
 mod volume_groups;
 mod volume_moves;
+mod volume_presence;
 
 use std::sync::Arc;
 

@@ -43,4 +43,5 @@ mod strict;
 mod subnets;
 mod tokens;
 mod volume_moves;
+mod volume_presence;
 mod volumes;

@@ -13,7 +13,7 @@ use std::{env, fs, io};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use rialto_client::Client;
-use rialto_protocol::api::{ErrorCode, VOLUME_AWAITED, VolumeRow};
+use rialto_protocol::api::{ErrorCode, VOLUME_AWAITED, VOLUME_MISSING, VolumeRow};
 use rialto_protocol::compose::local_paths::{self, Role, is_local};
 use rialto_protocol::model::{AppSpec, ServiceSpec};
 
@@ -79,7 +79,7 @@ impl LocalPaths {
             return Ok(Self::default());
         }
         let mut volumes = client.volumes().await?.data.volumes;
-        volumes.retain(|row| ["here", "down", VOLUME_AWAITED].contains(&row.state.as_str()));
+        volumes.retain(|row| ["here", "down", VOLUME_AWAITED, VOLUME_MISSING].contains(&row.state.as_str()));
         let deployed = super::deployed_spec(client, &loaded.app).await?;
         let (mut paths, directories) = untimed(deadline, || Self::resolve(loaded, &volumes, deployed.as_ref()))?;
         for directory in directories {

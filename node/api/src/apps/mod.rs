@@ -3,6 +3,7 @@
 //! - `validate` checks app specs and names.
 //! - `resolve` pins image names to digests before a deploy, and `missing_images` rejects names that do not exist.
 //! - `admission` checks a deploy in advance, and sets its secrets only if it is accepted.
+//! - `image_volumes` notes the anonymous volumes that images declare.
 //! - `rollouts` controls rolling updates, and `runs` starts one-off runs.
 //! - `revisions` compares the revisions of an app, and `schedules` lists its next runs.
 //! - `events` streams an app's events, and `explain` reports why its tasks are pending.
@@ -11,6 +12,7 @@ pub mod admission;
 mod architectures;
 pub mod events;
 pub mod explain;
+mod image_volumes;
 mod missing_images;
 pub mod resolve;
 pub mod revisions;

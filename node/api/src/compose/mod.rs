@@ -222,6 +222,7 @@ async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> Resul
         found.notes.extend(service.container.mounts.docker_notice().map(|notice| format!("{name}: {notice}")));
     }
     found.notes.extend(plan::volume_notes(app, &spec, Some(&volumes)));
+    found.notes.extend(api.image_volume_notes(&spec).await);
     credentials::mask_plan(&mut found);
     Ok(found)
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-use rialto_protocol::api::{VOLUME_AWAITED, VolumeRow};
+use rialto_protocol::api::{VOLUME_AWAITED, VOLUME_MISSING, VolumeRow};
 use rialto_protocol::base::ids::hex;
 use rialto_protocol::compose::local_paths::{self, Role, is_local};
 use rialto_protocol::model::AppSpec;
@@ -48,7 +48,8 @@ pub fn resolve(
         return (paths, notes);
     }
     let own = format!("{app}/");
-    let held = volumes.iter().filter(|row| ["here", "down", VOLUME_AWAITED].contains(&row.state.as_str()));
+    let held =
+        volumes.iter().filter(|row| ["here", "down", VOLUME_AWAITED, VOLUME_MISSING].contains(&row.state.as_str()));
     let held: BTreeMap<&str, &VolumeRow> = held.filter_map(|row| Some((row.name.strip_prefix(&own)?, row))).collect();
     let existing: BTreeSet<String> = held.keys().map(ToString::to_string).collect();
     let inspect = |source: &str| match join(first, source) {

@@ -10,9 +10,10 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 
+use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::control::CHECK_FLAG;
-use rialto_node_task::volumes::VOLUME_FLAG;
-use rialto_protocol::base::ids::{ClaimId, VolumeId};
+use rialto_node_task::volumes::{VOLUME_FLAG, VolumeStore};
+use rialto_protocol::base::ids::{ClaimId, TaskId, VolumeId};
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -51,6 +52,24 @@ impl Sessions {
         // A volume that no task has used yet has no directory, so create it.
         let dir = self.0.volumes.around(id, name)?;
         spawn(&self.0, &[VOLUME_FLAG.as_ref(), dir.as_os_str(), user.unwrap_or_default().as_ref()])
+    }
+
+    /// The stores of the named and the anonymous volumes.
+    #[doc(hidden)]
+    pub fn volume_stores(&self) -> (VolumeStore, AnonymousVolumes) {
+        (self.0.volumes.clone(), self.0.anonymous.clone())
+    }
+
+    /// Completes when a start may have created a volume or found one missing. Only one caller may wait.
+    #[doc(hidden)]
+    pub async fn volumes_used(&self) {
+        self.0.volumes_used.notified().await;
+    }
+
+    /// Keeps the anonymous volumes of a task that an older version has started, under the name of `owner`. This blocks.
+    #[doc(hidden)]
+    pub fn keep_anonymous_volumes(&self, claim: ClaimId, owner: &TaskId) -> io::Result<()> {
+        self.0.anonymous.take_over(owner, &self.0.dir(claim))
     }
 
     /// Sets or clears a volume's deletion mark. If the daemon stops during the deletion, its next run finds the mark.
@@ -101,6 +120,7 @@ impl Sessions {
         let store = self.0.volumes.clone();
         let measured = tokio::task::spawn_blocking(move || {
             let _permit = permit;
+            store.require(id, &id.hex())?;
             let path = store.data(id);
             let (bytes, files) = if path.is_dir() { store.measure(id)? } else { (0, 0) };
             Ok((bytes, files, path))

@@ -43,7 +43,6 @@ fn add(store: &Images, app: &str, shipped: &ShippedMount, tree: PathBuf, all: &m
     if !(kind.is_file() || (kind.is_dir() && shipped.copy.is_none())) {
         return Err(io::Error::other("the content has the wrong file type"));
     }
-    let is_here = |mounted: &Mounted| Path::new(&mounted.at) == Path::new(&shipped.path);
     let hash_of = |digest: &str| {
         let (earlier, _lease) = store.shipped_layers(&image_name(app, &shipped.source, digest)).ok()?;
         hash(&earlier.store.join(earlier.layers.first()?).join(ROOT)).ok()
@@ -66,8 +65,6 @@ fn add(store: &Images, app: &str, shipped: &ShippedMount, tree: PathBuf, all: &m
             copy
         }
     };
-    // The content replaces an anonymous volume that the image declares at this path.
-    all.retain(|mounted| !is_here(mounted));
     let (at, read_only) = (shipped.path.clone(), shipped.read_only);
     all.push(Mounted { from, at, read_only, fill: false, source: Source::Own });
     Ok(())

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_images::{Fetch, Images, Lease};
+use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::control::{Request, Response, State, TEARDOWN_DELAY};
 use rialto_node_task::dir::{Exit, Lease as TaskLease, TaskDir, VERSION};
 use rialto_node_task::volumes::VolumeStore;
@@ -23,7 +24,7 @@ use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::volume::Content;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -62,6 +63,9 @@ pub(super) struct Supervisor {
     pub config: Config,
     pub images: Images,
     pub volumes: VolumeStore,
+    pub anonymous: AnonymousVolumes,
+    /// Notified when a start may have created a volume or found one missing.
+    pub volumes_used: Notify,
     /// The devices assigned to each task. An assignment is recorded here before the task's plan is written.
     units: Mutex<BTreeMap<ClaimId, Vec<devices::Unit>>>,
     fetch: Arc<dyn Fetch>,
@@ -125,6 +129,8 @@ impl Supervisor {
         let quit = CancellationToken::new();
         Ok(Self {
             etc,
+            anonymous: AnonymousVolumes::at(&config.data),
+            volumes_used: Notify::new(),
             parent_cgroups: ParentCgroups::new(hierarchies.clone(), &config.prefix),
             shims: ForkClient::new(config.shim.clone(), &config.data.join(TASKS), quit.clone()),
             config,

@@ -9,8 +9,8 @@ use std::path::Path;
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::unistd::syncfs;
-use rialto_node_task::mounts;
 use rialto_node_task::volumes::{DATA, RESTORING, lock_restore};
+use rialto_node_task::{mounts, presence};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Failed, Frame, Open};
 
@@ -24,6 +24,9 @@ pub fn serve(volume: &Path, user: &str, connection: &mut Connection) -> Result<i
     let invalid = |message: String| failed(ErrorCode::Invalid, message);
     match connection.receive_first() {
         Ok(Frame::Open(Open::Read { path })) if path == "/" => {
+            if !presence::is_intact(volume) {
+                return Err(failed(ErrorCode::Conflict, "the volume's data is missing on its machine"));
+            }
             let data = File::open(volume.join(DATA)).map_err(broken("cannot access the volume"))?;
             copy::read_whole(&data, connection)?;
             // A deletion renames the directory first, and the backup skips files that vanish.
@@ -69,15 +72,21 @@ fn restore(volume: &Path, user: &str, connection: &mut Connection) -> Result<(),
 fn unpack(volume: &Path, staging: &Path, connection: &mut Connection) -> Result<(), Failed> {
     let wrong = broken("cannot access the volume");
     fs::create_dir(staging).map_err(&wrong)?;
-    // Keep the volume's own owner and mode, unless the archive has an entry for it.
-    let (now, new) = (File::open(volume.join(DATA)).map_err(&wrong)?, File::open(staging).map_err(&wrong)?);
-    mounts::set_metadata(&now, None, &new).map_err(&wrong)?;
+    // Keep the volume's own owner and mode, unless the archive has an entry for it or the data is missing.
+    let new = File::open(staging).map_err(&wrong)?;
+    if let Ok(now) = File::open(volume.join(DATA)) {
+        mounts::set_metadata(&now, None, &new).map_err(&wrong)?;
+    }
     copy::write(&new, "/", Owners::Kept, connection)
 }
 
 fn swap(volume: &Path, staging: &Path) -> io::Result<()> {
     // Sync first, so that a power loss leaves either the old or the complete new content.
     syncfs(File::open(staging)?)?;
-    renameat2(AT_FDCWD, staging, AT_FDCWD, &volume.join(DATA), RenameFlags::RENAME_EXCHANGE)?;
+    presence::accept(volume, staging)?;
+    let data = volume.join(DATA);
+    let exists = fs::symlink_metadata(&data).is_ok();
+    let flags = if exists { RenameFlags::RENAME_EXCHANGE } else { RenameFlags::empty() };
+    renameat2(AT_FDCWD, staging, AT_FDCWD, &data, flags)?;
     File::open(volume)?.sync_all()
 }

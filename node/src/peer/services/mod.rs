@@ -9,6 +9,7 @@
 //! - `overflow` reports the overflow range, and any network of the machine that overlaps it.
 //! - `sibling_hosts` keeps `/etc/hosts` of the tasks on the host network up to date.
 //! - `volume_moves` copies and deletes the data of volumes that move.
+//! - `volume_scan` reports missing and unrecorded volumes, and deletes obsolete anonymous ones.
 //! - `secrets` encrypts secrets and distributes their keys.
 //! - `tls` issues or reloads the certificates of the TLS listener.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
@@ -39,3 +40,4 @@ pub mod sibling_hosts;
 pub mod task_network;
 pub mod tls;
 pub mod volume_moves;
+pub mod volume_scan;

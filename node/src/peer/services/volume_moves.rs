@@ -71,7 +71,11 @@ impl Transfers {
             }
             Transfer::Check { copies } => {
                 let check = move || match VolumeStore::open(&data)? {
-                    store if copies.iter().all(|copy| store.data(*copy).is_dir()) => Ok(()),
+                    store if copies.iter().all(|copy| store.data(*copy).is_dir()) => {
+                        // If this fails, the next scan marks the copy.
+                        copies.iter().for_each(|copy| drop(store.hold(*copy)));
+                        Ok(())
+                    }
                     _ => Err(io::Error::other("its directory is missing")),
                 };
                 self.run(id, on_thread(check));

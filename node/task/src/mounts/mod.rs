@@ -27,14 +27,15 @@ use std::os::unix::fs::{OpenOptionsExt, chown};
 use std::path::{Component, Path, PathBuf};
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::Mounts;
 use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::volume::{Content, FileMount, VolumeMount};
+use rialto_protocol::steward::array::anonymous_owner;
 use serde::{Deserialize, Serialize};
 
+use super::anonymous::AnonymousVolumes;
 use super::dir::{Image, Plan, TaskDir};
 use super::userns::{Remap, Users, outside};
 use super::volumes::VolumeStore;
@@ -80,20 +81,21 @@ pub struct PreparedMounts {
 
 /// Resolves all mounts of a task and creates missing directories.
 ///
-/// `volumes` maps cluster-wide volume names to IDs. `hidden` lists directories that no task may see. `remap` is the
-/// user namespace mapping.
-#[expect(clippy::too_many_arguments, reason = "mounts depend on the task and on several host settings")]
+/// `hidden` lists directories that no task may see. `remap` is the user namespace mapping.
 pub fn find(
-    mounts: &Mounts,
-    app: &str,
-    volumes: &BTreeMap<String, VolumeId>,
+    task: &TaskSpec,
     image: &Image,
     dir: &TaskDir,
-    store: &VolumeStore,
+    (store, kept): (&VolumeStore, &AnonymousVolumes),
     allows: &[String],
     hidden: &[PathBuf],
     remap: Option<Remap>,
 ) -> io::Result<Vec<Mounted>> {
+    let (mounts, owner) = (&task.container.mounts, anonymous_owner(&task.task));
+    let anonymous = |at: &str, number: usize| match &owner {
+        Some(owner) => kept.make(owner, at),
+        None => temporary(dir, number),
+    };
     let mut found = Vec::new();
     for bind in &mounts.binds {
         found.push(bind::find(bind, allows, hidden, remap)?);
@@ -101,14 +103,14 @@ pub fn find(
     for VolumeMount { path, name, read_only, no_copy } in &mounts.volumes {
         let from = match name {
             Some(name) => {
-                let name = name.of(app);
+                let name = name.of(&task.task.app.name);
                 let missing = || io::Error::other(format!("volume {name} is not on this machine"));
                 // All of a task's volumes are in its namespace.
                 let (stored, id) =
-                    volumes.iter().find(|(stored, _)| unqualify(stored).1 == name).ok_or_else(missing)?;
+                    task.volumes.iter().find(|(stored, _)| unqualify(stored).1 == name).ok_or_else(missing)?;
                 store.make(*id, stored)?
             }
-            None => anonymous(dir, found.len())?,
+            None => anonymous(path, found.len())?,
         };
         let (at, read_only) = (path.clone(), *read_only);
         found.push(Mounted { from, at, read_only, fill: !no_copy, source: Source::Volume });
@@ -116,12 +118,11 @@ pub fn find(
     if let Image::Layers(image) = image {
         for path in &image.volumes {
             let same = |mounted: &Mounted| clean(&mounted.at) == clean(path);
-            let is_filesystem = mounts.filesystems.iter().any(|filesystem| clean(&filesystem.path) == clean(path));
             if !found.iter().any(same)
-                && !is_filesystem
+                && !task.container.mounts_at(path)
                 && rialto_protocol::model::container::path_fault(path).is_none()
             {
-                let from = anonymous(dir, found.len())?;
+                let from = anonymous(path, found.len())?;
                 let at = path.clone();
                 found.push(Mounted { from, at, read_only: false, fill: true, source: Source::Volume });
             }
@@ -149,8 +150,8 @@ fn clean(path: &str) -> PathBuf {
     Path::new(path).components().filter(|part| matches!(part, Component::Normal(_))).collect()
 }
 
-/// Creates an anonymous volume, which is deleted with the task's directory.
-fn anonymous(dir: &TaskDir, number: usize) -> io::Result<PathBuf> {
+/// Creates an anonymous volume that is deleted with the task's directory.
+fn temporary(dir: &TaskDir, number: usize) -> io::Result<PathBuf> {
     let path = dir.volumes().join(number.to_string()).join("data");
     fs::create_dir_all(&path)?;
     Ok(path)

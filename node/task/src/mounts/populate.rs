@@ -15,6 +15,7 @@ use nix::unistd::mkfifo;
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_node_base::sys::{sparse, xattr};
 
+use crate::presence;
 use crate::userns::{Remap, inside};
 
 /// The maximum directory depth.
@@ -27,7 +28,8 @@ const FILLING: &str = "filling";
 ///
 /// The caller must hold the volume exclusively. An interrupted copy starts over, and existing data is never deleted.
 pub fn fill(root: &Path, at: &str, to: &Path, remap: Option<Remap>) -> io::Result<()> {
-    let filling = to.parent().ok_or(io::ErrorKind::InvalidInput)?.join(FILLING);
+    let volume = to.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    let filling = volume.join(FILLING);
     clear(&filling)?;
     if fs::read_dir(to)?.next().is_some() {
         return Ok(());
@@ -37,6 +39,7 @@ pub fn fill(root: &Path, at: &str, to: &Path, remap: Option<Remap>) -> io::Resul
     let from = PathBuf::from(format!("/proc/self/fd/{}", from.as_raw_fd()));
     let copied = copy_dir(&from, &filling, remap, &mut BTreeMap::new(), 0)
         .and_then(|()| set_metadata(&File::open(from.join("."))?, remap, &File::open(&filling)?))
+        .and_then(|()| if presence::has_stamp(volume) { presence::accept(volume, &filling) } else { Ok(()) })
         .and_then(|()| fs::rename(&filling, to));
     if copied.is_err() {
         // Free the space on a full disk. If this fails, the next attempt deletes the rest.

@@ -53,6 +53,7 @@ pub struct Source {
 impl Source {
     /// Locks and measures a volume. This blocks.
     pub fn open(store: &VolumeStore, id: VolumeId, name: &str) -> io::Result<Self> {
+        store.require(id, name)?;
         let dir = store.around(id, name)?;
         let lock = lock_restore(&dir)?.ok_or_else(|| io::Error::other("a restore or another move is in progress"))?;
         let (bytes, _) = store.measure(id)?;

@@ -68,7 +68,7 @@ async fn a_volume_outlives_its_tasks_and_is_shared_by_them() {
     assert_eq!(fs::read_to_string(lies.join("data/file")).unwrap(), "one\n");
     assert_eq!(fs::read_to_string(lies.join("name")).unwrap(), "test/data\n");
 
-    // An anonymous volume is deleted with its task, and a tmpfs is in memory.
+    // An anonymous volume is not in its task's directory, and a tmpfs is in memory.
     let volumes = vec![VolumeMount { name: None, ..volume("", "/srv/own") }];
     let mut spec = mounting(
         script("echo x > /srv/own/file; echo y > /srv/fast/file; grep -c ' /srv/fast tmpfs .*size=1024k' /proc/mounts"),

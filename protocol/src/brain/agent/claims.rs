@@ -95,7 +95,7 @@ impl Agent {
         let own = env.state.index().machines.get(&env.cx.me());
         let unfit = own.and_then(|machine| rules::unfit_for_namespace(env, &solicit.app, machine));
         let unfit = unfit.or_else(|| decline_shared_network(env, &solicit.app, &solicit.service));
-        let astray = unfit.or_else(|| volumes::astray(env, &env.cx.me(), solicit.volumes.iter().cloned()));
+        let astray = unfit.or_else(|| volumes::unavailable(env, &solicit.volumes));
         if let Some(reason) =
             astray.or_else(|| decline_unconfirmed(env, solicit)).or_else(|| has_too_many_volumes(env, solicit))
         {

@@ -137,7 +137,7 @@ impl Agent {
         if let Some(ask) = unallowed(&award.container.asks(), &self.bidder.allows) {
             return Err(DeclineReason::Forbidden(ask.into()));
         }
-        let astray = volumes::astray(env, &env.cx.me(), solicit.volumes.iter().cloned());
+        let astray = volumes::unavailable(env, &solicit.volumes);
         if let Some(reason) =
             astray.or_else(|| decline_unconfirmed(env, solicit)).or_else(|| has_too_many_volumes(env, solicit))
         {

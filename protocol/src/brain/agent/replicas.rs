@@ -10,7 +10,7 @@ use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
 use crate::brain::volumes;
 use crate::model::replica::stable_address;
-use crate::model::{Claim, ServiceSpec, TaskSpec, template};
+use crate::model::{Claim, Mode, ServiceSpec, TaskSpec, template};
 use crate::wire::PROTOCOL_SAFETY;
 use crate::wire::market::{Award, NackReason};
 
@@ -31,10 +31,10 @@ impl Agent {
             let is_known = env.state.supports(&steward, PROTOCOL_SAFETY);
             return Err(if is_known { NackReason::VolumeInUse } else { NackReason::Elsewhere });
         }
-        let (me, machine) = (env.cx.me(), env.state.machine_name(&env.cx.me()));
+        let machine = env.state.machine_name(&env.cx.me());
         let task = |slot: &str| TaskId { app: award.app.clone(), service: award.service.clone(), slot: slot.into() };
         let names: Vec<_> = award.slots.iter().map(|slot| mounts.task_names(&task(&slot.slot), &machine)).collect();
-        if volumes::astray(env, &me, names.iter().flatten().cloned()).is_some() {
+        if names.iter().any(|names| volumes::unavailable(env, names).is_some()) {
             return Err(NackReason::Elsewhere);
         }
         let tasks: Vec<TaskId> = award.slots.iter().map(|slot| task(&slot.slot)).collect();
@@ -60,12 +60,14 @@ impl Agent {
         let service = env.state.documents().get(&award.app).and_then(|one| one.spec.services.get(&award.service));
         let starts_first =
             !award.container.mounts.has_per_replica() && service.is_some_and(ServiceSpec::shares_volumes_in_rollouts);
+        // The slot of a global task changes with the name of its machine, and its volumes stay.
+        let is_global = service.is_some_and(|service| service.mode == Mode::Global);
         let is_rival = |claim: &Claim| {
             let TaskId { app, service, slot } = &claim.task;
             (&app.namespace, &app.name, service) == (&award.app.namespace, &award.app.name, &award.service)
                 && app.generation >= award.app.generation
                 && (!starts_first || claim.revision == award.revision)
-                && award.slots.iter().any(|awarded| awarded.slot == *slot)
+                && (is_global || award.slots.iter().any(|awarded| awarded.slot == *slot))
         };
         self.bidder.live().any(|mine| is_rival(&mine.claim))
     }

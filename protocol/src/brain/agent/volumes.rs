@@ -57,6 +57,7 @@ impl Agent {
     pub(in crate::brain) fn erase_volume(&mut self, env: &mut Env, id: &VolumeId) {
         env.write_and_apply(Kind::VOLUME, &id.hex(), None, Urgency::Now);
         self.set_volume_size(env, *id, 0);
+        volumes::set_missing(env, id, false);
     }
 
     /// A live claim that uses a volume.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::brain::agent::Agent;
 use crate::brain::env::Env;
 use crate::brain::repair::Repaired;
+use crate::brain::volumes;
 use crate::effect::{Reply, RequestError};
 use crate::event::Description;
 use crate::model::Machine;
@@ -30,6 +31,9 @@ pub(in crate::brain) fn describe(
 ) -> Result<(), RequestError> {
     agent.set_task_range(description.network);
     env.dirty.mark_subnets();
+    if let Some(before) = env.own_machine().filter(|before| before.name != description.name) {
+        volumes::follow_machine_name(env, &before.name, &description.name);
+    }
     let held = env.state.index().machines.get(&env.cx.me()).map(Arc::as_ref);
     let machine = Machine {
         name: description.name,

@@ -126,6 +126,9 @@ impl Moves {
         if record.volumes.iter().any(|volume| env.state.is_awaited(&volume.name)) {
             return denied(format!("volume {name} still awaits its data from before the restore"));
         }
+        if let Some(volume) = record.volumes.iter().find(|volume| volumes::is_missing(env, &volume.name)) {
+            return denied(format!("the data of volume {} is missing", unqualify(&volume.name).1));
+        }
         if env.changed_hardware().is_some() {
             return denied("the hardware of the volume's machine changed and is not confirmed".into());
         }

@@ -2,6 +2,7 @@
 //!
 //! - `volumes`: creates, removes and releases named volumes.
 //! - `awaited`: ends a restored cluster's wait for a volume.
+//! - `presence`: records which volumes are missing from this machine's disks, and those that the ledger lacks.
 //! - `listeners`: publishes the addresses and ports of this machine.
 //! - `namespaces`: stores namespaces and applies their policies.
 //! - `secrets`: stores sealed secrets and their keys in the ledger.
@@ -10,10 +11,12 @@
 mod awaited;
 mod listeners;
 mod namespaces;
+mod presence;
 mod secrets;
 mod subnets;
 mod volumes;
 
+use crate::base::ids::VolumeId;
 use crate::model::network::OverflowSetting;
 pub(super) use listeners::set_listeners;
 pub(super) use namespaces::{check_policy, existing_namespace, raise_floor_for_api, remove_namespace, set_namespace};
@@ -23,9 +26,11 @@ pub(crate) use subnets::shared_ports;
 pub(super) use subnets::{port_clash, with_addresses};
 pub(super) use volumes::{volume_make, volume_release, volume_remove, volumes_tick};
 
-/// Local settings for subnets. The resources themselves are records in the ledger.
+/// What the driver has reported about this machine. The resources themselves are records in the ledger.
 #[derive(Debug, Default)]
 pub(super) struct ResourceState {
     /// This machine's overflow range, from the driver.
     overflow: OverflowSetting,
+    /// The volumes on the disk that cannot be recorded yet, each with its stored name.
+    unknown_volumes: Vec<(VolumeId, String)>,
 }

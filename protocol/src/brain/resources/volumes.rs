@@ -30,8 +30,9 @@ pub(in crate::brain) fn volumes_tick(env: &mut Env, agent: &mut Agent) {
             // Its copy has taken the name, and the move deletes it.
             _ if volumes::move_of(env, &volume.id).is_some_and(|(_, one)| !one.phase.is_reversible()) => continue,
             Some((holder, _)) if env.state.index().volumes.counts(&volume) => {
-                format!("{} created it first during a network partition", env.state.machine_name(&holder))
+                format!("{} has an older volume of that name", env.state.machine_name(&holder))
             }
+            _ if env.state.index().volumes.missing.has(&me, &volume.id) => "a user released it".into(),
             _ => "a user released it while this machine was unreachable".into(),
         };
         let (namespace, name) = unqualify(&volume.name);
@@ -125,8 +126,8 @@ pub(in crate::brain) fn volume_remove(
     Ok(())
 }
 
-/// Releases a volume whose machine is unreachable. The next task that uses the name starts with an empty volume.
-/// For a volume that awaits its data after a restore, this only ends the wait.
+/// Releases a volume whose machine is unreachable or whose data is missing. The next task that uses the name starts
+/// with an empty volume. For a volume that awaits its data after a restore, this only ends the wait.
 pub(in crate::brain) fn volume_release(
     env: &mut Env,
     request: u64,
@@ -141,7 +142,7 @@ pub(in crate::brain) fn volume_release(
     let held = volumes::holder(env, &stored).map(|(holder, volume)| (holder, volume.id));
     let (holder, id) = held.ok_or_else(|| RequestError::NotFound(format!("volume {name}")))?;
     let machine = env.state.machine_name(&holder);
-    if env.peers.members().state(&holder) <= State::Suspect {
+    if env.peers.members().state(&holder) <= State::Suspect && !volumes::is_missing(env, &stored) {
         let cli = cli_for(namespace);
         let hint = format!("remove it with `{cli} volume rm {name}`, or save it with `{cli} volume backup {name}`");
         return Err(RequestError::Denied(format!(

@@ -114,6 +114,8 @@ impl State {
             Kind::SHORTAGE => Some(Applied::Shortage { owner, namespace: id.into(), exists: bytes.is_some() }),
             Kind::VOLUME => self.read_volume(cx, owner, id, bytes),
             Kind::VOLUME_SIZE => self.read_volume_size(cx, owner, id, bytes),
+            Kind::MISSING_VOLUME => self.read_missing_volume(cx, owner, id, bytes.is_some()),
+            Kind::ANONYMOUS_VOLUME => self.read_anonymous_volume(cx, owner, id, bytes.is_some()),
             Kind::VOLUME_MOVE => self.read_move(cx, owner, id, bytes),
             Kind::ARRIVAL => self.read_arrival(cx, owner, id, bytes),
             Kind::RELEASE => self.read_release(cx, owner, id, bytes),

@@ -65,6 +65,29 @@ impl State {
         Some(Applied::VolumeSize { owner, before: self.index.volume_size(owner, id, size), size })
     }
 
+    pub(super) fn read_missing_volume(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        exists: bool,
+    ) -> Option<Applied> {
+        self.index.volumes.missing.set(owner, VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?, exists);
+        Some(Applied::Volume { is_shared: false })
+    }
+
+    /// Only later placements read this record, so no component follows it.
+    pub(super) fn read_anonymous_volume(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        exists: bool,
+    ) -> Option<Applied> {
+        self.index.volumes.anonymous.set(owner, VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?, exists);
+        None
+    }
+
     pub(super) fn read_move(
         &mut self,
         cx: &mut Context,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::frameworks::{awaits_preferred, framework_slots};
 use super::pacing::{UNPACED_SIZE_MAX, app_size};
+use super::penalties::{awaits_data_holder, data_holders};
 use super::plan::former_of;
 use super::quota::backoff_cap_ms;
 use super::replicas::{awaits_every_bid, with_homes};
@@ -204,7 +205,10 @@ impl Steward {
         };
         let over_others = !asked.is_empty();
         if asked.is_empty() {
-            let is_preferred = |peer: &PeerId| app.is_framework() && penalties.values().any(|of| of.contains_key(peer));
+            let with_data = data_holders(env, app, name, &slots);
+            let is_preferred = |peer: &PeerId| {
+                with_data.contains(peer) || app.is_framework() && penalties.values().any(|of| of.contains_key(peer))
+            };
             let preferred: Vec<PeerId> =
                 candidates.iter().map(|one| one.peer).filter(is_preferred).take(ASKED_MAX).collect();
             let cost = cost_by(env.state.index(), &need, &mix);
@@ -291,7 +295,7 @@ impl Steward {
             self.auctions.iter().filter(|(_, auction)| auction.deadline_ms <= now).map(|(id, _)| *id).collect();
         for id in due {
             let Some(mut auction) = self.auctions.remove(&id) else { continue };
-            if awaits_preferred(env, &auction) || awaits_every_bid(env, &auction) {
+            if awaits_preferred(env, &auction) || awaits_every_bid(env, &auction) || awaits_data_holder(env, &auction) {
                 auction.deadline_ms = auction.round_ms + BIDS_MS;
                 self.auctions.insert(id, auction);
                 continue;

@@ -1,16 +1,22 @@
 //! Collects the preferences of individual slots for an auction.
 
+use std::collections::BTreeSet;
+
 use super::Steward;
 use super::frameworks::preferences;
-use crate::base::ids::AppId;
+use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
+use crate::brain::volumes;
+use crate::market::auction::{Auction, BIDS_MS};
 use crate::market::penalties::Penalties;
+use crate::model::ClaimState;
 use crate::steward::failures;
 use crate::wire::market::Slot;
 
 impl Steward {
-    /// The machines that slots avoid because they keep failing there, or prefer because they are prepared there.
+    /// The machines that slots avoid because they keep failing there, or prefer because they are prepared there or
+    /// have anonymous volumes there.
     pub(super) fn penalties(&self, env: &Env, app: &AppId, name: &str, revision: u64, slots: &[Slot]) -> Penalties {
         if app.is_framework() {
             return preferences(env, app, slots);
@@ -19,11 +25,35 @@ impl Steward {
         let of = |Slot { slot, .. }: &Slot| {
             let entries = claims.and_then(|claims| claims.get(slot));
             let mut penalties = entries.map(|entries| failures::by_machine(entries, revision)).unwrap_or_default();
-            if let Some(machine) = self.prepared_on(app, name, revision, slot) {
+            let prepared = self.prepared_on(app, name, revision, slot);
+            // A crash is no reason to leave the data behind, but a machine that cannot start the task is.
+            let last = entries.and_then(|entries| entries.iter().max_by_key(|entry| entry.claim.attempt));
+            let cannot_start = last.is_some_and(|last| last.claim.state == ClaimState::Failed);
+            for machine in volumes::anonymous_holders(env, app, name, slot) {
+                if prepared.is_none_or(|other| other == machine) && !(cannot_start && penalties.contains_key(&machine))
+                {
+                    penalties.insert(machine, -1);
+                }
+            }
+            if let Some(machine) = prepared {
                 penalties.entry(machine).or_insert(-1);
             }
             (!penalties.is_empty()).then(|| (slot.clone(), penalties))
         };
         slots.iter().filter_map(of).collect()
     }
+}
+
+/// The machines that keep anonymous volumes of these slots.
+pub(super) fn data_holders(env: &Env, app: &AppId, name: &str, slots: &[Slot]) -> BTreeSet<PeerId> {
+    slots.iter().flat_map(|slot| volumes::anonymous_holders(env, app, name, &slot.slot)).collect()
+}
+
+/// Whether an auction must not close early, because one of those machines has not responded.
+pub(super) fn awaits_data_holder(env: &Env, auction: &Auction) -> bool {
+    let is_silent = |peer: &PeerId| {
+        auction.asked.contains(peer) && !auction.bids.contains_key(peer) && !auction.declines.contains_key(peer)
+    };
+    env.cx.now().ms < auction.round_ms + BIDS_MS
+        && data_holders(env, &auction.app, &auction.service, &auction.slots).iter().any(is_silent)
 }

@@ -5,7 +5,11 @@
 //! during a partition, immutable facts decide the winner, and no data is deleted.
 //!
 //! - `transit`: the records of moves, and what they mean for tasks.
+//! - `presence`: missing volumes, and the machines that keep anonymous ones.
+//! - `renaming`: the volumes that are named after their machine.
 
+mod presence;
+mod renaming;
 mod transit;
 
 use std::collections::BTreeMap;
@@ -22,6 +26,9 @@ use crate::model::resources::DISK_BYTES;
 use crate::model::volume::Mounts;
 use crate::model::{Claim, Resources, ServiceSpec, Volume, pool};
 use crate::wire::market::DeclineReason;
+pub(crate) use presence::{anonymous_holders, is_missing};
+pub(super) use presence::{set_missing, unavailable};
+pub(super) use renaming::follow_machine_name;
 pub(crate) use transit::transit_of;
 pub(super) use transit::{
     expected_bytes, expected_on, freeze, is_stopping_for, move_of, own_move, set_phase, write_move,

@@ -16,6 +16,7 @@ mod tallies;
 pub(crate) mod token_checker;
 pub(crate) mod tokens;
 pub(crate) mod volume_moves;
+pub(crate) mod volume_sets;
 pub mod volumes;
 mod workload;
 

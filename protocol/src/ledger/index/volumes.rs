@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::awaited::AwaitedVolumes;
 use super::volume_moves::VolumeMoves;
+use super::volume_sets::VolumeSet;
 use crate::base::ids::{PeerId, VolumeId};
 use crate::model::Volume;
 use crate::model::volume::Released;
@@ -18,6 +19,10 @@ pub struct Volumes {
     /// The volumes whose data has not come back since the cluster was restored.
     pub(crate) awaited: AwaitedVolumes,
     pub(crate) moves: VolumeMoves,
+    /// The volumes whose machines cannot find their data.
+    pub(crate) missing: VolumeSet,
+    /// The anonymous volumes that machines keep for replicas.
+    pub(crate) anonymous: VolumeSet,
     /// The disk space that volumes reserve, in bytes.
     sizes: BTreeMap<(PeerId, VolumeId), u64>,
 }

@@ -1,7 +1,7 @@
 //! Queries about volumes and secrets: their locations, their users, and the tasks that wait for them.
 
 use super::format::time;
-use crate::api::{LoginRow, SecretRow, VolumeRow};
+use crate::api::{LoginRow, SecretRow, VOLUME_MISSING, VolumeRow};
 use crate::base::ids::{AppId, KeyId, PeerId, VolumeId};
 use crate::base::time::rfc3339;
 use crate::brain::{resources, steward, volumes};
@@ -90,6 +90,9 @@ impl View<'_> {
                 let way_out = format!("`{cli} volume release {name}` starts over with an empty volume");
                 return Some(format!("volume {name} is on {machine}, down for {}; {way_out}", time(since)));
             }
+            if volumes::is_missing(&self.brain.env, &stored) {
+                return Some(self.missing_reason(&stored, &holder));
+            }
             if self.brain.index().machines.get(&holder).is_some_and(|machine| machine.draining) {
                 return Some(format!("volume {name} is on {machine}, which is draining"));
             }
@@ -157,7 +160,7 @@ impl View<'_> {
         said.chain(own).collect()
     }
 
-    /// Messages about services that wait for volumes.
+    /// Messages about services that wait for volumes, and about other volumes whose data is missing.
     pub(crate) fn volume_remarks(&self, reach: Reach) -> Vec<String> {
         const SENTENCES_MAX: usize = 20;
         let said = self.services_within(reach).filter_map(|(document, name)| {
@@ -172,7 +175,11 @@ impl View<'_> {
             let service = || self.titled(&document.app.namespace, format!("{}.{name}", document.app.name));
             waits.then(|| format!("{} is pending: {volume}", service()))
         });
-        said.take(SENTENCES_MAX).collect()
+        let mut said: Vec<String> = said.take(SENTENCES_MAX).collect();
+        let is_new = |reason: &String| !said.iter().any(|sentence| sentence.ends_with(reason.as_str()));
+        let missing: Vec<String> = self.missing_volumes(reach).filter(is_new).take(SENTENCES_MAX).collect();
+        said.extend(missing);
+        said
     }
 
     /// Finds a volume by name or id. Without `machine`, a name selects the active volume. With `machine`, it selects
@@ -230,6 +237,7 @@ impl View<'_> {
                 State::Left => "gone",
                 _ if !counts => "given up",
                 State::Down => "down",
+                _ if self.brain.index().volumes.missing.has(owner, &volume.id) => VOLUME_MISSING,
                 State::Alive | State::Suspect => "here",
             };
             VolumeRow {

@@ -91,11 +91,13 @@ impl Supervisor {
         if let Some(unsupported) = remap.and_then(|_| userns::unsupported_option(&spec.container)) {
             return Err(io::Error::other(unsupported));
         }
-        let (wanted, app) = (&spec.container.mounts, &spec.task.app.name);
-        let (store, allows) = (&self.volumes, &self.config.provisions.allows);
+        let (stores, allows) = ((&self.volumes, &self.anonymous), &self.config.provisions.allows);
         mounts::require_direct_binds(spec, &[])?;
-        let mut mounted =
-            mounts::find(wanted, app, &spec.volumes, &image, &dir, store, allows, &self.config.hide, remap)?;
+        let mounted = mounts::find(spec, &image, &dir, stores, allows, &self.config.hide, remap);
+        if mounted.as_ref().ok().is_none_or(|all| all.iter().any(|one| one.source == mounts::Source::Volume)) {
+            self.volumes_used.notify_one();
+        }
+        let mut mounted = mounted?;
         mounts::require_direct_binds(spec, &mounted)?;
         crate::daemon::shipped::mount(&self.images, spec, &dir, &mut mounted)?;
         let units = self.units_for(claim, spec)?;

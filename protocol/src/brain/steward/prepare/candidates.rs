@@ -85,6 +85,7 @@ impl Steward {
         if let Some(text) = self.replacement_hold(env, (app, name, service), old, growing) {
             return Err(Obstacle { text, is_failure: false });
         }
+        let with_data = volumes::anonymous_holders(env, app, name, &one.slot.slot);
         // The machines that lack nothing but capacity.
         let mut full = Vec::new();
         let mut reasons: BTreeMap<String, u32> = BTreeMap::new();
@@ -121,7 +122,8 @@ impl Steward {
                     let most = service.placement.max_per_machine;
                     let in_place = old.is_some()
                         && (most > 0 && count + 1 >= most || fit_on(env, app, &peer, machine, service, None).is_err());
-                    let rank = (fit, crowd.at(&peer, &machine.labels), peer != one.owner, !has_image, free);
+                    let lacks_data = !with_data.contains(&peer);
+                    let rank = (fit, lacks_data, crowd.at(&peer, &machine.labels), peer != one.owner, !has_image, free);
                     ranked.push((rank, peer, in_place));
                 }
             }

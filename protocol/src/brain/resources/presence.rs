@@ -1,0 +1,95 @@
+//! Brings this machine's records in line with the volumes on its disks.
+//!
+//! A volume without its data gets a `missing volume` record, which keeps its tasks waiting. Data without a volume gets
+//! a `volume` record, and competes for its name like a volume from the other side of a partition.
+
+use std::collections::BTreeSet;
+
+use super::ResourceState;
+use crate::base::codec::encode;
+use crate::base::ids::{TaskId, VolumeId};
+use crate::brain::context::Urgency;
+use crate::brain::env::Env;
+use crate::brain::volumes;
+use crate::ledger::record::Kind;
+use crate::model::Volume;
+use crate::model::namespace::unqualify;
+use crate::model::volume_scan::{VolumeScan, anonymous_id};
+
+impl ResourceState {
+    /// Handles the driver's scan of the disks.
+    pub(in crate::brain) fn volumes_scanned(&mut self, env: &mut Env, scan: VolumeScan) {
+        scan.forgotten.iter().for_each(|volume| record_found(env, volume));
+        self.unknown_volumes = scan.unknown;
+        record_missing(env, &scan.missing);
+        record_anonymous(env, &scan.anonymous);
+    }
+
+    /// Records the volumes that came with a disk, each once its namespace exists. A machine that is alone and has no
+    /// app waits, because it could not join another cluster once it has volumes.
+    pub(in crate::brain) fn record_unknown_volumes(&mut self, env: &mut Env) {
+        if self.unknown_volumes.is_empty() || !env.has_other_members() && env.state.documents().is_empty() {
+            return;
+        }
+        self.unknown_volumes.retain(|(id, name)| {
+            if env.state.index().namespaces.get(unqualify(name).0).is_none() {
+                return true;
+            }
+            // Its age is unknown, so it must not take the name from any volume.
+            let after_holder = volumes::holder(env, name).map_or(0, |(_, held)| held.made_at + 1);
+            let made_at = env.cx.now().wall.max(after_holder);
+            record_found(env, &Volume { id: *id, name: name.clone(), made_at, given_up: false });
+            false
+        });
+    }
+}
+
+/// Records a volume that is on the disk, unless a move is responsible for its directory.
+fn record_found(env: &mut Env, volume: &Volume) {
+    let (me, index) = (env.cx.me(), &env.state.index().volumes);
+    let is_accounted_for = index.of(&me).any(|own| own.id == volume.id)
+        || index.moves.of_source(me).any(|(_, record)| record.phase.has_moved() && record.has(&volume.id))
+        || index.moves.arrivals(&me).any(|(_, arrival)| arrival.copies.contains(&volume.id));
+    if is_accounted_for || volume.fault().is_some() || volumes::volume_room(env, unqualify(&volume.name).0) == 0 {
+        return;
+    }
+    volumes::write_volume(env, volume);
+    let machine = env.state.machine_name(&me);
+    volumes::note_volume(env, &volume.name, &format!("was found on the disk of {machine}, and is recorded again"));
+}
+
+fn record_missing(env: &mut Env, missing: &BTreeSet<VolumeId>) {
+    let (me, index) = (env.cx.me(), &env.state.index().volumes);
+    let has_changed = |volume: &&Volume| missing.contains(&volume.id) != index.missing.has(&me, &volume.id);
+    for volume in index.of(&me).filter(has_changed).cloned().collect::<Vec<_>>() {
+        let is_missing = missing.contains(&volume.id);
+        volumes::set_missing(env, &volume.id, is_missing);
+        let (state, machine) = (if is_missing { "is missing" } else { "is back" }, env.state.machine_name(&me));
+        volumes::note_volume(env, &volume.name, &format!("{state} on {machine}"));
+    }
+}
+
+/// Records the replicas whose anonymous volumes are here, and reports those that have left their data elsewhere. A
+/// global task never moves, so it needs no record.
+fn record_anonymous(env: &mut Env, tasks: &BTreeSet<TaskId>) {
+    let me = env.cx.me();
+    let mut gone: BTreeSet<VolumeId> = env.state.index().volumes.anonymous.of(me).collect();
+    for task in tasks.iter().filter(|task| !task.slot.is_empty()) {
+        let id = anonymous_id(task);
+        if gone.remove(&id) {
+            continue;
+        }
+        let others: Vec<_> = env.state.index().volumes.anonymous.owners(id).collect();
+        env.write_and_apply(Kind::ANONYMOUS_VOLUME, &id.hex(), Some(encode(&())), Urgency::Now);
+        if !others.is_empty() {
+            let (from, to) = (env.state.machine_names(&others), env.state.machine_name(&me));
+            let text = format!(
+                "moved from {from} to {to}, and starts with empty anonymous volumes; a named volume would keep the data"
+            );
+            env.note_in(&task.app.namespace, "volume", task.to_string(), text);
+        }
+    }
+    for id in gone {
+        env.write_and_apply(Kind::ANONYMOUS_VOLUME, &id.hex(), None, Urgency::Ordinary);
+    }
+}
