@@ -44,11 +44,16 @@ impl BackupDownload {
 
     /// Returns the next part of the file, or `None` once the file is complete.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        match timeout(PART_TIMEOUT, self.body.frame()).await {
-            Ok(Some(Ok(frame))) => Ok(Some(frame.into_data().unwrap_or_default())),
-            Ok(Some(Err(error))) => Err(Error::BrokeOff { peer: self.peer.clone(), why: error.to_string() }),
-            Ok(None) => Ok(None),
-            Err(_) => Err(Error::Silent { peer: self.peer.clone(), seconds: PART_TIMEOUT.as_secs() }),
-        }
+        next_part(&self.peer, &mut self.body).await
+    }
+}
+
+/// Returns the next part of a download from `peer`, or `None` once it is complete.
+pub(crate) async fn next_part(peer: &str, body: &mut Incoming) -> Result<Option<Bytes>, Error> {
+    match timeout(PART_TIMEOUT, body.frame()).await {
+        Ok(Some(Ok(frame))) => Ok(Some(frame.into_data().unwrap_or_default())),
+        Ok(Some(Err(error))) => Err(Error::BrokeOff { peer: peer.into(), why: error.to_string() }),
+        Ok(None) => Ok(None),
+        Err(_) => Err(Error::Silent { peer: peer.into(), seconds: PART_TIMEOUT.as_secs() }),
     }
 }

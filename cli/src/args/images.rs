@@ -8,7 +8,7 @@ use rialto_protocol::compose;
 
 use crate::human;
 
-/// Pull, import, list and remove images.
+/// Pull, import, save, list and remove images.
 #[derive(Debug, Subcommand)]
 #[command(
     visible_alias = "images",
@@ -54,6 +54,20 @@ Examples:
         #[arg(long, value_parser = image)]
         name: Option<String>,
     },
+    /// Write an image to an archive that `rialto image import` and `docker load` read.
+    #[command(after_help = "\
+Examples:
+  rialto image save web:1 web.tar
+  rialto image save web:1 | docker load
+  rialto image save web:1@sha256:... old.tar    # an earlier build of the tag")]
+    Save {
+        /// Name of the image.
+        #[arg(value_parser = image)]
+        name: String,
+        /// File to write, or `-` for stdout.
+        #[arg(value_name = "FILE|-", default_value = "-")]
+        file: PathBuf,
+    },
     /// List images and the machines that have them.
     #[command(visible_alias = "list", after_help = "Example:\n  rialto image ls -o json")]
     Ls,
@@ -77,7 +91,7 @@ Examples:
         #[arg(short, long)]
         yes: bool,
     },
-    /// Delete layers that no image or running task needs, on all machines.
+    /// Delete the earlier builds and the layers that nothing needs, on all machines.
     #[command(
         visible_alias = "prune",
         after_help = "\

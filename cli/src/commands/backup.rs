@@ -78,19 +78,19 @@ fn passphrase() -> Result<String, Failure> {
     Ok(passphrase)
 }
 
-/// The destination of a backup. Dropping it before [`Target::commit`] leaves an existing file as it was.
-struct Target {
-    file: File,
+/// The destination of a download. Dropping it before [`Target::commit`] leaves an existing file as it was.
+pub(super) struct Target {
+    pub file: File,
     /// The temporary and the final path, unless the destination is a pipe or a device.
     paths: Option<(PathBuf, PathBuf)>,
 }
 
 impl Target {
-    fn stdout() -> io::Result<Self> {
+    pub fn stdout() -> io::Result<Self> {
         Ok(Self { file: std::os::fd::AsFd::as_fd(&io::stdout()).try_clone_to_owned()?.into(), paths: None })
     }
 
-    fn open(path: &Path) -> io::Result<Self> {
+    pub fn open(path: &Path) -> io::Result<Self> {
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
             return Ok(Self { file: File::options().write(true).open(path)?, paths: None });
         }
@@ -102,7 +102,7 @@ impl Target {
         Ok(Self { file, paths: Some((partial.into(), path)) })
     }
 
-    fn commit(self) -> io::Result<()> {
+    pub fn commit(self) -> io::Result<()> {
         let Some((partial, path)) = &self.paths else { return Ok(()) };
         self.file.sync_all()?;
         fs::rename(partial, path)?;

@@ -1,7 +1,8 @@
-//! `rialto image`: lists, inspects and removes images. `import` and `pull` add them.
+//! `rialto image`: lists, inspects and removes images. `import` and `pull` add them, and `save` exports one.
 
 pub(super) mod import;
 mod pull;
+mod save;
 
 use rialto_client::Client;
 use rialto_protocol::api::{FreedRow, ImageDetail, ImageRow, ObjectKind};
@@ -27,7 +28,8 @@ pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Fai
         }
         Image::Import { path, name } => {
             let image = import::import(client, &path, name).await?;
-            report(format!("imported {}: {}, {}", image.name, human::bytes(image.bytes), short(&image.digest)));
+            let (size, digest) = (human::bytes(image.bytes), short(&image.digest));
+            report(format!("imported {}: {size}, {digest}; {}", image.name, stored_on(&image)));
             out.data(&image, String::new)
         }
         Image::Pull { name } => {
@@ -35,14 +37,19 @@ pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Fai
             report(format!("pulled {}: {}, {}", image.name, human::bytes(image.bytes), short(&image.digest)));
             out.data(&image, String::new)
         }
+        Image::Save { name, file } => save::save(client, &name, &file).await,
         Image::Inspect { name } => {
             let detail = client.image(&name).await?.data;
             out.data(&detail, || inspected(&detail))
         }
         Image::Rm { names, force, yes } => {
-            // Without --force, the peer refuses to remove an image that is in use, and names its users.
-            for name in names.iter().filter(|_| force) {
-                Removal::of(ObjectKind::Image, name).confirm(client, yes).await?;
+            for name in &names {
+                let removal = Removal::of(ObjectKind::Image, name);
+                match force {
+                    true => removal.confirm(client, yes).await?,
+                    // The peer refuses to remove an image that is in use, and names its users.
+                    false => removal.warn_if_unused(client).await?,
+                }
             }
             let (mut all, mut failed) = (Vec::new(), None);
             for name in names {
@@ -57,6 +64,11 @@ pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Fai
         }
         Image::Gc { unused } => freed(out, &client.collect_images(unused).await?.data.machines),
     }
+}
+
+/// Describes the copies of an imported image.
+pub(super) fn stored_on(image: &ImageRow) -> String {
+    format!("stored on {}", human::count(image.machines.len() as u64, "peer"))
 }
 
 /// Prints the space freed on each machine. Fails if any machine reported an error.

@@ -23,15 +23,28 @@ impl<'a> Removal<'a> {
         Self { kind, name, machine: None, force: false }
     }
 
+    async fn dependents(self, client: &Client) -> Result<Dependents, Failure> {
+        match client.dependents(self.kind, self.name, self.machine, self.force).await {
+            Ok(answer) => Ok(answer.data),
+            // A peer of protocol 2 lacks the route. If the object is missing, the removal itself reports that.
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(Dependents::default()),
+            Err(Error::Unreadable { .. }) => Ok(Dependents::default()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Prints the warnings about an object that has no users.
+    pub async fn warn_if_unused(self, client: &Client) -> Result<(), Failure> {
+        let found = self.dependents(client).await?;
+        for warning in found.warnings.iter().filter(|_| found.dependents.is_empty()) {
+            report(format!("warning: {}", one_line(warning)));
+        }
+        Ok(())
+    }
+
     /// Prints the object's users and any other warnings. Returns whether it has users.
     pub async fn warn(self, client: &Client) -> Result<bool, Failure> {
-        let found = match client.dependents(self.kind, self.name, self.machine, self.force).await {
-            Ok(answer) => answer.data,
-            // A peer of protocol 2 lacks the route. If the object is missing, the removal itself reports that.
-            Err(error) if error.code() == Some(ErrorCode::NotFound) => Dependents::default(),
-            Err(Error::Unreadable { .. }) => Dependents::default(),
-            Err(error) => return Err(error.into()),
-        };
+        let found = self.dependents(client).await?;
         let (kind, name, is_used) = (self.kind.name(), self.name, !found.dependents.is_empty());
         let relation = if self.kind == ObjectKind::App { "shares resources with" } else { "is in use by" };
         let users = is_used.then(|| format!("{kind} {name} {relation} {}", found.names()));

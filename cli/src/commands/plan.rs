@@ -104,7 +104,7 @@ pub async fn name_images(
     spec: &mut AppSpec,
     resolve: bool,
 ) -> Result<Vec<String>, Failure> {
-    if spec.services.values().all(|service| service.image == "host") {
+    if spec.services.values().all(|service| service.image == "host" && service.container.pre_start.is_empty()) {
         return Ok(Vec::new());
     }
     let Resolved { digests, images, remarks } = client.image_digests(app, spec.clone(), resolve).await?.data;

@@ -31,9 +31,14 @@ pub async fn list(
     if kind == ObjectKind::Machine && !api.caller.is_cluster_admin {
         return Err(Problem::new(ErrorCode::Denied, "only a cluster administrator can list a machine's dependents"));
     }
+    let earlier = if kind == ObjectKind::Image { api.images.earlier_uses().await? } else { Default::default() };
     api.answer(move |view| match kind {
         ObjectKind::App => Ok(view.app_dependents(&name)),
-        ObjectKind::Image => Ok(view.image_dependents(&name)),
+        ObjectKind::Image => {
+            let mut found = view.image_dependents(&name);
+            found.warnings = view.image_removal_warnings(&name, &earlier);
+            Ok(found)
+        }
         ObjectKind::Login => Ok(view.login_dependents(&name)),
         ObjectKind::Machine => Ok(view.machine_dependents(&removal_target(view, &name, force)?.0)),
         ObjectKind::Secret if !view.has_secret(&name) => Ok(Dependents::default()),

@@ -125,7 +125,7 @@ impl Images {
         }
         let registries = &self.0.registries;
         let has_none = reference.registry.is_none() && registries.default.is_none();
-        match has_none && is_last_resort && self.0.uses_docker_hub {
+        match has_none && is_last_resort && self.0.is_of_peer {
             true => registries.endpoints_at(DOCKER_HUB, reference),
             false => registries.endpoints(reference),
         }

@@ -110,18 +110,40 @@ impl Images {
     ///
     /// With `unused_for`, it also removes images that no task has used for that long and that can be pulled again.
     pub fn collect(&self, unused_for: Option<Duration>) -> Result<Freed, ImageError> {
+        self.collect_except(unused_for, &BTreeSet::new())
+    }
+
+    /// Like [`Images::collect`], but keeps the images with these digests.
+    #[doc(hidden)]
+    pub fn collect_except(&self, unused_for: Option<Duration>, kept: &BTreeSet<String>) -> Result<Freed, ImageError> {
         let mut freed = Freed::default();
         if let Some(unused_for) = unused_for {
             let now = SystemTime::now();
             self.note_use(now);
             for (used, info) in self.droppable() {
-                if now.duration_since(used).unwrap_or_default() >= unused_for {
+                if now.duration_since(used).unwrap_or_default() >= unused_for && !kept.contains(&info.digest) {
                     self.drop_name(&info.name)?;
                     freed.images.push(info);
                 }
             }
         }
         Ok(freed.and(self.sweep(PARTIAL_FOR)?))
+    }
+
+    /// Removes those of the names that were neither written nor used within `grace`. Their data stays until a collection.
+    #[doc(hidden)]
+    pub fn expire(&self, names: &[String], grace: Duration) -> io::Result<Vec<ImageInfo>> {
+        let is_old =
+            |name: &&String| self.last_use(name).is_some_and(|used| used.elapsed().unwrap_or_default() >= grace);
+        let expired: Vec<ImageInfo> = names.iter().filter(is_old).filter_map(|name| self.get(name)).collect();
+        expired.iter().try_for_each(|info| self.drop_name(&info.name))?;
+        Ok(expired)
+    }
+
+    /// Sets the digests of the images that must not be evicted, even if the disk is low on space.
+    #[doc(hidden)]
+    pub fn spare(&self, digests: BTreeSet<String>) {
+        *self.0.spared.lock().unwrap_or_else(PoisonError::into_inner) = digests;
     }
 
     /// Tries to free enough disk space for `bytes` more bytes.
@@ -164,7 +186,9 @@ impl Images {
         Ok(())
     }
 
-    fn is_short_of(&self, bytes: u64) -> io::Result<bool> {
+    /// Whether the disk lacks the space for `bytes` more bytes.
+    #[doc(hidden)]
+    pub fn is_short_of(&self, bytes: u64) -> io::Result<bool> {
         let (free, all) = self.disk_bytes()?;
         let spare = self.0.free_bytes_min.unwrap_or((all / 10).min(FREE_BYTES_MAX));
         Ok(free < bytes.saturating_add(spare))
@@ -188,24 +212,25 @@ impl Images {
         Ok(())
     }
 
-    /// Returns the images that no task is using and that can be pulled again, least recently used first.
+    /// Returns the images that are neither running nor spared and can be pulled again, least recently used first.
     fn droppable(&self) -> Vec<(SystemTime, ImageInfo)> {
-        let running: BTreeSet<String> = self.running().into_iter().map(|(digest, _)| digest).collect();
+        let mut kept = self.0.spared.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        kept.extend(self.running().into_iter().map(|(digest, _)| digest));
         let droppable = self.names().into_iter().filter_map(|name| {
             let (used, Entry { info, origin }) = (self.last_use(&name)?, self.entry(&name)?);
             let comes_again = match origin {
                 _ if is_shipped(&info.name) => false,
                 Origin::Import => false,
                 Origin::Registry(_) => true,
-                // This copy is stored by digest because an import has its name. The machine that imported it keeps the
-                // original.
+                // This copy is stored by digest because an import has its name. Other machines keep the copies that
+                // must stay.
                 Origin::Peer if info.name.contains('@') => true,
                 Origin::Peer => {
                     let endpoints = Reference::parse(&info.name).and_then(|name| self.0.registries.endpoints(&name));
                     endpoints.is_ok_and(|endpoints| !endpoints.is_empty())
                 }
             };
-            (comes_again && !running.contains(&info.digest)).then_some((used, info))
+            (comes_again && !kept.contains(&info.digest)).then_some((used, info))
         });
         let mut droppable: Vec<_> = droppable.collect();
         droppable.sort_by(|(one, a), (other, b)| (one, &a.name).cmp(&(other, &b.name)));

@@ -28,11 +28,13 @@
 //! | `layers`, `unpack`, `tar_entries`, `implicit_dirs`, `lower_links` | Unpacking layers |
 //! | `integrity`, `layer_sums`, `repair` | Detecting and repairing damaged files |
 //! | `namespaces` | A separate store for each namespace |
+//! | `builds` | The earlier builds of a tag, and copies of imported images |
 //! | `shipped` | Files and directories that ship with apps |
 //! | `gc` | Leases, garbage collection and eviction |
 
 mod architectures;
 mod blob;
+mod builds;
 mod credential_helper;
 mod docker_archive;
 mod download;
@@ -187,8 +189,13 @@ struct Store {
     free_bytes_min: Option<u64>,
     registries: Registries,
     logins: Arc<dyn Logins>,
-    /// Whether a short name that no machine has is pulled from Docker Hub, if no default registry is set.
-    uses_docker_hub: bool,
+    /// A peer's store keeps the earlier builds of a tag. If no default registry is set, it pulls a short name that no
+    /// machine has from Docker Hub.
+    is_of_peer: bool,
+    /// When each name was last imported or pulled, if that was recently. The lock is held while a name changes.
+    brought: Mutex<BTreeMap<String, Instant>>,
+    /// The digests that are never evicted, because apps name them.
+    spared: Mutex<BTreeSet<String>>,
     connections: Connections,
     /// This machine's record of registry requests, and the way to the cluster's.
     gate: Gate,
@@ -228,9 +235,9 @@ impl Images {
         Self::open_store(data, settings, true)
     }
 
-    fn open_store(data: &Path, settings: Settings, uses_docker_hub: bool) -> io::Result<Self> {
+    fn open_store(data: &Path, settings: Settings, is_of_peer: bool) -> io::Result<Self> {
         let dir = std::path::absolute(data)?.join("executor/images");
-        Self::open_at(NAMESPACE, dir.with_file_name("tasks"), dir, settings, uses_docker_hub)
+        Self::open_at(NAMESPACE, dir.with_file_name("tasks"), dir, settings, is_of_peer)
     }
 
     fn open_at(
@@ -238,7 +245,7 @@ impl Images {
         tasks: PathBuf,
         dir: PathBuf,
         settings: Settings,
-        uses_docker_hub: bool,
+        is_of_peer: bool,
     ) -> io::Result<Self> {
         let _ = remove_tree(&dir.join("incoming"));
         for name in ["names", "blobs/sha256", "layers", "sums", "unsettled", "partial", "incoming"] {
@@ -259,7 +266,9 @@ impl Images {
             dir,
             registries,
             logins: logins.unwrap_or_else(|| Arc::new(NoLogins)),
-            uses_docker_hub,
+            is_of_peer,
+            brought: Mutex::default(),
+            spared: Mutex::default(),
             connections: Connections::default(),
             gate: Gate::default(),
             coordinator: OnceLock::new(),
@@ -384,9 +393,9 @@ impl Images {
         let entry = Entry { info, origin };
         // With the digest, the name may be too long for a file. Then only running tasks keep the image.
         if check_name(&entry.info.name).is_ok() {
-            self.write_name(&entry)?;
+            self.assign_name(&entry, !is_pinned)?;
         }
-        if is_shipped(&entry.info.name) {
+        if is_shipped(&entry.info.name) || entry.origin == Origin::Import {
             self.sync_entries()?;
         }
         Ok(entry.info)

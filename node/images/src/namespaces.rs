@@ -52,7 +52,7 @@ impl Images {
             free_bytes_min: own.free_bytes_min,
         };
         let dir = self.path(NAMESPACES).join(namespace);
-        let store = Self::open_at(namespace, own.tasks.clone(), dir, settings, own.uses_docker_hub)?;
+        let store = Self::open_at(namespace, own.tasks.clone(), dir, settings, own.is_of_peer)?;
         own.coordinator.get().into_iter().for_each(|coordinator| store.coordinate_with(coordinator.clone()));
         Ok(store)
     }

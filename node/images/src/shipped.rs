@@ -129,7 +129,7 @@ impl Images {
         }
     }
 
-    /// Makes the entries of new blobs and names durable. For other images, unpacking does that.
+    /// Makes the entries of new blobs and names durable.
     pub(super) fn sync_entries(&self) -> io::Result<()> {
         ["blobs/sha256", "names"].into_iter().try_for_each(|dir| File::open(self.path(dir))?.sync_all())
     }

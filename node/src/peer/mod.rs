@@ -61,6 +61,7 @@ pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
 use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown};
 use services::host_monitor::Describe;
+use services::image_retention::ImageRetention;
 use services::image_stores::ImageStores;
 use services::leases::LeaseManager;
 use services::locks::{Locks, VoterFinder};
@@ -330,13 +331,14 @@ impl Peer {
         listeners.start_tls(&handle, &secrets, warnings.clone(), &closing).await;
         let workload_sockets = sessions.as_ref().and_then(|sessions| sessions.workload_sockets());
         let logs = LogsForApi { store: logs, described, handle: handle.clone() };
+        let retention = ImageRetention::new(handle.clone());
         let state = api::State {
             handle: handle.clone(),
             me,
             machine: config.name.clone(),
             logs: Arc::new(logs),
             containers: Arc::new(ContainersForApi(sessions)),
-            images: Arc::new(ImagesForApi::new(images.clone(), fetch)),
+            images: Arc::new(ImagesForApi::new(images.clone(), fetch, retention.clone())),
             turns,
             events: Arc::new(events),
             secrets: secrets.clone(),
@@ -378,7 +380,7 @@ impl Peer {
         if let Some(images) = images.clone() {
             let (machine, keep) = (config.name.clone(), config.keep_images_ms.map(Duration::from_millis));
             let (handle, closing) = (handle.clone(), closing.clone());
-            tokio::spawn(ImageStores { images, me, machine, handle, fetch: by_mesh, keep, closing }.run());
+            tokio::spawn(ImageStores { images, me, machine, handle, fetch: by_mesh, retention, keep, closing }.run());
         }
         tokio::spawn(secrets.keep(closing.clone()));
         let present = move || images.as_ref().map(names).unwrap_or_default();

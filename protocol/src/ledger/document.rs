@@ -389,6 +389,15 @@ impl Document {
         Some((at(change.deps()).filter(|spec| !spec.services.is_empty()), at(&[change.hash()])?))
     }
 
+    /// The specification after each of these changes, as its author saw it. The history is replayed once.
+    pub(crate) fn specs_after(&self, changes: &[&[u8]]) -> Vec<Option<AppSpec>> {
+        if changes.is_empty() {
+            return Vec::new();
+        }
+        let (doc, _) = self.opened(self.changes.iter().filter_map(|bytes| Change::from_bytes(bytes.to_vec()).ok()));
+        changes.iter().map(|change| read_at(&doc, &[Change::from_bytes(change.to_vec()).ok()?.hash()])).collect()
+    }
+
     /// The position of a change in the history, which is greater than that of its dependencies. `None` if the bytes
     /// cannot be parsed.
     pub fn place(change: &[u8]) -> Option<u64> {

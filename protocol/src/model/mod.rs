@@ -4,7 +4,7 @@
 //!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`]. `scaling` checks a new size.
 //! - Actual state: [`machine`], [`listeners`], [`tls`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`gpus`], [`network`], [`ports`], [`volume`], [`filesystem`],
-//!   [`host_namespace`], [`shipped`] and [`secret`].
+//!   [`host_namespace`], [`images`], [`shipped`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`], [`access`] and [`pool`].
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
 //! - Networks of a service: [`attachment`]. The rules for names: [`names`].
@@ -31,6 +31,7 @@ pub mod gpus;
 pub mod hardware;
 pub mod health;
 pub mod host_namespace;
+pub mod images;
 pub mod kind;
 pub mod limits;
 pub mod listeners;

@@ -4,12 +4,17 @@ use std::collections::BTreeSet;
 
 use crate::api::{Dependent, Dependents};
 use crate::base::ids::{AppId, PeerId, VolumeId};
+use crate::brain::rules::{self, NamedImage};
 use crate::brain::volumes;
+use crate::ledger::Document;
+use crate::ledger::index::images::ImageCopy;
 use crate::membership::State;
 use crate::model::ServiceSpec;
 use crate::model::app::registry_of;
-use crate::model::namespace::{qualify, unqualify};
+use crate::model::images::tag_of;
+use crate::model::namespace::unqualify;
 use crate::model::secret::canonical_registry;
+use crate::model::shipped::is_shipped;
 use crate::model::volume::Content;
 use crate::view::{Reach, View};
 
@@ -54,19 +59,37 @@ fn untagged(image: &str) -> &str {
 
 impl View<'_> {
     /// A deployed service counts while it has replicas, a single run until it has ended, and a template always.
+    pub(super) fn is_active(&self, document: &Document, name: &str) -> bool {
+        let claims = self.brain.index().slots(&document.app, name).into_iter().flat_map(|slots| slots.values());
+        match document.spec.single_run {
+            true => {
+                claims.flatten().any(|entry| !entry.claim.state.has_ended())
+                    || self.waiting(document, name).next().is_some()
+            }
+            false => document.spec.services[name].replicas > 0 || document.app.is_framework(),
+        }
+    }
+
     fn active(&self, reach: Reach) -> impl Iterator<Item = Active<'_>> {
-        self.services_within(reach).filter_map(|(document, name)| {
-            let spec = &document.spec.services[name];
-            let claims = self.brain.index().slots(&document.app, name).into_iter().flat_map(|slots| slots.values());
-            let is_active = match document.spec.single_run {
-                true => {
-                    claims.flatten().any(|entry| !entry.claim.state.has_ended())
-                        || self.waiting(document, name).next().is_some()
+        let active = self.services_within(reach).filter(|(document, name)| self.is_active(document, name));
+        active.map(|(document, name)| Active { app: &document.app, name, spec: &document.spec.services[name] })
+    }
+
+    /// Each image that a service needs. A stopped service needs only those that cannot be pulled again.
+    fn image_needs(&self, reach: Reach) -> Vec<(Active<'_>, NamedImage)> {
+        let (env, mut needs) = (&self.brain.env, Vec::new());
+        for (document, name) in self.services_within(reach) {
+            let (app, spec, is_active) = (&document.app, &document.spec.services[name], self.is_active(document, name));
+            if !is_active && document.spec.single_run {
+                continue;
+            }
+            for image in rules::images_to_start(env, app, name, spec) {
+                if is_active || image.copies(env, &app.namespace).iter().any(ImageCopy::is_imported) {
+                    needs.push((Active { app, name, spec }, image));
                 }
-                false => spec.replicas > 0 || document.app.is_framework(),
-            };
-            is_active.then_some(Active { app: &document.app, name, spec })
-        })
+            }
+        }
+        needs
     }
 
     fn services_that(&self, uses: impl Fn(&Active<'_>) -> bool) -> Dependents {
@@ -78,9 +101,16 @@ impl View<'_> {
         self.services_that(|service| service.secrets().any(|secret| secret == name))
     }
 
-    /// The services that run an image.
+    /// The services that need an image, or one of the builds that go with it.
     pub fn image_dependents(&self, image: &str) -> Dependents {
-        self.services_that(|service| untagged(&service.spec.image) == untagged(image))
+        let removed = self.removed_copies(image);
+        let is_needed = |named: &NamedImage| {
+            let is_removed = |copy: &ImageCopy<'_>| named.digest.as_ref() == Some(&copy.image.digest);
+            untagged(&named.name) == untagged(image)
+                || (tag_of(&named.name) == tag_of(image) && removed.iter().any(is_removed))
+        };
+        let needs = self.image_needs(Reach::Namespace).into_iter();
+        sorted(needs.filter(|(_, named)| is_needed(named)).map(|(service, _)| service.dependent(None)))
     }
 
     /// The services whose image comes from a registry that has stored credentials.
@@ -138,15 +168,13 @@ impl View<'_> {
                 users.into_iter().map(|user| titled(namespace, Dependent { through: Some(through.clone()), ..user })),
             );
         }
-        let is_only_copy = |service: &Active<'_>| {
-            let image = &service.spec.image;
-            let stored = qualify(&service.app.namespace, image);
-            let holders = index.image_name(&stored).and_then(|name| index.images.get(name));
-            registry_of(image).is_none() && holders.is_some_and(|holders| holders.keys().eq([peer]))
-        };
-        for service in self.active(Reach::Cluster).filter(is_only_copy) {
-            let user = service.dependent(Some(format!("the only copy of image {}", service.spec.image)));
-            found.push(titled(&service.app.namespace, user));
+        for (service, image) in self.image_needs(Reach::Cluster) {
+            let copies = image.copies(&self.brain.env, &service.app.namespace);
+            let is_own = registry_of(&image.name).is_none() || copies.iter().any(ImageCopy::is_imported);
+            if is_own && !copies.is_empty() && copies.iter().all(|copy| copy.peer == *peer) {
+                let what = if is_shipped(&image.name) { "its files".into() } else { format!("image {}", image.name) };
+                found.push(titled(&service.app.namespace, service.dependent(Some(format!("the only copy of {what}")))));
+            }
         }
         Dependents { warnings: self.removal_warnings(peer), ..sorted(found.into_iter()) }
     }

@@ -29,6 +29,18 @@ impl View<'_> {
         requests::with_resolved(&self.brain.env, self.namespace, app, spec, anew, told)
     }
 
+    /// Notes that say why a deploy of this resolved spec does not run the newest import of a tag.
+    pub fn import_notes(&self, app: &str, spec: &AppSpec) -> Vec<String> {
+        requests::import_notes(&self.brain.env, self.namespace, app, spec)
+    }
+
+    /// The layers in this machine's records of images, by name and digest.
+    pub fn own_image_records(&self) -> BTreeMap<(String, String), Vec<u64>> {
+        let images = self.brain.index().images_in(self.namespace);
+        let own = images.filter_map(|(name, holders)| Some((name, holders.get(&self.brain.me())?)));
+        own.map(|(name, image)| ((name.into(), image.digest.clone()), image.layers.clone())).collect()
+    }
+
     /// Other live peers that have a compressed layer, in any image of the namespace. `ring` is the start of the layer's digest. The
     /// order differs per peer, which spreads the load.
     pub fn having_layer(&self, ring: u64) -> Vec<PeerId> {

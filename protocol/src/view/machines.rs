@@ -36,6 +36,7 @@ impl View<'_> {
             remarks.extend(self.hold_detail(held).map(|detail| hold_warning(&detail)));
         }
         remarks.extend(resources::shared_ports(&self.brain.env, self.only(reach)));
+        remarks.extend(self.image_remarks(reach));
         remarks.extend(self.full_disks());
         remarks.extend(self.hardware_warnings());
         remarks

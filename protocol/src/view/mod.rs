@@ -19,6 +19,8 @@ mod frameworks;
 mod hardware;
 mod health;
 pub mod history;
+mod image_builds;
+mod image_uses;
 mod images;
 mod invitations;
 mod lookup;
@@ -60,6 +62,8 @@ use crate::model::app::NAMESPACE;
 
 pub use app_claims::AppClaims;
 pub use endpoints::{Endpoint, Endpoints};
+pub use image_builds::{ImageBuild, ImageSurvey};
+pub use image_uses::{Histories, ImageUses, RevisionImages};
 pub use invitations::InvitationRoute;
 pub use lookup::{Eligible, LookupError};
 pub use names::{AppHosts, NameClient};

@@ -78,20 +78,38 @@ impl View<'_> {
     /// The reachable machines that have shipped content of this namespace, and those that must fetch it.
     pub fn shipped_copies(&self, name: &str) -> (Vec<PeerId>, Vec<PeerId>) {
         let holders: Vec<PeerId> = self.image_holders(name).into_iter().map(|(peer, _)| peer).collect();
-        let machines = self.brain.index().machines.iter();
-        let others = machines.filter(|(peer, machine)| {
-            machine.executor == Executor::Container
-                && self.brain.members().state(peer) == State::Alive
-                && !holders.contains(peer)
-        });
         // All versions of a path prefer the same machines, which then fetch only the layers that have changed.
-        let path = app_and_path(name).filter(|_| digest_in(name).is_some() && !holders.is_empty());
-        let wanted_on = path.map_or_else(Vec::new, |(_, path)| {
-            let ring =
-                blake3::hash(path.as_bytes()).as_bytes()[..8].iter().fold(0, |ring, byte| ring << 8 | u64::from(*byte));
-            ranked(others.map(|(peer, _)| *peer), ring, COPIES.saturating_sub(holders.len()))
-        });
+        let path = app_and_path(name).filter(|_| digest_in(name).is_some());
+        let wanted_on = path.map_or_else(Vec::new, |(_, path)| self.copy_targets(&holders, ring_of(path), |_| true));
         (holders, wanted_on)
+    }
+
+    /// The machines that must fetch shipped content or an image from `holders` to complete its copies.
+    pub(super) fn copy_targets(
+        &self,
+        holders: &[PeerId],
+        ring: u64,
+        can_store: impl Fn(&PeerId) -> bool,
+    ) -> Vec<PeerId> {
+        let (index, missing) = (self.brain.index(), COPIES.saturating_sub(self.lasting(holders).len()));
+        if missing == 0 || holders.is_empty() {
+            return Vec::new();
+        }
+        let others = index.machines.iter().filter(|(peer, machine)| {
+            machine.executor == Executor::Container
+                && !machine.draining
+                && self.brain.members().state(peer) == State::Alive
+                && !index.vitals.get(*peer).is_some_and(|report| report.signed.vitals.is_disk_full())
+                && !holders.contains(peer)
+                && can_store(peer)
+        });
+        ranked(others.map(|(peer, _)| *peer), ring, missing)
+    }
+
+    /// The holders whose copies count. A draining machine is about to go.
+    pub(super) fn lasting(&self, holders: &[PeerId]) -> Vec<PeerId> {
+        let stays = |peer: &&PeerId| self.brain.index().machines.get(*peer).is_some_and(|machine| !machine.draining);
+        holders.iter().filter(stays).copied().collect()
     }
 
     fn shipped_version(&self, stored: &str, retention: Retention) -> ShippedVersion {
@@ -121,4 +139,9 @@ impl View<'_> {
         }
         (deployed, remembered)
     }
+}
+
+/// The position of a name on the ring of rendezvous hashing.
+pub(super) fn ring_of(name: &str) -> u64 {
+    blake3::hash(name.as_bytes()).as_bytes()[..8].iter().fold(0, |ring, byte| ring << 8 | u64::from(*byte))
 }

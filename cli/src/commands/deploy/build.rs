@@ -10,20 +10,17 @@ use std::path::Path;
 
 use rialto_client::Client;
 use rialto_protocol::compose::build::{Build, is_remote};
+use rialto_protocol::model::images::{BUILD_ID_DIGITS, BUILD_TAG};
 use rialto_protocol::model::{AppSpec, PullPolicy};
 
 use super::file::LoadedApp;
 use super::paths::locate;
 use crate::commands::deadline::Deadline;
 use crate::commands::image::import::import;
+use crate::commands::image::stored_on;
 use crate::exit::{Exit, Failure};
 use crate::output::{one_line, report};
 use builder::Builder;
-
-/// Separates the repository of a built image from its ID.
-const TAG: &str = ":build-";
-/// The number of digits of an image's ID in its tag.
-const ID_DIGITS: usize = 12;
 
 /// Which services a deploy builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,7 +112,8 @@ pub async fn run(
             Some((_, id)) => id.clone(),
             None => deadline.excluding(|| builder.build(&service, &build, &loaded.dir, &named))?,
         };
-        let image = format!("{}{TAG}{}", repository(&named), id.chars().take(ID_DIGITS).collect::<String>());
+        let image =
+            format!("{}{BUILD_TAG}{}", repository(&named), id.chars().take(BUILD_ID_DIGITS).collect::<String>());
         use_image(loaded, &service, &image);
         built.images.insert(image, id.clone());
         done.push((build, id));
@@ -138,8 +136,8 @@ impl Built {
             let dir = tempfile::tempdir()?;
             let archive = dir.path().join("image.tar");
             deadline.excluding(|| builder.export(id, &archive))?;
-            import(client, &archive, Some(name.clone())).await?;
-            report(format!("imported {name}"));
+            let image = import(client, &archive, Some(name.clone())).await?;
+            report(format!("imported {name}; {}", stored_on(&image)));
         }
         Ok(())
     }
@@ -175,7 +173,7 @@ async fn is_available(
 /// The image that an earlier deploy built for a service.
 fn earlier_build(loaded: &LoadedApp, deployed: Option<&AppSpec>, service: &str) -> Option<String> {
     let (now, before) = (&loaded.spec.services.get(service)?.image, &deployed?.services.get(service)?.image);
-    before.strip_prefix(repository(now))?.starts_with(TAG).then(|| before.clone())
+    before.strip_prefix(repository(now))?.starts_with(BUILD_TAG).then(|| before.clone())
 }
 
 /// Gives a built image to its service, and to the services without `build` that name the same image.

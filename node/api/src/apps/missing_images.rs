@@ -1,4 +1,4 @@
-//! Rejects a deploy that would replace a service's image with one that its registry does not have.
+//! Rejects a deploy or a rollback that would replace a service's image with one that its registry does not have.
 //!
 //! Only the registry's own "not found" rejects a deploy. The registry may be unreachable from this peer, or deny it
 //! access, while other machines can pull the image. A new app is accepted too, because it has no tasks to lose.
@@ -46,6 +46,42 @@ impl Shared {
                     .at(format!("spec.services.{service}.image"))
                     .hint("check the name and the tag, or push or import the image first"));
             }
+        }
+        Ok(())
+    }
+
+    /// Checks the registry images of the revision whose ID starts with `to`, if no machine has them. The brain checks
+    /// the other images, and reports an unknown revision.
+    pub async fn check_rollback_images(&self, app: &str, to: &str) -> Result<(), Problem> {
+        let (app, to) = (app.to_owned(), to.to_owned());
+        let found = self.read(move |view| {
+            let rows = view.history(&app, true)?.revisions;
+            let row = rows.iter().find(|row| row.revision.starts_with(&to))?;
+            Some((view.stored_revision(&app, &row.revision)?, view.app_spec(&app)))
+        });
+        let Some((revision, current)) = found.await? else { return Ok(()) };
+        let Ok(Some((_, spec))) = tokio::task::spawn_blocking(move || revision.specs()).await else { return Ok(()) };
+        let absent = self.read(move |view| {
+            let pinned = spec.services.iter().filter_map(|(name, service)| {
+                let (image, digest) = (&service.image, service.image_digest.as_ref()?);
+                let now = current.as_ref().and_then(|current| current.services.get(name));
+                let is_held = now.is_some_and(|now| now.image_digest.as_ref() == Some(digest))
+                    || view.image_builds(image).iter().any(|build| build.digest == *digest);
+                let is_pulled = service.replicas > 0 && registry_of(image).is_some() && !image.contains('@');
+                (is_pulled && !is_held).then(|| format!("{image}@{digest}"))
+            });
+            pinned.collect()
+        });
+        for (image, result) in self.query_registries(absent.await?, TIMEOUT).await {
+            let reason = match result {
+                Err(LookupError::NotFound(reason)) => reason,
+                // Podman and buildah give this host to images that are in no registry.
+                Err(LookupError::Unreachable(reason)) if registry_of(&image) == Some("localhost") => reason,
+                _ => continue,
+            };
+            let message =
+                format!("cannot roll back: the image {image} no longer exists ({reason}); nothing was changed");
+            return Err(Problem::invalid(message).at("to").hint("push or import it again, or choose another revision"));
         }
         Ok(())
     }

@@ -29,6 +29,7 @@ use rialto_protocol::api::{
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::app::registry_of;
+use rialto_protocol::model::images::tag_of;
 use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
 use rialto_protocol::view::View;
 use schemars::JsonSchema;
@@ -189,6 +190,7 @@ pub async fn rollback(
         return Err(Problem::invalid("a revision must be the first 4 to 32 hexadecimal digits of its id").at("to"));
     }
     let change = change_id(&change)?;
+    api.check_rollback_images(&app, &to.to_ascii_lowercase()).await?;
     api.change(Request::Rollback { change, author: api.user(), app, to: to.to_ascii_lowercase() }).await
 }
 
@@ -248,7 +250,7 @@ pub fn placement_error(view: View<'_>, spec: &AppSpec) -> Option<Problem> {
         let (image, pulls) = (&service.image, service.pull != PullPolicy::Never);
         image == HOST
             || (pulls && registry_of(image).is_some())
-            || images.iter().any(|row| is_same_image(&row.name, image))
+            || images.iter().any(|row| tag_of(&row.name) == tag_of(image))
     };
     let missing = spec.services.iter().find(|(_, service)| !is_there(service));
     missing.map(|(name, service)| {
@@ -259,12 +261,6 @@ pub fn placement_error(view: View<'_>, spec: &AppSpec) -> Option<Problem> {
                  (HOST/NAME)",
             )
     })
-}
-
-/// Compares image names, treating `web` and `web:latest` as equal.
-fn is_same_image(one: &str, other: &str) -> bool {
-    let (one, other) = (one.strip_suffix(":latest").unwrap_or(one), other.strip_suffix(":latest").unwrap_or(other));
-    one == other
 }
 
 pub fn no_such_app(name: &str) -> Problem {

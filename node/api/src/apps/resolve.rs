@@ -78,6 +78,23 @@ impl Shared {
         refresh: bool,
         lookups: &mut Lookups,
     ) -> Result<(AppSpec, Vec<String>), Problem> {
+        let (spec, mut remarks) = self.with_digests(app, spec, refresh, lookups).await?;
+        if spec.services.values().all(|service| service.image == HOST && service.container.pre_start.is_empty()) {
+            return Ok((spec, remarks));
+        }
+        let app = app.to_owned();
+        let (notes, spec) = self.read(move |view| (view.import_notes(&app, &spec), spec)).await?;
+        remarks.extend(notes);
+        Ok((spec, remarks))
+    }
+
+    async fn with_digests(
+        &self,
+        app: &str,
+        spec: AppSpec,
+        refresh: bool,
+        lookups: &mut Lookups,
+    ) -> Result<(AppSpec, Vec<String>), Problem> {
         let spec = self.read(move |view| view.check_policy(&spec).map(|()| spec)).await??;
         let (spec, mut remarks) = self.with_whole_names(app, spec, refresh, lookups).await?;
         // Host programs and images that have a digest need no resolution.

@@ -1,11 +1,14 @@
 //! Image endpoints: list and import for users, manifests and blobs for peers.
 //!
 //! - `pulls` pulls, removes and garbage-collects images, and `pull_progress` reports pulls in progress.
-//! - `inspect` shows an image's configuration.
+//! - `inspect` shows an image's configuration, and `archive` streams the whole image.
+//! - `copies` waits for the copies of an imported image.
 //! - `logins` stores registry credentials.
 //! - `gate` coordinates the cluster's registry requests.
 //! - `peer_fetch` is the client side of the manifest and blob endpoints.
 
+pub mod archive;
+mod copies;
 pub mod gate;
 pub mod inspect;
 pub mod logins;
@@ -30,6 +33,9 @@ use rialto_protocol::api::{
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::images::IMPORT_MARK;
+use rialto_protocol::model::shipped::is_shipped;
+use rialto_protocol::view::ImageUses;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::watch;
@@ -88,6 +94,10 @@ pub trait Images: Send + Sync + 'static {
     /// Deletes unreferenced data. With `unused_for`, also evicts images that no task has used for that long.
     /// It covers all namespaces and returns stored names.
     fn collect(&self, unused_for: Option<Duration>) -> BoxFuture<'_, Result<Reclaimed, ImageError>>;
+    /// Returns the images that the recent revisions of the namespace's apps name. By default there are none.
+    fn earlier_uses(&self) -> BoxFuture<'_, Result<ImageUses, ImageError>> {
+        Box::pin(async { Ok(ImageUses::default()) })
+    }
     /// Returns the manifest of the named image.
     fn manifest(&self, name: String) -> BoxFuture<'_, Result<Manifest, ImageError>>;
     /// Returns a blob by its digest: `sha256:` and 64 hexadecimal digits.
@@ -182,9 +192,14 @@ pub async fn import(
         check_new_name(name)?;
     }
     check_room(&api).await?;
-    let imported = api.images.import(name, fallback, archive.boxed()).await?;
+    let mut imported = api.images.import(name, fallback, archive.boxed()).await?;
+    // The client of shipped content requests its copies separately.
+    if is_shipped(&imported.name) {
+        return api.answer_with(announce_image(&api, imported).await?).await;
+    }
+    imported.layers.push(IMPORT_MARK);
     let row = announce_image(&api, imported).await?;
-    api.answer_with(row).await
+    api.answer_with(copies::await_copies(&api, row).await?).await
 }
 
 /// Refuses another image in a namespace that has too many. Each name takes space in the ledger, which all share.

@@ -129,6 +129,18 @@ pub async fn remove(
     Options(RemoveOptions { here, force }): Options<RemoveOptions>,
 ) -> Result<Json<Envelope<Freed>>, Problem> {
     check_new_name(&name)?;
+    // A peer forwards only a removal that it has checked.
+    if !force && !matches!(identity, Identity::Peer(_)) {
+        let asked = name.clone();
+        let found = api.read(move |view| (view.image_holders(&asked).len(), view.image_dependents(&asked)));
+        let (copies, users) = found.await?;
+        if !users.dependents.is_empty() && (!here || copies <= 1) {
+            let user = users.names();
+            return Err(Problem::new(ErrorCode::Conflict, format!("the image {name} is in use by {user}"))
+                .at("image")
+                .hint("remove the app first, or force the removal"));
+        }
+    }
     if here {
         let row = announce_removed(&api, remove_here(&api, name).await?).await?;
         return api.answer_with(Freed { machines: vec![row] }).await;
@@ -136,19 +148,20 @@ pub async fn remove(
     // Only users may fan out. A peer must contact each machine itself.
     identity.require_client()?;
     let asked = name.clone();
-    let found = api.read(move |view| (holders_of(&view, &asked), view.image_dependents(&asked)));
-    let (holders, users) = found.await?;
-    if !force && !users.dependents.is_empty() {
-        let user = users.names();
-        return Err(Problem::new(ErrorCode::Conflict, format!("the image {name} is in use by {user}"))
-            .at("image")
-            .hint("remove the app first, or force the removal"));
-    }
-    if holders.is_empty() {
+    let names = api.read(move |view| {
+        let names = view.names_to_remove(&asked).into_iter();
+        names.map(|(name, peers)| (name, sorted(&view, peers))).collect::<Vec<_>>()
+    });
+    let names = names.await?;
+    if names.is_empty() {
         return Err(Problem::not_found(format!("image {name}")).at("image"));
     }
-    let path = format!("/v1/images/{}?here=true", encode(&name));
-    everywhere(&api, holders, Method::DELETE, &path, || remove_here(&api, name.clone())).await
+    let mut machines = Vec::new();
+    for (name, holders) in names {
+        let path = format!("/v1/images/{}?here=true", encode(&name));
+        machines.extend(everywhere(&api, holders, Method::DELETE, &path, || remove_here(&api, name.clone())).await);
+    }
+    api.answer_with(Freed { machines }).await
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -181,7 +194,8 @@ pub async fn collect(
     let all = all.await?;
     let unused = unused_ms.map(|ms| format!("&unused_ms={ms}")).unwrap_or_default();
     let path = format!("/v1/blobs/gc?here=true{unused}");
-    everywhere(&api, all, Method::POST, &path, || api.images.collect(unused_for)).await
+    let machines = everywhere(&api, all, Method::POST, &path, || api.images.collect(unused_for)).await;
+    api.answer_with(Freed { machines }).await
 }
 
 /// Runs an operation on the given machines: `own` locally, and the HTTP request on the others.
@@ -191,7 +205,7 @@ async fn everywhere<'a, F>(
     method: Method,
     path: &str,
     own: impl Fn() -> F,
-) -> Result<Json<Envelope<Freed>>, Problem>
+) -> Vec<FreedRow>
 where
     F: Future<Output = Result<Reclaimed, crate::ImageError>> + 'a,
 {
@@ -214,8 +228,7 @@ where
             })
         }
     });
-    let machines: Vec<FreedRow> = stream::iter(asked).buffered(DELETING_MAX).collect().await;
-    api.answer_with(Freed { machines }).await
+    stream::iter(asked).buffered(DELETING_MAX).collect().await
 }
 
 async fn call_peer(api: &Shared, peer: PeerId, method: Method, path: &str) -> Result<FreedRow, Problem> {
@@ -255,7 +268,11 @@ async fn announce_removed(api: &Shared, reclaimed: Reclaimed) -> Result<FreedRow
 
 /// Returns the machines that have the named image.
 pub fn holders_of(view: &View<'_>, image: &str) -> Vec<Machine> {
-    let mut machines: Vec<Machine> = view.image_holders(image).iter().map(|(peer, _)| machine(view, *peer)).collect();
+    sorted(view, view.image_holders(image).into_iter().map(|(peer, _)| peer).collect())
+}
+
+fn sorted(view: &View<'_>, peers: Vec<PeerId>) -> Vec<Machine> {
+    let mut machines: Vec<Machine> = peers.into_iter().map(|peer| machine(view, peer)).collect();
     machines.sort_by(|one, other| one.name.cmp(&other.name));
     machines
 }

@@ -344,8 +344,10 @@ fn image_routes() -> Section {
     let introduction = "See [Images](apps/images.md).";
     let routes = vec![
         get("/v1/images", VIEWER, images::list).about("List the images."),
-        post("/v1/images", DEPLOYER, images::import)
-            .about("Import an image. The body is a tar archive of an OCI layout, or the output of `docker save`."),
+        post("/v1/images", DEPLOYER, images::import).about(
+            "Import an image. The body is a tar archive of an OCI layout, or the output of `docker save`. The \
+             response waits for the image's [copies](apps/images.md#copies).",
+        ),
         get("/v1/images/{name}", VIEWER, images::inspect::inspect)
             .for_peers()
             .returns::<Reply<ImageDetail>>()
@@ -353,6 +355,9 @@ fn image_routes() -> Section {
         delete("/v1/images/{name}", DEPLOYER, images::pulls::remove)
             .for_peers()
             .about("Remove an image from all machines."),
+        get("/v1/images/{name}/archive", DEPLOYER, images::archive::save)
+            .returns::<Vec<u8>>()
+            .about("Download an image as a tar archive that `POST /v1/images` and `docker load` read."),
         post("/v1/images/{name}/pull", DEPLOYER, images::pulls::pull)
             .returns::<Ndjson<PullLine>>()
             .about("Pull an image to this machine."),

@@ -1,6 +1,5 @@
-//! Connects the image store to the API and to other peers, and runs its periodic maintenance.
+//! Connects the image store to the API and to other peers, and records its images in the ledger.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,21 +21,18 @@ use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::images::{IMPORT_MARK, digest_of};
 use rialto_protocol::model::namespace::qualify;
+use rialto_protocol::view::ImageUses;
 use serde::Deserialize;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::io::{StreamReader, SyncIoBridge};
-use tokio_util::sync::CancellationToken;
 
 use super::network::Opener;
+use crate::peer::services::image_retention::ImageRetention;
 
-/// Interval between checks for low disk space.
-const RELIEVE_EVERY: Duration = Duration::from_secs(60);
 /// Number of pull election coordinators that are tried, in order, until one responds.
 const COORDINATORS_MAX: usize = 2;
-/// Maximum interval between checks for unused images.
-const COLLECT_EVERY: Duration = Duration::from_secs(3_600);
 /// The media type assumed for a manifest that declares none.
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 /// The error on a machine that has no image store.
@@ -48,11 +44,12 @@ pub struct ImagesForApi {
     root: Option<Images>,
     namespace: String,
     fetch: Arc<dyn Fetch>,
+    retention: ImageRetention,
 }
 
 impl ImagesForApi {
-    pub fn new(root: Option<Images>, fetch: Arc<dyn Fetch>) -> Self {
-        Self { root, namespace: NAMESPACE.into(), fetch }
+    pub fn new(root: Option<Images>, fetch: Arc<dyn Fetch>, retention: ImageRetention) -> Self {
+        Self { root, namespace: NAMESPACE.into(), fetch, retention }
     }
 
     fn store(&self) -> Result<Images, ImageError> {
@@ -64,7 +61,12 @@ impl ImagesForApi {
 impl api::Images for ImagesForApi {
     fn in_namespace(&self, namespace: &str) -> Option<Arc<dyn api::Images>> {
         let fetch = self.fetch.in_namespace(namespace);
-        Some(Arc::new(Self { root: self.root.clone(), namespace: namespace.into(), fetch }))
+        Some(Arc::new(Self {
+            root: self.root.clone(),
+            namespace: namespace.into(),
+            fetch,
+            retention: self.retention.clone(),
+        }))
     }
 
     fn import(
@@ -167,12 +169,17 @@ impl api::Images for ImagesForApi {
             let mut all = Reclaimed::default();
             for store in self.root.iter().flat_map(Images::with_others).collect::<Vec<_>>() {
                 let namespace = store.namespace().to_owned();
-                let Reclaimed { images, bytes } = reclaimed(blocking(move || store.collect(unused_for)).await?);
+                let freed = self.retention.collect(&store, Duration::ZERO, unused_for).await;
+                let Reclaimed { images, bytes } = reclaimed(freed.map_err(api_error)?);
                 all.images.extend(images.into_iter().map(|(name, digest)| (qualify(&namespace, &name), digest)));
                 all.bytes += bytes;
             }
             Ok(all)
         })
+    }
+
+    fn earlier_uses(&self) -> BoxFuture<'_, Result<ImageUses, ImageError>> {
+        Box::pin(async move { Ok(self.retention.earlier(&self.namespace).await?) })
     }
 
     fn manifest(&self, name: String) -> BoxFuture<'_, Result<Manifest, ImageError>> {
@@ -329,8 +336,14 @@ impl Fetch for FetchByMesh {
     fn holders<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Vec<PeerId>> {
         let (image, namespace) = (image.to_owned(), self.forward.namespace.clone());
         Box::pin(async move {
-            let read =
-                self.handle.read(move |brain, now| brain.view(now).in_namespace(&namespace).image_holders(&image));
+            let read = self.handle.read(move |brain, now| {
+                let view = brain.view(now).in_namespace(&namespace);
+                let newest = view.find_image(&image).ok().filter(|_| digest_of(&image).is_none());
+                let mut holders = view.image_holders(&image);
+                // The first holder decides which build the name stands for.
+                holders.sort_by_key(|(_, digest)| Some(digest) != newest.as_ref());
+                holders
+            });
             read.await.into_iter().flatten().map(|(peer, _)| peer).filter(|peer| *peer != self.me).collect()
         })
     }
@@ -381,30 +394,23 @@ pub async fn announce(images: Images, machine: String, handle: Handle) {
     let (mut changes, scope) = (images.changes(), Scope::new(images.namespace(), &machine, Role::Admin));
     loop {
         changes.borrow_and_update();
-        let (store, name) = (images.clone(), machine.clone());
+        let store = images.clone();
         // The ledger's record of a damaged name stays, because the name is restored from it.
         let (damaged, here) =
-            tokio::task::spawn_blocking(move || (store.damaged_names(), store.list())).await.unwrap_or_default();
+            tokio::task::spawn_blocking(move || (store.damaged_names(), store.records())).await.unwrap_or_default();
         let namespace = scope.namespace.clone();
-        let announced = handle.read(move |brain, now| {
-            let rows = brain
-                .view(now)
-                .in_namespace(&namespace)
-                .stored_images()
-                .into_iter()
-                .filter(|row| row.machines.contains(&name));
-            rows.map(|row| (row.name, row.digest)).collect::<BTreeSet<_>>()
-        });
+        let announced = handle.read(move |brain, now| brain.view(now).in_namespace(&namespace).own_image_records());
         let Some(announced) = announced.await else { return };
         let mut requests = Vec::new();
         for ImageInfo { name, digest, bytes, layers } in &here {
-            if !announced.contains(&(name.clone(), digest.clone())) {
+            let is_marked = |layers: &Vec<u64>| layers.last() == Some(&IMPORT_MARK);
+            if announced.get(&(name.clone(), digest.clone())).map(is_marked) != Some(is_marked(layers)) {
                 let (name, digest, layers) = (name.clone(), digest.clone(), layers.clone());
                 requests.push(Request::Image { name, digest, bytes: *bytes, layers, present: true, brought: false });
             }
         }
         let is_gone = |name: &String| here.iter().all(|image| image.name != *name) && !damaged.contains(name);
-        for (name, digest) in announced.into_iter().filter(|(name, _)| is_gone(name)) {
+        for (name, digest) in announced.into_keys().filter(|(name, _)| is_gone(name)) {
             let (bytes, layers) = (0, Vec::new());
             requests.push(Request::Image { name, digest, bytes, layers, present: false, brought: false });
         }
@@ -415,38 +421,6 @@ pub async fn announce(images: Images, machine: String, handle: Handle) {
         }
         if changes.changed().await.is_err() {
             return;
-        }
-    }
-}
-
-/// Periodically evicts images while disk space is low.
-pub async fn relieve(images: Images, closing: CancellationToken) {
-    every(RELIEVE_EVERY, closing, move || images.relieve(0)).await;
-}
-
-/// Periodically evicts images that a registry has and that no task has used for longer than `keep`.
-pub async fn collect(images: Images, keep: Duration, closing: CancellationToken) {
-    every(keep.clamp(Duration::from_secs(1), COLLECT_EVERY), closing, move || {
-        let freed = images.collect(Some(keep))?;
-        for image in &freed.images {
-            tracing::info!(image = image.name, "evicted unused image");
-        }
-        Ok(freed)
-    })
-    .await;
-}
-
-/// Runs blocking image maintenance periodically until the peer shuts down.
-async fn every<W>(period: Duration, closing: CancellationToken, work: W)
-where
-    W: Fn() -> Result<Freed, store::ImageError> + Clone + Send + 'static,
-{
-    // Delay the first run: tasks from before a restart may be about to use their images again.
-    let mut ticks = tokio::time::interval_at(Instant::now() + period, period);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while closing.run_until_cancelled(ticks.tick()).await.is_some() {
-        if let Err(error) = blocking(work.clone()).await {
-            tracing::warn!(%error, "cannot evict unused images");
         }
     }
 }

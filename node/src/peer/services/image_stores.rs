@@ -9,8 +9,10 @@ use rialto_node_images::{Fetch, Images};
 use rialto_protocol::base::ids::PeerId;
 use tokio_util::sync::CancellationToken;
 
+use super::image_copies::Copier;
+use super::image_retention::ImageRetention;
 use super::{image_repair, shipped, short_names};
-use crate::peer::adapters::images::{FetchByMesh, announce, collect, relieve};
+use crate::peer::adapters::images::{FetchByMesh, announce};
 
 /// The dependencies of the background work.
 pub struct ImageStores {
@@ -21,6 +23,7 @@ pub struct ImageStores {
     pub machine: String,
     pub handle: Handle,
     pub fetch: Arc<FetchByMesh>,
+    pub retention: ImageRetention,
     /// How long an unused image is kept.
     pub keep: Option<Duration>,
     pub closing: CancellationToken,
@@ -34,6 +37,9 @@ impl ImageStores {
         let (images, machine, handle) = (self.images.clone(), self.machine.clone(), self.handle.clone());
         let keeper = shipped::Keeper { images, me: self.me, machine, handle, fetch: self.fetch.clone() };
         tokio::spawn(self.closing.clone().run_until_cancelled_owned(keeper.run()));
+        let (images, handle, retention) = (self.images.clone(), self.handle.clone(), self.retention.clone());
+        let copier = Copier { images, me: self.me, handle, fetch: self.fetch.clone(), retention };
+        tokio::spawn(self.closing.clone().run_until_cancelled_owned(copier.run()));
         self.serve(&self.images);
         self.closing.run_until_cancelled(self.serve_others()).await;
     }
@@ -63,9 +69,9 @@ impl ImageStores {
         store.coordinate_with(self.fetch.clone());
         tokio::spawn(announce(store.clone(), machine.clone(), handle.clone()));
         tokio::spawn(image_repair::run(store.clone(), machine.clone(), handle.clone(), fetch, closing.clone()));
-        tokio::spawn(relieve(store.clone(), closing.clone()));
+        tokio::spawn(self.retention.clone().relieve(store.clone(), closing.clone()));
         if let Some(keep) = self.keep {
-            tokio::spawn(collect(store.clone(), keep, closing.clone()));
+            tokio::spawn(self.retention.clone().collect_periodically(store.clone(), keep, closing.clone()));
         }
     }
 

@@ -3,6 +3,7 @@
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
 //! - `cpu_monitor` reports the CPU use of autoscaled tasks.
 //! - `shipped` keeps three copies of the content that ships with apps, and deletes old versions.
+//! - `image_copies` keeps three copies of imported images, and `image_retention` deletes the images that no app needs.
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
@@ -23,7 +24,9 @@ pub mod cpu_monitor;
 mod etcd_clients;
 mod hardware;
 pub mod host_monitor;
+mod image_copies;
 pub mod image_repair;
+pub mod image_retention;
 pub mod image_stores;
 pub mod key_spaces;
 mod lease_rpc;

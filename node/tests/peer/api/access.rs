@@ -70,6 +70,7 @@ const EXPECTED: &str = "
     POST   /v1/images                         deployer
     GET    /v1/images/{name}                  viewer   peer
     DELETE /v1/images/{name}                  deployer peer
+    GET    /v1/images/{name}/archive          deployer
     GET    /v1/images/{name}/manifest         cluster  peer
     POST   /v1/images/{name}/pull             deployer
     GET    /v1/invitations                    cluster

@@ -46,7 +46,8 @@ impl Agent {
         let name = state.index().stored_image(&solicit.app.namespace, image).map(|(name, _)| name);
         let own = name.is_some_and(|name| self.images.contains(name));
         let present = self.null || image == HOST_IMAGE || own;
-        (present || name.is_some() || registry_of(image).is_some(), present)
+        let is_held = || state.index().copies_of(&solicit.app.namespace, image).next().is_some();
+        (present || registry_of(image).is_some() || is_held(), present)
     }
 
     /// Starts an accepted claim once it is durable, unless it waits for its gang or for preempted tasks to end. A
@@ -95,6 +96,8 @@ impl Agent {
         let own = env.state.index().machines.get(&env.cx.me());
         let unfit = own.and_then(|machine| rules::unfit_for_namespace(env, &solicit.app, machine));
         let unfit = unfit.or_else(|| decline_shared_network(env, &solicit.app, &solicit.service));
+        let stranded = || rules::stranded_image(env, &solicit.app, &solicit.service);
+        let unfit = unfit.or_else(|| stranded().map(|(image, _)| DeclineReason::NoImage(image)));
         let astray = unfit.or_else(|| volumes::unavailable(env, &solicit.volumes));
         if let Some(reason) =
             astray.or_else(|| decline_unconfirmed(env, solicit)).or_else(|| has_too_many_volumes(env, solicit))

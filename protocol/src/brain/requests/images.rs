@@ -1,6 +1,7 @@
-//! Resolves an app's image names to digests.
+//! Resolves an app's image names to digests, and checks that the images of a rollback still exist.
 //!
-//! A name is resolved once, at deploy time. Running tasks do not change when the name later points to another image.
+//! A name is resolved at deploy time. Running tasks do not change when the name later points to another image. The next
+//! deploy follows an import, but not a tag that has moved in its registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +9,18 @@ use crate::base::codec::encode;
 use crate::base::ids::AppId;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
-use crate::brain::rules::{self, HOST_IMAGE};
+use crate::brain::rules::{self, HOST_IMAGE, NamedImage};
 use crate::effect::{Reply, RequestError};
+use crate::ledger::change::ClassifiedChange;
 use crate::ledger::index::Image;
+use crate::ledger::index::images::ImageCopy;
 use crate::ledger::record::Kind;
 use crate::model::app::registry_of;
-use crate::model::namespace::qualify;
+use crate::model::change::ChangeKind;
+use crate::model::images::{digest_of, short};
+use crate::model::namespace::{qualify, unqualify};
 use crate::model::{AppSpec, PullPolicy, ServiceSpec};
+use crate::wire::PROTOCOL_POOL;
 
 /// Fills in the digests of a spec. An unchanged name keeps its current digest, or its lack of one, so running tasks
 /// are not replaced. A new name without a digest resolves to the image that machines hold under it.
@@ -25,7 +31,7 @@ pub(super) fn with_digests(env: &Env, app: &AppId, mut spec: AppSpec) -> AppSpec
         }
         service.image_digest = match same_image(env, app, name, service) {
             Some(held) => held.image_digest.clone(),
-            None => rules::held_digest(env, &app.namespace, &service.image),
+            None => newest_digest(env, &app.namespace, &service.image),
         };
     }
     spec
@@ -83,17 +89,106 @@ pub(crate) fn with_resolved(
     for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.image_digest.is_none()) {
         // The name may have been looked up for another service. This service then keeps its digest.
         let found = resolved.get(&service.image).filter(|_| needs_lookup(env, namespace, app, name, service, refresh));
+        let held = app.and_then(|app| Some((app, same_image(env, app, name, service)?)));
         let found = found.cloned().or_else(|| {
             // A name without a registry refers to the image last imported under it.
-            let is_own = service.image != HOST_IMAGE && registry_of(&service.image).is_none();
-            rules::held_digest(env, namespace, &service.image).filter(|_| is_own && must_refresh(service, refresh))
+            let (is_short, refreshes) = (registry_of(&service.image).is_none(), must_refresh(service, refresh));
+            let import = env.state.index().newest_import(namespace, &service.image);
+            // A name with a registry may have been resolved there since the import.
+            let is_new = |import: ImageCopy<'_>| {
+                refreshes || held.is_some_and(|(app, _)| is_short || !is_deployed_since(env, app, import.image.at))
+            };
+            let follows = service.image != HOST_IMAGE && ((is_short && refreshes) || import.is_some_and(is_new));
+            newest_digest(env, namespace, &service.image).filter(|_| follows)
         });
-        let held = app.and_then(|app| Some((app, same_image(env, app, name, service)?)));
         // Do not pin the digest that the service already runs, or its tasks would be replaced for nothing.
         let runs = held.and_then(|(app, held)| rules::digest_to_run(env, app, name, held));
         service.image_digest = found.filter(|found| runs.as_ref() != Some(found));
     }
     spec
+}
+
+/// The digest of the build that machines hold under a name.
+fn newest_digest(env: &Env, namespace: &str, image: &str) -> Option<String> {
+    let import = env.state.index().newest_import(namespace, image).filter(|_| digest_of(image).is_none());
+    import.map(|copy| copy.image.digest.clone()).or_else(|| rules::held_digest(env, namespace, image))
+}
+
+/// Whether an app was deployed or rolled back at this time or later.
+fn is_deployed_since(env: &Env, app: &AppId, at: u64) -> bool {
+    let records = env.state.index().changes_of(app).filter_map(|(owner, key)| env.state.ledger().get(owner, key));
+    let values = records.filter(|stored| stored.record.stamp >= at).filter_map(|stored| stored.record.value.as_deref());
+    let mut kinds = values.filter_map(ClassifiedChange::decode).map(|change| change.class.kind);
+    kinds.any(|kind| matches!(kind, ChangeKind::Deploy | ChangeKind::Rollback))
+}
+
+/// Says why a deploy of this resolved spec does not run the newest import of a tag.
+pub(crate) fn import_notes(env: &Env, namespace: &str, app: &str, spec: &AppSpec) -> Vec<String> {
+    let (app, mut notes) = (env.state.app_named(namespace, app), Vec::new());
+    for (name, service) in &spec.services {
+        let held = app.and_then(|app| Some((app, same_image(env, app, name, service)?)));
+        let runs = || held.and_then(|(app, held)| rules::digest_to_run(env, app, name, held));
+        for image in NamedImage::all_of(service, service.image_digest.clone().or_else(runs)) {
+            let import = env.state.index().newest_import(namespace, &image.name);
+            let Some(import) = import.filter(|_| digest_of(&image.name).is_none()) else { continue };
+            let (tag, new) = (&image.name, short(&import.image.digest));
+            let is_step = *tag != service.image;
+            match &image.digest {
+                Some(digest) if *digest != import.image.digest => notes.push(format!(
+                    "{name} runs build {} of {tag}, not the imported build {new}, because its registry or its spec \
+                     selected that digest; import the image again, or deploy with --resolve and without a digest",
+                    short(digest)
+                )),
+                None if is_step && held.is_some_and(|(app, _)| !is_deployed_since(env, app, import.image.at)) => {
+                    notes.push(format!(
+                        "the imported build {new} of {tag} restarts no task of {name}; its pre_start steps use it from \
+                         the next start, which `rialto restart` causes"
+                    ));
+                }
+                _ => {}
+            }
+        }
+    }
+    notes
+}
+
+/// Refuses a rollback to a service whose image no reachable machine has and no registry can provide.
+pub(super) fn check_rollback(
+    env: &Env,
+    namespace: &str,
+    app: &str,
+    (name, service): (&str, &ServiceSpec),
+) -> Result<(), RequestError> {
+    let (index, app) = (env.state.index(), env.state.app_named(namespace, app));
+    let current = app.and_then(|app| env.state.documents().get(app)?.spec.services.get(name));
+    let current = current.filter(|current| current.replicas > 0);
+    let unchanged =
+        current.map(|current| NamedImage::all_of(current, current.image_digest.clone())).unwrap_or_default();
+    let is_gone = |image: &NamedImage| {
+        let (copies, is_step) = (image.copies(env, namespace), image.name != service.image);
+        let is_short = registry_of(&image.name).is_none();
+        // A short name without a digest waits for an import or for the default registry, as it did in that revision.
+        let has_no_registry = (!is_step && service.pull == PullPolicy::Never)
+            || (is_short && (is_step || image.digest.is_some()))
+            || copies.iter().any(ImageCopy::is_imported)
+            || (copies.is_empty() && index.newest_import(namespace, &image.name).is_some());
+        // A peer of protocol 3 does not record a build whose tag has moved.
+        let older =
+            index.copies_of(namespace, &image.name).filter(|copy| !env.state.supports(&copy.peer, PROTOCOL_POOL));
+        let mut holders = copies.iter().copied().chain(older);
+        has_no_registry && !holders.any(|copy| rules::is_reachable(env, &copy.peer))
+    };
+    let images = NamedImage::all_of(service, service.image_digest.clone());
+    let Some(gone) = images.iter().find(|image| service.replicas > 0 && !unchanged.contains(image) && is_gone(image))
+    else {
+        return Ok(());
+    };
+    let build = gone.digest.as_deref().map(|digest| format!(" (build {})", short(digest))).unwrap_or_default();
+    Err(RequestError::Invalid(format!(
+        "cannot roll {name} back: no reachable machine has the image {}{build}; nothing was changed; import the image \
+         again, or choose another revision",
+        gone.name
+    )))
 }
 
 /// Records that this machine has an image, or no longer has it. `is_brought` means that a user imported it just now.
@@ -105,7 +200,10 @@ pub(in crate::brain) fn record_image(
     is_brought: bool,
 ) -> Result<(), RequestError> {
     let value = image.map(|image| {
-        let at = if is_brought { env.cx.now().wall } else { env.state.index().brought(name, &image.digest) };
+        let (index, (namespace, tag)) = (env.state.index(), unqualify(name));
+        // The latest import wins, even if an earlier one was made at a machine whose clock is ahead.
+        let after = index.newest_build(namespace, tag).map_or(0, |newest| newest.image.at.saturating_add(1));
+        let at = if is_brought { env.cx.now().wall.max(after) } else { index.brought(name, &image.digest) };
         encode(&Image { at, ..image })
     });
     env.write_and_apply(Kind::IMAGE, name, value, Urgency::Now);

@@ -6,7 +6,7 @@
 //! - `dry_run`: makes the checks of a deploy without changing anything.
 //! - `rollout`: runs, restarts and rollout commands for a deployed service.
 //! - `features`: keeps the features that older peers would misread out of a mixed cluster.
-//! - `images`: resolves image names to digests.
+//! - `images`: resolves image names to digests, and refuses a rollback to an image that is gone.
 //! - `isolation`: keeps the change records of namespaces apart.
 //! - `replicas`: checks that replicas have their stable addresses.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
@@ -44,7 +44,7 @@ use crate::model::{AppSpec, ServiceSpec};
 use crate::wire::Message;
 pub(crate) use dry_run::check_deploy;
 pub(super) use images::record_image;
-pub(crate) use images::{names_to_resolve, with_resolved};
+pub(crate) use images::{import_notes, names_to_resolve, with_resolved};
 
 /// How long a reply waits for copies, in ms.
 const COPIES_MS: u64 = 1_000;
@@ -205,6 +205,9 @@ impl Requests {
         to: &str,
     ) -> Result<(), RequestError> {
         let spec = spec_after(env, &origin.by.namespace, name, to)?;
+        for (service, then) in &spec.services {
+            images::check_rollback(env, &origin.by.namespace, name, (service, then))?;
+        }
         let Some(app) = env.state.app_named(&origin.by.namespace, name).cloned() else {
             // A deleted generation stays deleted. The next generation starts from the old spec.
             return self.deploy(env, origin, name, spec, true);

@@ -5,12 +5,14 @@
 //! - `slots`: the slots that a service needs, and the machines that they are tied to.
 //! - `terms`: the contents of solicitations and awards.
 //! - `stop_order`: which services must end before which.
+//! - `images`: the images that a service needs, and whether a machine can provide them.
 //! - `budgets`: which tasks a disruption budget protects.
 //! - `preemption`: which tasks must give way under quotas, and why a quota holds a task back.
 
 mod architecture;
 mod budgets;
 mod filter;
+mod images;
 mod policy;
 mod preemption;
 mod slots;
@@ -21,6 +23,7 @@ pub(super) use budgets::{budget_for, fits_budget};
 pub(crate) use budgets::{budget_of, down_slots};
 pub(crate) use filter::passed_over;
 pub(super) use filter::{running_on, unfit_for_shared_network};
+pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable, stranded_image};
 pub(super) use policy::unfit_for_namespace;
 pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption};
 pub(super) use slots::{NO_SLOTS, machine_slots, may_host_replica, replica_home, task_of, volumes_of, wanted_slots};

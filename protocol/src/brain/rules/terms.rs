@@ -6,6 +6,7 @@ use super::policy::limits_of;
 use crate::base::ids::{AppId, BidId};
 use crate::brain::env::Env;
 use crate::ledger::Document;
+use crate::ledger::index::images::ImageCopy;
 use crate::market::auction::BIDS_MS;
 use crate::membership::State;
 use crate::model::namespace::{qualify, unqualify};
@@ -77,13 +78,15 @@ pub(in crate::brain) fn award(
     spec: &ServiceSpec,
     slots: Vec<Slot>,
 ) -> Award {
-    let (stored, at) = env.state.index().stored_image(&app.namespace, &spec.image).unzip();
+    let stored = env.state.index().stored_image(&app.namespace, &spec.image).map(|(stored, _)| stored);
     let image_digest = digest_to_run(env, app, service, spec);
     let is_it = |digest: &String| image_digest.as_ref().is_none_or(|wanted| wanted == digest);
-    let alive = at.into_iter().flatten().filter(|(peer, _)| env.peers.members().state(peer) == State::Alive);
-    // A machine on which the name now points to a newer image may still have the old one.
-    let (sure, perhaps): (Vec<_>, Vec<_>) = alive.partition(|(_, image)| is_it(&image.digest));
-    let image_at = sure.into_iter().chain(perhaps).map(|(peer, _)| *peer).take(16).collect();
+    let copies = env.state.index().copies_of(&app.namespace, &spec.image);
+    let alive = copies.filter(|copy| env.peers.members().state(&copy.peer) == State::Alive);
+    // A peer of protocol 3 may still have a build whose tag has moved, without a record.
+    let (sure, perhaps): (Vec<_>, Vec<_>) = alive.partition(|copy| is_it(&copy.image.digest));
+    let (holders, mut seen) = (sure.into_iter().chain(perhaps.into_iter().filter(ImageCopy::has_tag)), BTreeSet::new());
+    let image_at = holders.map(|copy| copy.peer).filter(|peer| seen.insert(*peer)).take(16).collect();
     Award {
         auction,
         bid,

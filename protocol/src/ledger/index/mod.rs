@@ -7,6 +7,7 @@ pub(crate) mod awaited;
 mod changes;
 mod ended_runs;
 pub(crate) mod evictions;
+pub(crate) mod images;
 pub(crate) mod invitations;
 pub(crate) mod namespaces;
 mod queues;
