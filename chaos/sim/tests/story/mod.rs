@@ -17,6 +17,7 @@ mod gpus;
 mod handover;
 mod hard_limits;
 mod history;
+mod images;
 mod invitations;
 mod kinds;
 mod local_paths;
