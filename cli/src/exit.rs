@@ -4,7 +4,7 @@ use std::io;
 use std::process::ExitCode;
 
 use rialto_client::Error;
-use rialto_protocol::api::ErrorCode;
+use rialto_protocol::api::{ErrorBody, ErrorCode, FAILED_DEPENDENCY};
 use serde_json::Value;
 
 use crate::output::report;
@@ -120,6 +120,7 @@ impl From<Error> for Failure {
             Error::NoPeer(_) => Exit::NoPeer,
             Error::Silent { .. } => Exit::TimedOut,
             Error::BrokeOff { .. } | Error::Unreadable { .. } | Error::Source(_) => Exit::Failed,
+            Error::Refused(body) if is_failed_dependency(body) => Exit::Failed,
             Error::Refused(body) => of_code(body.code),
         };
         match error {
@@ -138,6 +139,7 @@ impl From<Error> for Failure {
             }
             Error::Refused(body) => {
                 let message = match &body.place {
+                    _ if is_failed_dependency(&body) => body.message,
                     Some(place) if !body.message.contains(place.as_str()) => format!("{place}: {}", body.message),
                     _ => body.message,
                 };
@@ -146,6 +148,10 @@ impl From<Error> for Failure {
             other => Failure::new(exit, other.to_string()),
         }
     }
+}
+
+fn is_failed_dependency(body: &ErrorBody) -> bool {
+    body.code == ErrorCode::Unplaceable && body.place.as_deref() == Some(FAILED_DEPENDENCY)
 }
 
 /// Maps an API error code to an exit code.

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use crate::output::one_line;
+use crate::output::{end_silence, one_line};
 use crate::terminal;
 
 /// The block on stderr. The cursor stays below it, so later messages do not overwrite it.
@@ -22,6 +22,7 @@ impl LiveView {
     pub fn draw(&mut self, lines: &[String]) {
         let text = self.over(lines, usize::from(terminal::size().columns), Self::height());
         let _ = io::stderr().lock().write_all(text.as_bytes());
+        end_silence();
     }
 
     /// Returns the escape sequences that replace the current block and clear any leftover text.

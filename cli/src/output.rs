@@ -1,11 +1,16 @@
 //! Output helpers. Data goes to stdout and messages go to stderr.
 
 use std::io::{self, IsTerminal, Write};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
 use crate::args::Format;
 use crate::exit::Failure;
+
+/// When the user last saw a sign of progress.
+static LAST_SHOWN: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// Prints a command's data in the selected format.
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +55,18 @@ impl Output {
 
 /// Prints a message on stderr, ignoring write errors.
 pub fn report(text: impl AsRef<str>) {
+    end_silence();
     let _ = writeln!(io::stderr().lock(), "{}", printable(&crate::namespace::in_suggestions(text.as_ref())));
+}
+
+/// Records that the user has seen a sign of progress.
+pub fn end_silence() {
+    *LAST_SHOWN.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+}
+
+/// The time since the last sign of progress, if there was one.
+pub fn silence() -> Option<Duration> {
+    LAST_SHOWN.lock().unwrap_or_else(PoisonError::into_inner).map(|shown| shown.elapsed())
 }
 
 /// Writes a task's output unchanged to the matching stream.

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 
 use crate::exit::{Exit, Failure};
-use crate::output::printable;
+use crate::output::{end_silence, printable};
 
 /// Returns whether stdin and stderr are terminals, so that a user can answer a prompt.
 pub fn is_interactive() -> bool {
@@ -24,6 +24,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     err.flush()?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;
+    end_silence();
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Failure::new(Exit::Failed, "cancelled; nothing was changed")),

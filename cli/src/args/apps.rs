@@ -51,8 +51,9 @@ On a terminal, the command shows the plan and asks for confirmation, unless noth
 then waits until every replica is ready. A task is ready when it is healthy or, without a health
 check, when it has run for one second. With canaries, it waits only for the canaries.
 
-The exit code is 1 if a task exits three times, or if the rollout is stopped or rolled back. It is
-6 on timeout, and 7 if no known machine could ever run the app."
+The exit code is 1 if a task exits three times, a job fails for good, or the rollout is stopped or
+rolled back. It is 6 on timeout, and 7 if no known machine could ever run the app. A deploy that is
+refused changes nothing."
 )]
 pub struct Deploy {
     #[command(flatten)]
@@ -94,6 +95,8 @@ Examples:
 The plan marks each service and field as created (`+`), changed (`~`) or removed (`-`), and counts
 the tasks that restart, start and stop. With `-o json`, the field `app` holds the app after
 variables, overrides and `extends` have been applied.
+
+If the peer would refuse the deploy, the command shows the plan and then fails as the deploy would.
 
 An invalid file gives exit code 4, with the line, column and cause of each error. With `-o json`,
 stdout then holds `mistakes`, a list of `{file, line, column, key, message, hint}`."
@@ -163,8 +166,8 @@ Examples:
   rialto wait shop.web.1 --until finished    # until one task has finished
   rialto wait job --timeout 1h               # until an app of batch services has finished
 
-The exit code is 6 on timeout. It is 1 if a finished task failed, or if the named task failed
-instead of running.")]
+The exit code is 6 on timeout. It is 1 if a finished task failed, if the named task failed instead
+of running, or if a service depends on a job that has failed.")]
 pub struct Wait {
     /// App, service or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]

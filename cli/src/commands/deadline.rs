@@ -1,11 +1,13 @@
 //! Enforces `--timeout` on a whole command, whichever of its requests hangs.
 
 use std::cell::Cell;
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
 use crate::exit::{Exit, Failure};
+use crate::output::end_silence;
 
 /// The time after the deadline in which a command may finish its last request and report what it was waiting for.
 const GRACE: Duration = Duration::from_millis(1_500);
@@ -49,6 +51,7 @@ impl Deadline {
     pub fn excluding<T>(&self, wait: impl FnOnce() -> T) -> T {
         let before = Instant::now();
         let result = wait();
+        end_silence();
         self.began.set(self.began.get() + before.elapsed());
         result
     }
@@ -60,6 +63,10 @@ impl Deadline {
             let (before, start) = (Instant::now(), position());
             let done = tokio::time::timeout(PROGRESS_INTERVAL, &mut transfer).await;
             if position() != start {
+                // A terminal shows a progress bar.
+                if io::stderr().is_terminal() {
+                    end_silence();
+                }
                 self.began.set(self.began.get() + before.elapsed());
             }
             if let Ok(result) = done {

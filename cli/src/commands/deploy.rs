@@ -4,18 +4,20 @@
 //! `secrets` stores their secrets. `admission` finds a refusal before anything is changed.
 //!
 //! While the command waits, `rollout` detects a
-//! failed rollout, `readiness` decides when tasks are ready, and `progress` and `tree` report progress.
+//! failed rollout, `readiness` decides when tasks are ready, and `progress` and `tree` report progress. `verdict`
+//! words the result.
 
 pub mod admission;
 pub mod build;
 pub mod file;
 pub mod paths;
 mod problems;
-mod progress;
+pub mod progress;
 mod readiness;
 pub mod rollout;
 pub mod secrets;
 mod tree;
+mod verdict;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +26,6 @@ use rialto_client::{Client, Error, Wait, new_change};
 use rialto_protocol::api::plan::Plan;
 use rialto_protocol::api::{ErrorCode, PullRow, TaskRow};
 use rialto_protocol::model::AppSpec;
-use rialto_protocol::model::app::RESTARTED_AFTER_SUCCESS;
 use tokio::time::{Instant, sleep};
 
 use super::deadline::Deadline;
@@ -33,7 +34,7 @@ use super::wait::retry;
 use crate::args::Deploy;
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
-use crate::output::{Output, report};
+use crate::output::{Output, one_line, report};
 use crate::prompt;
 use build::Selection;
 use paths::LocalPaths;
@@ -43,6 +44,8 @@ use rollout::{RolloutState, RolloutTracker};
 
 /// The interval between progress updates, which is also the timeout of each long poll.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The time after which the steward has reported on a change. Until then, its reports may describe an earlier one.
+const REPORTED_AFTER: Duration = Duration::from_secs(3);
 
 pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Deadline) -> Result<(), Failure> {
     let mut loaded = deadline.excluding(|| file::read(&deploy.files))?;
@@ -66,7 +69,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     if has_transfers && spec.services.values().any(|service| service.image != "host") {
         client.check_images(&app, spec.clone()).await?;
     }
-    admission::require(client, &app, &check, !deploy.detach).await?;
+    let unplaceable = admission::require(client, &app, &check, !deploy.detach).await?;
     // An empty plan needs no confirmation.
     if !plan.is_empty() || !check.seeded.is_empty() {
         deadline.excluding(|| prompt::confirm(&format!("deploy {app}?"), deploy.yes))?;
@@ -100,6 +103,8 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
         let mut tracker = RolloutTracker::of(client, name, before).await?;
         tracker.awaits_retry = !changed.changed;
         wait_until_ready(client, name, &spec, readiness, Some(&tracker), deadline).await?;
+    } else if let Some(reason) = unplaceable {
+        report(format!("warning: {}", one_line(&reason)));
     }
     out.data(&changed, String::new)
 }
@@ -129,7 +134,7 @@ pub async fn track_readiness(client: &Client, app: &str, spec: &AppSpec) -> Resu
     Ok(readiness)
 }
 
-/// Waits until the named app, service or task is ready. Fails early on a crash loop or a failed rollout.
+/// Waits until the named app, service or task is ready. Fails early on a crash loop, a failed job or a failed rollout.
 pub async fn wait_until_ready(
     client: &Client,
     name: Name<'_>,
@@ -156,35 +161,35 @@ pub async fn wait_until_ready(
         }
         match answer {
             Ok(tasks) => {
-                progress.see(&tasks, &[], &[]);
+                progress.see(&news(&readiness, &tasks, false), &[], &[]);
+                verdict::check_jobs(&readiness, &tasks)?;
                 if let Some(rest) = readiness.left(&tasks, Instant::now().into_std()) {
                     sleep(rest.min(left)).await;
                     if left > POLL_INTERVAL {
                         continue;
                     }
+                    verdict::check_crashes(&readiness, &tasks)?;
                 }
                 if matches!(rollout_state, RolloutState::InProgress) && left > POLL_INTERVAL {
                     // All tasks run, but the rollout is still monitored and may be rolled back.
                     sleep(POLL_INTERVAL).await;
                     continue;
                 }
-                report(format!("{whole} is running after {:.1} s", begun.elapsed().as_secs_f64()));
+                let state = verdict::describe(spec, &readiness, &tasks, begun.elapsed().as_secs_f64())?;
+                report(format!("{whole} {state}"));
                 return Ok(());
             }
             Err(error) if error.code() == Some(ErrorCode::TimedOut) => {
                 let tasks = retry(async || client.tasks(Some(whole), false).await).await?.data;
                 let pulls = pulls(client, app, &progress, &tasks.tasks).await;
-                progress.see(&tasks.tasks, &tasks.remarks, &pulls);
-                if let Some(crash) = readiness.crash(&tasks.tasks) {
-                    let failure = Failure::new(Exit::Failed, crash.to_string());
-                    if crash.succeeds {
-                        return Err(failure.hint(RESTARTED_AFTER_SUCCESS));
-                    }
-                    let hint = format!(
-                        "see `rialto logs {}`; the app stays deployed and the cluster keeps restarting the task",
-                        crash.task
-                    );
-                    return Err(failure.hint(hint));
+                let is_early = begun.elapsed() < REPORTED_AFTER && left > POLL_INTERVAL;
+                progress.see(&news(&readiness, &tasks.tasks, is_early), &tasks.remarks, &pulls);
+                verdict::check_jobs(&readiness, &tasks.tasks)?;
+                verdict::check_crashes(&readiness, &tasks.tasks)?;
+                if let RolloutState::StoppedEarlier(failure) = &rollout_state
+                    && !is_early
+                {
+                    return Err(failure.clone());
                 }
                 if let RolloutState::AwaitsPromotion(service) = &rollout_state
                     && readiness.has_canaries(service, &tasks.tasks, Instant::now().into_std())
@@ -207,6 +212,13 @@ pub async fn wait_until_ready(
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Returns the rows without the failures of earlier changes. If it `is_early`, pending tasks have no reason either.
+fn news(readiness: &Readiness, rows: &[TaskRow], is_early: bool) -> Vec<TaskRow> {
+    let mut rows: Vec<TaskRow> = rows.iter().filter(|row| !readiness.is_old_failure(row)).cloned().collect();
+    rows.iter_mut().filter(|row| is_early && row.state == "pending").for_each(|row| row.reason = None);
+    rows
 }
 
 /// Returns the named tasks once they run. The error has the code `timed_out` if that takes longer than `at_most`.

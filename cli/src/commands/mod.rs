@@ -1,6 +1,7 @@
 //! The commands. Most submodules implement the command of the same name.
 //!
-//! `deadline` enforces `--timeout`, and `disk_watch` reports a full disk while a command waits.
+//! `deadline` enforces `--timeout`, and `disk_watch` reports a full disk while a command waits. `reminder` ends
+//! a long silence.
 //!
 //! `lock_session` and `lock_program` hold a lease and supervise a child for `lock` and `elect`. `watch` implements
 //! `--watch`, and `wait` also has the retry helpers that other commands use. `in_use` warns before a removal.
@@ -39,6 +40,7 @@ mod plan;
 mod port;
 mod ps;
 mod rebalance;
+mod reminder;
 mod restart;
 mod resume;
 mod rights;
@@ -93,10 +95,10 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
     }
     let client = peer::client(&args.endpoint).await?;
     let client = crate::namespace::select(client, args.namespace)?;
-    match disk_watch::may_wait(&args.subcommand) {
-        true => disk_watch::during(&client, dispatch(client.clone(), out, args.subcommand)).await,
-        false => dispatch(client, out, args.subcommand).await,
-    }
+    let (may_wait, reminds) = (disk_watch::may_wait(&args.subcommand), reminder::applies_to(&args.subcommand));
+    let command = Box::pin(dispatch(client.clone(), out, args.subcommand));
+    let command = async { if reminds { reminder::during(command).await } else { command.await } };
+    if may_wait { disk_watch::during(&client, command).await } else { command.await }
 }
 
 async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Exit, Failure> {

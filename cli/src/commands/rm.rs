@@ -1,5 +1,6 @@
 //! `rialto rm` and `rialto down`: remove apps, and optionally their volumes and secrets.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rialto_client::{Client, new_change};
@@ -20,7 +21,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 pub async fn rm(client: &Client, out: Output, rm: Rm) -> Result<(), Failure> {
     let (mut changes, mut failures) = (Vec::new(), Vec::new());
-    for app in &rm.apps {
+    let mut named = BTreeSet::new();
+    let apps: Vec<&String> = rm.apps.iter().filter(|app| named.insert(*app)).collect();
+    // A wrong name or a declined question removes no app.
+    for &app in &apps {
+        if apps.len() > 1 {
+            client.app(app).await?;
+        }
         Removal::of(ObjectKind::App, app).warn(client).await?;
         if prompt::is_interactive() && !rm.yes {
             client.app(app).await?;
@@ -28,6 +35,8 @@ pub async fn rm(client: &Client, out: Output, rm: Rm) -> Result<(), Failure> {
             let tasks = rows.iter().filter(|row| row.machine.is_some() && !has_ended(row)).count();
             prompt::confirm(&format!("remove {app} and stop its {}?", human::count(tasks as u64, "task")), rm.yes)?;
         }
+    }
+    for app in apps {
         changes.push(client.remove(app, new_change()).await?.data);
         report(format!("removed {app}"));
         if rm.volumes {

@@ -6,6 +6,7 @@ use rialto_client::{Client, new_change};
 use rialto_protocol::api::TypedHistory;
 
 use super::history::short;
+use super::wait::warn_if_stuck;
 use crate::args::Rollback;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
@@ -23,6 +24,7 @@ pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Resul
         true => report(format!("rolled {app} back to revision {}", short(revision))),
         false => report(format!("{app} already matches revision {}", short(revision))),
     }
+    warn_if_stuck(client, &app).await;
     out.data(&changed, String::new)
 }
 

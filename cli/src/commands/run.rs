@@ -24,6 +24,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::logs::{decode, is_mark};
+use super::reminder::SILENCE_MAX;
 use super::wait::retry;
 use crate::args::{Format, Run};
 use crate::exit::{Exit, Failure};
@@ -135,8 +136,15 @@ struct Following<'a> {
 
 impl Following<'_> {
     async fn follow(&mut self, mut lines: Lines<LogLine>, mut stopping: Stopping<'_>) -> Result<Exit, Failure> {
+        let mut remind_at = Instant::now() + SILENCE_MAX;
         loop {
+            let has_started = self.row.as_ref().is_some_and(|row| row.started_at.is_some() || has_ended(row));
             tokio::select! {
+                () = tokio::time::sleep_until(remind_at), if !has_started => {
+                    remind_at = Instant::now() + SILENCE_MAX;
+                    let state = self.row.as_ref().map_or("pending", |row| row.reason.as_ref().unwrap_or(&row.state).as_str());
+                    report(format!("waiting for {} to start: {}", self.task, one_line(state)));
+                }
                 line = lines.next() => match line {
                     Ok(Some(line)) => match self.take(line) {
                         Ok(()) => {}

@@ -3,10 +3,15 @@
 use rialto_client::{Client, new_change};
 use rialto_protocol::model::limits::REPLICAS_MAX;
 
+use super::wait::warn_if_stuck;
 use crate::args::Scale;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::human;
+use crate::name::Name;
 use crate::output::{Output, report};
+
+/// A larger service is not checked after its change, because the peer would list all of its tasks for that.
+const CHECKED_MAX: u32 = 1_000;
 
 /// A replica count for one service, or for every service of an app.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,15 +23,30 @@ struct ScaleRequest {
 
 pub async fn scale(client: &Client, out: Output, scale: Scale) -> Result<(), Failure> {
     let requests = read(&scale.words)?;
+    if requests.len() > 1 {
+        for ScaleRequest { app, service, replicas } in &requests {
+            check(client, app, service.as_deref(), *replicas).await?;
+        }
+    }
     let mut changes = Vec::new();
     for ScaleRequest { app, service, replicas } in requests {
         let changed = client.scale(&app, service.as_deref(), replicas, new_change()).await?.data;
         let name = service.map_or_else(|| app.clone(), |service| format!("{app}.{service}"));
         let count = human::count(u64::from(replicas), "replica");
         report(if changed.changed { format!("{name}: {count}") } else { format!("{name} already has {count}") });
+        if (1..=CHECKED_MAX).contains(&replicas) {
+            warn_if_stuck(client, &name).await;
+        }
         changes.push(changed);
     }
     out.data(&changes, String::new)
+}
+
+/// Fails if the peer would refuse to scale a service or an app. A command with several checks all before it scales one.
+pub async fn check(client: &Client, app: &str, service: Option<&str>, replicas: u32) -> Result<(), Failure> {
+    let found = client.app(app).await?.data;
+    Name { service, ..Name::of(app) }.check(&found)?;
+    found.spec.scale_fault(service, replicas).map_or(Ok(()), |fault| Err(Failure::new(Exit::Refused, fault)))
 }
 
 /// Parses `APP.SERVICE=N ...`, `APP.SERVICE N` or `APP SERVICE N`.

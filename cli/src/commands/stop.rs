@@ -3,24 +3,31 @@
 use rialto_client::{Client, Wait, new_change};
 
 use super::deadline::Deadline;
-use super::wait::long_poll;
+use super::scale;
+use super::wait::{explained, long_poll};
 use crate::args::Stop;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, report};
+use crate::output::{Output, one_line, report};
 
 pub async fn stop(client: &Client, out: Output, stop: Stop, deadline: &Deadline) -> Result<(), Failure> {
-    let mut changes = Vec::new();
-    let mut stopping = Vec::new();
+    let mut targets = Vec::new();
     for name in &stop.names {
         let (app, service) = whole_service(client, name).await?;
-        changes.push(client.scale(&app, service.as_deref(), 0, new_change()).await?.data);
-        stopping.push((name, service.map_or_else(|| app.clone(), |service| format!("{app}.{service}"))));
-    }
-    if !stop.detach {
-        for (name, whole) in stopping {
-            long_poll(deadline.left(), async |at_most| client.wait(&whole, Wait::Finished, at_most).await).await?;
-            report(format!("stopped {name}"));
+        if stop.names.len() > 1 {
+            scale::check(client, &app, service.as_deref(), 0).await?;
         }
+        targets.push((name, app, service));
+    }
+    let mut changes = Vec::new();
+    for (_, app, service) in &targets {
+        changes.push(client.scale(app, service.as_deref(), 0, new_change()).await?.data);
+    }
+    for (name, app, service) in targets.into_iter().filter(|_| !stop.detach) {
+        let whole = service.map_or_else(|| app.clone(), |service| format!("{app}.{service}"));
+        let ended = long_poll(deadline.left(), async |at_most| client.wait(&whole, Wait::Finished, at_most).await);
+        let remarks = explained(client, &whole, Wait::Finished, ended).await?.data.remarks;
+        remarks.iter().for_each(|remark| report(format!("warning: {}", one_line(remark))));
+        report(format!("stopped {name}"));
     }
     out.data(&changes, String::new)
 }

@@ -1,17 +1,19 @@
 //! `rialto wait`, and the helpers that retry requests while a peer restarts.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use rialto_client::{Client, Error, Wait as Until};
-use rialto_protocol::api::{ErrorCode, TaskRow, present};
+use rialto_protocol::api::{ErrorCode, TaskRow, has_ended, present};
 use tokio::time::{Instant, sleep};
 
 use super::deadline::Deadline;
+use super::deploy::progress::is_up;
 use super::ps::state;
 use crate::args::{self, Wait};
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
-use crate::output::{Output, report};
+use crate::output::{Output, one_line, report};
 
 /// The maximum duration of one long poll. Longer waits repeat the request.
 const POLL_MAX: Duration = Duration::from_secs(600);
@@ -21,6 +23,10 @@ const OUTAGE_MAX: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A request that stayed open this long did reach a peer. Connection and proxy failures are faster.
 const REACHED_AFTER: Duration = OUTAGE_MAX;
+/// The time after which a wait or an outage is explained to the user, and the interval at which a wait is looked at.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
+/// The maximum number of tasks in one explanation.
+const EXPLAINED_MAX: usize = 3;
 
 pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline) -> Result<Exit, Failure> {
     let name = Name::of(&wait.name);
@@ -33,15 +39,65 @@ pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline)
         None if meant.all(|(_, service)| service.is_batch()) => Until::Finished,
         None => Until::Running,
     };
-    let rows = long_poll(deadline.left(), async |at_most| request(client, name, until, at_most).await).await?;
+    let rows = long_poll(deadline.left(), async |at_most| request(client, name, until, at_most).await);
+    let rows = explained(client, name.whole, until, rows).await?;
     out.data(&rows, String::new)?;
-    // For a running app or service, the failures of earlier tasks do not matter.
-    let counts = until == Until::Finished || name.slot.is_some();
     // Only the latest attempt of each task counts.
     let last = present(&rows).into_values();
+    // For a running app or service, the failures of other tasks do not matter.
+    let is_job = |row: &TaskRow| {
+        app.spec
+            .services
+            .get(&row.service)
+            .is_some_and(|one| one.is_batch() && one.schedule.is_none() && one.replicas > 0)
+    };
+    let counts =
+        until == Until::Finished || name.slot.is_some() || rows.iter().all(|row| has_ended(row) && is_job(row));
     let failed: Vec<&TaskRow> = last.filter(|row| counts && is_failed(row)).collect();
     failed.iter().for_each(|row| report(format!("{} {}", row.task, state(row))));
     Ok(if failed.is_empty() { Exit::Done } else { Exit::Failed })
+}
+
+/// Runs a wait for the tasks of `name`. If it takes long, reports the tasks that hold it up whenever they change.
+pub async fn explained<T>(client: &Client, name: &str, until: Until, wait: impl Future<Output = T>) -> T {
+    tokio::select! {
+        biased;
+        result = wait => result,
+        never = explain(client, name, until) => match never {},
+    }
+}
+
+async fn explain(client: &Client, name: &str, until: Until) -> Infallible {
+    let mut shown = String::new();
+    loop {
+        sleep(EXPLAIN_AFTER).await;
+        let Ok(answer) = client.tasks(Some(name), false).await else { continue };
+        let is_awaited = |row: &&TaskRow| !has_ended(row) && !row.lost && (until == Until::Finished || !is_up(row));
+        let describe = |row: &TaskRow| match &row.reason {
+            Some(reason) => format!("{} is {} ({})", row.task, state(row), one_line(reason)),
+            None if row.outdated => format!("{} is {} at an earlier revision", row.task, state(row)),
+            None => format!("{} is {}", row.task, state(row)),
+        };
+        let mut awaited = present(&answer.data.tasks).into_values().filter(is_awaited);
+        let mut parts: Vec<String> = awaited.by_ref().take(EXPLAINED_MAX).map(describe).collect();
+        if let more @ 1.. = awaited.count() {
+            parts.push(format!("and {more} more"));
+        }
+        let text = parts.join(", ");
+        if !text.is_empty() && text != shown {
+            report(format!("waiting for {name}: {text}"));
+            shown = text;
+        }
+    }
+}
+
+/// Warns if the tasks of an app or a service can never run. A command that does not wait calls it after its change.
+pub async fn warn_if_stuck(client: &Client, name: &str) {
+    if let Err(error) = client.wait(name, Until::Running, Duration::ZERO).await
+        && error.code() == Some(ErrorCode::Unplaceable)
+    {
+        report(format!("warning: {}", one_line(&Failure::from(error).message)));
+    }
 }
 
 /// Repeats a long poll until it completes or `timeout` expires.
@@ -60,6 +116,7 @@ pub async fn long_poll<T>(timeout: Duration, request: impl AsyncFn(Duration) -> 
 /// Retries a request while the peer is restarting or unreachable, for up to [`OUTAGE_MAX`].
 pub async fn retry<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
     let mut outage: Option<Instant> = None;
+    let mut is_reported = false;
     loop {
         let sent = Instant::now();
         match request().await {
@@ -67,6 +124,9 @@ pub async fn retry<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result<T, 
                 let since = outage_start(outage, &error, sent, Instant::now());
                 if since.elapsed() >= OUTAGE_MAX {
                     return Err(error);
+                }
+                if since.elapsed() >= EXPLAIN_AFTER && !std::mem::replace(&mut is_reported, true) {
+                    report(format!("retrying for up to {} s: {error}", OUTAGE_MAX.as_secs()));
                 }
                 outage = Some(since);
                 sleep(RETRY_INTERVAL).await;

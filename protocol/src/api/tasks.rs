@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::ErrorBody;
 
+/// The `where` of the error that ends a wait because a job that a service depends on has failed.
+pub const FAILED_DEPENDENCY: &str = "depends_on";
+
 /// The response of `GET /v1/tasks?app=&service=&all=true`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Tasks {

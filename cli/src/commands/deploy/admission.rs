@@ -25,19 +25,25 @@ pub fn describe(spec: &AppSpec, secrets: &Secrets, paths: &LocalPaths, built: Ve
     body
 }
 
-/// Fails if the deploy would be refused. If it `must_run`, it also fails if no known machine could run it.
-pub async fn require(client: &Client, app: &str, body: &DeployCheckBody, must_run: bool) -> Result<(), Failure> {
+/// Fails if the deploy would be refused. If it `must_run`, it also fails if no known machine could run it; otherwise
+/// it returns that reason.
+pub async fn require(
+    client: &Client,
+    app: &str,
+    body: &DeployCheckBody,
+    must_run: bool,
+) -> Result<Option<String>, Failure> {
     let mut found = ask(client, app, body).await?;
     if must_run && found.unplaceable.is_some() {
         sleep(GOSSIP_DELAY).await;
         found = ask(client, app, body).await?;
     }
-    match found.refusal.or(found.unplaceable.filter(|_| must_run)) {
+    match found.refusal.or(found.unplaceable.take_if(|_| must_run)) {
         Some(refusal) => {
             let failure = Failure::from(Error::Refused(refusal));
             Err(Failure { message: format!("{}; nothing was changed", failure.message), ..failure })
         }
-        None => Ok(()),
+        None => Ok(found.unplaceable.map(|error| error.message)),
     }
 }
 

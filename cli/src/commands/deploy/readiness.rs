@@ -1,13 +1,15 @@
-//! Decides when deployed tasks are ready, and detects crash loops.
+//! Decides when deployed tasks are ready, and detects crash loops and failed jobs.
 //!
-//! A task with a health check is ready when it is healthy. Any other task is ready once it has run for [`SETTLED`].
+//! A task with a health check is ready when it is healthy. Any other task is ready once it has run for [`SETTLED`]. A
+//! job is ready when one of its tasks is, or has succeeded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, Instant};
 
 use rialto_protocol::api::{TaskRow, has_ended};
-use rialto_protocol::model::AppSpec;
+use rialto_protocol::model::{AppSpec, Condition, Restart, ServiceSpec};
+use rialto_protocol::steward::array;
 
 use super::progress::is_up;
 use crate::commands::ps::state;
@@ -16,15 +18,29 @@ use crate::commands::ps::state;
 const SETTLED: Duration = Duration::from_secs(1);
 /// A task that has exited this many times is in a crash loop.
 const CRASHES: usize = 3;
+/// The same for a job with unlimited retries. It often retries on purpose, until another service has started.
+const JOB_CRASHES: usize = 8;
 
 /// Tracks the readiness of a deploy's tasks.
 pub struct Readiness {
     /// The long-running services.
     lasting: BTreeSet<String>,
+    /// The jobs without a schedule.
+    jobs: BTreeMap<String, Job>,
     /// The claims that existed before the change.
     before: BTreeSet<String>,
+    /// The claims and the [`attempt`]s that had ended before the change.
+    ended_before: BTreeSet<String>,
     /// When each running claim was first seen.
     seen: BTreeMap<String, Instant>,
+}
+
+/// The treatment of a job's failures.
+struct Job {
+    /// Whether its first failure is final.
+    runs_once: bool,
+    /// Whether it is retried without a limit, and no service waits for its success.
+    may_loop: bool,
 }
 
 /// A task in a crash loop.
@@ -49,22 +65,75 @@ impl fmt::Display for Crash {
 impl Readiness {
     pub fn new(spec: &AppSpec) -> Self {
         let lasting = spec.services.iter().filter(|(_, service)| !service.is_batch()).map(|(name, _)| name.clone());
-        Self { lasting: lasting.collect(), before: BTreeSet::new(), seen: BTreeMap::new() }
+        let dependencies = spec.services.values().flat_map(|service| &service.depends_on);
+        let awaited = dependencies.filter(|(_, condition)| **condition == Condition::ServiceCompletedSuccessfully);
+        let awaited: BTreeSet<&String> = awaited.map(|(name, _)| name).collect();
+        let job = |(name, service): (&String, &ServiceSpec)| {
+            let has_limit = service.batch.retries.is_some();
+            let runs_once = service.restart == Restart::No && !has_limit;
+            (name.clone(), Job { runs_once, may_loop: !runs_once && !has_limit && !awaited.contains(name) })
+        };
+        let jobs = spec.services.iter().filter(|(_, service)| service.is_batch() && service.schedule.is_none());
+        Self {
+            lasting: lasting.collect(),
+            jobs: jobs.map(job).collect(),
+            before: BTreeSet::new(),
+            ended_before: BTreeSet::new(),
+            seen: BTreeMap::new(),
+        }
     }
 
     /// Ignores the claims that existed before the change.
     pub fn ignore_existing(&mut self, rows: &[TaskRow]) {
         self.before = rows.iter().filter_map(|row| row.claim.clone()).collect();
+        let ended = rows.iter().filter(|row| has_ended(row));
+        self.ended_before = ended.flat_map(|row| row.claim.clone().into_iter().chain([attempt(row)])).collect();
     }
 
-    /// Returns the time until every new task has run for [`SETTLED`], or `None` if all have.
+    /// Returns whether an attempt had ended before the change.
+    pub fn is_old(&self, row: &TaskRow) -> bool {
+        has_ended(row) && self.ended_before.contains(&row.claim.clone().unwrap_or_else(|| attempt(row)))
+    }
+
+    /// Returns whether an attempt has ended without success, and belongs to an earlier change or revision.
+    pub fn is_old_failure(&self, row: &TaskRow) -> bool {
+        has_ended(row) && row.exit_code != Some(0) && (row.outdated || self.is_old(row))
+    }
+
+    /// Returns whether this is the last attempt of a job's task, and has failed.
+    pub fn is_failed_job(&self, row: &TaskRow) -> bool {
+        let Some(job) = self.job_of(row) else { return false };
+        // The steward may repeat a task that its machine has interrupted.
+        let is_own_fault = row.state == "exited" || row.state == "failed" && row.started_at.is_none();
+        !row.outdated && row.exit_code != Some(0) && (row.done || job.runs_once && is_own_fault)
+    }
+
+    /// The job of a task. A dispatched run is not part of a deploy.
+    fn job_of(&self, row: &TaskRow) -> Option<&Job> {
+        self.jobs.get(&row.service).filter(|_| array::parts(&row.slot).0.is_none())
+    }
+
+    /// Returns the time until the new tasks have run for [`SETTLED`], or `None` if they have.
     pub fn left(&mut self, rows: &[TaskRow], now: Instant) -> Option<Duration> {
-        let lasting = |row: &&TaskRow| row.state == "running" && self.lasting.contains(&row.service);
-        let unchecked = rows.iter().filter(lasting).filter(|row| row.health.is_none());
-        let new: Vec<String> =
-            unchecked.filter_map(|row| row.claim.clone()).filter(|claim| !self.before.contains(claim)).collect();
-        self.seen.retain(|claim, _| new.contains(claim));
-        let since = new.into_iter().map(|claim| *self.seen.entry(claim).or_insert(now)).max()?;
+        let is_new = |row: &&TaskRow| row.claim.as_ref().is_some_and(|claim| !self.before.contains(claim));
+        let new: Vec<&TaskRow> = rows.iter().filter(is_new).collect();
+        let succeeded = new.iter().filter(|row| row.state == "exited" && row.exit_code == Some(0));
+        let succeeded: BTreeSet<&String> = succeeded.map(|row| &row.service).collect();
+        let mut seen = BTreeMap::new();
+        let (mut lasting, mut jobs) = (None, BTreeMap::new());
+        for row in new.into_iter().filter(|row| row.state == "running" && row.health.is_none()) {
+            let claim = row.claim.clone().unwrap_or_default();
+            let since = self.seen.get(&claim).copied().unwrap_or(now);
+            seen.insert(claim, since);
+            if self.lasting.contains(&row.service) {
+                lasting = lasting.max(Some(since));
+            } else if self.job_of(row).is_some() && !succeeded.contains(&row.service) {
+                let first = jobs.entry(&row.service).or_insert(since);
+                *first = since.min(*first);
+            }
+        }
+        self.seen = seen;
+        let since = jobs.into_values().chain(lasting).max()?;
         SETTLED.checked_sub(now.saturating_duration_since(since)).filter(|left| !left.is_zero())
     }
 
@@ -79,13 +148,21 @@ impl Readiness {
     /// Returns the first task that is in a crash loop.
     pub fn crash(&self, rows: &[TaskRow]) -> Option<Crash> {
         let mut ended: BTreeMap<&str, Vec<&TaskRow>> = BTreeMap::new();
-        for row in rows.iter().filter(|row| self.lasting.contains(&row.service) && !row.outdated) {
+        let limit = |row: &TaskRow| match self.job_of(row) {
+            Some(job) => (job.may_loop && row.exit_code != Some(0)).then_some(JOB_CRASHES),
+            None => self.lasting.contains(&row.service).then_some(CRASHES),
+        };
+        // A job that has succeeded at last is not in a loop.
+        let is_success = |row: &&TaskRow| self.job_of(row).is_some() && row.exit_code == Some(0) && !self.is_old(row);
+        let succeeded: BTreeSet<&String> = rows.iter().filter(is_success).map(|row| &row.task).collect();
+        for row in rows.iter().filter(|row| limit(row).is_some() && !row.outdated && !succeeded.contains(&row.task)) {
             let is_new = row.claim.as_ref().is_none_or(|claim| !self.before.contains(claim));
             if is_new && matches!(row.state.as_str(), "exited" | "failed") {
                 ended.entry(&row.task).or_default().push(row);
             }
         }
-        let (task, rows) = ended.into_iter().find(|(_, rows)| rows.len() >= CRASHES)?;
+        let (task, rows) =
+            ended.into_iter().find(|(_, rows)| limit(rows[0]).is_some_and(|limit| rows.len() >= limit))?;
         let last = rows.iter().max_by_key(|row| row.attempt)?;
         let why = last.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         let succeeds = rows.iter().all(|row| row.exit_code == Some(0));
@@ -93,10 +170,14 @@ impl Readiness {
     }
 }
 
+/// Identifies an attempt whose claim may have been garbage-collected.
+fn attempt(row: &TaskRow) -> String {
+    format!("{}#{}", row.task, row.attempt)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rialto_protocol::model::ServiceSpec;
 
     fn row(claim: &str, state: &str) -> TaskRow {
         let row = serde_json::json!({
@@ -147,6 +228,50 @@ mod tests {
             assert!(!readiness.has_canaries("shop.web", &rows, now), "{rows:?}");
             assert_eq!(readiness.has_canaries("shop.web", &rows, now + SETTLED), are_there, "{rows:?}");
         }
+    }
+
+    fn job(restart: Restart) -> Readiness {
+        let service = ServiceSpec { replicas: 1, restart, ..ServiceSpec::default() };
+        Readiness::new(&AppSpec { services: BTreeMap::from([("web".to_string(), service)]), single_run: false })
+    }
+
+    #[test]
+    fn only_the_last_attempt_fails_a_job() {
+        let interrupted = TaskRow { started_at: Some("2026-01-01T00:00:00Z".into()), ..row("a", "failed") };
+        for (restart, row, expected) in [
+            (Restart::No, row("a", "exited"), true),
+            (Restart::No, row("a", "failed"), true),
+            (Restart::No, interrupted, false),
+            (Restart::No, row("a", "stopped"), false),
+            (Restart::No, TaskRow { outdated: true, ..row("a", "exited") }, false),
+            (Restart::No, TaskRow { slot: "r1234567".into(), ..row("a", "exited") }, false),
+            (Restart::No, TaskRow { exit_code: Some(0), done: true, ..row("a", "exited") }, false),
+            (Restart::OnFailure, row("a", "exited"), false),
+            (Restart::OnFailure, TaskRow { done: true, ..row("a", "exited") }, true),
+        ] {
+            assert_eq!(job(restart).is_failed_job(&row), expected, "{restart:?} {row:?}");
+        }
+    }
+
+    #[test]
+    fn a_job_is_ready_once_one_task_has_run_briefly_and_may_retry_longer() {
+        let (mut readiness, now) = (job(Restart::OnFailure), Instant::now());
+        assert_eq!(readiness.left(&[row("a", "running")], now), Some(SETTLED));
+        assert_eq!(readiness.left(&[row("a", "running"), row("b", "running")], now + SETTLED), None);
+        let mut exits: Vec<TaskRow> = (0..JOB_CRASHES).map(|claim| row(&claim.to_string(), "exited")).collect();
+        assert!(readiness.crash(&exits[1..]).is_none() && readiness.crash(&exits).is_some());
+        exits.push(TaskRow { exit_code: Some(0), ..row("last", "exited") });
+        assert_eq!(readiness.crash(&exits), None);
+    }
+
+    #[test]
+    fn an_attempt_stays_old_after_its_claim_is_collected() {
+        let mut readiness = job(Restart::No);
+        readiness.ignore_existing(&[row("a", "exited"), row("b", "running")]);
+        assert!(
+            readiness.is_old(&row("a", "exited")) && readiness.is_old(&TaskRow { claim: None, ..row("a", "exited") })
+        );
+        assert!(!readiness.is_old(&row("b", "exited")) && !readiness.is_old(&row("c", "exited")));
     }
 
     #[test]

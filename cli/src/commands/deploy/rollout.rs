@@ -38,6 +38,8 @@ pub async fn latest_rollouts(client: &Client, app: &str) -> BTreeMap<String, Rol
 pub enum RolloutState {
     /// The change was stopped or rolled back.
     Failed(Failure),
+    /// The change leaves a service alone whose rollout had stopped with tasks still to update.
+    StoppedEarlier(Failure),
     /// This `APP.SERVICE` updates only its canaries until it is promoted. The canaries may not be running yet.
     AwaitsPromotion(String),
     /// A rollout is in progress or still being monitored.
@@ -74,7 +76,10 @@ impl RolloutTracker {
 
     /// Returns why the change's rollout waits or has changed its order, the first time that it is seen.
     fn note(&self, row: &RolloutRow) -> Option<String> {
-        let reason = row.reason.as_ref().filter(|_| self.before.get(&row.service) != Some(row))?;
+        let reason = row
+            .reason
+            .as_ref()
+            .filter(|_| self.before.get(&row.service) != Some(row) && !self.is_still_stopped(row))?;
         let note = format!("{}.{}: {}", self.app, row.service, one_line(reason));
         let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
         (printed.len() < NOTES_MAX && printed.insert(note.clone())).then_some(note)
@@ -103,6 +108,9 @@ impl RolloutTracker {
         if let Some(row) = new().find(|row| row.phase == "canary") {
             return RolloutState::AwaitsPromotion(format!("{}.{}", self.app, row.service));
         }
+        if let Some(failure) = rows.iter().find_map(|row| self.stopped_earlier(row)) {
+            return RolloutState::StoppedEarlier(failure);
+        }
         if new().any(|row| matches!(row.phase.as_str(), "going" | "reverting")) {
             RolloutState::InProgress
         } else {
@@ -119,18 +127,34 @@ impl RolloutTracker {
         })
     }
 
+    /// Returns whether the same rollout had stopped before the change. Its counts may have changed since.
+    fn is_still_stopped(&self, row: &RolloutRow) -> bool {
+        row.phase == "failed"
+            && self.before.get(&row.service).is_some_and(|before| before.phase == "failed" && before.to == row.to)
+    }
+
     fn stopped(&self, row: &RolloutRow) -> Option<Failure> {
-        let is_new = row.phase == "failed" && self.before.get(&row.service) != Some(row);
-        is_new.then(|| {
-            let service = format!("{}.{}", self.app, row.service);
-            let reason = row.reason.as_deref().unwrap_or("too many tasks failed");
-            let message =
-                format!("rollout of {service} stopped with {} of {} tasks updated: {reason}", row.updated, row.total);
-            Failure::new(Exit::Failed, message).hint(format!(
-                "roll back with `rialto rollout rollback {service}`, or continue with `rialto rollout resume \
-                     {service}`"
-            ))
-        })
+        (row.phase == "failed" && !self.is_still_stopped(row)).then(|| self.stop_failure(row, "stopped"))
+    }
+
+    fn stopped_earlier(&self, row: &RolloutRow) -> Option<Failure> {
+        let is_stuck = self.is_still_stopped(row) && row.updated < row.total;
+        let is_current = || Some(&row.to) == self.revision_of(&row.service).as_ref();
+        (is_stuck && is_current()).then(|| self.stop_failure(row, "had already stopped"))
+    }
+
+    fn revision_of(&self, service: &str) -> Option<String> {
+        self.submitted.services.get(service).map(|service| format!("{:016x}", service.revision()))
+    }
+
+    fn stop_failure(&self, row: &RolloutRow, verb: &str) -> Failure {
+        let service = format!("{}.{}", self.app, row.service);
+        let reason = row.reason.as_deref().unwrap_or("too many tasks failed");
+        let message =
+            format!("rollout of {service} {verb} with {} of {} tasks updated: {reason}", row.updated, row.total);
+        Failure::new(Exit::Failed, message).hint(format!(
+            "roll back with `rialto rollout rollback {service}`, or continue with `rialto rollout resume {service}`"
+        ))
     }
 }
 
@@ -184,6 +208,11 @@ mod tests {
                 "{phase}"
             );
         }
+        let recounted = RolloutRow { updated: 0, ..row("failed", false) };
+        assert_eq!(message_of(tracker(Some(row("failed", false))).stopped(&recounted)), None);
+        assert_eq!(message_of(tracker(Some(row("failed", false))).stopped_earlier(&recounted)), None, "it is replaced");
+        let current = RolloutRow { to: tracker(None).revision_of("web").unwrap(), ..row("failed", false) };
+        assert!(matches!(tracker(Some(current.clone())).under_way(&[current]), RolloutState::StoppedEarlier(_)));
         let (fresh, waits) = (tracker(None), RolloutRow { failed: 0, ..row("going", false) });
         assert!(fresh.unprepared(&row("going", false)).is_some() && fresh.unprepared(&waits).is_none());
         assert_eq!([fresh.note(&waits).is_some(), fresh.note(&waits).is_some()], [true, false]);

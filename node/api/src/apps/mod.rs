@@ -21,10 +21,13 @@ pub mod runs;
 pub mod schedules;
 pub mod validate;
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use rialto_protocol::api::credentials::masked_conflict;
 use rialto_protocol::api::{
     App, Apps, CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, Tasks, TypedHistory,
+    listed,
 };
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
@@ -38,7 +41,8 @@ use serde::Deserialize;
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options, Segment, change_id, switch};
-use crate::tasks::progress::{Target, is_finished, is_running};
+use crate::tasks::blocked::blocked;
+use crate::tasks::progress::{Target, has_ended, is_finished, is_running, is_wanted};
 use crate::tasks::{Until, wait as wait_for};
 use admission::Secrets;
 use validate::{check_app_name, check_replicas, check_service_name, check_spec};
@@ -229,13 +233,23 @@ pub async fn wait(
             Until::Running => is_running(&target, app, &seen.rows),
             Until::Finished => is_finished(&target, Some(app), &seen.rows),
         };
-        done.then(|| Some(seen.rows.iter().filter(|row| target.means(row)).cloned().collect()))
+        let claims = seen.claims.iter().map(|claim| &claim.row);
+        if !done {
+            return blocked(app, service.as_deref(), &seen.rows, claims).map(|problem| Some(Err(problem)));
+        }
+        let unreachable = seen.claims.iter().filter(|claim| !claim.reachable && !has_ended(&claim.row));
+        let unstopped = unreachable.filter(|claim| target.means(&claim.row) && !is_wanted(&claim.row, Some(app)));
+        let machines: BTreeSet<String> = unstopped.map(|claim| claim.owner_name.clone()).collect();
+        Some(Some(Ok((seen.rows.iter().filter(|row| target.means(row)).cloned().collect::<Vec<_>>(), machines))))
     });
-    let tasks = found.await?.ok_or_else(|| match &service {
+    let (tasks, machines) = found.await?.ok_or_else(|| match &service {
         Some(service) => Problem::not_found(format!("service {app}.{service}")).at("service"),
         None => no_such_app(&app),
-    })?;
-    api.answer(move |view| Ok(Tasks { tasks, remarks: view.remarks() })).await
+    })??;
+    let unstopped = (!machines.is_empty()).then(|| {
+        format!("tasks of {app} may still run on machines that are down, until those return: {}", listed(machines))
+    });
+    api.answer(move |view| Ok(Tasks { tasks, remarks: view.remarks().into_iter().chain(unstopped).collect() })).await
 }
 
 /// Returns the reason why no known machine could ever run the app, if there is one.

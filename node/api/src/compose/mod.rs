@@ -27,7 +27,7 @@ use tokio::time::timeout;
 
 use super::apps::resolve::Lookups;
 use super::http::error::Problem;
-use super::http::extract::{self, NoOptions, Options, Segment, change_id, switch};
+use super::http::extract::{self, NoOptions, Options, change_id, switch};
 use super::http::principal::Identity;
 use super::openapi::Operation;
 use super::openapi::signature::Input;

@@ -233,7 +233,7 @@ fn app_routes() -> Section {
         get("/v1/apps/{app}/wait", VIEWER, apps::wait).about(
             "Wait until an app runs or has finished. A wait for `running` ends when the most recently deployed \
              revision runs and passes its health check, if it has one. The status is 422 if the condition can \
-             never be met.",
+             never be met. Its `where` is `depends_on` if the cause is a job that has failed.",
         ),
         get("/v1/apps/{app}/history", VIEWER, apps::history).about("List an app's revisions."),
         get("/v1/apps/{app}/history/{revision}", VIEWER, apps::revisions::one)

@@ -4,7 +4,9 @@
 //! - `command` runs a command without an upgraded connection, through `session_client`.
 //! - `restart` restarts one task.
 //! - `watch` shares app snapshots among waiting requests, and `progress` evaluates their conditions.
+//! - `blocked` finds the waits that a failed job makes pointless.
 
+pub mod blocked;
 pub mod command;
 pub mod logs;
 pub mod progress;
