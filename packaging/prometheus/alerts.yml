@@ -57,6 +57,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.app }}.{{ $labels.service }} has tasks without a machine. See `rialto explain`."
+      - alert: RialtoScheduleFailing
+        expr: max by (job, namespace, app, service) (rialto_schedule_last_run_failed) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last scheduled run of {{ $labels.app }}.{{ $labels.service }} failed. See `rialto status`."
       - alert: RialtoTaskUnhealthy
         expr: max by (job, namespace, app, service, task) (rialto_task_healthy) == 0
         for: 5m

@@ -263,6 +263,20 @@ tests:
             exp_annotations:
               summary: "Image pulls keep failing on m1. See the reasons in `rialto ps -A`."
 
+  - name: a schedule begins to fail
+    interval: 1m
+    input_series:
+      - series: 'rialto_schedule_last_run_failed{job="rialto", instance="m1", namespace="team", app="shop", service="dump"}'
+        values: 0x10 1x10
+    alert_rule_test:
+      - {alertname: RialtoScheduleFailing, eval_time: 15m}
+      - alertname: RialtoScheduleFailing
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: rialto, namespace: team, app: shop, service: dump, severity: warning}
+            exp_annotations:
+              summary: "The last scheduled run of shop.dump failed. See `rialto status`."
+
   - name: clients' mistakes are not errors
     interval: 1m
     input_series:

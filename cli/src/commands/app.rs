@@ -20,10 +20,13 @@ struct Row<'a> {
     /// The number of tasks that run or are meant to.
     desired: usize,
     single_run: bool,
+    /// The scheduled services whose latest run has failed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failed_schedules: Vec<&'a str>,
 }
 
 pub async fn app(client: &Client, out: Output, App::Ls { all }: App) -> Result<(), Failure> {
-    let (apps, tasks) = tokio::try_join!(client.apps(), client.tasks(None, false))?;
+    let (apps, tasks) = tokio::try_join!(client.app_list(), client.tasks(None, false))?;
     let mut counts: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for task in present(&tasks.data.tasks).into_values().filter(|task| !has_ended(task) && !task.lost) {
         let (running, desired) = counts.entry(&task.app).or_default();
@@ -31,15 +34,24 @@ pub async fn app(client: &Client, out: Output, App::Ls { all }: App) -> Result<(
         *desired += usize::from(task.state != "stopping");
     }
     let mut rows = Vec::new();
-    for app in apps.data.apps.iter().filter(|app| all || !app.spec.single_run) {
+    for app in apps.data.list.apps.iter().filter(|app| all || !app.spec.single_run) {
         let (running, desired) = counts.get(app.app.as_str()).copied().unwrap_or_default();
         let services = app.spec.services.keys().map(String::as_str).collect();
-        rows.push(Row { app: &app.app, services, running, desired, single_run: app.spec.single_run });
+        let failed = apps.data.failed_runs.iter().filter(|run| run.app == app.app);
+        let failed_schedules = failed.map(|run| run.service.as_str()).collect();
+        rows.push(Row { app: &app.app, services, running, desired, single_run: app.spec.single_run, failed_schedules });
     }
     if rows.is_empty() {
         report("no apps yet; start one with `rialto deploy`");
         return out.data(&rows, String::new);
     }
-    let cells = |row: &Row| vec![row.app.into(), format!("{}/{}", row.running, row.desired), row.services.join(", ")];
+    let cells = |row: &Row| {
+        let marked = |name: &&str| match row.failed_schedules.contains(name) {
+            true => format!("{name} (last run failed)"),
+            false => name.to_string(),
+        };
+        let services: Vec<String> = row.services.iter().map(marked).collect();
+        vec![row.app.into(), format!("{}/{}", row.running, row.desired), services.join(", ")]
+    };
     out.data(&rows, || table::table(&["APP", "RUNNING", "SERVICES"], &[], &rows.iter().map(cells).collect::<Vec<_>>()))
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use hyper::Method;
 use rialto_protocol::api::{
-    App, Apps, Changed, DeployBody, DeployCheck, DeployCheckBody, DispatchBody, Envelope, Explanation, History,
-    ImagesBody, LogLine, Resolved, RollbackBody, RolloutBody, Rollouts, RunBody, ScaleBody, SecretDeployBody, Tasks,
-    TypedHistory,
+    App, AppList, Apps, Changed, DeployBody, DeployCheck, DeployCheckBody, DispatchBody, Envelope, Explanation,
+    History, ImagesBody, LogLine, Resolved, RollbackBody, RolloutBody, Rollouts, RunBody, ScaleBody, SecretDeployBody,
+    Tasks, TypedHistory,
 };
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
@@ -64,6 +64,11 @@ impl Client {
 
     /// Lists the apps (`GET /v1/apps`).
     pub async fn apps(&self) -> Result<Envelope<Apps>, Error> {
+        self.call_json(Call::get("/v1/apps")).await
+    }
+
+    /// Like [`Client::apps`], and also lists the schedules whose latest run has failed.
+    pub async fn app_list(&self) -> Result<Envelope<AppList>, Error> {
         self.call_json(Call::get("/v1/apps")).await
     }
 

@@ -43,7 +43,10 @@ export function overview(app) {
           detail(traits(spec)),
         ],
       },
-      { title: "State", cell: (row) => badge(row.state, row.tone) },
+      {
+        title: "State",
+        cell: ({ state, tone, failedRun }) => [badge(state, tone), failedRun && detail(`last run: ${failedRun.reason}`)],
+      },
       { title: "Tasks", cell: readiness },
       {
         title: "Image",

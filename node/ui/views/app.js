@@ -42,9 +42,9 @@ async function load(name, isOverview, signal) {
   const hasSchedules = Object.values(app.spec.services ?? {}).some((service) => service.schedule);
   const [explanation, schedules] = await Promise.all([
     isOverview ? explain(name, tasks, signal) : null,
-    isOverview && hasSchedules ? get("/schedules") : null,
+    hasSchedules ? get("/schedules") : null,
   ]);
-  const summary = summarizeApp(app, tasks);
+  const summary = summarizeApp(app, tasks, schedules?.failed_runs);
   return { app, tasks, rollouts: rollouts?.rollouts ?? [], summary, explanation, nextRuns: schedules?.next ?? {} };
 }
 

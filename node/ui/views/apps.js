@@ -46,7 +46,7 @@ export function apps({ root, signal }) {
     /** @type {[Api.Apps, Api.Tasks]} */
     const [all, { tasks }] = await Promise.all([api.get("/v1/apps", { signal }), api.get("/v1/tasks", { signal })]);
     const byApp = Map.groupBy(tasks, (row) => row.app);
-    return all.apps.map((app) => ({ app, ...summarizeApp(app, byApp.get(app.app) ?? []) }));
+    return all.apps.map((app) => ({ app, ...summarizeApp(app, byApp.get(app.app) ?? [], all.failed_runs) }));
   };
   live(root, signal, load, (rows) => [
     pageHeader("Apps", { subtitle: `${count(rows.length, "app")} in ${session.namespace}`, actions: deploy() }),

@@ -108,14 +108,18 @@ export function summarize(spec, rows) {
   return { state, tone: STATES[state] ?? "muted", tasks, ready, wanted };
 }
 
-/** Summarizes each service of an app, and the app as a whole. @param {Api.App} app @param {Api.TaskRow[]} rows */
-export function summarizeApp(app, rows) {
+/**
+ * Summarizes each service of an app, and the app as a whole.
+ * @param {Api.App} app @param {Api.TaskRow[]} rows @param {Api.FailedRun[]} [failedRuns] Those of any app.
+ */
+export function summarizeApp(app, rows, failedRuns = []) {
   const byService = Map.groupBy(rows, (row) => row.service);
-  const services = Object.entries(app.spec.services ?? {}).map(([name, spec]) => ({
-    name,
-    spec,
-    ...summarize(spec, byService.get(name) ?? []),
-  }));
+  const services = Object.entries(app.spec.services ?? {}).map(([name, spec]) => {
+    const summary = summarize(spec, byService.get(name) ?? []);
+    const failedRun = failedRuns.find((run) => run.app === app.app && run.service === name);
+    if (failedRun) [summary.state, summary.tone] = ["failing", "bad"];
+    return { name, spec, failedRun, ...summary };
+  });
   const state = Object.keys(STATES).find((one) => services.some((service) => service.state === one)) ?? "stopped";
   const active = services.filter((service) => service.state !== "completed" || state === "completed");
   return {

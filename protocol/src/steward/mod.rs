@@ -7,6 +7,7 @@
 //! - `failures` and `unhealthy`: tasks that keep failing or are unhealthy.
 //! - `autoscale`: the size of a service, from its CPU use.
 //! - [`cron`] and [`mod@array`]: schedules and job arrays. `overlap`: requested runs of a schedule.
+//!   `last_run`: the result of a schedule's latest run.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement.
 //! - [`graph`]: dependencies between services. `ordered`: the order in which replicas start.
 
@@ -17,6 +18,7 @@ pub(crate) mod failures;
 mod gang;
 pub mod global;
 pub mod graph;
+pub(crate) mod last_run;
 pub(crate) mod ordered;
 pub(crate) mod overlap;
 pub(crate) mod readiness;

@@ -190,6 +190,7 @@ impl View<'_> {
                 .into_iter()
                 .chain(self.health_warnings(reach))
                 .chain(self.exit_warning(reach))
+                .chain(self.job_warnings(reach))
                 .chain(self.namesakes())
                 .chain(self.floods())
                 .chain(self.floor_warning())

@@ -14,6 +14,7 @@ mod endpoints;
 mod events;
 mod exits;
 pub mod explain;
+mod failed_jobs;
 mod framework_tasks;
 mod frameworks;
 mod hardware;

@@ -40,6 +40,8 @@ pub struct ServiceCounts {
     pub starting: u32,
     pub ready: u32,
     pub unhealthy: u32,
+    /// For a service with a schedule, whether it is active and its latest run has failed.
+    pub last_run_failed: Option<bool>,
 }
 
 /// A member whose API can be scraped.
@@ -128,6 +130,10 @@ impl View<'_> {
                 app: document.app.name.clone(),
                 service: name.clone(),
                 pending: self.pending_of(document, name),
+                last_run_failed: document.spec.services[name]
+                    .schedule
+                    .as_ref()
+                    .map(|_| self.failed_run(document, name).is_some()),
                 ..ServiceCounts::default()
             };
             let slots = self.brain.index().slots(&document.app, name).into_iter().flat_map(|slots| slots.values());

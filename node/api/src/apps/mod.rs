@@ -26,8 +26,8 @@ use std::collections::BTreeSet;
 use axum::Json;
 use rialto_protocol::api::credentials::masked_conflict;
 use rialto_protocol::api::{
-    App, Apps, CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, Tasks, TypedHistory,
-    listed,
+    App, AppList, CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, Tasks,
+    TypedHistory, listed,
 };
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
@@ -50,8 +50,8 @@ use validate::{check_app_name, check_replicas, check_service_name, check_spec};
 /// The pseudo-image that runs the host's own programs. Every machine has it.
 pub const HOST: &str = "host";
 
-pub async fn list(api: Shared) -> Result<Json<Envelope<Apps>>, Problem> {
-    api.answer(|view| Ok(Apps { apps: view.apps() })).await
+pub async fn list(api: Shared) -> Result<Json<Envelope<AppList>>, Problem> {
+    api.answer(|view| Ok(view.app_list())).await
 }
 
 pub async fn one(api: Shared, Segment(name): Segment) -> Result<Json<Envelope<App>>, Problem> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use rialto_protocol::api::Envelope;
+use rialto_protocol::api::{Envelope, FailedRun};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -19,10 +19,14 @@ const RUNS_MAX: usize = 3;
 pub struct Schedules {
     /// The next three scheduled times of each service that has a schedule, in ms since the Unix epoch.
     next: BTreeMap<String, Vec<u64>>,
+    /// The active schedules whose latest run has failed.
+    failed_runs: Vec<FailedRun>,
 }
 
 pub async fn list(api: Shared, app: Segment, _: Options<NoOptions>) -> Result<Json<Envelope<Schedules>>, Problem> {
-    let Json(Envelope { as_of, members_seen, data }) = super::one(api, app).await?;
+    let Json(Envelope { as_of, members_seen, data }) = super::one(api.clone(), app).await?;
+    let name = data.app.clone();
+    let failed_runs = api.read(move |view| view.failed_runs(Some(&name))).await?;
     let mut next = BTreeMap::new();
     for (name, service) in &data.spec.services {
         if let Some(schedule) = service.schedule.as_ref().and_then(|schedule| schedule.instants()) {
@@ -30,5 +34,5 @@ pub async fn list(api: Shared, app: Segment, _: Options<NoOptions>) -> Result<Js
             next.insert(name.clone(), times.take(RUNS_MAX).collect());
         }
     }
-    Ok(Json(Envelope { as_of, members_seen, data: Schedules { next } }))
+    Ok(Json(Envelope { as_of, members_seen, data: Schedules { next, failed_runs } }))
 }

@@ -96,6 +96,8 @@ catalog! {
      runs are left out." {
         SERVICE_TASKS: GAUGE "rialto_service_tasks" [namespace, app, service, state]
             "Tasks of a service, by state (pending, starting, ready or unhealthy)";
+        SCHEDULE_FAILED: GAUGE "rialto_schedule_last_run_failed" [namespace, app, service]
+            "1 if the latest run of an active schedule has failed, and 0 for any other schedule";
     }
 
     "Namespaces",

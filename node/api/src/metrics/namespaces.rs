@@ -54,6 +54,9 @@ fn collect_quota(scrape: &mut Scrape, row: &UsageRow) {
 }
 
 fn collect_service(scrape: &mut Scrape, counts: &ServiceCounts) {
+    if let Some(has_failed) = counts.last_run_failed {
+        scrape.add_flag(&metric::SCHEDULE_FAILED, &[&counts.namespace, &counts.app, &counts.service], has_failed);
+    }
     for (state, count) in [
         ("pending", counts.pending),
         ("starting", counts.starting),

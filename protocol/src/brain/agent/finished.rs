@@ -3,10 +3,11 @@
 //! A busy machine has thousands of them. Each cleanup therefore takes them out of the bidder, whose entries are large and
 //! are scanned for many decisions. `bundles` handles the claims of frameworks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Agent;
-use crate::base::ids::ClaimId;
+use crate::base::ids::{AppId, ClaimId, TaskId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::env::Env;
@@ -18,6 +19,7 @@ use crate::market::bidder::LocalClaim;
 use crate::model::pool::sort_for_eviction;
 use crate::model::{Claim, ClaimState};
 use crate::steward::array;
+use crate::steward::last_run::last_result;
 
 /// How long finished claims are kept, in ms.
 const FINISHED_MS: u64 = 3_600_000;
@@ -86,8 +88,10 @@ impl Agent {
         let count = surplus.max(old);
         let at_once = (count / CLEANUP_SHARE).max(CLEANUP_MIN);
         let due = finished[..count].iter().map(|(_, id)| *id);
-        let due: Vec<ClaimId> =
-            due.filter(|id| forgetful || is_recorded(&env.cx, &env.state, &kept[id])).take(at_once).collect();
+        let mut deciding = BTreeMap::new();
+        let mut may_drop =
+            |claim: &Claim| is_recorded(&env.cx, &env.state, claim) && !shows_last_run(env, claim, &mut deciding);
+        let due: Vec<ClaimId> = due.filter(|id| forgetful || may_drop(&kept[id])).take(at_once).collect();
         for id in &due {
             if let Some(claim) = self.finished.remove(id) {
                 self.bidder.forget_award(&claim);
@@ -97,6 +101,18 @@ impl Agent {
         }
         due.len() < at_once
     }
+}
+
+/// Whether the claim's task decides the result of a schedule's latest run. `deciding` caches that task's slot by service.
+fn shows_last_run(env: &Env, claim: &Claim, deciding: &mut BTreeMap<(AppId, String), Option<String>>) -> bool {
+    let TaskId { app, service, slot } = &claim.task;
+    let find = || {
+        let spec = env.state.documents().get(app).filter(|document| !document.deleted)?.spec.services.get(service);
+        let (spec, slots) = (spec.filter(|spec| spec.schedule.is_some())?, env.state.index().slots(app, service)?);
+        Some(last_result(spec, slots, env.majority_now().wall)?.claim.task.slot.clone())
+    };
+    array::instant(slot).is_some()
+        && deciding.entry((app.clone(), service.clone())).or_insert_with(find).as_ref() == Some(slot)
 }
 
 /// Whether the claim can be dropped without losing an outcome.
@@ -125,11 +141,14 @@ fn is_recorded(cx: &Context, state: &State, claim: &Claim) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::TaskId;
     use crate::base::time::Now;
     use crate::brain::Brain;
     use crate::brain::test_support::{app, founder};
     use crate::event::TaskReport;
+    use crate::ledger::document::EditorId;
+    use crate::ledger::{Document, Edit};
+    use crate::model::schedule::slot_of;
+    use crate::model::{AppSpec, Restart, Schedule, ServiceSpec};
 
     /// A peer with one claim that has just exited and has been through a cleanup.
     fn after_cleanup() -> (Brain, Claim) {
@@ -180,6 +199,32 @@ mod tests {
         brain.env.apply_own_claim(claim.id, None);
         brain.agent.restate_claim(&mut brain.env, claim.id);
         assert_eq!(indexed(&brain, &claim).as_deref(), Some(&claim));
+    }
+
+    #[test]
+    fn the_last_run_of_a_schedule_stays_visible_until_the_next_one() {
+        let mut brain = founder();
+        brain.agent.resume_tasks(&mut brain.env);
+        let wall = brain.now().wall;
+        let schedule = Schedule { cron: "@daily".into(), since: wall, ..Schedule::default() };
+        let main =
+            ServiceSpec { replicas: 1, restart: Restart::No, schedule: Some(schedule), ..ServiceSpec::default() };
+        let spec = AppSpec { services: [("main".to_string(), main)].into(), single_run: false };
+        let mut document = Document::new(app("job"));
+        document.edit(EditorId::new(&brain.env.cx.me(), 1), &Edit::Spec(spec));
+        brain.documents_mut().insert(app("job"), Arc::new(document));
+        for (number, code) in [(1, 3), (2, 0)] {
+            let slot = slot_of(wall - 9_000 + u64::from(number) * 1_000);
+            let task = TaskId { app: app("job"), service: "main".into(), slot };
+            let (id, state, ended_at) = (ClaimId([number; 16]), ClaimState::Exited, Some(brain.now().wall));
+            let claim = Claim { id, task, state, exit_code: Some(code), ended_at, ..Claim::default() };
+            brain.agent.bidder.restore(claim.clone(), None);
+            brain.agent.write_claim(&mut brain.env, &claim, Urgency::Now);
+            clean_after(&mut brain, 2 * FINISHED_MS);
+            assert_eq!(brain.agent.finished.keys().collect::<Vec<_>>(), [&id]);
+            let warnings = brain.view(brain.now()).status().warnings;
+            assert_eq!(warnings.iter().any(|warning| warning.contains("job.main")), code != 0, "{warnings:?}");
+        }
     }
 
     #[test]
