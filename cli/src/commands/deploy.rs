@@ -1,7 +1,8 @@
 //! `rialto deploy`: submits an app and waits until it runs.
 //!
 //! `file` loads the Compose files, `paths` transfers the local paths that they mount, `build` builds their images, and
-//! `secrets` stores their secrets. `admission` finds a refusal before anything is changed.
+//! `secrets` stores their secrets. `admission` finds a refusal before anything is changed, and `origin` detects
+//! another project of the same name.
 //!
 //! While the command waits, `rollout` detects a
 //! failed rollout, `readiness` decides when tasks are ready, and `progress` and `tree` report progress. `verdict`
@@ -10,6 +11,7 @@
 pub mod admission;
 pub mod build;
 pub mod file;
+pub mod origin;
 pub mod paths;
 mod problems;
 pub mod progress;
@@ -22,7 +24,7 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rialto_client::{Client, Error, Wait, new_change};
+use rialto_client::{Client, Error, Wait};
 use rialto_protocol::api::plan::Plan;
 use rialto_protocol::api::{ErrorCode, PullRow, TaskRow};
 use rialto_protocol::model::AppSpec;
@@ -50,6 +52,7 @@ const REPORTED_AFTER: Duration = Duration::from_secs(3);
 pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Deadline) -> Result<(), Failure> {
     let mut loaded = deadline.excluding(|| file::read(&deploy.files))?;
     file::warn(&loaded.warnings);
+    origin::check(client, &loaded).await?;
     let secrets = secrets::load(&loaded.secrets, &loaded.app)?;
     let mut paths = LocalPaths::compare(client, &mut loaded, Some(deadline)).await?;
     let selection = match (deploy.build, deploy.no_build) {
@@ -58,7 +61,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
         _ => Selection::Needed,
     };
     let mut built = build::run(client, &mut loaded, selection, deadline).await?;
-    let file::LoadedApp { app, mut spec, .. } = loaded;
+    let file::LoadedApp { app, mut spec, origin, .. } = loaded;
     let mut plan = plan::compare(client, &app, &mut spec, &secrets, deploy.resolve).await?;
     plan.notes.splice(0..0, paths.notes.drain(..).chain(built.notes.drain(..)));
     show(&plan, deploy.show_secrets);
@@ -81,7 +84,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
         false => Some(track_readiness(client, &app, &spec).await?),
     };
     let before = rollout::latest_rollouts(client, &app).await;
-    let changed = match secrets::deploy(client, &app, &spec, &secrets, new_change()).await {
+    let changed = match secrets::deploy(client, &app, &spec, &secrets, origin.new_change()).await {
         Ok(changed) => changed,
         Err(error) => {
             // After any other error, the deploy may still take effect.

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::deploy::file::{self, LoadedApp};
 use super::deploy::paths::LocalPaths;
 use super::deploy::secrets::{self, Secrets};
-use super::deploy::{admission, build, deployed_spec};
+use super::deploy::{admission, build, deployed_spec, origin};
 use crate::args;
 use crate::exit::Failure;
 use crate::human;
@@ -20,6 +20,7 @@ use crate::output::{Output, one_line};
 /// Compares the Compose files with the deployed app. It fails after the plan if a deploy would be refused.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
     let mut loaded = file::read(&plan.files)?;
+    let other_project = origin::check(client, &loaded).await.err();
     let mut paths = LocalPaths::compare(client, &mut loaded, None).await?;
     let mut notes = std::mem::take(&mut paths.notes);
     if !loaded.builds.is_empty() {
@@ -48,7 +49,7 @@ pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(),
     file::warn(&warnings);
     let data = json!({"plan": found, "app": spec, "warnings": file::as_json(&warnings)});
     out.data(&data, || format(&found, true, plan.show_secrets))?;
-    refusal.map_or(Ok(()), Err)
+    other_project.or(refusal).map_or(Ok(()), Err)
 }
 
 /// Validates the Compose files without a peer.

@@ -4,6 +4,7 @@
 mod anonymous;
 mod autoscale;
 mod networks;
+mod projects;
 mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +16,7 @@ use serde_json::Value;
 use crate::api::{VOLUME_MISSING, VolumeRow};
 use crate::model::{AppSpec, Mode, Sequence, ServiceSpec, template};
 pub use anonymous::image_volume_note;
+pub use projects::{NAME_THE_APP, other_project};
 
 /// Field values are truncated to this many characters.
 const VALUE_CHARS_MAX: usize = 120;

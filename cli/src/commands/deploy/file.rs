@@ -14,6 +14,7 @@ use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::container::{SECCOMP_BYTES_MAX, Seccomp};
 use serde_json::json;
 
+use super::origin::Origin;
 use super::problems::grouped;
 use crate::args::AppFiles;
 use crate::exit::{Exit, Failure};
@@ -31,6 +32,7 @@ pub struct LoadedApp {
     pub spec: AppSpec,
     /// The absolute directory of the first file.
     pub dir: PathBuf,
+    pub origin: Origin,
     /// The images to build, by service.
     pub builds: BTreeMap<String, Build>,
     /// The secrets to set before the deploy.
@@ -68,12 +70,14 @@ pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
         compose::load_files(sources, &options, &inputs).map_err(|problems| refused(&shown(&first), &problems))?;
     let AppFile { name, mut spec, secrets, builds, warnings, conditions } = read;
     embed_seccomp_profiles(&mut spec, &first)?;
+    let dir = directory_of(&first)?;
+    let origin = Origin::new(&dir.join(first.file_name().unwrap_or_default()), files.app.is_none() && name.is_none());
     let app = match files.app.clone().or(name) {
         Some(name) => name,
         None => name_from_dir(&first)?,
     };
     super::build::name_images(&app, &mut spec, &builds);
-    Ok(LoadedApp { app, spec, dir: directory_of(&first)?, builds, secrets, warnings, conditions })
+    Ok(LoadedApp { app, spec, dir, origin, builds, secrets, warnings, conditions })
 }
 
 /// Prints warnings on stderr.

@@ -31,6 +31,7 @@ pub async fn transfer(client: &Client, app: &str, spec: AppSpec) -> Result<AppSp
         app: app.into(),
         spec,
         dir: std::env::current_dir()?,
+        origin: Default::default(),
         builds: Default::default(),
         secrets: Default::default(),
         warnings: Vec::new(),

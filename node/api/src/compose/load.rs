@@ -37,6 +37,8 @@ pub struct LoadedApp {
     pub paths: LocalPaths,
     pub notes: Vec<String>,
     pub resolve: bool,
+    /// Whether the app is named after the uploaded directory.
+    pub has_implicit_name: bool,
 }
 
 /// The errors and warnings of an upload.
@@ -116,6 +118,7 @@ fn read(mut upload: ComposeUpload, volumes: &[VolumeRow], report: &mut Report) -
         files.read("", &path).iter().for_each(|source| report.positions.add(source));
     }
     let of_directory = || Some(compose::label_like(&files.directory_name(&first)?));
+    let has_implicit_name = upload.app.is_none() && name.is_none();
     let app = upload.app.or(name).or_else(of_directory).filter(|app| check_app_name(app).is_ok());
     let Some(app) = app else {
         report.error("", "the app has no name".into(), "add `name:` to the Compose file, or enter a name");
@@ -130,7 +133,7 @@ fn read(mut upload: ComposeUpload, volumes: &[VolumeRow], report: &mut Report) -
     {
         report.errors.push(report.locate(problem));
     }
-    let loaded = LoadedApp { app, spec, secrets, paths, notes, resolve: upload.resolve };
+    let loaded = LoadedApp { app, spec, secrets, paths, notes, resolve: upload.resolve, has_implicit_name };
     Ok(report.errors.is_empty().then_some(loaded))
 }
 

@@ -183,6 +183,13 @@ pub async fn deploy(
 
 /// Pins the images, and makes the checks of a deploy before anything is changed.
 async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> {
+    let name = loaded.app.clone();
+    if loaded.has_implicit_name
+        && let Some(deployed) = api.read(move |view| view.app_spec(&name)).await?
+        && let Some(message) = plan::other_project(&loaded.app, &deployed, &loaded.spec, false)
+    {
+        return Err(Problem::new(ErrorCode::Conflict, message).hint(plan::NAME_THE_APP));
+    }
     let mut lookups = Lookups::new();
     let (spec, remarks) = api.resolved(&loaded.app, loaded.spec.clone(), loaded.resolve, &mut lookups).await?;
     api.check_images(&loaded.app, &spec, lookups).await?;
