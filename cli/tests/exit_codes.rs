@@ -2,7 +2,7 @@
 
 mod program;
 
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -140,6 +140,48 @@ fn deploy_waits_and_reports_pending_tasks() {
     assert_eq!(code, 4);
     assert!(err.contains("shop.yaml:3:5: services.web.imgae: unknown key"), "{err}");
     assert_eq!(invoke(&left, "deploy -f /nowhere.yaml").0, 3);
+}
+
+#[test]
+fn a_late_refusal_removes_the_volumes_that_the_deploy_has_created() {
+    let (dir, peer) = peer(|request, response| {
+        let volume = json!({
+            "name": "shop/a", "id": "0a", "machine": "m1", "state": "here", "services": [],
+            "made_at": "2026-01-01T00:00:00Z",
+        });
+        match (request.method.as_str(), request.path.as_str()) {
+            ("GET", "/v1/volumes") => response.json(json!({ "volumes": [] })),
+            ("POST", "/v1/apps/shop/check") => response.json(json!({})),
+            ("POST", "/v1/apps/shop/volumes") => response.json(json!({ "machines": { "shop/a": "m1" } })),
+            ("POST", "/v1/volumes") | ("DELETE", "/v1/volumes/0a") => response.json(volume),
+            ("PUT", "/v1/apps/shop") => response.refuse(400, "invalid", "the port is taken"),
+            _ => response.refuse(404, "not_found", "?"),
+        }
+    });
+    let file = dir.path().join("compose.yaml");
+    std::fs::write(&file, "name: shop\nservices: {web: {image: host, volumes: ['a:/a', 'b:/b']}}\nvolumes: {a: , b: }")
+        .unwrap();
+    let (code, _, err) = invoke(&peer, &format!("deploy --detach -f {}", file.display()));
+    assert!(code == 4 && err.contains("removed the new volume shop/a again"), "{err}");
+}
+
+#[test]
+fn a_long_wait_names_its_tasks() {
+    let (_dir, peer) = peer(|request, response| match request.path.split('?').next().unwrap() {
+        "/v1/apps/job" => {
+            let services = json!({ "run": { "image": "host", "replicas": 1 } });
+            response.json(json!({ "app": "job", "generation": 1, "spec": { "services": services } }));
+        }
+        "/v1/tasks" => response.json(json!({ "tasks": [row("pending", json!({ "reason": "no room" }))] })),
+        "/v1/apps/job/wait" => std::thread::sleep(std::time::Duration::from_secs(60)),
+        _ => response.refuse(404, "not_found", "?"),
+    });
+    let mut child = rialto(&peer.socket, "wait job").stderr(Stdio::piped()).spawn().unwrap();
+    let mut line = String::new();
+    BufReader::new(child.stderr.take().unwrap()).read_line(&mut line).unwrap();
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert_eq!(line, "waiting for job: job.run.1 is pending (no room)\n");
 }
 
 #[test]

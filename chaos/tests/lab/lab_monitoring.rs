@@ -48,6 +48,9 @@ fn a_cluster_can_be_monitored() {
     lab.import_web(0).unwrap();
     let first = lab.machine(0);
     first.done(&["deploy", "--detach", "-f", app_file(&lab, "shop", APP).to_str().unwrap()]).unwrap();
+    let yearly =
+        app_file(&lab, "yearly", "services: {main: {image: host, command: 'true', x-rialto: {schedule: '0 0 1 1 *'}}}");
+    first.done(&["deploy", "--app", "yearly", "-f", yearly.to_str().unwrap()]).unwrap();
     let quota = ["--guaranteed", "cpus=0.5", "--limit", "cpus=1", "--allow", "image=host"];
     first.done(&[&["namespace", "create", "team"], &quota[..]].concat()).unwrap();
     in_namespace(first, "team", &["run", "-d", "--name", "job", "host", "sleep", "600"]).ok().unwrap();

@@ -17,6 +17,7 @@ mod lab_compose_options;
 mod lab_container_access;
 mod lab_corruption;
 mod lab_dashboard;
+mod lab_deploys;
 mod lab_disruptions;
 mod lab_dns;
 mod lab_docker_api;

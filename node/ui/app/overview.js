@@ -45,7 +45,10 @@ export function overview(app) {
       },
       {
         title: "State",
-        cell: ({ state, tone, failedRun }) => [badge(state, tone), failedRun && detail(`last run: ${failedRun.reason}`)],
+        cell: ({ state, tone, failedRun }) => [
+          badge(state, tone),
+          failedRun && detail(`last run: ${failedRun.reason}`),
+        ],
       },
       { title: "Tasks", cell: readiness },
       {

@@ -164,3 +164,26 @@ async fn plans_and_revisions_show_masked_differences() {
     assert!(!second.to_string().contains("hunter"), "{second}");
     assert_eq!(api.get("/v1/apps/shop/history/00").await.0, 404);
 }
+
+#[tokio::test]
+async fn a_plan_finds_what_its_deploy_refuses() {
+    let (api, _peer) = peer().await;
+    let in_docker = |service: &str, keys: &str| {
+        let mut files =
+            upload(&[("compose.yaml", &format!("services: {{{service}: {{image: host, command: [wait], {keys}}}}}"))]);
+        files["directory"] = json!("docker");
+        files
+    };
+    assert_eq!(deploy(&api, &in_docker("store", "ports: ['8000:80']")).await.0, 200);
+    // This peer refuses every secret, so the port is checked before one is set.
+    let clash = format!("{WEB}    ports: ['8000:80']\n    secrets: [s]\nsecrets: {{s: {{file: s}}}}\n");
+    for (files, expected) in [
+        (upload(&[("compose.yaml", &clash), ("s", "value")]), "already published"),
+        (in_docker("blog", "init: true"), "another project"),
+    ] {
+        let errors = listed(&plan(&api, &files).await["errors"]);
+        let (_, refusal) = deploy(&api, &files).await;
+        assert!(errors[0].contains(expected) && refusal["message"].as_str().unwrap().contains(expected), "{refusal}");
+    }
+    assert_eq!(deploy(&api, &in_docker("renamed", "ports: ['8000:80']")).await.0, 200);
+}
