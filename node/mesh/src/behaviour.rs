@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::OpenError;
 use super::access::{AccessControl, PeerAccess, StreamKind, StreamPermit};
 use super::address::peer_of;
+use super::liveness::{Lifeline, Liveness, PROBE, PROBE_TIMEOUT};
 
 /// Two connections established within this time may be simultaneous dials, so both are kept. An older connection is
 /// stale, because a connected peer does not dial again.
@@ -42,7 +43,7 @@ const STRANGERS_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct OpenRequest {
     pub kind: StreamKind,
-    pub reply: oneshot::Sender<Result<Stream, OpenError>>,
+    pub reply: oneshot::Sender<Result<(Stream, Lifeline), OpenError>>,
 }
 
 /// An inbound stream.
@@ -50,6 +51,7 @@ pub(super) struct Arrival {
     pub from: PeerId,
     pub kind: StreamKind,
     pub stream: Stream,
+    pub lifeline: Lifeline,
     /// `None` if too many streams are open and this one must be rejected.
     pub permit: Option<StreamPermit>,
 }
@@ -100,8 +102,8 @@ impl Streams {
     fn handler(&self, peer: &libp2p::PeerId) -> Result<Handler, ConnectionDenied> {
         let peer = peer_of(peer).ok_or_else(|| ConnectionDenied::new("the peer's identity is not an ed25519 key"))?;
         let peer_access = self.access.peer_access(&peer);
-        let (requests, stalled) = (VecDeque::new(), false);
-        Ok(Handler { peer, peer_access, arrivals: self.arrivals.clone(), requests, stalled })
+        let (requests, stalled, liveness) = (VecDeque::new(), false, Liveness::default());
+        Ok(Handler { peer, peer_access, arrivals: self.arrivals.clone(), requests, stalled, liveness })
     }
 }
 
@@ -179,6 +181,7 @@ pub(super) struct Handler {
     arrivals: mpsc::Sender<Arrival>,
     requests: VecDeque<OpenRequest>,
     stalled: bool,
+    liveness: Liveness,
 }
 
 /// Signals that the remote peer is unresponsive.
@@ -191,7 +194,8 @@ impl ConnectionHandler for Handler {
     type InboundProtocol = Offer;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
     type InboundOpenInfo = ();
-    type OutboundOpenInfo = OpenRequest;
+    /// `None` for a probe.
+    type OutboundOpenInfo = Option<OpenRequest>;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Offer> {
         SubstreamProtocol::new(Offer(self.peer_access.offers()), ())
@@ -199,15 +203,19 @@ impl ConnectionHandler for Handler {
 
     fn poll(
         &mut self,
-        _: &mut Context<'_>,
-    ) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, OpenRequest, Stalled>> {
+        cx: &mut Context<'_>,
+    ) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, Option<OpenRequest>, Stalled>> {
         if std::mem::take(&mut self.stalled) {
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(Stalled));
+        }
+        if self.liveness.poll_probe(cx) {
+            let protocol = SubstreamProtocol::new(ReadyUpgrade::new(PROBE), None).with_timeout(PROBE_TIMEOUT);
+            return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
         }
         // The connection polls again after each request and event, so no waker is needed.
         let Some(request) = self.requests.pop_front() else { return Poll::Pending };
         let upgrade = ReadyUpgrade::new(request.kind.protocol());
-        let protocol = SubstreamProtocol::new(upgrade, request).with_timeout(NEGOTIATION_MAX);
+        let protocol = SubstreamProtocol::new(upgrade, Some(request)).with_timeout(NEGOTIATION_MAX);
         Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
     }
 
@@ -221,14 +229,20 @@ impl ConnectionHandler for Handler {
     ) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound { protocol: (stream, kind), .. }) => {
-                let permit = self.peer_access.enter(kind);
+                let (permit, lifeline) = (self.peer_access.enter(kind), self.liveness.lifeline(kind));
                 // If the inbound queue is full, the stream is dropped, which resets it.
-                let _ = self.arrivals.try_send(Arrival { from: self.peer, kind, stream, permit });
+                let _ = self.arrivals.try_send(Arrival { from: self.peer, kind, stream, lifeline, permit });
             }
-            ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound { protocol: stream, info: request }) => {
-                let _ = request.reply.send(Ok(stream));
+            ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound {
+                protocol: stream,
+                info: Some(request),
+            }) => {
+                let _ = request.reply.send(Ok((stream, self.liveness.lifeline(request.kind))));
             }
-            ConnectionEvent::DialUpgradeError(DialUpgradeError { info: request, error }) => {
+            ConnectionEvent::DialUpgradeError(DialUpgradeError { info: None, error }) => {
+                self.stalled |= matches!(error, StreamUpgradeError::Timeout);
+            }
+            ConnectionEvent::DialUpgradeError(DialUpgradeError { info: Some(request), error }) => {
                 let error = match error {
                     StreamUpgradeError::NegotiationFailed => OpenError::Unsupported(request.kind.name()),
                     StreamUpgradeError::Timeout => {

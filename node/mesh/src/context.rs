@@ -18,6 +18,7 @@ use super::address_cache::AddressCache;
 use super::behaviour::OpenRequest;
 use super::counters::{Counters, LogLimits, Traffic};
 use super::inquiry::InvitationLookup;
+use super::liveness::Lifeline;
 use super::notice::Sink;
 use super::outbox::Outbox;
 use super::{MeshNotice, OpenError};
@@ -99,7 +100,12 @@ impl Shared {
     }
 
     /// Opens a stream, connecting first if necessary.
-    pub(super) async fn open(&self, peer: PeerId, kind: StreamKind, given: &[String]) -> Result<Stream, OpenError> {
+    pub(super) async fn open(
+        &self,
+        peer: PeerId,
+        kind: StreamKind,
+        given: &[String],
+    ) -> Result<(Stream, Lifeline), OpenError> {
         let (reply, answer) = oneshot::channel();
         let addresses = self.addresses(&peer, given);
         let open = Open { peer, addresses, request: OpenRequest { kind, reply } };

@@ -105,7 +105,7 @@ pub(super) async fn exchange(
     request: &impl Serialize,
 ) -> Result<Answer, HelloError> {
     let exchanged = async {
-        let stream = shared.open(peer, StreamKind::Hello, addresses).await.map_err(|error| match error {
+        let (stream, _) = shared.open(peer, StreamKind::Hello, addresses).await.map_err(|error| match error {
             OpenError::Unsupported(protocol) => HelloError::Version(protocol),
             other => HelloError::Unreachable(other.to_string()),
         })?;

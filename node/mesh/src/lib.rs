@@ -21,6 +21,7 @@
 //! - `outbox` has one sending task per peer, and `inbox` has one reading task per inbound stream.
 //! - `access` holds the allow list and stream limits, and `hello` and `inquiry` implement joining.
 //! - `address_cache` persists working addresses, and `context` holds the shared state.
+//! - `liveness` ends the streams of a peer that has rebooted or is frozen.
 //! - `notice` wraps [`MeshEvent`] for the daemon.
 //! - `address`, `backoff`, `counters`, `frames` and `stream` are small helpers.
 
@@ -35,6 +36,7 @@ mod frames;
 mod hello;
 mod inbox;
 mod inquiry;
+mod liveness;
 mod notice;
 mod outbox;
 mod stream;
@@ -297,8 +299,8 @@ impl Mesh {
 
     async fn open_at(&self, kind: StreamKind, peer: PeerId, addresses: &[String]) -> Result<PeerStream, OpenError> {
         let permit = self.shared.access.peer_access(&peer).leave(kind).await;
-        let stream = self.shared.open(peer, kind, addresses).await?;
-        Ok(PeerStream::new(stream, permit))
+        let (stream, lifeline) = self.shared.open(peer, kind, addresses).await?;
+        Ok(PeerStream::new(stream, lifeline, permit))
     }
 
     /// Presents an invitation to its inviter.

@@ -208,7 +208,7 @@ impl Sender {
                 () = self.shared.stop.cancelled() => return,
             };
             match opened {
-                Ok(stream) => {
+                Ok((stream, _)) => {
                     let since = Instant::now();
                     self.carry(stream).await;
                     self.outbound = false;

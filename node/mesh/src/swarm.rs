@@ -292,7 +292,7 @@ impl Task {
         }
     }
 
-    fn arrive(&mut self, Arrival { from, kind, stream, permit }: Arrival) {
+    fn arrive(&mut self, Arrival { from, kind, stream, lifeline, permit }: Arrival) {
         let shared = self.shared.clone();
         match (kind, permit) {
             (StreamKind::Hello, permit) => {
@@ -304,12 +304,12 @@ impl Task {
             }
             (StreamKind::Link, Some(permit)) => self.shared.spawn(inbox::read(shared, from, stream, permit)),
             (StreamKind::Api, Some(permit)) => {
-                let event = MeshEvent::ApiStream { from, stream: PeerStream::new(stream, permit) };
+                let event = MeshEvent::ApiStream { from, stream: PeerStream::new(stream, lifeline, permit) };
                 // Spawn a task, because the swarm must not wait for the driver.
                 self.shared.spawn(async move { shared.emit(event).await });
             }
             (StreamKind::Locks, Some(permit)) => {
-                let event = MeshEvent::LocksStream { from, stream: PeerStream::new(stream, permit) };
+                let event = MeshEvent::LocksStream { from, stream: PeerStream::new(stream, lifeline, permit) };
                 self.shared.spawn(async move {
                     if shared.may_use_locks().await {
                         shared.emit(event).await;

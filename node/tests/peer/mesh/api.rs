@@ -7,7 +7,7 @@ use rialto_node::mesh::{MeshEvent, PeerStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::fixture::{Node, admit};
+use super::fixture::{Node, TIMEOUT, admit};
 
 async fn incoming(node: &mut Node) -> PeerStream {
     node.until("a byte stream", |event| match event {
@@ -81,4 +81,25 @@ async fn opening_waits_at_the_stream_limit() {
     stream.read_exact(&mut received).await.unwrap();
     assert_eq!(&received, b"hello");
     assert_eq!(nodes[1].mesh.counters().streams_refused, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_streams_fail_when_their_peer_reconnects() {
+    let mut nodes = vec![Node::start(1).await, Node::start(2).await];
+    admit(&nodes);
+    let stream = nodes[0].mesh.open(nodes[1].peer(), &[]).await.unwrap();
+    let _unread = incoming(&mut nodes[1]).await;
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let reading = tokio::spawn(async move { reader.read(&mut [0]).await });
+    let writing = tokio::spawn(async move { writer.write_all(&vec![0; 64 << 20]).await });
+    // A connection counts as stale only if it is older than this.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert!(!reading.is_finished() && !writing.is_finished());
+
+    // The same identity dials from a new process, and its old connection was never closed.
+    let rebooted = Node::start(2).await;
+    rebooted.mesh.set_members(vec![nodes[0].entry()]);
+    let _new = rebooted.mesh.open(nodes[0].peer(), &[]).await.unwrap();
+    assert!(timeout(TIMEOUT, writing).await.expect("the write ends").unwrap().is_err());
+    assert!(!matches!(timeout(TIMEOUT, reading).await.expect("the read ends").unwrap(), Ok(1..)));
 }
