@@ -4,6 +4,7 @@ mod program;
 
 use std::fs::File;
 use std::io::{Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::mpsc;
@@ -58,9 +59,33 @@ fn a_backup_replaces_only_regular_files() {
         assert_eq!(invoke(&peer, &format!("volume backup data {}", target.display())).0, 0);
     }
     assert_eq!(std::fs::read(&file).unwrap(), b"archive");
+    let redirected = dir.path().join("redirected.tar");
+    let stdout = File::create(&redirected).unwrap();
+    assert!(rialto(&peer.socket, "volume backup data").stdout(stdout).status().unwrap().success());
+    for private in [&file, &redirected] {
+        assert_eq!(std::fs::metadata(private).unwrap().permissions().mode() & 0o777, 0o600);
+    }
     assert_eq!(std::fs::read_link(&link).unwrap(), Path::new("/dev/null"));
     let mut left = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
     assert!(left.all(|name| !name.to_string_lossy().ends_with("partial")));
+}
+
+#[test]
+fn an_incomplete_backup_fails_and_keeps_the_earlier_one() {
+    let (dir, peer) = peer(|_, response| {
+        let mut session = response.session();
+        session.write_all(&Frame::Output(b"half".to_vec()).encode()).unwrap();
+    });
+    let file = dir.path().join("data.tar");
+    std::fs::write(&file, "earlier").unwrap();
+    let entries = || std::fs::read_dir(dir.path()).unwrap().count();
+    let before = entries();
+    assert_eq!(invoke(&peer, &format!("volume backup data {}", file.display())).0, 1);
+    assert_eq!((std::fs::read_to_string(&file).unwrap().as_str(), entries()), ("earlier", before));
+
+    let (unread, stdout) = std::io::pipe().unwrap();
+    drop(unread);
+    assert_eq!(rialto(&peer.socket, "volume backup data").stdout(stdout).output().unwrap().status.code(), Some(1));
 }
 
 #[cfg(target_os = "linux")]

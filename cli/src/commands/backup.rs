@@ -3,9 +3,12 @@
 use std::env::{self, VarError};
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use nix::fcntl::{AT_FDCWD, AtFlags};
+use nix::unistd::linkat;
 use rialto_client::{Client, Error};
 use rialto_protocol::api::{BACKUP_PASSPHRASE_VARIABLE, BackupBody, BackupSummary, ErrorCode};
 
@@ -13,6 +16,9 @@ use crate::args::Backup;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, report};
 use crate::{human, terminal};
+
+/// The permissions of a backup file.
+const MODE: u32 = 0o600;
 
 pub async fn backup(client: &Client, out: Output, backup: Backup) -> Result<(), Failure> {
     let to_stdout = backup.file == Path::new("-");
@@ -78,38 +84,65 @@ fn passphrase() -> Result<String, Failure> {
     Ok(passphrase)
 }
 
-/// The destination of a download. Dropping it before [`Target::commit`] leaves an existing file as it was.
+/// The destination of a download, which only its owner can read. Dropping it before [`Target::commit`] leaves an
+/// existing file as it was.
 pub(super) struct Target {
     pub file: File,
     /// The temporary and the final path, unless the destination is a pipe or a device.
     paths: Option<(PathBuf, PathBuf)>,
+    /// The path in `/proc` of a file that has no name yet. Such a file disappears even if this process is killed.
+    unnamed: Option<PathBuf>,
 }
 
 impl Target {
     pub fn stdout() -> io::Result<Self> {
-        Ok(Self { file: std::os::fd::AsFd::as_fd(&io::stdout()).try_clone_to_owned()?.into(), paths: None })
+        let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        if file.metadata().is_ok_and(|found| found.is_file() && found.len() == 0) {
+            // The shell has created it with the user's umask. Another user's file keeps its mode.
+            let _ = file.set_permissions(fs::Permissions::from_mode(MODE));
+        }
+        Ok(Self { file, paths: None, unnamed: None })
     }
 
     pub fn open(path: &Path) -> io::Result<Self> {
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-            return Ok(Self { file: File::options().write(true).open(path)?, paths: None });
+            return Ok(Self { file: File::options().write(true).open(path)?, paths: None, unnamed: None });
         }
         // Write through a symlink instead of replacing it.
         let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
         let mut partial = path.clone().into_os_string();
         partial.push(format!(".{}.partial", rialto_client::new_change().hex()));
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
-        Ok(Self { file, paths: Some((partial.into(), path)) })
+        let (file, unnamed) = match path.parent().and_then(unnamed_file) {
+            Some((file, link)) => (file, Some(link)),
+            None => (File::options().write(true).create_new(true).mode(MODE).open(&partial)?, None),
+        };
+        Ok(Self { file, paths: Some((partial.into(), path)), unnamed })
     }
 
     pub fn commit(self) -> io::Result<()> {
         let Some((partial, path)) = &self.paths else { return Ok(()) };
         self.file.sync_all()?;
+        if let Some(link) = &self.unnamed {
+            linkat(AT_FDCWD, link, AT_FDCWD, partial, AtFlags::AT_SYMLINK_FOLLOW)?;
+        }
         fs::rename(partial, path)?;
         // Some file systems cannot sync a directory. The backup is complete there too.
         let _ = path.parent().map(|dir| File::open(dir).and_then(|dir| dir.sync_all()));
         Ok(())
     }
+}
+
+/// Creates a file without a name in a directory, and returns it with its path in `/proc`. Not all file systems can.
+#[cfg(target_os = "linux")]
+fn unnamed_file(dir: &Path) -> Option<(File, PathBuf)> {
+    let file = File::options().write(true).custom_flags(nix::libc::O_TMPFILE).mode(MODE).open(dir).ok()?;
+    let link = PathBuf::from(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&file)));
+    link.exists().then_some((file, link))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn unnamed_file(_: &Path) -> Option<(File, PathBuf)> {
+    None
 }
 
 impl Drop for Target {

@@ -1,13 +1,14 @@
 //! `rialto volume`: manages, backs up and restores named volumes.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, IsTerminal, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use rialto_client::Client;
 use rialto_protocol::api::session::Open;
 use rialto_protocol::api::{ErrorCode, ObjectKind, VOLUME_AWAITED, VolumeRow};
 
+use super::backup::Target;
 use super::cp::{push, receive};
 use super::deploy::paths::seed::Seed;
 use super::in_use::Removal;
@@ -81,37 +82,12 @@ async fn backup(client: &Client, volume: &OneVolume, file: &Path) -> Result<(), 
     }
     let (mut reader, _writer) =
         client.volume_session(name, machine.as_deref(), Open::Read { path: "/".into() }).await?;
-    if to_stdout {
-        return receive(&mut reader, |bytes| async move { io::stdout().lock().write_all(&bytes) }).await;
-    }
-    let wrong = |error: io::Error| Failure::new(Exit::Failed, format!("{}: {error}", file.display()));
-    // Write through a symlink instead of replacing it.
-    let target = file.canonicalize().unwrap_or_else(|_| file.to_owned());
-    // Write directly to a pipe or a device.
-    let is_stream = fs::metadata(&target).is_ok_and(|found| !found.is_file());
-    // Otherwise write a temporary file and rename it, so that an interrupted backup never looks complete.
-    let begun = if is_stream { target.clone() } else { partial(&target) };
-    let mut archive = File::create(&begun).map_err(wrong)?;
-    let received = receive(&mut reader, |bytes| {
-        let written = archive.write_all(&bytes);
-        async move { written }
-    })
-    .await;
-    if is_stream {
-        return received;
-    }
-    let kept = received.and_then(|()| archive.sync_all().and_then(|()| fs::rename(&begun, &target)).map_err(wrong));
-    if kept.is_err() {
-        let _ = fs::remove_file(&begun);
-    }
-    kept
-}
-
-/// Returns the temporary path of a backup: next to its destination, and unique to this process and file.
-fn partial(file: &Path) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
-    name.push(format!(".{}.partial", std::process::id()));
-    name.into()
+    let shown = if to_stdout { "stdout".into() } else { file.display().to_string() };
+    // A closed pipe is a failure too, because the backup is then incomplete.
+    let unwritable = |error: io::Error| io::Error::other(format!("cannot write the backup to {shown}: {error}"));
+    let mut target = if to_stdout { Target::stdout() } else { Target::open(file) }.map_err(unwritable)?;
+    receive(&mut reader, |bytes| std::future::ready(target.file.write_all(&bytes).map_err(unwritable))).await?;
+    Ok(target.commit().map_err(unwritable)?)
 }
 
 async fn restore(client: &Client, volume: &OneVolume, file: &Path) -> Result<(), Failure> {
@@ -189,14 +165,4 @@ fn inspected(row: &VolumeRow) -> String {
     }
     lines.extend(row.path.as_ref().map(|path| format!("path      {path}")));
     lines.join("\n") + "\n"
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn temporary_backup_paths_differ() {
-        assert_ne!(partial(Path::new("b/shop.pgdata")), partial(Path::new("b/shop.media")));
-    }
 }

@@ -26,6 +26,7 @@
 //! | `gate`, `throttle` | Caching, back-off and rate limits of registry requests, across the cluster |
 //! | `import`, `docker_archive` | Importing archives |
 //! | `layers`, `unpack`, `tar_entries`, `implicit_dirs`, `lower_links` | Unpacking layers |
+//! | `tar_sparse` | Sparse files in the backups of volumes |
 //! | `integrity`, `layer_sums`, `repair` | Detecting and repairing damaged files |
 //! | `namespaces` | A separate store for each namespace |
 //! | `builds` | The earlier builds of a tag, and copies of imported images |
@@ -65,6 +66,7 @@ mod repair;
 mod resolve;
 mod shipped;
 pub mod tar_entries;
+pub mod tar_sparse;
 mod throttle;
 mod unpack;
 

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use tar::{EntryType, Header};
 
 use super::ImageError;
+use super::tar_sparse::SparseMap;
 
 /// The size limit of all extension headers for one entry.
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
@@ -49,20 +50,51 @@ struct Extensions {
     size: Option<u64>,
     date: Option<(i64, i64)>,
     attributes: Vec<(String, Vec<u8>)>,
+    /// Whether the entry is a sparse file in the PAX format 1.0.
+    is_sparse: bool,
+    /// The path and the size of that file. They take precedence over `path` and `size`, which describe the entry.
+    sparse_path: Option<Vec<u8>>,
+    sparse_size: Option<u64>,
 }
 
-/// Calls `each` for every entry. The callback need not read all of the content.
+/// Calls `each` for every entry, and rejects sparse files. The callback need not read all of the content.
 pub fn read<E: From<ImageError>>(
     archive: &mut impl Read,
     mut each: impl FnMut(TarEntry, &mut dyn Read) -> Result<(), E>,
 ) -> Result<(), E> {
+    visit(archive, false, |member, _, content| each(member, content))
+}
+
+/// Like [`read`], but passes a sparse file as a regular one with its map. Its content omits the holes.
+pub fn read_sparse<E: From<ImageError>>(
+    archive: &mut impl Read,
+    each: impl FnMut(TarEntry, Option<SparseMap>, &mut dyn Read) -> Result<(), E>,
+) -> Result<(), E> {
+    visit(archive, true, each)
+}
+
+fn visit<E: From<ImageError>>(
+    archive: &mut impl Read,
+    allows_sparse: bool,
+    mut each: impl FnMut(TarEntry, Option<SparseMap>, &mut dyn Read) -> Result<(), E>,
+) -> Result<(), E> {
     let mut extensions = Extensions::default();
     while let Some(header) = next_header(archive).map_err(broken)? {
+        let is_gnu_sparse = header.entry_type() == EntryType::GNUSparse;
+        let (is_pax_sparse, sparse_size) = (extensions.is_sparse, extensions.sparse_size);
+        if !allows_sparse && (is_gnu_sparse || is_pax_sparse) {
+            return Err(invalid(SPARSE).into());
+        }
         let size = extensions.size_of(&header)?;
+        let mut map = is_gnu_sparse.then(|| SparseMap::read_gnu(&header, archive)).transpose().map_err(broken)?;
         let mut blocks = archive.by_ref().take(size.checked_next_multiple_of(BLOCK_BYTES).unwrap_or(u64::MAX));
         let mut content = blocks.by_ref().take(size);
         if let Some(member) = extensions.process(&header, &mut content)? {
-            each(member, &mut content)?;
+            if is_pax_sparse {
+                let size = sparse_size.ok_or_else(|| invalid("a sparse file has no size"))?;
+                map = Some(SparseMap::read_pax(size, &mut content).map_err(broken)?);
+            }
+            each(member, map, &mut content)?;
         }
         io::copy(&mut blocks, &mut io::sink()).map_err(broken)?;
         if blocks.limit() > 0 {
@@ -110,7 +142,6 @@ impl Extensions {
             EntryType::GNULongLink => self.link = Some(self.name(content)?),
             EntryType::XHeader => self.extend(content)?,
             EntryType::XGlobalHeader => drop(self.read(content)?),
-            EntryType::GNUSparse => return Err(invalid(SPARSE)),
             _ => return std::mem::take(self).member(header).map(Some),
         }
         Ok(None)
@@ -161,7 +192,13 @@ impl Extensions {
                 b"size" => self.size = Some(number().ok_or_else(|| invalid("a size is not a number"))?),
                 b"mtime" => self.date = std::str::from_utf8(value).ok().and_then(date),
                 _ if key.starts_with(b"GNU.sparse.") => {
-                    return Err(invalid(SPARSE));
+                    self.is_sparse = true;
+                    match (&key[b"GNU.sparse.".len()..], value) {
+                        (b"major", b"1") | (b"minor", b"0") => {}
+                        (b"name", _) => self.sparse_path = Some(value.to_vec()),
+                        (b"realsize", _) => self.sparse_size = number(),
+                        _ => return Err(invalid(SPARSE)),
+                    }
                 }
                 _ => {
                     let attribute = key.strip_prefix(b"SCHILY.xattr.").and_then(|key| std::str::from_utf8(key).ok());
@@ -175,13 +212,13 @@ impl Extensions {
     }
 
     fn member(self, header: &Header) -> Result<TarEntry, ImageError> {
-        let kind = header.entry_type();
+        let kind = if header.entry_type() == EntryType::GNUSparse { EntryType::Regular } else { header.entry_type() };
         let link = self.link.or_else(|| header.link_name_bytes().map(Into::into));
         let is_link = kind.is_symlink() || kind.is_hard_link();
         let number = |number: io::Result<Option<u32>>| number.ok().flatten().unwrap_or(0);
         let seconds = header.mtime().ok().and_then(|seconds| i64::try_from(seconds).ok()).unwrap_or(0);
         Ok(TarEntry {
-            path: path(&self.path.unwrap_or_else(|| header.path_bytes().into()))?,
+            path: path(&self.sparse_path.or(self.path).unwrap_or_else(|| header.path_bytes().into()))?,
             link: link.filter(|_| is_link).map(|link| path(&link)).transpose()?,
             kind,
             mode: header.mode().map_err(broken)?,

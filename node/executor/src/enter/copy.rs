@@ -16,6 +16,7 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, fchownat, linkat, mkfifoat, symlinkat, unlinkat};
 use rialto_node_base::sys::{sparse, xattr};
 use rialto_node_images::tar_entries::{self, TarEntry};
+use rialto_node_images::tar_sparse::SparseMap;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
 use tar::{Builder, EntryType, Header};
@@ -44,21 +45,23 @@ pub fn read(root: &File, path: &str, connection: &mut Connection) -> Result<(), 
     let (parent, name) = place(path)?;
     let missing = |error: io::Error| at(path, error);
     let dir = open(root, &parent, OFlag::O_PATH | OFlag::O_DIRECTORY).map_err(missing)?;
-    let mut packing = ArchiveWriter::new(connection);
+    let mut packing = ArchiveWriter::new(connection, false);
     let added = match &name {
         Some(name) => packing.add(&dir, name, Path::new(name), 0),
         None => packing.add_content(&dir, Path::new("."), 0),
     };
-    added.map_err(missing)?;
-    packing.finish().map_err(broken("cannot send the archive"))
+    packing.finish(added.map_err(missing))
 }
 
-/// Sends the root directory itself and all its contents.
-pub fn read_whole(root: &File, connection: &mut Connection) -> Result<(), Failed> {
-    let mut packing = ArchiveWriter::new(connection);
+/// Sends the root directory itself and all its contents, without their holes. The archive ends only if `confirm` succeeds.
+pub fn read_whole(
+    root: &File,
+    connection: &mut Connection,
+    confirm: impl FnOnce() -> Result<(), Failed>,
+) -> Result<(), Failed> {
+    let mut packing = ArchiveWriter::new(connection, true);
     let added = packing.add_dir(root, Path::new("."), 0);
-    added.map_err(|error| at("/", error))?;
-    packing.finish().map_err(broken("cannot send the archive"))
+    packing.finish(added.map_err(|error| at("/", error)).and_then(|()| confirm()))
 }
 
 /// Writes a tar archive to the session.
@@ -66,16 +69,23 @@ struct ArchiveWriter<'a> {
     archive: Builder<FrameWriter<'a>>,
     /// The first archived path of each hard-linked file, by device and inode.
     links: BTreeMap<(u64, u64), PathBuf>,
+    keeps_holes: bool,
 }
 
 impl<'a> ArchiveWriter<'a> {
-    fn new(connection: &'a mut Connection) -> Self {
+    fn new(connection: &'a mut Connection, keeps_holes: bool) -> Self {
         let writer = FrameWriter { connection, held: Vec::with_capacity(FRAME_BYTES_MAX) };
-        Self { archive: Builder::new(writer), links: BTreeMap::new() }
+        Self { archive: Builder::new(writer), links: BTreeMap::new(), keeps_holes }
     }
 
-    fn finish(self) -> io::Result<()> {
-        self.archive.into_inner()?.flush()
+    /// Sends the end marker, if all entries were added.
+    fn finish(mut self, added: Result<(), Failed>) -> Result<(), Failed> {
+        if added.is_err() {
+            // A builder that is dropped writes the marker too. It must not fill a frame, which would send it.
+            self.archive.get_mut().held.clear();
+            return added;
+        }
+        self.archive.into_inner().and_then(|mut writer| writer.flush()).map_err(broken("cannot send the archive"))
     }
 
     /// Adds a directory entry. Sockets and device files are skipped because they hold no data.
@@ -122,6 +132,11 @@ impl<'a> ArchiveWriter<'a> {
             }
             header.set_size(now.len());
             self.add_attributes(&file)?;
+            if self.keeps_holes
+                && let Some(map) = SparseMap::of(&file, now.len())?
+            {
+                return map.append(&mut self.archive, header, as_path, &file);
+            }
             return self.archive.append_data(&mut header, as_path, file.chain(io::repeat(0)).take(now.len()));
         }
         Ok(())
@@ -196,7 +211,7 @@ pub fn write(root: &File, path: &str, owners: Owners, connection: &mut Connectio
         Ok((!inner.as_os_str().is_empty()).then(target))
     };
     let mut archive = FrameReader { connection, held: Vec::new(), at: 0, ended: false, read_past_end: false };
-    tar_entries::read(&mut archive, |member, content| {
+    tar_entries::read_sparse(&mut archive, |member, map, content| {
         let Some(to) = target(&member.path)? else {
             return match owners == Owners::Kept && member.kind.is_dir() && dir == Path::new(".") {
                 true => set_metadata(root, owners, &member).map_err(|error| at("/", error)),
@@ -206,7 +221,7 @@ pub fn write(root: &File, path: &str, owners: Owners, connection: &mut Connectio
         let link = member.link.as_deref().filter(|_| member.kind.is_hard_link());
         let put = match link.map(target).transpose()?.flatten() {
             Some(first) => link_to(root, &first, &to),
-            None => put(root, &to, owners, &member, content),
+            None => put(root, &to, owners, &member, map, content),
         };
         put.map_err(|error| at(&format!("/{}", to.display()), error))
     })?;
@@ -287,7 +302,14 @@ fn link_to(root: &File, first: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Extracts one entry.
-fn put(root: &File, to: &Path, owners: Owners, member: &TarEntry, content: &mut dyn Read) -> io::Result<()> {
+fn put(
+    root: &File,
+    to: &Path,
+    owners: Owners,
+    member: &TarEntry,
+    map: Option<SparseMap>,
+    content: &mut dyn Read,
+) -> io::Result<()> {
     let (dir, name) = above(root, to)?;
     match member.kind {
         EntryType::Directory => {
@@ -305,7 +327,10 @@ fn put(root: &File, to: &Path, owners: Owners, member: &TarEntry, content: &mut 
             clear(&dir, name)?;
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
             let mut file: File = openat(&dir, name, flags, Mode::from_bits_truncate(0o600))?.into();
-            sparse::copy(content, &mut file)?;
+            match map {
+                Some(map) => map.extract(content, &mut file)?,
+                None => sparse::copy(content, &mut file)?,
+            }
             set_metadata(&file, owners, member)
         }
         EntryType::Symlink => {

@@ -5,7 +5,9 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::unistd::syncfs;
@@ -18,6 +20,10 @@ use super::copy::{self, Owners};
 use super::frames::Connection;
 use super::{broken, failed};
 
+/// How long a restore waits for the shim of a task that has ended to release the volume, and the pause between attempts.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+const RELEASE_PAUSE: Duration = Duration::from_millis(50);
+
 /// Serves one backup or restore. `volume` is the directory that contains `data`. `user` is the task that uses the
 /// volume, if the daemon knows one.
 pub fn serve(volume: &Path, user: &str, connection: &mut Connection) -> Result<i32, Failed> {
@@ -28,17 +34,23 @@ pub fn serve(volume: &Path, user: &str, connection: &mut Connection) -> Result<i
                 return Err(failed(ErrorCode::Conflict, "the volume's data is missing on its machine"));
             }
             let data = File::open(volume.join(DATA)).map_err(broken("cannot access the volume"))?;
-            copy::read_whole(&data, connection)?;
-            // A deletion renames the directory first, and the backup skips files that vanish.
-            if !volume.join(DATA).exists() {
-                return Err(failed(ErrorCode::Conflict, "the volume was moved or removed during the backup"));
-            }
+            copy::read_whole(&data, connection, || require_current(volume, &data))?;
         }
         Ok(Frame::Open(Open::Write { path, .. })) if path == "/" => restore(volume, user, connection)?,
         Ok(_) => return Err(invalid("a volume can only be read or written as a whole; use the path /".into())),
         Err(error) => return Err(invalid(error.to_string())),
     }
     Ok(0)
+}
+
+/// Checks that `data` is still the volume's content. A deletion or a restore renames that directory and then empties
+/// it, and a backup skips the files that vanish.
+fn require_current(volume: &Path, data: &File) -> Result<(), Failed> {
+    let inode = |found: io::Result<fs::Metadata>| found.ok().map(|found| found.ino());
+    match inode(fs::metadata(volume.join(DATA))) == inode(data.metadata()) {
+        true => Ok(()),
+        false => Err(failed(ErrorCode::Conflict, "the volume was moved, removed or restored during the backup")),
+    }
 }
 
 /// Extracts the archive next to the volume's data and swaps the two atomically. An earlier failure leaves the volume
@@ -57,7 +69,13 @@ fn restore(volume: &Path, user: &str, connection: &mut Connection) -> Result<(),
         failed(ErrorCode::Conflict, format!("the volume is in use by {user}; scale its service to 0 first"))
     };
     // Check now, so that the archive is not uploaded in vain.
-    mounts::alone(volume).map_err(&wrong)?.ok_or_else(in_use)?;
+    let began = Instant::now();
+    while mounts::alone(volume).map_err(&wrong)?.is_none() {
+        if !user.is_empty() || began.elapsed() > RELEASE_TIMEOUT {
+            return Err(in_use());
+        }
+        std::thread::sleep(RELEASE_PAUSE);
+    }
     let staging = volume.join(RESTORING);
     mounts::clear(&staging).map_err(&wrong)?;
     let restored = unpack(volume, &staging, connection).and_then(|()| {
