@@ -48,6 +48,18 @@ impl Client {
         self.upgraded(query.0, open).await
     }
 
+    /// Opens a session that restores a volume, also one that is missing or whose machine is down
+    /// (`GET /v1/volumes/{name}/restore`). Send the archive after the first [`Frame::Output`], which names the machine.
+    pub async fn restore_session(
+        &self,
+        name: &str,
+        machine: Option<&str>,
+    ) -> Result<(SessionReader, SessionWriter), Error> {
+        let mut query = Query::new(format!("/v1/volumes/{}/restore", escaped(name)));
+        query.add("machine", machine);
+        self.upgraded(query.0, Open::Write { path: "/".into(), kept: true }).await
+    }
+
     async fn upgraded(&self, path: String, open: Open) -> Result<(SessionReader, SessionWriter), Error> {
         let call = Call { upgrade: Some(UPGRADE), ..Call::get(path) };
         let (peer, response) = self.open(call).await?;

@@ -43,6 +43,13 @@ pub enum Input {
 #[non_exhaustive]
 pub enum ClientRequest {
     Request(Request),
+    /// Reports that a restore has written the data of the volume `id` on this machine. If that volume is new, it takes
+    /// the place of one on a machine that is down. The reply is [`crate::effect::Reply::Done`].
+    VolumeRestored {
+        scope: Scope,
+        name: String,
+        id: VolumeId,
+    },
 }
 
 impl From<Event> for Input {

@@ -13,9 +13,10 @@ mod replicas;
 use std::collections::BTreeMap;
 
 use rialto_protocol::FORGET_AFTER_MS;
-use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::base::ids::{ChangeId, VolumeId};
 use rialto_protocol::effect::{Reply, RequestError};
-use rialto_protocol::event::Request;
+use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::model::access::Scope;
 use rialto_protocol::model::health::{HealthCheck, HealthTest, OnUnhealthy};
 use rialto_protocol::model::resources::CPU_MILLIS;
 use rialto_protocol::model::volume::{Named, VolumeMount};
@@ -319,7 +320,7 @@ impl Workload {
         }
     }
 
-    /// Releases the volumes of machines that are still down after the faults have ended.
+    /// Releases or restores the volumes of machines that are still down after the faults have ended.
     pub fn release_volumes(&mut self, world: &mut World) {
         let now_ms = world.now_ms();
         if self.volumes.is_none() || now_ms < self.released_ms + RELEASE_MS {
@@ -330,8 +331,16 @@ impl Workload {
         let looked = world.machines[machine].now(world.now_us);
         let Some(brain) = &world.machines[machine].brain else { return };
         let down = brain.view(looked).volumes().into_iter().filter(|volume| volume.state == "down");
-        for name in down.map(|volume| volume.name).collect::<Vec<_>>() {
-            self.demand(world, machine, |_| Request::VolumeRelease { name });
+        let plan = |name: &str| world.machine_of(&brain.view(looked).plan_restore(name, None).ok()?.peer);
+        for (target, name) in down.map(|volume| (plan(&volume.name), volume.name)).collect::<Vec<_>>() {
+            match target.filter(|_| self.rng.chance(0.5)) {
+                Some(target) => {
+                    let (scope, id) = (Scope::administrator("somebody"), VolumeId(self.rng.bytes()));
+                    self.tickets += 1;
+                    world.submit(target, self.tickets, ClientRequest::VolumeRestored { scope, name, id });
+                }
+                None => self.demand(world, machine, |_| Request::VolumeRelease { name }),
+            }
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rialto_protocol::base::ids::{ClaimId, ClusterId, MoveId, PeerId};
 use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
 use rialto_protocol::effect::{Reply, RequestError};
-use rialto_protocol::event::Request;
+use rialto_protocol::event::{ClientRequest, Input, Request};
 use rialto_protocol::lease::{LockRequest, LockResponse as LeaseAnswer};
 use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::model::volume_move::Transfer;
@@ -300,6 +300,19 @@ impl World {
             _ => None,
         };
         self.request(machine, Requester::Outside { ticket, change }, request);
+    }
+
+    /// Like [`World::ask`], for any request. A daemon that is down or paused does not get it.
+    pub fn submit(&mut self, machine: usize, ticket: u64, request: ClientRequest) {
+        let now = self.machines[machine].now(self.now_us);
+        let target = &mut self.machines[machine];
+        let Some(brain) = target.brain.as_mut().filter(|_| !target.paused) else { return };
+        target.next_request += 1;
+        target.asked.insert(target.next_request, Requester::Outside { ticket, change: None });
+        let outputs = brain.step(now, Input::Request { id: target.next_request, request });
+        self.trace.mix(machine as u64);
+        self.perform(machine, outputs);
+        self.arm(machine);
     }
 
     /// Sends a request to a brain and runs until it responds. Returns `None` if it does not within ten seconds.

@@ -82,6 +82,7 @@ mod lab_registry_faults;
 mod lab_replacements;
 mod lab_replicas;
 mod lab_restart;
+mod lab_restores;
 mod lab_run;
 mod lab_singleton;
 mod lab_soak;

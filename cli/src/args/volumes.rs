@@ -10,7 +10,7 @@ use clap::{Args as Group, Subcommand};
 Examples:
   rialto volume ls
   rialto volume backup shop/pgdata > pgdata.tar
-  rialto volume release shop/pgdata    # its machine is lost; start over elsewhere
+  rialto volume restore shop/pgdata pgdata.tar    # also if its machine is lost
 
 A volume is stored on one machine, and the tasks that use it run there. An app's own volume is
 named `APP/NAME`; a volume that apps share is named `NAME`.")]
@@ -76,7 +76,8 @@ Example:
   rialto volume release shop/pgdata
 
 The volume's tasks start with a new, empty volume on any machine. If the old machine or disk returns,
-its data is still there but no longer used. Delete it with `rialto volume rm --machine`.")]
+its data is still there but no longer used. Delete it with `rialto volume rm --machine`. To
+continue from a backup, use `rialto volume restore` instead.")]
     Release {
         /// Name of the volume.
         #[arg(value_name = "NAME")]
@@ -108,8 +109,10 @@ Examples:
   rialto volume restore shop/dir-uploads ./uploads
 
 The contents are replaced atomically once the whole archive has arrived, so an interrupted restore
-changes nothing. No task may use the volume during the restore. A missing volume is created on the
-connected peer's machine, or on `--machine`.")]
+changes nothing. No task may use the volume, and the restore waits for one that is stopping.
+
+If the volume is missing or its machine is down, it is created on `--machine`, or else on the
+machine that suits its tasks best. The tasks start there with the restored data.")]
     Restore {
         #[command(flatten)]
         volume: OneVolume,

@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
+use std::pin::pin;
 
 use rialto_client::{Client, SessionReader, SessionWriter};
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Frame, Open};
@@ -19,6 +20,21 @@ use crate::exit::{self, Exit, Failure};
 pub(super) const ATTRIBUTE: &str = "SCHILY.xattr.";
 /// The number of chunks buffered between the archive thread and the connection.
 const CHUNKS_MAX: usize = 8;
+/// A file with more than this in holes is sent as a sparse entry, if the peer can read those.
+const HOLE_BYTES_MAX: u64 = 64 << 20;
+
+/// The state of writing one archive.
+pub(super) struct Packing {
+    /// The first path of each hard-linked inode.
+    links: HashMap<(u64, u64), PathBuf>,
+    skips_holes: bool,
+}
+
+impl Packing {
+    pub fn new(skips_holes: bool) -> Self {
+        Self { links: HashMap::new(), skips_holes }
+    }
+}
 
 pub async fn cp(client: &Client, cp: Cp) -> Result<(), Failure> {
     match (remote(&cp.from), remote(&cp.to)) {
@@ -181,31 +197,29 @@ pub(super) async fn push(
 ) -> Result<(), Failure> {
     let (send, mut pieces) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
     let packing = tokio::task::spawn_blocking(move || pack(ChunkWriter { send, held: Vec::new() }));
-    let mut broken = None;
-    loop {
-        tokio::select! {
-            piece = pieces.recv(), if broken.is_none() => match piece {
-                Some(bytes) => {
-                    if let Err(error) = writer.say(&Frame::Input(bytes)).await {
-                        // Keep reading: the peer may still send the reason why it stopped.
-                        broken = Some(error);
-                    }
-                }
-                None => break,
-            },
-            frame = reader.hear() => match frame? {
-                Some(Frame::Failed(failed)) => return Err(Failure::new(exit::of_code(failed.code), failed.message)),
-                Some(_) => {}
-                None => {
-                    let why = broken.map_or_else(|| "the connection closed before the copy was complete".to_string(), |error| error.to_string());
-                    return Err(Failure::new(Exit::Failed, why));
-                }
-            },
+    let mut sending = pin!(async move {
+        while let Some(bytes) = pieces.recv().await {
+            if writer.say(&Frame::Input(bytes)).await.is_err() {
+                // The outcome explains a failed write.
+                return Ok(());
+            }
+        }
+        packing.await.map_err(io::Error::other)?.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+        let _ = writer.say(&Frame::InputEnd).await;
+        Ok::<(), Failure>(())
+    });
+    // Keep reading while a write is blocked. The peer may also finish first, at the archive's end marker.
+    let mut outcome = pin!(receive(&mut reader, |_| async { Ok(()) }));
+    tokio::select! {
+        sent = &mut sending => {
+            sent?;
+            outcome.await
+        }
+        ended = &mut outcome => {
+            ended?;
+            sending.await
         }
     }
-    packing.await.map_err(io::Error::other)?.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-    writer.say(&Frame::InputEnd).await?;
-    receive(&mut reader, |_| async { Ok(()) }).await
 }
 
 /// Writes an archive of one file or directory under its own name. For `-`, copies stdin unchanged.
@@ -219,17 +233,17 @@ fn pack(from: &str, mut sink: ChunkWriter) -> io::Result<()> {
     let name = path.file_name().or_else(|| whole.file_name()).map(PathBuf::from).unwrap_or_else(|| "root".into());
     let mut archive = Builder::new(sink);
     // Follow the named path if it is a symlink, but keep symlinks below it.
-    add(&mut archive, path, &fs::metadata(path)?, &name, &mut HashMap::new())?;
+    add(&mut archive, path, &fs::metadata(path)?, &name, &mut Packing::new(false))?;
     archive.into_inner()?.flush()
 }
 
-/// Adds a file, or a directory recursively. `links` maps each hard-linked inode to its first path.
+/// Adds a file, or a directory recursively.
 fn add(
     archive: &mut Builder<impl Write>,
     from: &Path,
     found: &fs::Metadata,
     as_path: &Path,
-    links: &mut HashMap<(u64, u64), PathBuf>,
+    packing: &mut Packing,
 ) -> io::Result<()> {
     let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
     let mut header = Header::new_gnu();
@@ -238,10 +252,10 @@ fn add(
     if found.is_dir() {
         add_attributes(archive, from)?;
         archive.append_data(&mut header, as_path, io::empty())?;
-        return add_content(archive, from, as_path, links);
+        return add_content(archive, from, as_path, packing);
     }
     if found.nlink() > 1 {
-        match links.entry((found.dev(), found.ino())) {
+        match packing.links.entry((found.dev(), found.ino())) {
             Entry::Occupied(first) => {
                 header.set_entry_type(EntryType::Link);
                 return archive.append_link(&mut header, as_path, first.get());
@@ -254,10 +268,13 @@ fn add(
     }
     // Other file types hold no data and are skipped.
     if found.is_file() {
-        let file = File::open(from).map_err(with_path)?;
+        let mut file = File::open(from).map_err(with_path)?;
         let bytes = file.metadata()?.len();
         header.set_size(bytes);
         add_attributes(archive, from)?;
+        if packing.skips_holes && bytes.saturating_sub(found.blocks() * 512) > HOLE_BYTES_MAX {
+            return archive.append_file(as_path, &mut file);
+        }
         // Write exactly the size in the header, even if the file grows or shrinks meanwhile.
         archive.append_data(&mut header, as_path, file.chain(io::repeat(0)).take(bytes))?;
     }
@@ -269,12 +286,12 @@ pub(super) fn add_content(
     archive: &mut Builder<impl Write>,
     dir: &Path,
     as_path: &Path,
-    links: &mut HashMap<(u64, u64), PathBuf>,
+    packing: &mut Packing,
 ) -> io::Result<()> {
     let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", dir.display()));
     for entry in fs::read_dir(dir).map_err(with_path)? {
         let (name, path) = entry.map(|entry| (entry.file_name(), entry.path())).map_err(with_path)?;
-        add(archive, &path, &fs::symlink_metadata(&path)?, &as_path.join(name), links)?;
+        add(archive, &path, &fs::symlink_metadata(&path)?, &as_path.join(name), packing)?;
     }
     Ok(())
 }

@@ -60,6 +60,7 @@ mod usage;
 mod version;
 mod volume;
 mod volume_move;
+mod volume_restore;
 mod wait;
 mod watch;
 

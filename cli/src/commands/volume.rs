@@ -1,24 +1,19 @@
 //! `rialto volume`: manages, backs up and restores named volumes.
 
-use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 
 use rialto_client::Client;
 use rialto_protocol::api::session::Open;
-use rialto_protocol::api::{ErrorCode, ObjectKind, VOLUME_AWAITED, VolumeRow};
+use rialto_protocol::api::{ObjectKind, VOLUME_AWAITED, VolumeRow};
 
 use super::backup::Target;
-use super::cp::{push, receive};
-use super::deploy::paths::seed::Seed;
+use super::cp::receive;
 use super::in_use::Removal;
 use crate::args::{OneVolume, Volume};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::{Output, report};
 use crate::{human, prompt, table};
-
-/// The API's state value for a volume that was released or superseded.
-const GIVEN_UP: &str = "given up";
 
 pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), Failure> {
     match volume {
@@ -70,7 +65,7 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
             out.data(&row, String::new)
         }
         Volume::Backup { volume, file } => backup(client, &volume, &file).await,
-        Volume::Restore { volume, file } => restore(client, &volume, &file).await,
+        Volume::Restore { volume, file } => super::volume_restore::restore(client, &volume, &file).await,
     }
 }
 
@@ -90,54 +85,8 @@ async fn backup(client: &Client, volume: &OneVolume, file: &Path) -> Result<(), 
     Ok(target.commit().map_err(unwritable)?)
 }
 
-async fn restore(client: &Client, volume: &OneVolume, file: &Path) -> Result<(), Failure> {
-    let OneVolume { name, machine } = volume;
-    let seed = (file != Path::new("-") && file.is_dir()).then(|| Seed::read(file)).transpose()?;
-    let archive: Box<dyn io::Read + Send> = match file == Path::new("-") {
-        true => Box::new(io::stdin()),
-        false => {
-            let wrong = |error: io::Error| Failure::new(Exit::NotFound, format!("{}: {error}", file.display()));
-            Box::new(File::open(file).map_err(wrong)?)
-        }
-    };
-    // The ID of an awaited volume can be that of the old cluster, so use its name.
-    let awaited = awaited(client, name).await?;
-    let name = awaited.as_ref().map_or(name, |row| &row.name);
-    match client.volume(name, machine.as_deref()).await {
-        Ok(found) if found.data.state == GIVEN_UP => {
-            let message =
-                format!("volume {name} on {} was released, so no task would use the restored data", found.data.machine);
-            return Err(Failure::new(Exit::Refused, message).hint("omit --machine to restore the active volume"));
-        }
-        Ok(_) => {}
-        Err(error) if error.code() == Some(ErrorCode::NotFound) => {
-            let row = client.make_volume(name, machine.as_deref()).await?.data;
-            report(format!("created volume {name} on {}", row.machine));
-        }
-        Err(error) => return Err(error.into()),
-    }
-    if let Some(seed) = seed {
-        let bar = seed.progress_bar(name);
-        seed.copy(client, name, machine.as_deref(), &bar).await?;
-    } else {
-        let open = Open::Write { path: "/".into(), kept: true };
-        let (reader, writer) = client.volume_session(name, machine.as_deref(), open).await?;
-        push(reader, writer, move |mut sink| {
-            let mut archive = archive;
-            io::copy(&mut archive, &mut sink)?;
-            sink.flush()
-        })
-        .await?;
-    }
-    if awaited.is_some() {
-        client.release_volume(name).await?;
-        report(format!("volume {name} has its data back; its tasks can start"));
-    }
-    Ok(())
-}
-
 /// Finds a volume that awaits its data after the cluster was restored, by its name or ID.
-async fn awaited(client: &Client, name: &str) -> Result<Option<VolumeRow>, Failure> {
+pub(super) async fn awaited(client: &Client, name: &str) -> Result<Option<VolumeRow>, Failure> {
     let mut rows = client.volumes().await?.data.volumes.into_iter();
     Ok(rows.find(|row| row.state == VOLUME_AWAITED && (row.name == name || row.id == name)))
 }

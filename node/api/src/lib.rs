@@ -36,6 +36,7 @@
 //! | `dashboard` | The dashboard's files, its overview and its forecasts |
 //! | `foresee` | The request and the result of a forecast, and the child process that computes it |
 //! | `dependents` | The users of an object that is about to be removed |
+//! | `volume_restores` | Restores of volumes, also of those whose machine is down |
 //! | `docker` | The read-only part of the Docker Engine API |
 //! | `volumes`, `volume_moves`, `secrets` | Volumes, their moves, and secrets |
 
@@ -64,6 +65,7 @@ mod tasks;
 mod tokens;
 mod usage;
 mod volume_moves;
+mod volume_restores;
 mod volumes;
 
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::effect::{Reply, RequestError};
-use rialto_protocol::event::Request;
+use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::{Brain, Now};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -21,17 +21,36 @@ pub enum Call {
     Watch(ReadFn),
 }
 
+/// A request that [`Call`], which is closed, cannot carry.
+pub(crate) type Submission = (ClientRequest, oneshot::Sender<Result<Reply, RequestError>>);
+
 /// A cheaply cloneable handle to the brain's thread.
 #[derive(Clone)]
 pub struct Handle {
     calls: mpsc::Sender<Call>,
+    /// `None` if the handle was created without the daemon's driver.
+    submissions: Option<mpsc::Sender<Submission>>,
     changes: watch::Receiver<Updates>,
 }
 
 impl Handle {
     /// Creates a handle from the driver's channels.
     pub fn new(calls: mpsc::Sender<Call>, changes: watch::Receiver<Updates>) -> Self {
-        Self { calls, changes }
+        Self { calls, submissions: None, changes }
+    }
+
+    pub(crate) fn submitting_to(self, submissions: mpsc::Sender<Submission>) -> Self {
+        Self { submissions: Some(submissions), ..self }
+    }
+
+    /// Like [`Handle::request`], for any request. It is not ordered with the other calls.
+    #[doc(hidden)]
+    pub async fn submit(&self, request: ClientRequest) -> Result<Reply, RequestError> {
+        let unsupported = || RequestError::Invalid("this peer's driver does not support the request".into());
+        let (submissions, (answer, answered)) =
+            (self.submissions.as_ref().ok_or_else(unsupported)?, oneshot::channel());
+        submissions.send((request, answer)).await.map_err(|_| RequestError::Busy)?;
+        answered.await.unwrap_or(Err(RequestError::Busy))
     }
 
     /// Sends a request and waits for the reply.

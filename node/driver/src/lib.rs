@@ -39,7 +39,7 @@ use rialto_protocol::{Brain, Config, Event, Input, Output, Restored};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::handle::{Call, Handle};
+use crate::handle::{Call, Handle, Submission};
 use crate::store::{Done, Store, StoreError};
 use crate::updates::Updates;
 
@@ -88,6 +88,7 @@ struct Receivers {
     inputs: mpsc::Receiver<Input>,
     events: mpsc::Receiver<Event>,
     calls: mpsc::Receiver<Call>,
+    submissions: mpsc::Receiver<Submission>,
     changes: watch::Sender<Updates>,
 }
 
@@ -97,8 +98,10 @@ impl Channels {
         let (calls, calls_in) = mpsc::channel(CALLS_QUEUED_MAX);
         let (changes, changes_seen) = watch::channel(Updates::default());
         let (inputs, inputs_in) = mpsc::channel(1);
-        let receivers = Receivers { inputs: inputs_in, events: events_in, calls: calls_in, changes };
-        Self { handle: Handle::new(calls, changes_seen), events, inputs, receivers }
+        let (submissions, submissions_in) = mpsc::channel(CALLS_QUEUED_MAX);
+        let receivers =
+            Receivers { inputs: inputs_in, events: events_in, calls: calls_in, submissions: submissions_in, changes };
+        Self { handle: Handle::new(calls, changes_seen).submitting_to(submissions), events, inputs, receivers }
     }
 
     /// Starts the brain on its thread. The returned channel yields the reason why it ended. If the channel closes
@@ -132,7 +135,14 @@ impl Channels {
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
                 };
-                let why = driver.run(receivers.inputs, receivers.events, receivers.calls, done_in, stop);
+                let why = driver.run(
+                    receivers.inputs,
+                    receivers.events,
+                    receivers.calls,
+                    receivers.submissions,
+                    done_in,
+                    stop,
+                );
                 // Flush the store before reporting the end.
                 drop(driver);
                 let _ = ended.send(why);
@@ -167,6 +177,7 @@ impl Driver {
         mut inputs: mpsc::Receiver<Input>,
         mut events: mpsc::Receiver<Event>,
         mut calls: mpsc::Receiver<Call>,
+        mut submissions: mpsc::Receiver<Submission>,
         mut done: mpsc::UnboundedReceiver<Done>,
         stop: CancellationToken,
     ) -> Ended {
@@ -181,6 +192,7 @@ impl Driver {
                     biased;
                     () = stop.cancelled() => return Err(Ended::Stopped),
                     report = done.recv() => self.on_durable(report.unwrap_or_else(writer_is_gone))?,
+                    Some(submission) = submissions.recv() => self.on_submission(submission),
                     Some(result) = self.preparations.next() => result.into_iter().for_each(|event| self.take(event)),
                     Some(input) = inputs.recv() => self.outputs.append(&mut self.brain.step_queued(clock::now(), input)),
                     Some(event) = events.recv() => self.on_event(event),
@@ -269,6 +281,12 @@ impl Driver {
                     self.take(Event::Request { id, request });
                 }
             }
+        }
+    }
+
+    fn on_submission(&mut self, (request, answer): Submission) {
+        if let Some(id) = self.pending.add(answer) {
+            self.outputs.append(&mut self.brain.step_queued(clock::now(), Input::Request { id, request }));
         }
     }
 

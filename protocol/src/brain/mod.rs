@@ -245,6 +245,10 @@ impl Brain {
                 self.resources.volumes_scanned(&mut self.env, *scan);
                 Event::Woke
             }
+            Input::Request { id: request, request: ClientRequest::VolumeRestored { scope, name, id } } => {
+                resources::volume_restored(&mut self.env, request, &scope, &name, id);
+                Event::Woke
+            }
         };
         if let Event::Received { from, message, .. } = &event
             && !self.is_news(message)

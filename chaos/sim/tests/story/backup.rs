@@ -99,7 +99,7 @@ fn a_service_waits_for_the_data_of_its_volume() {
         assert_eq!(started(&cluster, "shop").len(), 0);
     }
     assert!(cluster.view(1).remarks().concat().contains("rialto volume restore shop/data"));
-    // `rialto volume restore` creates the volume, copies the data and then releases the tasks.
+    // At a peer of protocol 3, `rialto volume restore` creates the volume, copies the data and then releases the tasks.
     cluster.at = 2;
     cluster.ask(Request::VolumeMake { name: "shop/data".into() });
     cluster.run(15_000);

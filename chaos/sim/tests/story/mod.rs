@@ -32,6 +32,7 @@ mod quotas;
 mod rebalance;
 mod replacements;
 mod replicas;
+mod restores;
 mod rollouts;
 mod schedules;
 mod secrets;

@@ -396,6 +396,14 @@ fn volume_routes() -> Section {
             .for_peers()
             .returns::<Session>()
             .about("Copy a volume's data. The session reads or writes the path `/` as a tar archive."),
+        get("/v1/volumes/{name}/restore", DEPLOYER, crate::volume_restores::restore)
+            .for_peers()
+            .returns::<Session>()
+            .about(
+                "Restore a volume. The session writes the path `/`, with the rules of a \
+                 [restore](apps/volumes.md#backup-and-restore). The peer sends notes as error output, and then the \
+                 machine's name as output when it is ready for the archive.",
+            ),
         post("/v1/volumes/{name}/move", DEPLOYER, volume_moves::start)
             .for_peers()
             .returns::<Reply<VolumeMoveRow>>()

@@ -37,6 +37,11 @@ pub trait Containers: Send + Sync + 'static {
     fn attach(&self, claim: ClaimId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
     /// Connects to a process that serves one copy to or from a local volume. `user` is the task that uses the volume.
     fn copy_volume(&self, volume: &Volume, user: Option<String>) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
+    /// Creates the directory of a volume that has no record yet. It has the deletion mark from the start, so that it is
+    /// not mistaken for a volume that the ledger has lost.
+    fn stage_volume(&self, _volume: &Volume) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(std::future::ready(Err(io::ErrorKind::Unsupported.into())))
+    }
     /// Durably sets or clears the mark that a volume is about to be deleted.
     fn mark_volume(&self, id: VolumeId, leaving: bool) -> BoxFuture<'_, io::Result<()>>;
     /// Deletes the data of a removed volume. Deletion continues if the future is dropped.

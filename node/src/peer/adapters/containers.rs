@@ -30,6 +30,16 @@ impl api::Containers for ContainersForApi {
         async move { Ok(Box::new(opened?) as Box<dyn Duplex>) }.boxed()
     }
 
+    fn stage_volume(&self, volume: &Volume) -> BoxFuture<'_, io::Result<()>> {
+        let (id, name) = (volume.id, volume.name.clone());
+        async move {
+            let (store, _) = self.sessions()?.volume_stores();
+            let stage = move || store.make_empty(id, &name).and_then(|_| store.mark(id, true));
+            tokio::task::spawn_blocking(stage).await.map_err(io::Error::other)?
+        }
+        .boxed()
+    }
+
     fn mark_volume(&self, id: VolumeId, leaving: bool) -> BoxFuture<'_, io::Result<()>> {
         async move {
             match &self.0 {

@@ -146,6 +146,7 @@ const EXPECTED: &str = "
     GET    /v1/volumes/{name}/copy            deployer peer
     POST   /v1/volumes/{name}/move            deployer peer
     POST   /v1/volumes/{name}/release         deployer
+    GET    /v1/volumes/{name}/restore         deployer peer
     GET    /v1/whoami                         user
 ";
 

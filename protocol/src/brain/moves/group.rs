@@ -24,13 +24,16 @@ pub(super) struct Group {
 }
 
 /// The services that share a network namespace with `service`, including itself.
-fn family<'a>(spec: &'a AppSpec, service: &'a ServiceSpec) -> impl Iterator<Item = (&'a String, &'a ServiceSpec)> {
+pub(crate) fn family<'a>(
+    spec: &'a AppSpec,
+    service: &'a ServiceSpec,
+) -> impl Iterator<Item = (&'a String, &'a ServiceSpec)> {
     let owner = spec.network_owner(service);
     spec.services.iter().filter(move |(_, other)| std::ptr::eq(spec.network_owner(other), owner))
 }
 
 /// Whether a task has this volume only because it runs on `machine`. It gets another one on any other machine.
-fn is_bound(task: &TaskId, service: &ServiceSpec, volume: &str, machine: &str) -> bool {
+pub(crate) fn is_bound(task: &TaskId, service: &ServiceSpec, volume: &str, machine: &str) -> bool {
     let has = |machine| service.container.mounts.replica_names(task, machine).iter().any(|(name, _)| name == volume);
     has(Some(machine)) && (service.mode == Mode::Global || !has(None))
 }
@@ -80,7 +83,7 @@ pub(super) fn group_of(env: &Env, agent: &Agent, first: &str) -> Result<Group, R
 
 /// The tasks that mount a volume or share a network namespace with one that does. They include those that a
 /// scale-down has removed, because a scale-up needs their volumes on one machine again.
-fn tasks_tied_to<'a>(env: &'a Env, volume: &str) -> Vec<(TaskId, &'a ServiceSpec)> {
+pub(crate) fn tasks_tied_to<'a>(env: &'a Env, volume: &str) -> Vec<(TaskId, &'a ServiceSpec)> {
     // Single runs and the tasks of frameworks count only while they run.
     let is_deployed = |app: &AppId, document: &Document| {
         app.namespace == unqualify(volume).0 && !(app.is_framework() || document.deleted || document.spec.single_run)

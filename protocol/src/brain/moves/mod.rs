@@ -21,6 +21,7 @@ use crate::brain::state::{Applied, ClaimChange};
 use crate::brain::steward::Steward;
 use crate::effect::Effect;
 use crate::model::volume_move::{Transfer, TransferReport};
+pub(crate) use group::{family, is_bound, tasks_tied_to};
 pub(crate) use target::expected_copy;
 
 /// The interval at which unfinished moves are evaluated again, in ms.

@@ -3,6 +3,7 @@
 //! - `volumes`: creates, removes and releases named volumes.
 //! - `awaited`: ends a restored cluster's wait for a volume.
 //! - `presence`: records which volumes are missing from this machine's disks, and those that the ledger lacks.
+//! - `restores`: records a volume whose data a restore has written.
 //! - `listeners`: publishes the addresses and ports of this machine.
 //! - `namespaces`: stores namespaces and applies their policies.
 //! - `secrets`: stores sealed secrets and their keys in the ledger.
@@ -12,6 +13,7 @@ mod awaited;
 mod listeners;
 mod namespaces;
 mod presence;
+mod restores;
 mod secrets;
 mod subnets;
 mod volumes;
@@ -20,6 +22,7 @@ use crate::base::ids::VolumeId;
 use crate::model::network::OverflowSetting;
 pub(super) use listeners::set_listeners;
 pub(super) use namespaces::{check_policy, existing_namespace, raise_floor_for_api, remove_namespace, set_namespace};
+pub(super) use restores::volume_restored;
 pub(crate) use secrets::duty;
 pub(super) use secrets::{check_secret_room, seal_put, secret_put, secrets_tick};
 pub(crate) use subnets::shared_ports;

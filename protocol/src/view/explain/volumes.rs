@@ -87,7 +87,10 @@ impl View<'_> {
             let machine = self.brain.state().machine_name(&holder);
             if self.brain.members().state(&holder) == State::Down {
                 let since = self.brain.members().since(&holder).map_or(0, |since| self.now.ms.saturating_sub(since));
-                let way_out = format!("`{cli} volume release {name}` starts over with an empty volume");
+                let way_out = format!(
+                    "`{cli} volume restore {name} FILE` continues from a backup, and `{cli} volume release {name}` \
+                     starts over with an empty volume"
+                );
                 return Some(format!("volume {name} is on {machine}, down for {}; {way_out}", time(since)));
             }
             if volumes::is_missing(&self.brain.env, &stored) {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use rialto_client::Client;
+use rialto_client::{Client, SessionReader, SessionWriter};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Frame, Open};
 use rialto_protocol::base::ids::hex;
@@ -45,6 +45,7 @@ pub struct Seed {
     entries: u64,
     files: u64,
     bytes: u64,
+    skips_holes: bool,
     /// The first symlink to something that exists outside the directory. A link to nothing is meant for the container.
     pub escaping_link: Option<PathBuf>,
 }
@@ -52,8 +53,15 @@ pub struct Seed {
 impl Seed {
     pub fn read(root: &Path) -> io::Result<Self> {
         let (mut hash, mut budget) = (Sha256::new(), HASHED_BYTES_MAX);
-        let mut seed =
-            Self { root: root.into(), fingerprint: String::new(), entries: 0, files: 0, bytes: 0, escaping_link: None };
+        let mut seed = Self {
+            root: root.into(),
+            fingerprint: String::new(),
+            entries: 0,
+            files: 0,
+            bytes: 0,
+            skips_holes: false,
+            escaping_link: None,
+        };
         walk(root, &mut |inner, found| {
             let path = root.join(inner);
             seed.entries += 1;
@@ -89,23 +97,29 @@ impl Seed {
     /// Fills an empty volume.
     pub async fn fill_new(self, client: &Client, volume: &str, deadline: &Deadline) -> Result<(), Failure> {
         let bar = self.progress_bar(volume);
-        deadline.excluding_progress(|| bar.position(), self.copy(client, volume, None, &bar)).await
+        let copy = async {
+            let session = client.volume_session(volume, None, Open::Write { path: "/".into(), kept: true }).await?;
+            self.copy(session, volume, &bar).await
+        };
+        deadline.excluding_progress(|| bar.position(), copy).await
     }
 
     pub fn progress_bar(&self, volume: &str) -> ProgressBar {
         progress_bar(volume, self.bytes + self.entries * ENTRY_BYTES)
     }
 
-    /// Replaces the contents of a volume atomically.
+    /// Omits the holes of large sparse files from the archive. Peers of protocol 3 reject such an archive.
+    pub fn without_holes(self) -> Self {
+        Self { skips_holes: true, ..self }
+    }
+
+    /// Replaces the contents of a volume atomically, through a session that writes to it.
     pub async fn copy(
         self,
-        client: &Client,
+        (reader, writer): (SessionReader, SessionWriter),
         volume: &str,
-        machine: Option<&str>,
         bar: &ProgressBar,
     ) -> Result<(), Failure> {
-        let (reader, writer) =
-            client.volume_session(volume, machine, Open::Write { path: "/".into(), kept: true }).await?;
         let (done, counting) = (format!("copied {} into volume {volume}", self.size()), bar.clone());
         let pushed = cp::push(reader, writer, move |sink| self.pack(counting.wrap_write(sink))).await;
         bar.finish_and_clear();
@@ -119,7 +133,8 @@ impl Seed {
         header.set_metadata(&fs::metadata(&self.root)?);
         header.set_size(0);
         archive.append_data(&mut header, ".", io::empty())?;
-        if let Err(error) = cp::add_content(&mut archive, &self.root, Path::new(""), &mut Default::default()) {
+        let mut packing = cp::Packing::new(self.skips_holes);
+        if let Err(error) = cp::add_content(&mut archive, &self.root, Path::new(""), &mut packing) {
             // A builder that is dropped ends its archive, which would make a partial copy look complete.
             *archive.get_mut() = Box::new(io::sink());
             return Err(error);

@@ -1,0 +1,239 @@
+//! `GET /v1/volumes/{name}/restore`: a session that gives a volume the contents of an archive, wherever it can be.
+//!
+//! The volume's machine serves the session. For a new volume, it extracts the archive first and records the volume last,
+//! so no task sees it empty. Until then the directory has the deletion mark, and a crash leaves nothing behind.
+
+use std::future::pending;
+use std::io;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::response::Response;
+use rialto_protocol::api::ErrorCode;
+use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
+use rialto_protocol::base::ids::VolumeId;
+use rialto_protocol::event::ClientRequest;
+use rialto_protocol::model::Volume;
+use rialto_protocol::model::namespace::qualify;
+use rialto_protocol::view::{Eligible, RestorePlan};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tokio::io::{AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, copy, duplex, join, sink, split};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Shared;
+use super::http::error::Problem;
+use super::http::extract::{Options, Segment};
+use super::http::forward::{Duplex, encode};
+use super::http::principal::Identity;
+use super::tasks::session_client::SessionClient;
+use super::tasks::sessions::{bridge, require_role, require_upgrade, session_with};
+use super::volumes::{open_copy, reject_if_forwarded, unreachable};
+
+/// How long this peer may take to learn what the client's peer knows, such as a scale-down or the loss of a machine.
+const CATCH_UP_TIME: Duration = Duration::from_secs(3);
+/// How long a task may take to stop, beyond its own drain and grace periods.
+const STOP_MARGIN: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the volume's record may take to become durable.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long input is discarded after the last frame. Closing with unread input could lose that frame.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// The query of a restore.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreOptions {
+    /// The machine for a volume that is missing or whose machine is down, by name or id. The default is the one that
+    /// suits the volume's tasks best.
+    machine: Option<String>,
+}
+
+pub async fn restore(
+    api: Shared,
+    identity: Identity,
+    Segment(name): Segment,
+    Options(RestoreOptions { machine }): Options<RestoreOptions>,
+    request: Request,
+) -> Result<Response, Problem> {
+    require_upgrade(&request)?;
+    let permit = api.follower()?;
+    let (began, is_forwarded) = (Instant::now(), matches!(identity, Identity::Peer(_)));
+    let plan = loop {
+        match plan(&api, name.clone(), machine.clone()).await {
+            Err(_) if is_forwarded && began.elapsed() < CATCH_UP_TIME => sleep(POLL_INTERVAL).await,
+            planned => break planned?,
+        }
+    };
+    let remote: Box<dyn Duplex> = if plan.peer == api.me {
+        let (outer, inner) = duplex(FRAME_BYTES_MAX);
+        let volume = destination(&api, &plan).await?;
+        tokio::spawn(serve(api.clone(), plan, volume, inner));
+        Box::new(outer)
+    } else {
+        reject_if_forwarded(&api, identity, &name)?;
+        open_remote(&api, &plan).await?
+    };
+    Ok(bridge(&api, identity, permit, request, remote))
+}
+
+async fn plan(api: &Shared, name: String, machine: Option<String>) -> Result<RestorePlan, Problem> {
+    let planned = api.read(move |view| {
+        let machine = machine.map(|machine| view.find_machine(&machine, Eligible::Up)).transpose()?;
+        Ok::<_, Problem>(view.plan_restore(&name, machine.map(|(peer, _)| peer))?)
+    });
+    planned.await?
+}
+
+async fn open_remote(api: &Shared, plan: &RestorePlan) -> Result<Box<dyn Duplex>, Problem> {
+    let machine = &plan.machine;
+    if plan.is_older {
+        let message = format!("the peer on {machine} is too old for this request");
+        return Err(Problem::new(ErrorCode::NotSupported, message).at(machine).hint("use the volume's `copy` route"));
+    }
+    let path = format!("/v1/volumes/{}/restore?machine={}", encode(&plan.name), plan.peer.hex());
+    let hint = "if that machine is lost, repeat the restore once `rialto machine ls` shows it as down";
+    session_with(&*api.peers, plan.peer, path, |why| unreachable(machine, why).hint(hint)).await
+}
+
+/// The volume of this machine that gets the data, if the caller may write to it.
+async fn destination(api: &Shared, plan: &RestorePlan) -> Result<Volume, Problem> {
+    let volume = plan.existing.clone().unwrap_or_else(|| {
+        let id = VolumeId(*uuid::Uuid::now_v7().as_bytes());
+        Volume { id, name: qualify(api.namespace(), &plan.name), made_at: 0, given_up: false }
+    });
+    let (role, volume) = api.read(move |view| (view.volume_role(&volume), volume)).await?;
+    require_role(api, &format!("a service that mounts volume {}", plan.name), role).map(|()| volume)
+}
+
+/// The client's side of the session.
+struct Client {
+    input: ReadHalf<DuplexStream>,
+    output: WriteHalf<DuplexStream>,
+}
+
+impl Client {
+    async fn send(&mut self, frame: Frame) -> Result<(), Problem> {
+        let gone = |_| Problem::new(ErrorCode::Unreachable, "the client has disconnected");
+        self.output.write_all(&frame.encode()).await.map_err(gone)
+    }
+
+    async fn note(&mut self, text: String) -> Result<(), Problem> {
+        self.send(Frame::ErrorOutput(format!("{text}\n").into_bytes())).await
+    }
+}
+
+async fn serve(api: Shared, plan: RestorePlan, volume: Volume, stream: DuplexStream) {
+    let (input, output) = split(stream);
+    let mut client = Client { input, output };
+    let restored = match plan.existing {
+        Some(_) => replace(&api, &plan, &volume, &mut client).await,
+        None => create(&api, &plan, &volume, &mut client).await,
+    };
+    let last = match restored.map_err(Problem::into_body) {
+        Ok(()) => Frame::Ended(0),
+        Err(body) => {
+            let hint = body.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
+            Frame::Failed(Failed { code: body.code, message: body.message + &hint })
+        }
+    };
+    let end = async {
+        client.output.write_all(&last.encode()).await?;
+        client.output.shutdown().await?;
+        copy(&mut client.input, &mut sink()).await
+    };
+    // A failure only means that the client has disconnected.
+    let _ = timeout(LINGER, end).await;
+}
+
+/// Replaces the contents of an existing volume.
+async fn replace(api: &Shared, plan: &RestorePlan, volume: &Volume, client: &mut Client) -> Result<(), Problem> {
+    wait_until_unused(api, volume.id, client).await?;
+    extract(open_copy(api, &volume.id.hex()).await?, plan, client).await?;
+    record(api, plan, volume.id).await
+}
+
+/// Waits for the tasks that are stopping. Fails if a task keeps using the volume.
+async fn wait_until_unused(api: &Shared, id: VolumeId, client: &mut Client) -> Result<(), Problem> {
+    let (began, mut announced) = (Instant::now(), None);
+    while let Some(user) = api.read(move |view| view.restore_blocker(&id)).await? {
+        let task = user.task;
+        match user.stop_ms.map(|ms| Duration::from_millis(ms).saturating_add(STOP_MARGIN)) {
+            None if began.elapsed() > CATCH_UP_TIME => {
+                let message = format!("the volume is in use by {task}; scale its service to 0 first");
+                return Err(Problem::new(ErrorCode::Conflict, message));
+            }
+            Some(limit) if began.elapsed() > limit => {
+                let message = format!("{task} still uses the volume after {} s; see `rialto ps`", limit.as_secs());
+                return Err(Problem::new(ErrorCode::TimedOut, message));
+            }
+            Some(_) if announced.as_ref() != Some(&task) => {
+                client.note(format!("waiting for {task} to stop")).await?;
+                announced = Some(task);
+            }
+            _ => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Creates a volume with its contents.
+async fn create(api: &Shared, plan: &RestorePlan, volume: &Volume, client: &mut Client) -> Result<(), Problem> {
+    let broken = |error: io::Error| Problem::new(ErrorCode::Internal, format!("cannot create the volume: {error}"));
+    let extracted = async {
+        api.containers.stage_volume(volume).await.map_err(broken)?;
+        let session = api.containers.copy_volume(volume, None).await.map_err(broken)?;
+        extract(session, plan, client).await
+    };
+    let (result, is_in_doubt) = match extracted.await {
+        Ok(()) => {
+            let recorded = record(api, plan, volume.id).await;
+            let code = recorded.as_ref().err().map(|problem| problem.body().code);
+            (recorded, matches!(code, Some(ErrorCode::Busy | ErrorCode::TimedOut)))
+        }
+        failed => (failed, false),
+    };
+    // If the mark stays, the next start deletes the directory or the mark, depending on the ledger.
+    let cleaned = match result {
+        Ok(()) => api.containers.mark_volume(volume.id, false).await,
+        Err(_) if is_in_doubt => Ok(()),
+        Err(_) => api.containers.remove_volume(volume.id).await,
+    };
+    if let Err(error) = cleaned {
+        tracing::warn!(%error, "cannot clean up after a restore");
+    }
+    result
+}
+
+/// Asks the client for the archive, and passes it to the process that extracts it.
+async fn extract(session: Box<dyn Duplex>, plan: &RestorePlan, client: &mut Client) -> Result<(), Problem> {
+    for warning in &plan.warnings {
+        client.note(format!("warning: {warning}")).await?;
+    }
+    client.send(Frame::Output(plan.machine.clone().into_bytes())).await?;
+    let (from, mut to) = split(session);
+    let mut outcome = SessionClient::new(Box::new(join(from, sink())));
+    let feed = async {
+        // The outcome explains a failure.
+        let _ = copy(&mut client.input, &mut to).await;
+        let _ = to.shutdown().await;
+        pending::<Result<Frame, Problem>>().await
+    };
+    let last = tokio::select! {
+        last = outcome.receive() => last,
+        never = feed => never,
+    };
+    match last? {
+        Frame::Ended(_) => Ok(()),
+        _ => Err(Problem::invalid("a restore session must write the path /")),
+    }
+}
+
+async fn record(api: &Shared, plan: &RestorePlan, id: VolumeId) -> Result<(), Problem> {
+    let request = ClientRequest::VolumeRestored { scope: api.caller.scope.clone(), name: plan.name.clone(), id };
+    let late =
+        |_| Problem::new(ErrorCode::TimedOut, "the data is restored, but the machine cannot write to its ledger");
+    timeout(RECORD_TIMEOUT, api.handle.submit(request)).await.map_err(late)??;
+    Ok(())
+}
