@@ -1,4 +1,4 @@
-//! Tests of commands that hold a connection or a lease: `exec`, `volume backup` and `lock`.
+//! Tests of commands that hold a connection or a lease: `exec`, `volume backup`, `lock` and `machine drain`.
 
 mod program;
 
@@ -104,4 +104,27 @@ fn a_lock_holder_ignores_ctrl_z() {
     assert_eq!(code, 0, "{err}");
     let ignored = out.split_whitespace().nth(1).and_then(|mask| u64::from_str_radix(mask, 16).ok()).unwrap();
     assert_ne!(ignored & (1 << (Signal::SIGTSTP as u32 - 1)), 0, "{out}");
+}
+
+#[test]
+fn a_drain_reports_its_effects_and_why_it_does_not_end() {
+    let (_dir, peer) = peer(|request, response| {
+        let machine = request.path.split('/').nth(3).unwrap_or_default();
+        let remaining = if machine == "empty" { json!([]) } else { json!(["a.db.2 is stopping"]) };
+        let obstacles = if machine == "held" { json!(["its budget"]) } else { json!([]) };
+        response.json(json!({
+            "machine": machine, "draining": true, "moving": 0, "warnings": ["a.db.1 stops"],
+            "obstacles": obstacles, "remaining": remaining,
+        }));
+    });
+    for (arguments, code, text) in [
+        ("held", 0, "warning: the drain cannot end: its budget"),
+        ("held --wait --timeout 1s", 1, "cannot end: its budget"),
+        ("slow --wait --timeout 1s", 6, "a.db.2 is stopping"),
+        ("empty --wait", 0, "drained empty"),
+    ] {
+        let (found, _, err) = invoke(&peer, &format!("machine drain {arguments}"));
+        assert!(found == code && err.contains(text), "{arguments}: {found}: {err}");
+        assert_eq!(err.matches("warning: a.db.1 stops").count(), 1, "{err}");
+    }
 }

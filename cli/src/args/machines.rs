@@ -63,15 +63,25 @@ follow the change at once. Other running tasks stay where they are.")]
     #[command(after_help = "\
 Examples:
   rialto machine drain m2
-  rialto machine drain m2 --move-volumes
+  rialto machine drain m2 --move-volumes --wait
 
-Without `--move-volumes`, a task that has a volume stops and waits for its machine.")]
+The command warns of each task that stops without a replacement. Without `--move-volumes`, a task
+that has a volume stops and waits for its machine.
+
+With `--wait`, the exit code is 1 if the drain cannot end, and 6 on timeout. The machine keeps
+draining in both cases.")]
     Drain {
         /// Name or ID of the machine.
         machine: String,
         /// First move the machine's volumes and their tasks to other machines, and wait for that.
         #[arg(long)]
         move_volumes: bool,
+        /// Wait until the machine has no tasks, and those that move are ready elsewhere.
+        #[arg(long)]
+        wait: bool,
+        /// Maximum time for `--wait`, after any moves of volumes.
+        #[arg(long, value_name = "TIME", default_value = "10m", value_parser = human::duration, requires = "wait")]
+        timeout: Duration,
     },
     /// Let a drained machine accept tasks again.
     #[command(after_help = "Example:\n  rialto machine undrain m2")]

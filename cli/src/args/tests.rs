@@ -92,6 +92,7 @@ fn invalid_arguments_are_rejected() {
         "rm Shop",
         "scale",
         "machine drain",
+        "machine drain m2 --timeout 1m",
         "machine add",
         "machine add root@",
         "machine add root@m2:22",

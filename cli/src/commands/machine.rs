@@ -1,6 +1,7 @@
 //! `rialto machine`: adds, lists, labels, drains and removes machines.
 
 mod add;
+mod drain;
 mod package;
 mod remote;
 
@@ -51,13 +52,8 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
             let labels = client.label_machine(&machine, &changes).await?.data.labels;
             out.data(&labels, || pairs(&labels).join("\n"))
         }
-        Machine::Drain { machine, move_volumes } => {
-            match move_volumes {
-                true => super::volume_move::drain(client, &machine).await?,
-                false => drop(client.drain(&machine, true).await?),
-            }
-            report(format!("draining {machine}: it accepts no new tasks and its tasks are moving"));
-            Ok(())
+        Machine::Drain { machine, move_volumes, wait, timeout } => {
+            drain::drain(client, out, &machine, move_volumes, wait.then_some(timeout)).await
         }
         Machine::Rm { machine, force, last, yes } => {
             let removal = Removal { force: force || last.is_some(), ..Removal::of(ObjectKind::Machine, &machine) };

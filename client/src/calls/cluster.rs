@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use hyper::Method;
 use rialto_protocol::api::{
-    ClusterUsage, DISK_FAULT, Dependents, Doctor, Envelope, InviteBody, Invited, MachineLabels, MachineRow, Machines,
-    ObjectKind, Rebalance, Status, TypedStatus,
+    ClusterUsage, DISK_FAULT, Dependents, Doctor, DrainReport, Envelope, InviteBody, Invited, MachineLabels,
+    MachineRow, Machines, ObjectKind, Rebalance, Status, TypedStatus,
 };
 use rialto_protocol::view::snapshot::Snapshot;
 
@@ -66,6 +66,11 @@ impl Client {
         let path = format!("/v1/machines/{}/{verb}", escaped(machine));
         let _: serde_json::Value = self.call_json(Call::bare(Method::POST, path)).await?;
         Ok(())
+    }
+
+    /// Describes a machine's drain, or predicts it (`GET /v1/machines/{machine}/drain`).
+    pub async fn drain_report(&self, machine: &str) -> Result<Envelope<DrainReport>, Error> {
+        self.call_json(Call::get(format!("/v1/machines/{}/drain", escaped(machine)))).await
     }
 
     /// Confirms that a machine with changed hardware replaces the original (`POST /v1/machines/{machine}/confirm`).

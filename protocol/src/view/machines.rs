@@ -191,6 +191,7 @@ impl View<'_> {
                 .chain(self.health_warnings(reach))
                 .chain(self.exit_warning(reach))
                 .chain(self.job_warnings(reach))
+                .chain(self.drain_warnings(reach))
                 .chain(self.namesakes())
                 .chain(self.floods())
                 .chain(self.floor_warning())

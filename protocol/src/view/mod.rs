@@ -10,6 +10,7 @@ mod budgets;
 pub mod cursor;
 mod dependents;
 mod disks;
+mod drains;
 mod endpoints;
 mod events;
 mod exits;

@@ -134,7 +134,7 @@ impl View<'_> {
         })
     }
 
-    fn is_up_now(&self, peer: &PeerId) -> bool {
+    pub(super) fn is_up_now(&self, peer: &PeerId) -> bool {
         self.brain.members().state(peer) <= State::Suspect
     }
 

@@ -8,6 +8,7 @@ mod corruption;
 mod disks;
 mod dispatch;
 mod disruption_budgets;
+mod drains;
 mod fair_share;
 mod foresee;
 mod frameworks;

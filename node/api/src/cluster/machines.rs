@@ -6,7 +6,9 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
-use rialto_protocol::api::{DISK_FAULT, Dependents, Envelope, ErrorCode, MachineRow, Machines, TypedStatus};
+use rialto_protocol::api::{
+    DISK_FAULT, Dependents, DrainReport, Envelope, ErrorCode, MachineRow, Machines, TypedStatus,
+};
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::event;
 use rialto_protocol::view::{Eligible, View};
@@ -107,6 +109,14 @@ pub async fn drain(
     _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
     set_draining(&api, identity, machine, true).await
+}
+
+pub async fn drain_report(
+    api: Shared,
+    Segment(machine): Segment,
+    _: Options<NoOptions>,
+) -> Result<Json<Envelope<DrainReport>>, Problem> {
+    api.answer(move |view| Ok(view.drain_report(&view.find_machine(&machine, Eligible::Up)?.0))).await
 }
 
 pub async fn undrain(

@@ -139,6 +139,8 @@ fn machine_routes() -> Section {
             "Remove a machine. See [Removing a machine](clusters/operations.md#removing-a-machine) and \
              [Responding to a stolen key](clusters/security.md#responding-to-a-stolen-key).",
         ),
+        get("/v1/machines/{machine}/drain", CLUSTER, cluster::machines::drain_report)
+            .about("Predict or follow a drain. See [Draining a machine](clusters/operations.md#draining-a-machine)."),
         post("/v1/machines/{machine}/drain", CLUSTER, cluster::machines::drain)
             .for_peers()
             .returns::<Reply<cluster::machines::Drained>>()

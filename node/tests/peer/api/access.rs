@@ -95,6 +95,7 @@ const EXPECTED: &str = "
     DELETE /v1/machines/{machine}             cluster
     POST   /v1/machines/{machine}/confirm     cluster  peer
     POST   /v1/machines/{machine}/declare-off cluster
+    GET    /v1/machines/{machine}/drain       cluster
     POST   /v1/machines/{machine}/drain       cluster  peer
     PATCH  /v1/machines/{machine}/labels      cluster  peer
     POST   /v1/machines/{machine}/undrain     cluster  peer

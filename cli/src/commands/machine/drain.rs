@@ -1,0 +1,132 @@
+//! `rialto machine drain`: starts a drain, reports what it does to the tasks, and waits for its end.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use rialto_client::{Client, Error};
+use rialto_protocol::api::DrainReport;
+use tokio::time::{sleep, timeout};
+
+use crate::commands::volume_move;
+use crate::exit::{Exit, Failure};
+use crate::human;
+use crate::output::{Output, one_line, report};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval between messages about what the drain waits for.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// How long an obstacle must last before the wait fails. The peer's view may lag behind the cluster.
+const OBSTACLE_TIME: Duration = Duration::from_secs(3);
+/// How long one request may take, and how long requests may keep failing while the peer restarts.
+const RETRY_TIME: Duration = Duration::from_secs(15);
+
+/// `wait` is the timeout of `--wait`.
+pub async fn drain(
+    client: &Client,
+    out: Output,
+    machine: &str,
+    move_volumes: bool,
+    wait: Option<Duration>,
+) -> Result<(), Failure> {
+    if wait.is_some() && describe(client, machine).await?.is_none() {
+        let failure = Failure::new(Exit::Refused, "this peer's version cannot follow a drain; nothing was changed");
+        return Err(failure.hint("use an upgraded peer, or omit --wait"));
+    }
+    match move_volumes {
+        true => volume_move::drain(client, machine).await?,
+        false => client.drain(machine, true).await?,
+    }
+    // The drain has begun, so a failure here is not the command's.
+    let Ok(Some(mut state)) = describe(client, machine).await else {
+        report(format!("draining {machine}: it accepts no new tasks; a task whose volume is there stays down"));
+        let Some(limit) = wait else { return Ok(()) };
+        return out.data(&follow(client, machine, limit, &mut BTreeSet::new()).await?, String::new);
+    };
+    match state.moving {
+        0 => report(format!("draining {machine}: it accepts no new tasks")),
+        count => {
+            let tasks = human::count(count.into(), "task");
+            report(format!("draining {machine}: it accepts no new tasks, and hands over {tasks}"));
+        }
+    }
+    let mut warned = BTreeSet::new();
+    warn(&state.warnings, &mut warned);
+    match wait {
+        Some(limit) => state = follow(client, machine, limit, &mut warned).await?,
+        None => {
+            state
+                .obstacles
+                .iter()
+                .for_each(|text| report(format!("warning: the drain cannot end: {}", one_line(text))));
+        }
+    }
+    // The connected peer may not have heard from the machine yet.
+    state.draining = true;
+    out.data(&state, String::new)
+}
+
+/// Returns `None` if the peer is of protocol 3, whose route only starts a drain.
+async fn describe(client: &Client, machine: &str) -> Result<Option<DrainReport>, Error> {
+    match client.drain_report(machine).await {
+        Err(Error::Refused(body)) if body.place.as_deref() == Some("method") => Ok(None),
+        response => Ok(Some(response?.data)),
+    }
+}
+
+fn warn(warnings: &[String], warned: &mut BTreeSet<String>) {
+    for warning in warnings.iter().filter(|warning| warned.insert(warning.to_string())) {
+        report(format!("warning: {}", one_line(warning)));
+    }
+}
+
+/// Waits until the drain has ended, and returns its last report.
+async fn follow(
+    client: &Client,
+    machine: &str,
+    limit: Duration,
+    warned: &mut BTreeSet<String>,
+) -> Result<DrainReport, Failure> {
+    let began = Instant::now();
+    let (mut answered, mut unobstructed, mut shown) = (began, began, began);
+    let keeps_draining = format!("{machine} keeps draining; `rialto machine undrain {machine}` ends that");
+    loop {
+        let silent = Error::Silent { peer: "the peer".into(), seconds: RETRY_TIME.as_secs() };
+        let state = match timeout(RETRY_TIME, client.drain_report(machine)).await.unwrap_or(Err(silent)) {
+            Ok(response) => response.data,
+            Err(error) if answered.elapsed() > RETRY_TIME || began.elapsed() > limit => {
+                return Err(Failure::from(error).hint(keeps_draining));
+            }
+            Err(_) => {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
+        };
+        answered = Instant::now();
+        if state.draining && state.remaining.is_empty() {
+            warn(&state.warnings, warned);
+            report(format!("drained {machine}: it runs no tasks"));
+            return Ok(state);
+        }
+        if state.draining && state.obstacles.is_empty() {
+            unobstructed = answered;
+        }
+        let failure = |exit, text: String| Failure::new(exit, one_line(&text)).hint(keeps_draining.as_str());
+        let is_late = began.elapsed() > limit;
+        if !state.draining && unobstructed.elapsed() > RETRY_TIME {
+            return Err(Failure::new(Exit::Failed, format!("the drain of {machine} was cancelled")));
+        }
+        if !state.obstacles.is_empty() && (is_late || unobstructed.elapsed() > OBSTACLE_TIME) {
+            let text = format!("the drain of {machine} cannot end: {}", state.obstacles.join("; "));
+            return Err(failure(Exit::Failed, text));
+        }
+        if is_late {
+            let text = format!("the drain of {machine} has not ended after {limit:?}: {}", state.remaining.join("; "));
+            return Err(failure(Exit::TimedOut, text));
+        }
+        if shown.elapsed() > PROGRESS_INTERVAL {
+            shown = answered;
+            report(format!("waiting: {}", one_line(&state.remaining.join("; "))));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
