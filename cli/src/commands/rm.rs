@@ -92,7 +92,7 @@ async fn volume(client: &Client, row: &VolumeRow) -> Result<(), Failure> {
         // Use the ID, because several volumes may share a name and all must be deleted.
         match client.remove_volume(&row.id, None, true).await {
             Ok(_) => {
-                report(format!("deleted volume {} from {}", row.name, row.machine));
+                report(super::volume::deleted(row));
                 return Ok(());
             }
             Err(error) if error.code() == Some(ErrorCode::NotFound) => return Ok(()),

@@ -41,7 +41,7 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
                     prompt::confirm(&format!("delete volume {name} and all its data?"), yes)?;
                 }
                 let row = client.remove_volume(&name, machine.as_deref(), force).await?.data;
-                report(format!("deleted volume {} from {}", row.name, row.machine));
+                report(deleted(&row));
                 removed.push(row);
             }
             out.data(&removed, String::new)
@@ -61,11 +61,22 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
                 prompt::confirm(&question, yes)?;
             }
             let row = client.release_volume(&name).await?.data;
-            report(format!("released volume {name} on {}", row.machine));
+            report(match row.state.as_str() {
+                VOLUME_AWAITED => format!("volume {name} no longer awaits its data; its tasks start without a restore"),
+                _ => format!("released volume {name} on {}; its tasks start with an empty volume", row.machine),
+            });
             out.data(&row, String::new)
         }
         Volume::Backup { volume, file } => backup(client, &volume, &file).await,
         Volume::Restore { volume, file } => super::volume_restore::restore(client, &volume, &file).await,
+    }
+}
+
+/// Describes the result of a removal. The row of an awaited volume names a machine of the old cluster.
+pub(super) fn deleted(row: &VolumeRow) -> String {
+    match row.state.as_str() {
+        VOLUME_AWAITED => format!("removed volume {}, which awaited its data", row.name),
+        _ => format!("deleted volume {} from {}", row.name, row.machine),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::{Dependent, Dependents};
+use crate::api::{Dependent, Dependents, listed};
 use crate::base::ids::{AppId, PeerId, VolumeId};
 use crate::brain::rules::{self, NamedImage};
 use crate::brain::volumes;
@@ -148,7 +148,7 @@ impl View<'_> {
     }
 
     /// A machine's tasks and volumes, and the services that need those volumes or an image that only it has. The
-    /// warnings are about the invitations that survive its removal. The result covers all namespaces.
+    /// warnings are about those volumes, and the invitations that survive its removal. The result covers all namespaces.
     pub fn machine_dependents(&self, peer: &PeerId) -> Dependents {
         let (index, is_up) = (self.brain.index(), self.brain.members().state(peer) <= State::Suspect);
         // The claims of a machine that is down never end, although their tasks are replaced.
@@ -157,10 +157,12 @@ impl View<'_> {
         let unrelated = |namespace: &str, name: String| titled(namespace, Dependent { name, through: None });
         let mut found: Vec<Dependent> =
             claims.map(|claim| unrelated(&claim.task.app.namespace, claim.task.to_string())).collect();
+        let mut emptied = Vec::new();
         for volume in index.volumes.of(peer).filter(|volume| volumes::volume_counts(&self.brain.env, peer, volume)) {
             let (namespace, name) = unqualify(&volume.name);
             let through = format!("volume {name}");
             let users = self.in_namespace(namespace).volume_dependents(&volume.id).dependents;
+            emptied.push(self.titled(namespace, name.into()));
             if users.is_empty() {
                 found.push(unrelated(namespace, through.clone()));
             }
@@ -176,6 +178,14 @@ impl View<'_> {
                 found.push(titled(&service.app.namespace, service.dependent(Some(format!("the only copy of {what}")))));
             }
         }
-        Dependents { warnings: self.removal_warnings(peer), ..sorted(found.into_iter()) }
+        let mut warnings = self.removal_warnings(peer);
+        if !emptied.is_empty() {
+            let remedy = if is_up { "`rialto volume move`" } else { "`rialto volume restore` from a backup" };
+            warnings.push(format!(
+                "the removal releases {}, so tasks start with empty volumes; to keep the data, first use {remedy}",
+                listed(emptied)
+            ));
+        }
+        Dependents { warnings, ..sorted(found.into_iter()) }
     }
 }

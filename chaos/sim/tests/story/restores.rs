@@ -60,6 +60,8 @@ fn the_volumes_of_a_dead_machine_are_restored_together() {
 
     let at = lose(&mut cluster, dead);
     assert!(cluster.view(at).remarks().concat().contains("`rialto volume restore shop/data FILE`"));
+    let removal = cluster.view(at).machine_dependents(&cluster.world.machines[dead].id).warnings.concat();
+    assert!(removal.contains("tasks start with empty volumes") && removal.contains("volume restore"), "{removal}");
     let chosen = target(&cluster, at, "shop/data");
     assert_eq!(record(&mut cluster, chosen, "shop/data", 2), Ok(Reply::Done));
     assert_eq!(cluster.running("shop"), 0, "the task still needs its other volume");

@@ -159,7 +159,7 @@ pub struct Removed {
     pub id: String,
     /// The ids of the invitations that the removal revoked.
     pub revoked: Vec<String>,
-    /// The machine's `dependents` before the removal, and `warnings` about the invitations that survive it.
+    /// The machine's `dependents` before the removal, and `warnings` about its volumes and surviving invitations.
     #[serde(flatten)]
     pub affected: Dependents,
 }
