@@ -155,8 +155,9 @@ volumes: {data: {}}
 ";
     let file = app_file(&lab, "full", text);
     machine.done(&["deploy", "-f", file.to_str().unwrap(), "--app", "full", "--detach"]).unwrap();
+    // The peer may have freed a part of its reserve since.
     let is_full = || match nix::sys::statvfs::statvfs(&seen(&data)).unwrap().blocks_available() {
-        0 => Ok(()),
+        0..=256 => Ok(()),
         free => Err(format!("{free} blocks are free")),
     };
     until("the disk is full", TIMEOUT, is_full).unwrap();

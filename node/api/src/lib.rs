@@ -38,7 +38,7 @@
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `volume_restores` | Restores of volumes, also of those whose machine is down |
 //! | `docker` | The read-only part of the Docker Engine API |
-//! | `volumes`, `volume_moves`, `secrets` | Volumes, their moves, and secrets |
+//! | `volumes`, `volume_moves`, `volume_removal`, `secrets` | Volumes, their moves and removal, and secrets |
 
 mod apps;
 pub mod backup;
@@ -65,6 +65,7 @@ mod tasks;
 mod tokens;
 mod usage;
 mod volume_moves;
+mod volume_removal;
 mod volume_restores;
 mod volumes;
 

@@ -27,9 +27,6 @@ use super::tasks::sessions::{bridge, require_role, require_upgrade, session_with
 
 /// The size is omitted if measuring takes longer than this.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a request waits for a volume's data to be deleted. Deletion then continues in the background, and the
-/// deletion mark lets it resume after a restart.
-const DELETE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The query that selects among volumes with the same name, and the force flag.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -140,16 +137,7 @@ pub async fn remove(
     }
     let id = at.volume.id;
     let row = row_of(&api, &id).await?;
-    let wrong = |error| Problem::new(ErrorCode::Internal, format!("cannot delete the volume's data: {error}"));
-    // The peer may crash between removing the record and deleting the data. The mark lets the next start finish.
-    api.containers.mark_volume(id, true).await.map_err(wrong)?;
-    if let Err(refused) = api.request(event::Request::VolumeRemove { id, force: which.force }).await {
-        api.containers.mark_volume(id, false).await.map_err(wrong)?;
-        return Err(refused);
-    }
-    if let Ok(deleted) = timeout(DELETE_TIMEOUT, api.containers.remove_volume(id)).await {
-        deleted.map_err(wrong)?;
-    }
+    super::volume_removal::remove(&api, id, which.force).await?;
     Ok(row)
 }
 

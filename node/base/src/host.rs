@@ -1,5 +1,6 @@
 //! Reads the host's name and the state of its disks.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// New tasks need this many free bytes, or this fraction of the disk if that is less.
@@ -13,9 +14,23 @@ pub fn host_name() -> String {
 
 /// Whether the disk that holds `path` is so full that a new task would soon fail, or has no inode left.
 pub fn is_disk_full(path: &Path) -> bool {
-    nix::sys::statvfs::statvfs(path).is_ok_and(|disk| {
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        let lacks_inodes = disk.files() > 0 && disk.files_available() == 0;
-        lacks_inodes || bytes(disk.blocks_available()) < DISK_BYTES_MIN.min(bytes(disk.blocks()) / DISK_PART_MIN)
-    })
+    !has_room(path, 0)
+}
+
+/// Whether the disk that holds `path` would not be full with `more` bytes on it.
+pub(crate) fn has_room(path: &Path, more: u64) -> bool {
+    let Ok(disk) = nix::sys::statvfs::statvfs(path) else { return true };
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+    let has_inodes = disk.files() == 0 || disk.files_available() > 0;
+    has_inodes && bytes(disk.blocks_available()) >= more + DISK_BYTES_MIN.min(bytes(disk.blocks()) / DISK_PART_MIN)
+}
+
+/// The free bytes on the disk that holds `path`, or 0 if that is unknown.
+pub fn free_bytes(path: &Path) -> u64 {
+    nix::sys::statvfs::statvfs(path).map_or(0, |disk| disk.blocks_free().saturating_mul(disk.fragment_size()))
+}
+
+/// The device of the file system that holds `path`.
+pub(crate) fn device(path: &Path) -> Option<u64> {
+    path.metadata().ok().map(|metadata| metadata.dev())
 }

@@ -7,6 +7,7 @@
 //! | [`identity`], [`invitation`], [`verify`], [`sealing`] | Keys, join tokens, signatures and secret encryption |
 //! | [`sys`] | Linux interfaces: cgroups, pidfds and extended attributes |
 //! | [`host`], [`labels`] | The host's name and disks; the rules for a machine's labels |
+//! | [`reserve`] | Disk space that is kept for deleting on a full disk |
 //! | [`instruments`] | The counters and histograms behind the metrics |
 
 pub mod host;
@@ -14,6 +15,7 @@ pub mod identity;
 pub mod instruments;
 pub mod invitation;
 pub mod labels;
+pub mod reserve;
 pub mod sealing;
 pub mod sys;
 pub mod verify;

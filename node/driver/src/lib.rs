@@ -35,6 +35,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use rialto_protocol::event::Request;
 use rialto_protocol::{Brain, Config, Event, Input, Output, Restored};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -277,6 +278,9 @@ impl Driver {
                 self.changes.record_read(begun.elapsed());
             }
             Call::Request(request, answer) => {
+                if frees_space(&request) {
+                    self.writer.note_deletion();
+                }
                 if let Some(id) = self.pending.add(answer) {
                     self.take(Event::Request { id, request });
                 }
@@ -297,6 +301,18 @@ impl Driver {
     /// Does the work that is due, which includes the flush of what the drained input has written.
     fn wake(&mut self) {
         self.outputs.append(&mut self.brain.step(clock::now(), Event::Woke.into()));
+    }
+}
+
+/// Whether a request deletes something or stops tasks, which must also work on a full disk.
+fn frees_space(request: &Request) -> bool {
+    match request {
+        Request::Scoped { request, .. } => frees_space(request),
+        Request::Image { present, .. } => !present,
+        Request::Scale { replicas, .. } => *replicas == 0,
+        Request::Remove { .. } | Request::VolumeRemove { .. } | Request::RemoveNamespace { .. } => true,
+        Request::Restart(_) | Request::CancelMove(_) => true,
+        _ => false,
     }
 }
 

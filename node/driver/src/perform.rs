@@ -60,7 +60,10 @@ impl Driver {
                 }
                 Effect::Discard { job } => self.ports.tasks.discard(job),
                 Effect::Start { claim, spec } => self.ports.tasks.start(claim, spec),
-                Effect::Stop { claim, grace_ms } => self.ports.tasks.stop(claim, grace_ms),
+                Effect::Stop { claim, grace_ms } => {
+                    self.writer.note_deletion();
+                    self.ports.tasks.stop(claim, grace_ms);
+                }
                 Effect::Acquire { claim, need } => self.ports.leases.acquire(claim, need),
                 Effect::Release { claim } => self.ports.leases.release(claim),
                 Effect::Rights { request } => self.ports.leases.rights(request),

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use rialto_node_base::reserve;
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::namespace::{cli_for, namespace_fault, unqualify};
@@ -139,11 +140,11 @@ impl VolumeStore {
     /// Sets or clears the deletion mark.
     pub fn mark(&self, id: VolumeId, leaving: bool) -> io::Result<()> {
         let (mark, _marking) = (self.dir(id).join(LEAVING), lock_marks());
-        self.set_removed(id, leaving)?;
+        reserve::for_deletion(self.0.parent().unwrap_or(&self.0), || self.set_removed(id, leaving))?;
         match leaving {
             // The volume was never used, so there is nothing to delete.
             true if !self.dir(id).is_dir() => Ok(()),
-            true => fs::File::create(mark)?.sync_all(),
+            true => reserve::for_deletion(&self.0, || fs::File::create(&mark)?.sync_all()),
             false => clear(&mark),
         }
     }
@@ -189,12 +190,13 @@ impl VolumeStore {
     pub fn remove(&self, id: VolumeId) -> io::Result<()> {
         let going = self.0.join(format!("{GOING}{}", id.hex()));
         let marking = lock_marks();
-        let renamed = self.unmark(id).and_then(|()| fs::rename(self.dir(id), &going));
+        let renamed =
+            self.unmark(id).and_then(|()| reserve::for_deletion(&self.0, || fs::rename(self.dir(id), &going)));
         drop(marking);
         match renamed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
-            Ok(()) => remove_tree(&going),
+            Ok(()) => reserve::for_deletion(&self.0, || remove_tree(&going)),
         }
     }
 

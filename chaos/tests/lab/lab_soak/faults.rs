@@ -75,7 +75,7 @@ fn state_files(directory: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).unwrap().flatten() {
         let (name, Ok(found)) = (entry.file_name().to_string_lossy().into_owned(), entry.metadata()) else { continue };
-        if NOT_STATE.contains(&name.as_str()) {
+        if NOT_STATE.contains(&name.as_str()) || name == "rialto-reserve" {
             continue;
         }
         if found.is_dir() {

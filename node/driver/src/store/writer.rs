@@ -1,15 +1,16 @@
 //! The store's writer thread, which makes batches of jobs durable.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use redb::Builder;
 use redb::backends::InMemoryBackend;
 use rialto_node_base::instruments::COMMITS;
+use rialto_node_base::reserve::{self, Purpose};
 use tokio::sync::mpsc;
 
 use super::batch::Batch;
@@ -28,6 +29,8 @@ const LOG_IDLE: Duration = Duration::from_secs(5);
 
 /// Retry interval while the disk is full.
 const FULL_DISK_RETRY: Duration = Duration::from_millis(500);
+/// How long after a deletion has begun the writes may use the whole reserve. It covers a default grace period.
+const DELETING_FOR: Duration = Duration::from_secs(15);
 
 /// The handle to the writer thread. Dropping it writes the remaining jobs, if there is disk space, and joins the
 /// thread.
@@ -36,6 +39,8 @@ pub struct Writer {
     thread: Option<JoinHandle<()>>,
     /// Makes the thread stop waiting for disk space.
     quit: Arc<AtomicBool>,
+    /// When the last deletion began.
+    deleted_at: Arc<Mutex<Option<Instant>>>,
     /// A weak reference to the thread's report channel, so that the channel closes with the thread.
     done: mpsc::WeakUnboundedSender<Done>,
 }
@@ -45,13 +50,20 @@ impl Writer {
         let (jobs, queue) = sync_channel(QUEUE_MAX);
         let quit = Arc::new(AtomicBool::new(false));
         let weak = done.downgrade();
-        let work = Work { store, sign, done, quit: quit.clone() };
+        let deleted_at = Arc::new(Mutex::new(None));
+        let work = Work { store, sign, done, quit: quit.clone(), deleted_at: deleted_at.clone() };
         let thread = std::thread::Builder::new()
             .name("store".into())
             .stack_size(512 << 10)
             .spawn(move || work.run(&queue))
             .expect("the thread can be spawned");
-        Self { jobs: Some(jobs), thread: Some(thread), quit, done: weak }
+        Self { jobs: Some(jobs), thread: Some(thread), quit, deleted_at, done: weak }
+    }
+
+    /// Notes that something is being deleted. On a full disk, the writes that record it and those that are queued
+    /// before them may use the whole reserve.
+    pub(crate) fn note_deletion(&self) {
+        *self.deleted_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
     /// Queues a job, blocking for a limited time if the queue is full. After a reported failure it does nothing.
@@ -99,6 +111,7 @@ struct Work {
     sign: Sign,
     done: mpsc::UnboundedSender<Done>,
     quit: Arc<AtomicBool>,
+    deleted_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Work {
@@ -155,12 +168,19 @@ impl Work {
             other => return other.map_err(|error| error.to_string()),
         };
         let Some(path) = self.store.path.clone() else { return Err(error) };
-        tracing::error!(%error, "the ledger's disk is full; no write is acknowledged until space is freed");
+        let mut has_waited = false;
         while !self.quit.load(Ordering::Relaxed) {
-            std::thread::sleep(FULL_DISK_RETRY);
+            if !reserve::draw(&path, self.purpose()) {
+                if !std::mem::replace(&mut has_waited, true) {
+                    tracing::error!(%error, "the ledger's disk is full; no write is acknowledged until space is freed");
+                }
+                std::thread::sleep(FULL_DISK_RETRY);
+            }
             match self.again(&path, batch) {
                 Ok(()) => {
-                    tracing::info!("the ledger's disk has free space again");
+                    if has_waited {
+                        tracing::info!("the ledger's disk has free space again");
+                    }
                     return Ok(());
                 }
                 Err(failed) if is_full(&failed) => error = failed.to_string(),
@@ -168,6 +188,11 @@ impl Work {
             }
         }
         Err(error)
+    }
+
+    fn purpose(&self) -> Purpose {
+        let deleted_at = *self.deleted_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if deleted_at.is_some_and(|at| at.elapsed() < DELETING_FOR) { Purpose::Deletion } else { Purpose::Other }
     }
 
     /// Reopens the database, as redb requires after a failed write, and retries the batch. Retrying is idempotent.
@@ -180,8 +205,7 @@ impl Work {
 }
 
 fn is_full(error: &redb::Error) -> bool {
-    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-    matches!(error, redb::Error::Io(error) if matches!(error.kind(), StorageFull | QuotaExceeded))
+    matches!(error, redb::Error::Io(error) if reserve::lacks_space(error))
 }
 
 /// Collects the next group of jobs. Returns `None` when the queue is closed, and no jobs if an active log has become idle.

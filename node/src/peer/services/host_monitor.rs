@@ -1,4 +1,5 @@
-//! Reports the machine's description, load and disk state to the brain, at startup and periodically.
+//! Reports the machine's description, load and disk state to the brain, at startup and periodically. It also
+//! replenishes the reserve of disk space.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -6,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_node_base::host::is_disk_full;
+use rialto_node_base::reserve;
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::platform;
 use rialto_protocol::Event;
@@ -88,6 +90,7 @@ pub async fn measure(
             () = disk_change(&describe.config.data, disk_full) => {}
         }
         each();
+        reserve::replenish(&describe.config.data);
         disk_full = is_disk_full(&describe.config.data);
         let measured = Event::Measured { load_millis: load.look(), images: images(), disk_full };
         if events.send(measured).await.is_err() {
