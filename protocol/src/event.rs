@@ -4,6 +4,7 @@ use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, MoveId
 use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
 use crate::model::access::Scope;
+use crate::model::disk_use::DiskMeasurement;
 use crate::model::hardware::Host;
 use crate::model::listeners::Listeners;
 use crate::model::namespace::Namespace;
@@ -36,6 +37,11 @@ pub enum Input {
     },
     /// The volumes on this machine's disks. The first scan precedes [`Event::TasksFound`].
     Volumes(Box<VolumeScan>),
+    /// A measurement of one of the [watched namespaces](crate::view::View::disk_watches).
+    DiskMeasured {
+        namespace: String,
+        measured: DiskMeasurement,
+    },
 }
 
 /// Any request from a client to a brain. [`Request`] is closed, so a new request is a variant here.

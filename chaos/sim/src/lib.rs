@@ -17,7 +17,7 @@
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `transactions` |
-//! | Simulated parts | [`machine`], [`disk`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
+//! | Simulated parts | [`machine`], [`disk`], [`disk_use`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
 //! | Inputs | [`workload`], `tenants`, `ranges`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
 //! | Output | [`trace`], `trace_format` |
@@ -30,6 +30,7 @@ mod corruption;
 mod deploys;
 pub mod disk;
 mod disk_faults;
+pub mod disk_use;
 pub mod disruptions;
 pub mod executor;
 pub mod faults;

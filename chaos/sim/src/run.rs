@@ -194,6 +194,7 @@ pub fn run(settings: &Settings) -> Outcome {
             run.wait_for_maturity();
             run.check_deploys(*seed, run.plan.earlier.is_empty());
             run.check_shares();
+            run.check_disk_limit();
         }
         if run.world.promises.is_kept() {
             run.check_priority_order();

@@ -537,7 +537,7 @@ impl World {
     }
 
     /// Schedules a wake-up if the brain's deadline is earlier than the scheduled one.
-    fn arm(&mut self, machine: usize) {
+    pub(super) fn arm(&mut self, machine: usize) {
         let target = &mut self.machines[machine];
         let Some(due) = target.brain.as_ref().and_then(Brain::next_deadline) else { return };
         if target.paused || target.armed.is_some_and(|armed| armed <= due) {

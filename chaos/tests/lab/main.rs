@@ -18,6 +18,7 @@ mod lab_container_access;
 mod lab_corruption;
 mod lab_dashboard;
 mod lab_deploys;
+mod lab_disk_quotas;
 mod lab_disruptions;
 mod lab_dns;
 mod lab_docker_api;

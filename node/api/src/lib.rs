@@ -102,7 +102,7 @@ pub use http::workloads::serve_workloads;
 pub use images::gate::query_gate;
 pub use images::peer_fetch::InNamespace;
 pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
-pub use images::{Blob, ByteStream, ImageError, Images, Imported, Manifest, Reclaimed};
+pub use images::{Admits, Blob, ByteStream, ImageError, Images, Imported, Manifest, Reclaimed};
 pub use locks::key_space::key_space_of;
 pub use locks::proxy::Voters;
 pub use metrics::catalog as metric_catalog;
@@ -183,6 +183,7 @@ struct Api {
     state: State,
     watches: Watches,
     meter: usage::Meter,
+    disk_meter: usage::DiskMeter,
     history: usage::history::History,
     overview_pace: dashboard::overview::Pace,
     /// Held while a forecast runs.
@@ -274,6 +275,7 @@ pub fn router_with(Setup { state, token_key }: Setup) -> Router {
         state,
         watches,
         meter: usage::Meter::default(),
+        disk_meter: Default::default(),
         history: Default::default(),
         overview_pace: Default::default(),
         forecasting: Default::default(),

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use rialto_node_base::reserve;
 use rialto_node_task::dir::{Image, TaskDir};
 use rialto_protocol::model::shipped::is_shipped;
 
@@ -102,7 +103,7 @@ impl Images {
         check_name(name)?;
         let Some(info) = self.get(name) else { return Ok(None) };
         self.drop_name(&info.name)?;
-        let swept = self.sweep(PARTIAL_FOR)?;
+        let swept = self.sweep_with_reserve()?;
         Ok(Some(Freed { images: vec![info], bytes: 0 }.and(swept)))
     }
 
@@ -127,7 +128,7 @@ impl Images {
                 }
             }
         }
-        Ok(freed.and(self.sweep(PARTIAL_FOR)?))
+        Ok(freed.and(self.sweep_with_reserve()?))
     }
 
     /// Removes those of the names that were neither written nor used within `grace`. Their data stays until a collection.
@@ -275,6 +276,15 @@ impl Images {
             self.delete_partials(partial_for, &leases)?;
         }
         Ok(Freed { images: Vec::new(), bytes: bytes_below(incoming.path()) })
+    }
+
+    /// Sweeps for a removal or a collection. Setting data aside takes space, which a full disk has only in its reserve.
+    fn sweep_with_reserve(&self) -> Result<Freed, ImageError> {
+        let sweep = || match self.sweep(PARTIAL_FOR) {
+            Err(ImageError::Io(error)) => Err(error),
+            other => Ok(other),
+        };
+        reserve::for_deletion(&self.0.dir, sweep)?
     }
 
     fn needed(&self, leases: &Leases) -> Needed {

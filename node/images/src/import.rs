@@ -55,7 +55,12 @@ impl<'a> Naming<'a> {
 }
 
 /// Imports a tar stream.
-pub fn archive(images: &Images, name: Naming<'_>, archive: impl Read) -> Result<ImageInfo, ImageError> {
+pub fn archive(
+    images: &Images,
+    name: Naming<'_>,
+    archive: impl Read,
+    admits: &dyn Fn(&str, u64) -> bool,
+) -> Result<ImageInfo, ImageError> {
     let mut importer = Importer::new(images)?;
     let mut archive = decompressed(archive)?.take(importer.bytes_max);
     let mut count = 0;
@@ -73,7 +78,7 @@ pub fn archive(images: &Images, name: Naming<'_>, archive: impl Read) -> Result<
             None => Err(ImageError::Invalid(format!("archive entry {} is not a regular file", parts.join("/")))),
         }
     })?;
-    importer.finish(images, name)
+    importer.finish(images, name, admits)
 }
 
 /// Imports a directory that holds an OCI image layout.
@@ -90,7 +95,7 @@ pub fn dir(images: &Images, name: Naming<'_>, dir: &Path) -> Result<ImageInfo, I
         let name = entry.file_name().to_string_lossy().into_owned();
         importer.put(&["blobs".to_owned(), "sha256".to_owned(), name], &mut open(&entry.path())?)?;
     }
-    importer.finish(images, name)
+    importer.finish(images, name, &|_, _| true)
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -194,7 +199,12 @@ impl Importer {
         Ok(())
     }
 
-    fn finish(mut self, images: &Images, naming: Naming<'_>) -> Result<ImageInfo, ImageError> {
+    fn finish(
+        mut self,
+        images: &Images,
+        naming: Naming<'_>,
+        admits: &dyn Fn(&str, u64) -> bool,
+    ) -> Result<ImageInfo, ImageError> {
         let (bytes, own) = match (&self.index, &self.saved) {
             (Some(index), _) if self.has_layout => self.choose(index, naming.chosen(), DEPTH_MAX)?,
             (_, Some(saved)) if !self.has_layout => {
@@ -217,6 +227,9 @@ impl Importer {
         };
         let manifest = Manifest::read(&bytes)?;
         images.check_size(&manifest)?;
+        if !admits(&Digest::of(&bytes).to_string(), manifest.bytes().saturating_add(bytes.len() as u64)) {
+            return Err(ImageError::Invalid(format!("image {name} is not admitted")));
+        }
         for blob in manifest.blobs() {
             // An upload of shipped content omits the blobs that the store has.
             let is_stored = || fs::hard_link(images.blob_file(&blob.digest), self.place(&blob.digest)).is_ok();

@@ -290,8 +290,19 @@ impl Images {
 
     /// Imports an OCI image layout or a `docker save` archive from a tar stream, compressed or not. Blocks.
     pub fn import(&self, name: Naming<'_>, archive: impl Read) -> Result<ImageInfo, ImageError> {
+        self.import_if(name, archive, &|_, _| true)
+    }
+
+    /// Like [`Images::import`], but stores the image only if `admits` accepts its digest and its size in bytes.
+    #[doc(hidden)]
+    pub fn import_if(
+        &self,
+        name: Naming<'_>,
+        archive: impl Read,
+        admits: &dyn Fn(&str, u64) -> bool,
+    ) -> Result<ImageInfo, ImageError> {
         name.check()?;
-        import::archive(self, name, archive)
+        import::archive(self, name, archive, admits)
     }
 
     /// Imports a directory that holds an OCI image layout. Blocks.

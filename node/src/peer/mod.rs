@@ -325,6 +325,7 @@ impl Peer {
         tokio::spawn(keeping);
         if let Some(sessions) = &sessions {
             adapters::containers::sweep_volumes(sessions, handle.clone());
+            tokio::spawn(services::disk_monitor::run(data_dir.path().into(), handle.clone(), brain_inputs.clone()));
             tokio::spawn(services::sibling_hosts::run(sessions.clone(), handle.clone()));
             tokio::spawn(services::cpu_monitor::run(sessions.clone(), handle.clone(), brain_events.clone()));
         }

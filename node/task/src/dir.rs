@@ -36,6 +36,9 @@ pub const API_SOCKET: &str = "rialto.sock";
 /// The name of the socket of the read-only Docker API.
 const DOCKER_SOCKET: &str = "docker.sock";
 
+/// The start of the names of shipped content in [`TaskDir::volumes`].
+pub const SHIPPED_PREFIX: &str = "shipped-";
+
 /// The space reserved for `exit.json`. It is enough for a reason of a few sentences.
 const EXIT_BYTES: usize = 4_096;
 

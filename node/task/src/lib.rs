@@ -11,6 +11,7 @@
 //! | `log_file` | The log format |
 //! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
 //! | `presence`, `anonymous` | Detects missing volumes; keeps the anonymous volumes of replicas |
+//! | `disk_use` | Measures the disk space of tasks and volumes |
 //! | `host_image` | The host directories that the image `host` shows |
 //! | `devices`, `cdi` | Device assignment; GPUs and their drivers from CDI specifications |
 //! | `passwd`, `userns` | Users of an image; user namespace remapping |
@@ -21,6 +22,7 @@ pub mod cdi;
 pub mod control;
 pub mod devices;
 pub mod dir;
+pub mod disk_use;
 pub mod fork_request;
 pub mod host_image;
 pub mod log_file;

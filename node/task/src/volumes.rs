@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use rialto_node_base::reserve;
 use rialto_node_base::sys::remove_tree::remove_tree;
+use rialto_node_base::sys::tree_size::tree_size;
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::namespace::{cli_for, namespace_fault, unqualify};
 use rialto_protocol::model::volume::whole_name_fault;
@@ -33,7 +34,7 @@ use super::presence::lock_marks;
 /// The `rialtod enter` flag that replaces the task directory. The volume's directory and the task that uses it follow.
 pub const VOLUME_FLAG: &str = "--volume";
 /// The store's directory in the data directory.
-const VOLUMES: &str = "volumes";
+pub(crate) const VOLUMES: &str = "volumes";
 /// A directory gets this prefix before it is deleted, so that a crash cannot leave a partial volume.
 const GOING: &str = "going-";
 /// The deletion mark. It is written first; then the ledger record is removed, and then the directory.
@@ -202,27 +203,7 @@ impl VolumeStore {
 
     /// Returns the volume's disk usage in bytes and its number of files.
     pub fn measure(&self, id: VolumeId) -> io::Result<(u64, u64)> {
-        let (mut bytes, mut files, mut linked) = (0, 0, BTreeSet::new());
-        let mut dirs = vec![self.data(id)];
-        while let Some(dir) = dirs.pop() {
-            let entries = match fs::read_dir(&dir) {
-                Ok(entries) => entries,
-                // A running task may delete files during the scan.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                Err(error) => return Err(error),
-            };
-            for entry in entries.flatten() {
-                let Ok(found) = entry.metadata() else { continue };
-                if found.is_dir() || found.nlink() == 1 || linked.insert(found.ino()) {
-                    bytes += found.blocks() * 512;
-                }
-                match found.is_dir() {
-                    true => dirs.push(entry.path()),
-                    false => files += 1,
-                }
-            }
-        }
-        Ok((bytes, files))
+        tree_size(&self.data(id)).map(|size| (size.bytes, size.files))
     }
 }
 

@@ -108,7 +108,7 @@ function remove(name) {
 /** @param {Api.UsageRow} row @param {Record<string, number>} capacity */
 function tenantCard(row, capacity) {
   const { namespace } = row;
-  const named = Object.keys({ ...row.guaranteed, ...row.limit, ...row.allocated });
+  const named = Object.keys({ ...row.guaranteed, ...row.limit, ...row.allocated, ...row.used });
   const resources = new Set(["cpu_millis", "memory_bytes", ...named]);
   const isRemovable = namespace !== "default" && namespace !== session.namespace;
   return h(

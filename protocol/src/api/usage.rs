@@ -12,7 +12,7 @@ pub struct ClusterUsage {
     /// The total capacity of the machines that are up and accept tasks.
     pub capacity: Resources,
     pub namespaces: Vec<UsageRow>,
-    /// The machines that have tasks of these namespaces and gave no measurement. `used` lacks those tasks.
+    /// The machines that have tasks or volumes of these namespaces and gave no measurement. `used` lacks those.
     #[serde(default)]
     pub unanswered: Vec<String>,
 }
@@ -22,9 +22,10 @@ pub struct ClusterUsage {
 #[non_exhaustive]
 pub struct UsageRow {
     pub namespace: String,
-    /// The reservations of its tasks.
+    /// The reservations of its tasks. Disk space includes the sizes of its volumes and, under a disk limit, its images.
     pub allocated: Resources,
-    /// The CPU and the memory that its tasks were measured to use.
+    /// The CPU and the memory that its tasks were measured to use, and the disk space of its volumes, writable layers
+    /// and images.
     pub used: Resources,
     pub guaranteed: Resources,
     /// The maximum amounts. A dimension that is absent is unlimited.

@@ -237,6 +237,10 @@ impl Brain {
         }
         let event = match input {
             Input::Event(event) => event,
+            Input::DiskMeasured { namespace, measured } => {
+                self.agent.disk_measured(&mut self.env, &namespace, &measured);
+                Event::Woke
+            }
             Input::Peer { from, message: PeerMessage::Message(message), verified } => {
                 Event::Received { from, message, verified }
             }

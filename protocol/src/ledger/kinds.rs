@@ -64,6 +64,7 @@ kinds! {
     pub(crate) TOKEN_REVOCATION = 53, "token revocation";
     pub(crate) TLS_LISTENER = 55, "tls listener", describes_machine;
     pub(crate) SHORTAGE = 58, "shortage";
+    pub(crate) DISK_USE = 59, "disk use", describes_machine;
     pub(crate) LISTENERS = 63, "listeners", describes_machine;
     pub(crate) JOURNAL = 64, "journal", describes_machine;
     pub BUNDLE = 65, "bundle", describes_machine;

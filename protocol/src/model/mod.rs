@@ -5,7 +5,7 @@
 //! - Actual state: [`machine`], [`listeners`], [`tls`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`gpus`], [`network`], [`ports`], [`volume`], [`filesystem`],
 //!   [`host_namespace`], [`images`], [`shipped`] and [`secret`].
-//! - Tenancy: [`namespace`], [`policy`], [`access`] and [`pool`].
+//! - Tenancy: [`namespace`], [`policy`], [`access`], [`pool`] and [`disk_use`].
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
 //! - Networks of a service: [`attachment`]. The rules for names: [`names`].
 //! - The volumes, names and addresses of single replicas: `replica` and `template`.
@@ -22,6 +22,7 @@ pub mod autoscale;
 pub mod change;
 pub mod constraint;
 pub mod container;
+pub mod disk_use;
 pub mod disruption;
 pub(crate) mod docker_socket;
 pub mod event_log;

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub const CPU_MILLIS: &str = "cpu_millis";
 /// Bytes of memory.
 pub const MEMORY_BYTES: &str = "memory_bytes";
-/// Bytes of disk space for tasks. The amount is accounted but not enforced.
+/// Bytes of disk space for tasks. A task's reservation is accounted but not enforced.
 pub const DISK_BYTES: &str = "disk_bytes";
 /// The prefix of host port dimensions. Every machine implicitly has one unit of each port.
 pub const PORT_PREFIX: &str = "port:";

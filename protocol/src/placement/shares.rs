@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use crate::model::namespace::{Quota, quota_amounts};
+use crate::model::resources::DISK_BYTES;
 use crate::model::{Claim, ClaimState, Resources};
 
 /// A dominant share divided by a weight, in units of [`WHOLE`].
@@ -15,6 +16,8 @@ pub(crate) type Level = u128;
 pub(crate) const WHOLE: Level = 1 << 60;
 /// The largest amount that one claim counts for. A faulty claim then cannot saturate the totals.
 const AMOUNT_MAX: u64 = 1 << 50;
+/// The most bytes that a namespace's volumes or its images count for, for the same reason.
+const STORED_MAX: u64 = 1 << 56;
 /// [`Shares::divide`] hands out this fraction of the remaining capacity in each step.
 const STEPS: u32 = 16;
 
@@ -72,16 +75,20 @@ pub(crate) fn times(amounts: &Resources, copies: u32) -> Resources {
     Resources(amounts.0.iter().map(|(name, amount)| (name.clone(), amount.saturating_mul(copies.into()))).collect())
 }
 
-/// The totals of one namespace's claims.
+/// The totals of one namespace's claims, volumes and images.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Account {
     pub quota: Quota,
-    /// All claims that have not ended. The limit applies to these.
+    /// All claims that have not ended, the volumes and the images. The limit applies to these.
     pub held: Resources,
     /// The claims that are not stopping. They determine the share.
     pub active: Resources,
-    /// The active claims that cannot be preempted.
+    /// What cannot be preempted: some of the active claims, and the volumes.
     pub pinned: Resources,
+    /// The sizes of the volumes. They use the guarantee before any claim does.
+    volumes: Resources,
+    /// The size of the images in bytes, if the namespace has a disk limit. They take no capacity from tasks.
+    pub image_bytes: u64,
     /// The number of the other active claims, by priority.
     priorities: BTreeMap<i32, u32>,
 }
@@ -99,7 +106,19 @@ impl Account {
 
     /// How many more such tasks fit into the guarantee in addition to `active`.
     pub fn guaranteed_copies(&self, active: &Resources, amounts: &Resources) -> u32 {
-        if self.covers(amounts) { Headroom::under(&self.quota.guaranteed, active).copies(amounts) } else { 0 }
+        if !self.covers(amounts) {
+            return 0;
+        }
+        let mut left = Headroom::under(&self.quota.guaranteed, active);
+        left.take(&self.volumes, 1);
+        left.copies(amounts)
+    }
+
+    /// The part of `held` that belongs to claims.
+    pub fn held_by_claims(&self) -> Resources {
+        let mut held = self.held.clone();
+        held.resize_disk(self.volumes.get(DISK_BYTES) + self.image_bytes, 0);
+        held
     }
 
     /// The capacity that is promised to the namespace or that it cannot return.
@@ -152,6 +171,27 @@ impl Shares {
         self.guaranteed.add(&account.quota.guaranteed);
         self.committed.add(&account.committed());
         self.check_limit(namespace);
+    }
+
+    /// Sets the bytes of every namespace's volumes and images. They never make a running task exceed the limit.
+    pub fn set_stored(&mut self, volumes: &BTreeMap<&str, u64>, images: impl Fn(&str) -> u64) {
+        for namespace in volumes.keys() {
+            self.accounts.entry((*namespace).into()).or_default();
+        }
+        for (namespace, account) in &mut self.accounts {
+            let before = account.volumes.get(DISK_BYTES);
+            let after = volumes.get(namespace.as_str()).map_or(0, |bytes| STORED_MAX.min(*bytes));
+            let image_bytes = STORED_MAX.min(images(namespace));
+            if (before, account.image_bytes) == (after, image_bytes) {
+                continue;
+            }
+            account.held.resize_disk(before + account.image_bytes, after + image_bytes);
+            account.image_bytes = image_bytes;
+            account.volumes.resize_disk(before, after);
+            self.committed.sub(&account.committed());
+            account.pinned.resize_disk(before, after);
+            self.committed.add(&account.committed());
+        }
     }
 
     /// Applies the change of a claim. `None` stands for a claim that is absent or does not count.
@@ -226,6 +266,7 @@ impl Shares {
     fn protection(&self, account: &Account) -> Headroom {
         let mut bound = Headroom::under(&self.capacity, &self.guaranteed);
         bound.0.extend(account.quota.guaranteed.0.clone());
+        bound.take(&account.volumes, 1);
         bound
     }
 
@@ -377,6 +418,25 @@ pub(super) mod tests {
         let memory = Quota { guaranteed: Resources::of(1, 50), ..Quota::default() };
         let shares = cluster(Resources::of(10, 100), &[("a", guarantee(5)), ("b", memory)], &claims);
         assert_eq!(shares.borrowed(shares.account("a"), claims.iter().collect()).0, [&claims[1]]);
+    }
+
+    #[test]
+    fn volumes_and_images_count_against_the_disk_quota_but_preempt_nothing() {
+        let disk = |bytes| Resources([(DISK_BYTES.to_string(), bytes)].into());
+        let quota = |guaranteed, limit| Quota { guaranteed: disk(guaranteed), limit: disk(limit), ..Quota::default() };
+        let running = claim(1, "a", disk(10));
+        let quotas = [("a", quota(30, 40)), ("b", quota(50, 100))];
+        let mut shares = cluster(disk(100), &quotas, std::slice::from_ref(&running));
+        shares.set_stored(&[("a", 35)].into(), |namespace| if namespace == "a" { 5 } else { 0 });
+        let account = shares.account("a");
+        assert_eq!((&account.held, account.held_by_claims()), (&disk(50), disk(10)));
+        assert!(shares.over_limit().is_empty());
+        assert_eq!(shares.pinned_headroom(account).left(DISK_BYTES), Some(15));
+        assert_eq!(account.guaranteed_copies(&Resources::default(), &disk(1)), 0);
+        assert_eq!(shares.borrowed(account, vec![&running]).0, [&running], "the volumes have used the guarantee");
+        shares.set_stored(&BTreeMap::new(), |_| 0);
+        let account = shares.account("a");
+        assert_eq!((&account.held, shares.pinned_headroom(account).left(DISK_BYTES)), (&disk(10), Some(50)));
     }
 
     #[test]

@@ -192,6 +192,7 @@ impl View<'_> {
                 .chain(self.exit_warning(reach))
                 .chain(self.job_warnings(reach))
                 .chain(self.drain_warnings(reach))
+                .chain(self.disk_limit_warnings(reach))
                 .chain(self.namesakes())
                 .chain(self.floods())
                 .chain(self.floor_warning())

@@ -9,6 +9,7 @@ mod awaited;
 mod budgets;
 pub mod cursor;
 mod dependents;
+mod disk_use;
 mod disks;
 mod drains;
 mod endpoints;
@@ -64,6 +65,7 @@ use crate::model::ClaimState;
 use crate::model::app::NAMESPACE;
 
 pub use app_claims::AppClaims;
+pub use disk_use::DiskWatch;
 pub use endpoints::{Endpoint, Endpoints};
 pub use image_builds::{ImageBuild, ImageSurvey};
 pub use image_uses::{Histories, ImageUses, RevisionImages};

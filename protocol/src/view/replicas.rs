@@ -83,11 +83,13 @@ impl View<'_> {
         self.waits_for_any(app, spec.container.mounts.replica_names(&task, None).into_iter())
     }
 
-    /// The reason why an unclaimed slot waits, if its own volumes or the order of starts give one.
+    /// The reason why an unclaimed slot waits, if its own volumes, a disk quota or the order of starts give one.
     pub(super) fn replica_wait(&self, app: &AppId, name: &str, spec: &ServiceSpec, slot: &str) -> Option<String> {
-        self.waits_for_own_volume(app, name, spec, slot).or_else(|| {
-            let claims = spec.ordered.then(|| self.brain.index().slots(app, name).unwrap_or(&NO_SLOTS))?;
-            ordered::wait_of(spec, slot, claims, self.brain)
-        })
+        self.waits_for_own_volume(app, name, spec, slot).or_else(|| self.disk_wait(app, name, spec, slot)).or_else(
+            || {
+                let claims = spec.ordered.then(|| self.brain.index().slots(app, name).unwrap_or(&NO_SLOTS))?;
+                ordered::wait_of(spec, slot, claims, self.brain)
+            },
+        )
     }
 }

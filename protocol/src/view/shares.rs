@@ -11,9 +11,10 @@ use crate::placement::shares::{Shares, WHOLE, times};
 pub struct NamespaceShare {
     pub namespace: String,
     pub quota: Quota,
-    /// The reservations of its tasks, including those that are stopping. Machines that are down do not count.
+    /// The reservations of its tasks, including those that are stopping. Machines that are down do not count. Disk
+    /// space includes the sizes of its volumes and, under a disk limit, its images.
     pub allocated: Resources,
-    /// The resource of which it holds the largest part.
+    /// The resource of which its tasks hold the largest part.
     pub dominant_resource: Option<String>,
     /// That part of [`View::shared_capacity`], from 0 to 1. It is not divided by the weight.
     pub dominant_share: f64,
@@ -41,8 +42,9 @@ impl View<'_> {
     }
 
     fn share_in(&self, shares: &Shares, namespace: &Namespace) -> NamespaceShare {
-        let allocated = &shares.account(&namespace.name).held;
-        let dominant = shares.dominant(allocated, 1);
+        let account = shares.account(&namespace.name);
+        let (allocated, of_claims) = (&account.held, account.held_by_claims());
+        let dominant = shares.dominant(&of_claims, 1);
         let mut share = NamespaceShare {
             namespace: namespace.name.clone(),
             quota: namespace.quota.clone(),

@@ -255,6 +255,10 @@ pub(crate) mod preempted {
     pub const OVER_LIMIT: &str = "its namespace exceeded its limit";
 }
 
+/// A further text of [`StopReason::Overdue`], the reason that makes a task count as failed. It is stored in claims, so
+/// it must not change.
+pub(crate) const OVER_DISK_LIMIT: &str = "its namespace exceeded its disk limit";
+
 impl StopReason {
     /// The reason as a message for users, which is stored in claims.
     ///
@@ -295,7 +299,7 @@ impl StopReason {
             "the machine is being drained" => Some(Self::Draining),
             "its room went to work of a higher priority" => Some(Self::Preempted),
             preempted::RECLAIMED | preempted::OVER_LIMIT => Some(Self::Preempted),
-            "it ran for longer than its deadline" => Some(Self::Overdue),
+            "it ran for longer than its deadline" | OVER_DISK_LIMIT => Some(Self::Overdue),
             "replaced because it was unhealthy" => Some(Self::Unhealthy),
             _ => None,
         }

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::namespace::Quota;
-use rialto_protocol::model::resources::CPU_MILLIS;
+use rialto_protocol::model::resources::{CPU_MILLIS, DISK_BYTES};
 use rialto_protocol::model::{AppSpec, ServiceSpec};
 
 use super::workload::{NAMESPACES, unsettled};
 use super::{cpu, is_known, running, scoped, set_quota};
 use crate::World;
+use crate::disk_use::{WRITES, Written};
 use crate::invariants::{FAIR_SHARE, GUARANTEES, SETTLES, settles};
 use crate::oracle::AppEdit;
 use crate::run::Run;
@@ -27,6 +28,10 @@ const RECLAIMED_MS: u64 = 6_000;
 const REMOVED_MS: u64 = 6_000;
 /// The number of apps that reclaim a guarantee at the same time.
 const RECLAIMERS: usize = 3;
+/// The number of tasks that write, the bytes that each adds between two measurements, and the disk limit in such steps.
+const WRITERS: u64 = 2;
+const STEP_BYTES: u64 = 8 << 20;
+const DISK_LIMIT_STEPS: u64 = 12;
 
 impl Run {
     /// Checks that each tenant runs exactly what its limit allows. Then removes the tenants' apps.
@@ -39,6 +44,31 @@ impl Run {
             return self.fail(SETTLES, text);
         }
         self.remove_apps(&NAMESPACES);
+    }
+
+    /// Checks that tasks which keep writing stay near their namespace's disk limit, and run without it.
+    pub(crate) fn check_disk_limit(&mut self) {
+        if self.tenants.is_none() || !self.world.promises.is_kept() {
+            return;
+        }
+        let (name, mut quota, mut written) = (NAMESPACES[0], Quota::default(), Written::default());
+        quota.limit.set(DISK_BYTES, DISK_LIMIT_STEPS * STEP_BYTES);
+        self.set_quota(name, &quota);
+        let mut web = service(WRITERS as u32, 1);
+        web.environment.insert(WRITES.into(), STEP_BYTES.to_string());
+        let edit = AppEdit::Deploy(AppSpec { services: BTreeMap::from([("web".into(), web)]), single_run: false });
+        self.demand(|change| scoped(name, edit.request(change, "tenant-writer")));
+        // A machine learns of the others' use one or two measurements late.
+        let steps = self.world.run_with_writes(&mut written, STEADY_MS) / STEP_BYTES;
+        if steps > DISK_LIMIT_STEPS + 4 * WRITERS {
+            self.fail(SETTLES, format!("{name} has written {steps} units under a disk limit of {DISK_LIMIT_STEPS}"));
+        }
+        self.set_quota(name, &Quota::default());
+        self.world.run_with_writes(&mut written, 1);
+        if !self.watch(CONVERGED_MS, |world| running(world, name).count() as u64 == WRITERS) {
+            self.fail(SETTLES, format!("the tasks of {name} do not run although its disk limit is gone"));
+        }
+        self.remove_apps(&[name]);
     }
 
     /// Gives the whole cluster to three namespaces, one after another.

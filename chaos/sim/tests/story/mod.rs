@@ -5,6 +5,7 @@ mod awards;
 mod backup;
 mod clones;
 mod corruption;
+mod disk_quotas;
 mod disks;
 mod dispatch;
 mod disruption_budgets;

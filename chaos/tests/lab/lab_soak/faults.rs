@@ -15,8 +15,8 @@ use super::{PEERS, SPARE};
 const NEEDS_OPERATOR: i32 = 3;
 /// The file that fills a disk.
 const FILLER: &str = "filler";
-/// Users' data and logs are not verified, and these two files are not state.
-const NOT_STATE: [&str; 4] = ["volumes", "logs", "etc", "lock"];
+/// Users' data and logs are not verified, and the other three are not state.
+const NOT_STATE: [&str; 5] = ["volumes", "logs", "etc", "lock", "rialto-reserve"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -75,7 +75,7 @@ fn state_files(directory: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).unwrap().flatten() {
         let (name, Ok(found)) = (entry.file_name().to_string_lossy().into_owned(), entry.metadata()) else { continue };
-        if NOT_STATE.contains(&name.as_str()) || name == "rialto-reserve" {
+        if NOT_STATE.contains(&name.as_str()) {
             continue;
         }
         if found.is_dir() {

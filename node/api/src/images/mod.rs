@@ -4,6 +4,7 @@
 //! - `inspect` shows an image's configuration, and `archive` streams the whole image.
 //! - `copies` waits for the copies of an imported image.
 //! - `logins` stores registry credentials.
+//! - `quota` keeps imports within a disk limit.
 //! - `gate` coordinates the cluster's registry requests.
 //! - `peer_fetch` is the client side of the manifest and blob endpoints.
 
@@ -15,6 +16,7 @@ pub mod logins;
 pub mod peer_fetch;
 pub mod pull_progress;
 pub mod pulls;
+mod quota;
 
 use std::io;
 use std::time::Duration;
@@ -64,6 +66,17 @@ pub trait Images: Send + Sync + 'static {
         fallback: Option<String>,
         archive: ByteStream,
     ) -> BoxFuture<'_, Result<Imported, ImageError>>;
+    /// Like [`Images::import`], but stores the image only if `admits` accepts its digest and its size in bytes. By
+    /// default it is not asked.
+    fn import_if(
+        &self,
+        name: Option<String>,
+        fallback: Option<String>,
+        archive: ByteStream,
+        _admits: Admits,
+    ) -> BoxFuture<'_, Result<Imported, ImageError>> {
+        self.import(name, fallback, archive)
+    }
     /// Pulls an image from its registry, or else from `holders`. Per-layer progress is sent to `progress_tx`.
     fn pull(
         &self,
@@ -105,6 +118,9 @@ pub trait Images: Send + Sync + 'static {
     /// Returns a blob of `image` with the given size, pulling it from the registry if it is not stored locally.
     fn blob_of(&self, image: String, digest: String, bytes: u64) -> BoxFuture<'_, Result<Blob, ImageError>>;
 }
+
+/// Decides from its digest and its size in bytes whether an image may be stored.
+pub type Admits = Box<dyn Fn(&str, u64) -> bool + Send>;
 
 /// A stream of byte chunks.
 pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;
@@ -192,7 +208,7 @@ pub async fn import(
         check_new_name(name)?;
     }
     check_room(&api).await?;
-    let mut imported = api.images.import(name, fallback, archive.boxed()).await?;
+    let mut imported = quota::import(&api, name, fallback, archive.boxed()).await?;
     // The client of shipped content requests its copies separately.
     if is_shipped(&imported.name) {
         return api.answer_with(announce_image(&api, imported).await?).await;

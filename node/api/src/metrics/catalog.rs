@@ -104,9 +104,10 @@ catalog! {
     "Every peer reports the whole cluster, except in `rialto_namespace_used`. `resource` is `cpu_millis`, `memory_bytes`, \
      `disk_bytes`, `gpu_milli` or the name of a countable resource." {
         NAMESPACE_ALLOCATED: GAUGE "rialto_namespace_allocated" [resource, namespace]
-            "Resources that a namespace's tasks have reserved";
+            "Resources that a namespace's tasks and volumes have reserved, and its images if it has a disk limit";
         NAMESPACE_USED: GAUGE "rialto_namespace_used" [resource, namespace]
-            "Memory that a namespace's tasks use on this machine, and their average CPU use since the last scrape";
+            "Memory and disk space that a namespace's tasks and volumes use on this machine, and their average CPU use \
+             since the last scrape";
         NAMESPACE_GUARANTEED: GAUGE "rialto_namespace_guaranteed" [resource, namespace]
             "Resources that a namespace is guaranteed";
         NAMESPACE_LIMIT: GAUGE "rialto_namespace_limit" [resource, namespace] "The limit of a namespace";

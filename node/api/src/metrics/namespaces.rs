@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rialto_protocol::api::UsageRow;
 use rialto_protocol::model::Claim;
+use rialto_protocol::model::resources::DISK_BYTES;
 use rialto_protocol::view::monitoring::ServiceCounts;
 
 use super::scrape::Scrape;
@@ -15,6 +16,7 @@ use crate::http::error::Problem;
 /// Adds the metrics of the namespace `only`, or of all.
 pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>) -> Result<(), Problem> {
     let measured = api.last_measurement.refresh(api).await;
+    let disk = api.disk_meter.read(api).await;
     let state = api.handle.read(move |brain, now| {
         let (view, is_meant) = (brain.view(now), |name: &str| only.as_deref().is_none_or(|only| only == name));
         // A task that keeps crashing has no live claim for most of the time.
@@ -28,7 +30,10 @@ pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>
     }
     for row in &namespaces {
         collect_quota(scrape, row);
-        // A namespace has no series on a machine that runs none of its tasks.
+        if let Some(bytes) = disk.get(&row.namespace) {
+            scrape.add(&metric::NAMESPACE_USED, &[DISK_BYTES, row.namespace.as_str()], *bytes as f64);
+        }
+        // A namespace has no other series on a machine that runs none of its tasks.
         if let Some(claims) = claims_of.get(&row.namespace) {
             tasks::collect(scrape, &row.namespace, claims, &measured, wall);
         }

@@ -1,8 +1,9 @@
 //! `GET /v1/usage`: each namespace's allocation, quota, share and measured use.
 //!
-//! `meter` measures this machine's tasks, and `tree` sums the measurements of many machines. `history` keeps the
-//! samples of the last hour.
+//! `meter` measures this machine's tasks and `disk` their data, and `tree` sums the measurements of many machines.
+//! `history` keeps the samples of the last hour.
 
+mod disk;
 pub mod history;
 mod meter;
 mod tree;
@@ -16,6 +17,7 @@ use axum::body::Body;
 use axum::http::{Request, header};
 use rialto_protocol::api::{ClusterUsage, Envelope};
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::resources::DISK_BYTES;
 use rialto_protocol::view::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -24,6 +26,7 @@ use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options};
 use crate::http::forward::{CallError, parse, succeeded};
 use crate::{Api, Shared};
+pub(super) use disk::DiskMeter;
 use history::Selection;
 pub(super) use meter::Meter;
 use tree::Totals;
@@ -38,13 +41,19 @@ pub async fn read(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Cl
     let _slot = api.follower()?;
     let seen = api.answer(move |view| {
         let is_meant = |name: &str| visible.as_ref().is_none_or(|visible| visible.contains(name));
-        Ok((view.usage(is_meant), view.machines_running(is_meant)))
+        let (running, storing) = (view.machines_running(is_meant), view.machines_storing(is_meant));
+        let union = |one: Vec<PeerId>, other| Vec::from_iter(BTreeSet::from_iter([one, other].concat()));
+        let (mut usage, images) = (view.usage(is_meant), view.image_disk_bytes());
+        for row in &mut usage.namespaces {
+            row.used.0.extend(images.get(&row.namespace).map(|bytes| (DISK_BYTES.to_owned(), *bytes)));
+        }
+        Ok((usage, (union(running.0, storing.0), union(running.1, storing.1))))
     });
     let (mut usage, (mut up, down)) = seen.await?.0.data;
     up.retain(|peer| *peer != api.me);
     let Totals { mut used, unanswered } = measure_with(&api, &up, COLLECT_TIMEOUT, None).await?;
     for row in &mut usage.namespaces {
-        row.used = used.remove(&row.namespace).unwrap_or_default();
+        row.used.add(&used.remove(&row.namespace).unwrap_or_default());
     }
     api.answer(move |view| {
         usage.unanswered = names_of(view, &unanswered, down);
@@ -104,12 +113,20 @@ async fn measure_with(
     let own = async {
         match history {
             Some(selection) => Ok(api.history.used(selection)),
-            None => api.meter.read(api).await,
+            None => measure_here(api).await,
         }
     };
     let (own, mut totals) = tokio::join!(own, theirs);
     totals.add(Totals { used: own?, unanswered: Vec::new() });
     Ok(totals)
+}
+
+/// The present use of this machine, by namespace.
+async fn measure_here(api: &Api) -> Result<meter::Used, Problem> {
+    let (used, disk) = tokio::join!(api.meter.read(api), api.disk_meter.read(api));
+    let mut used = used?;
+    disk.into_iter().for_each(|(namespace, bytes)| used.entry(namespace).or_default().set(DISK_BYTES, bytes));
+    Ok(used)
 }
 
 /// Asks a peer for the sum over itself and `rest`. This peer asks in its own name, and filters the result for the user.

@@ -6,7 +6,7 @@
 //! | `delegation` | The cgroup subtree that systemd provides for tasks |
 //! | `process` | Process identity, pidfds and clocks |
 //! | `probe`, `kernel` | Checks that this host can run containers |
-//! | `remove_tree` | Deletes directory trees of any depth |
+//! | `remove_tree`, `tree_size` | Deletes and measures directory trees of any depth |
 //! | `sparse`, `xattr` | Copies sparse files and extended attributes |
 
 pub mod cgroup;
@@ -16,4 +16,5 @@ pub mod probe;
 pub mod process;
 pub mod remove_tree;
 pub mod sparse;
+pub mod tree_size;
 pub mod xattr;

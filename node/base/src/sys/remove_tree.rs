@@ -71,12 +71,12 @@ fn unless_gone(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// Opens a directory without following a symlink.
-fn open(path: &Path) -> io::Result<File> {
+pub(super) fn open(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)
 }
 
 /// Returns a path to an open directory that stays valid if it is moved.
-fn within(dir: &File) -> PathBuf {
+pub(super) fn within(dir: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()))
 }
 

@@ -11,7 +11,7 @@ use std::time::SystemTime;
 
 use rialto_node_base::sys::sparse;
 use rialto_node_images::Images;
-use rialto_node_task::dir::TaskDir;
+use rialto_node_task::dir::{SHIPPED_PREFIX, TaskDir};
 use rialto_node_task::mounts::{Mounted, Source, clear, set_metadata};
 use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::shipped::{ROOT, ShippedMount, WritableCopy, image_name};
@@ -24,7 +24,7 @@ const DEPTH_MAX: usize = 256;
 /// Adds a task's shipped content to its other mounts. [`Images::ensure_shipped`] must have succeeded.
 pub(super) fn mount(images: &Images, spec: &TaskSpec, dir: &TaskDir, mounted: &mut Vec<Mounted>) -> io::Result<()> {
     for (number, shipped) in spec.container.mounts.shipped.iter().enumerate() {
-        let tree = dir.volumes().join(format!("shipped-{number}"));
+        let tree = dir.volumes().join(format!("{SHIPPED_PREFIX}{number}"));
         let added = add(&images.of_task(spec)?, &spec.task.app.name, shipped, tree, mounted);
         added.map_err(|error| io::Error::new(error.kind(), format!("cannot mount {:?}: {error}", shipped.source)))?;
     }

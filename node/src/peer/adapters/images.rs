@@ -75,12 +75,22 @@ impl api::Images for ImagesForApi {
         fallback: Option<String>,
         archive: ByteStream,
     ) -> BoxFuture<'_, Result<Imported, ImageError>> {
+        self.import_if(name, fallback, archive, Box::new(|_, _| true))
+    }
+
+    fn import_if(
+        &self,
+        name: Option<String>,
+        fallback: Option<String>,
+        archive: ByteStream,
+        admits: api::Admits,
+    ) -> BoxFuture<'_, Result<Imported, ImageError>> {
         Box::pin(async move {
             let images = self.store()?;
             let archive = SyncIoBridge::new(StreamReader::new(archive));
             let import = move || {
                 let naming = name.as_deref().map_or(Naming::OwnOr(fallback.as_deref()), Naming::As);
-                images.import(naming, archive)
+                images.import_if(naming, archive, &*admits)
             };
             Ok(imported(blocking(import).await?))
         })

@@ -1,7 +1,7 @@
 //! Background tasks that run for as long as the peer does.
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
-//! - `cpu_monitor` reports the CPU use of autoscaled tasks.
+//! - `cpu_monitor` reports the CPU use of autoscaled tasks, and `disk_monitor` the use under disk limits.
 //! - `shipped` keeps three copies of the content that ships with apps, and deletes old versions.
 //! - `image_copies` keeps three copies of imported images, and `image_retention` deletes the images that no app needs.
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
@@ -21,6 +21,7 @@
 
 pub mod addresses;
 pub mod cpu_monitor;
+pub mod disk_monitor;
 mod etcd_clients;
 mod hardware;
 pub mod host_monitor;

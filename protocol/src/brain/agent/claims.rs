@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::disk::decline_for_disk;
 use super::permits::Disruption;
 use super::quota::with_count;
 use super::replicas::for_replica;
@@ -96,6 +97,7 @@ impl Agent {
         let own = env.state.index().machines.get(&env.cx.me());
         let unfit = own.and_then(|machine| rules::unfit_for_namespace(env, &solicit.app, machine));
         let unfit = unfit.or_else(|| decline_shared_network(env, &solicit.app, &solicit.service));
+        let unfit = unfit.or_else(|| decline_for_disk(env, &solicit.app, &solicit.service));
         let stranded = || rules::stranded_image(env, &solicit.app, &solicit.service);
         let unfit = unfit.or_else(|| stranded().map(|(image, _)| DeclineReason::NoImage(image)));
         let astray = unfit.or_else(|| volumes::unavailable(env, &solicit.volumes));

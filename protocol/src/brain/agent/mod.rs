@@ -6,6 +6,7 @@
 //! - `offers`: offers freed capacity to pending services in priority order.
 //! - `turns`: divides free capacity among namespaces.
 //! - `quota`: enforces limits and verifies plans to preempt other namespaces.
+//! - `disk`: kills the tasks that write beyond the disk limit of their namespace.
 //! - `prepare`: gets ready for a replacement before the steward stops the old task.
 //! - `tasks`: applies the executor's reports, and recovers tasks after a restart.
 //! - `finished`: keeps finished claims, and drops them in time.
@@ -28,6 +29,7 @@ mod budget;
 mod bundles;
 mod claims;
 mod cpu;
+mod disk;
 mod finished;
 mod frameworks;
 mod global;
@@ -75,6 +77,7 @@ pub(crate) struct Agent {
     start_rate: start_rate::StartRate,
     bundles: bundles::Bundles,
     quotas: quota::Quotas,
+    disk: disk::DiskLimits,
     turns: turns::Turns,
     /// The replacements that stewards have asked this machine to prepare.
     preparations: prepare::LocalPreparations,

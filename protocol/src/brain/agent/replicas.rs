@@ -8,7 +8,7 @@ use super::Agent;
 use crate::base::ids::{PeerId, TaskId, VolumeId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
-use crate::brain::volumes;
+use crate::brain::{rules, volumes};
 use crate::model::replica::stable_address;
 use crate::model::{Claim, Mode, ServiceSpec, TaskSpec, template};
 use crate::wire::PROTOCOL_SAFETY;
@@ -39,7 +39,9 @@ impl Agent {
         }
         let tasks: Vec<TaskId> = award.slots.iter().map(|slot| task(&slot.slot)).collect();
         let sizes: BTreeMap<String, u64> = tasks.iter().flat_map(|task| mounts.task_sizes(task, &machine)).collect();
-        if volumes::new_volume_bytes(env, &sizes) > self.unreserved_disk(env) {
+        let is_over_quota =
+            rules::volume_hold(env, &award.app.namespace, rules::volume_growth(env, &sizes), 0).is_some();
+        if is_over_quota || volumes::new_volume_bytes(env, &sizes) > self.unreserved_disk(env) {
             return Err(NackReason::NoRoom);
         }
         let all = names.into_iter().map(|names| volumes::own_volumes(env, names).ok_or(NackReason::Elsewhere));

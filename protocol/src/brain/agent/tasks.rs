@@ -20,10 +20,12 @@ use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
 use crate::model::{Claim, ClaimState, Health, TaskSpec};
-use crate::wire::StopReason;
+use crate::wire::{OVER_DISK_LIMIT, StopReason};
 
 /// The exit code of a task that ran past its deadline, as in timeout(1).
 const OVERDUE_CODE: i32 = 124;
+/// The exit code of a task that was killed for a disk limit: that of SIGKILL.
+const KILLED_CODE: i32 = 137;
 /// The reason recorded for an unhealthy task.
 const CHECK_FAILS: &str = "health check failed";
 /// Maximum number of characters of health check output in that reason.
@@ -102,8 +104,7 @@ impl Agent {
                 (claim.exit_code, claim.oom_killed, claim.ended_at) = (Some(exit_code), oom_killed, Some(ended_at));
                 claim.state = if stopping { stopped } else { ClaimState::Exited };
                 if mine.stopping == Some(StopReason::Overdue) {
-                    // Report the exit code of timeout(1), whatever the task returned when it was stopped.
-                    (claim.state, claim.exit_code) = (ClaimState::Exited, Some(OVERDUE_CODE));
+                    (claim.state, claim.exit_code) = (ClaimState::Exited, Some(failure_code(claim)));
                 }
                 Urgency::Now
             }
@@ -203,6 +204,7 @@ impl Agent {
         self.bidder.recount_inherited();
         self.restore_bundles(env);
         self.restore_rights(env, local);
+        self.restore_disk_limits(env, local);
         self.task_range = env.own_machine().and_then(|own| own.network).map(|network| network.range);
         self.resume_leases(&mut env.cx, &env.state);
         self.update_availability(false);
@@ -249,7 +251,7 @@ impl Agent {
             }
             mine.claim.state = if state == ClaimState::Stopping { mine.stopped() } else { ClaimState::Failed };
             if mine.stopping == Some(StopReason::Overdue) {
-                (mine.claim.state, mine.claim.exit_code) = (ClaimState::Exited, Some(OVERDUE_CODE));
+                (mine.claim.state, mine.claim.exit_code) = (ClaimState::Exited, Some(failure_code(&mine.claim)));
             }
             mine.claim.ended_at = Some(env.cx.now().wall);
             if may_have_run {
@@ -274,6 +276,11 @@ impl Agent {
             }
         }
     }
+}
+
+/// The exit code of a task that was stopped and counts as failed, whatever the task itself returned.
+fn failure_code(claim: &Claim) -> i32 {
+    if claim.reason.as_deref() == Some(OVER_DISK_LIMIT) { KILLED_CODE } else { OVERDUE_CODE }
 }
 
 /// Logs an event when a task becomes unhealthy or recovers.

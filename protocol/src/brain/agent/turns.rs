@@ -144,6 +144,7 @@ impl Agent {
         let spec = env.state.documents().get(app).and_then(|document| document.spec.services.get(service));
         let (Some(spec), Some(machine)) = (spec, env.state.index().machines.get(&env.cx.me())) else { return 0 };
         if rules::passed_over(env, app, &env.cx.me(), machine, spec, 0).is_some()
+            || rules::disk_hold(env, (app, service, spec), None, 0).is_some()
             || env.cx.has(InjectedBug::IgnoreShares)
         {
             return 0;

@@ -1,6 +1,6 @@
-//! Keeps the account of each namespace up to date with the claims, the machines and the quotas.
+//! Keeps the account of each namespace up to date with the claims, volumes, images, machines and quotas.
 //!
-//! Machines that are down do not count. A cluster that has never had a namespace or a quota keeps no accounts.
+//! The claims of machines that are down do not count. A cluster that has never had a namespace or a quota keeps no accounts.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -24,6 +24,8 @@ pub(super) struct Accounts {
     machines: BTreeMap<PeerId, Arc<Machine>>,
     /// The membership epoch that `machines` reflects. `None` after a machine record has changed.
     epoch: Option<u64>,
+    /// Whether the accounts reflect the volumes and the images.
+    has_stored: bool,
 }
 
 impl Accounts {
@@ -31,7 +33,16 @@ impl Accounts {
         let mut accounts = Self::default();
         index.namespaces.iter().for_each(|one| accounts.shares.set_quota(&one.name, one.quota.clone()));
         accounts.follow_machines(index, members);
+        accounts.follow_stored(index);
         accounts
+    }
+
+    fn follow_stored(&mut self, index: &LedgerIndex) {
+        if !std::mem::replace(&mut self.has_stored, true) {
+            let mut images = if index.has_disk_limits() { index.image_bytes(None) } else { BTreeMap::new() };
+            images.retain(|namespace, _| index.disk_limit(namespace).is_some());
+            self.shares.set_stored(&index.volume_bytes(), |namespace| images.get(namespace).copied().unwrap_or(0));
+        }
     }
 
     fn follow_machines(&mut self, index: &LedgerIndex, members: &Membership) {
@@ -64,7 +75,11 @@ impl Accounts {
         }
         match applied {
             Applied::Machine { .. } => self.recount_machines(),
+            Applied::Volume { .. } | Applied::VolumeSize { .. } | Applied::Image { .. } | Applied::Departure { .. } => {
+                self.has_stored = false;
+            }
             Applied::Namespace { name } => {
+                self.has_stored = false;
                 let mut quota = state.index().namespaces.get(name).map(|one| one.quota.clone()).unwrap_or_default();
                 if cx.has(InjectedBug::IgnoreGuarantees) {
                     quota.guaranteed = Resources::default();
@@ -104,7 +119,10 @@ impl Env {
     pub(in crate::brain) fn accounts_tick(&mut self) {
         let (index, members) = (self.state.index(), self.peers.members());
         match &mut self.accounts {
-            Some(accounts) => accounts.follow_machines(index, members),
+            Some(accounts) => {
+                accounts.follow_machines(index, members);
+                accounts.follow_stored(index);
+            }
             None if index.namespaces.is_single() => {}
             None => self.accounts = Some(Accounts::of(index, members)),
         }

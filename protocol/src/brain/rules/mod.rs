@@ -2,6 +2,7 @@
 //!
 //! - `filter`: why a machine cannot take a task.
 //! - `architecture`, `policy`: the parts of that filter for CPU architectures and for the policies of namespaces.
+//! - `disk`: the disk quota that keeps a task or its volumes from being placed.
 //! - `slots`: the slots that a service needs, and the machines that they are tied to.
 //! - `terms`: the contents of solicitations and awards.
 //! - `stop_order`: which services must end before which.
@@ -11,6 +12,7 @@
 
 mod architecture;
 mod budgets;
+mod disk;
 mod filter;
 mod images;
 mod policy;
@@ -21,6 +23,8 @@ mod terms;
 
 pub(super) use budgets::{budget_for, fits_budget};
 pub(crate) use budgets::{budget_of, down_slots};
+pub(super) use disk::{VolumeSizes, has_volume_quota, overuse_hold, volume_growth, volume_hold, volume_sizes};
+pub(crate) use disk::{disk_excess, disk_hold, disk_used};
 pub(crate) use filter::passed_over;
 pub(super) use filter::{running_on, unfit_for_shared_network};
 pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable, stranded_image};

@@ -17,6 +17,7 @@ use crate::ledger::index::namespaces::NamespaceRecord;
 use crate::ledger::index::{DecodedValue, Stewardship, SuspicionRecord};
 use crate::ledger::record::{Kind, RecordKey, Stored};
 use crate::ledger::{ChangeValue, Document};
+use crate::model::disk_use::DiskUse;
 use crate::model::event_log::{EVENTS_MAX, LogName};
 use crate::model::secret::{Seal, Secret};
 
@@ -112,6 +113,10 @@ impl State {
             Kind::TOKEN_REVOCATION => self.read_token_revocation(cx, owner, id, bytes),
             Kind::IMAGE => self.read_image(cx, owner, id, bytes),
             Kind::SHORTAGE => Some(Applied::Shortage { owner, namespace: id.into(), exists: bytes.is_some() }),
+            Kind::DISK_USE => {
+                self.index.disk_uses.take(owner, id, checked(cx, owner, bytes, DiskUse::is_valid)?);
+                None
+            }
             Kind::VOLUME => self.read_volume(cx, owner, id, bytes),
             Kind::VOLUME_SIZE => self.read_volume_size(cx, owner, id, bytes),
             Kind::MISSING_VOLUME => self.read_missing_volume(cx, owner, id, bytes.is_some()),

@@ -6,6 +6,7 @@
 //! - `auctions`: solicits bids and decides auctions.
 //! - `awards`: sends awards and tracks them until their claims arrive.
 //! - `quota`: keeps a namespace within its limit, and plans preemptions for its guarantee and fair share.
+//! - `disk`: holds back the tasks that a disk quota forbids.
 //! - `prepare`: has a machine prepare a replacement before the old task is stopped.
 //! - `replicas`: places the replicas that have their own volumes.
 //! - `penalties`: the machines that a slot prefers or avoids.
@@ -27,6 +28,7 @@ mod autoscale;
 mod awards;
 mod batching;
 mod dependencies;
+mod disk;
 mod explain;
 mod frameworks;
 mod migration;

@@ -120,6 +120,7 @@ impl Steward {
         await_recovery(env, (app, spec), name, &mut plan);
         await_owners(env, app, service, &mut plan);
         self.withhold_for_volumes(env, (app, name, service), &mut plan);
+        self.withhold_for_disk(env, (app, name, service), &mut plan);
         plan
     }
 

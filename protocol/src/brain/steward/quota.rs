@@ -160,6 +160,9 @@ impl Steward {
         old: Option<&ClaimEntry>,
         others: u32,
     ) -> Option<String> {
+        if let Some(hold) = rules::disk_hold(env, (app, name, spec), old.map(|old| old.claim.task.slot.as_str()), 0) {
+            return Some(hold);
+        }
         self.bounds(env, app, name, spec, None).into_iter().find_map(|(hold, mut bound)| {
             let mut growth = quota_amounts(&spec.need());
             let returned = old.filter(|old| hold == Hold::Limit || old.claim.pinned);

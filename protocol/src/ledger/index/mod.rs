@@ -5,6 +5,7 @@
 
 pub(crate) mod awaited;
 mod changes;
+mod disk_use;
 mod ended_runs;
 pub(crate) mod evictions;
 pub(crate) mod images;
@@ -246,6 +247,8 @@ pub struct LedgerIndex {
     /// The encrypted secrets and keys.
     pub secrets: Secrets,
     pub(crate) namespaces: Arc<Namespaces>,
+    /// The measured use of the namespaces that have a disk limit.
+    pub(crate) disk_uses: disk_use::DiskUses,
     pub stewardships: Table<AppId, Arc<BTreeMap<PeerId, Stewardship>>>,
     pub admissions: Arc<BTreeMap<PeerId, (PeerId, Admission)>>,
     /// The addresses and ports of each machine.

@@ -64,6 +64,11 @@ impl Volumes {
         self.sizes.get(&(*owner, *id)).copied().unwrap_or(0)
     }
 
+    /// The volumes that have a size, each with its machine and that size.
+    pub(super) fn sized(&self) -> impl Iterator<Item = (PeerId, &Volume, u64)> {
+        self.sizes.iter().filter_map(|(key, size)| Some((key.0, self.held.get(key)?, *size)))
+    }
+
     /// Sets a volume's size, and returns the size before.
     pub(super) fn set_size(&mut self, owner: PeerId, id: VolumeId, size: u64) -> u64 {
         let before = if size > 0 { self.sizes.insert((owner, id), size) } else { self.sizes.remove(&(owner, id)) };
