@@ -7,6 +7,8 @@ use super::interpolate::{self, InterpolationError};
 
 /// The maximum total number of variables from files.
 pub const VARIABLES_MAX: usize = 10_000;
+/// The memory that a variable takes in addition to its text, in bytes.
+const VARIABLE_BYTES: usize = 128;
 
 /// A syntax error and its line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +55,9 @@ pub fn parse(
         }
         if variables.len() >= VARIABLES_MAX {
             return Err(wrong("too many variables"));
+        }
+        if !expansion.charge(VARIABLE_BYTES) {
+            return Err(wrong(&Expansion::message()));
         }
         let written = match written.strip_prefix("export") {
             Some(after) if after.starts_with([' ', '\t']) => after.trim_start(),

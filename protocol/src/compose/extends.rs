@@ -19,7 +19,7 @@ pub fn extend(reader: &mut Reader, root: &mut Node, file: u16) -> Option<()> {
     if entries.iter().all(|entry| entry.value.get("extends").is_none()) {
         return Some(());
     }
-    let mut files = Files { roots: BTreeMap::from([(file, root.clone())]), by_name: BTreeMap::new() };
+    let mut files = Files { services: BTreeMap::from([(file, services_of(root))]), by_name: BTreeMap::new() };
     let mut whole = Vec::new();
     for entry in entries {
         let value = files.service(reader, file, entry, &mut Vec::new())?;
@@ -35,8 +35,16 @@ pub fn extend(reader: &mut Reader, root: &mut Node, file: u16) -> Option<()> {
 
 /// The files that `extends` refers to. Each is read once.
 struct Files {
-    roots: BTreeMap<u16, Node>,
+    /// The services of each file, by name.
+    services: BTreeMap<u16, BTreeMap<String, Entry>>,
     by_name: BTreeMap<String, u16>,
+}
+
+fn services_of(root: &Node) -> BTreeMap<String, Entry> {
+    let Some(Value::Map(entries)) = root.get("services").map(|services| &services.value) else {
+        return BTreeMap::new();
+    };
+    entries.iter().map(|entry| (entry.key.clone(), entry.clone())).collect()
 }
 
 impl Files {
@@ -66,16 +74,9 @@ impl Files {
             Some(other) => self.open(reader, &extends, &other, &path)?,
             None => file,
         };
-        let services = self.roots.get(&from)?.get("services");
-        let found = match services.map(|services| &services.value) {
-            Some(Value::Map(entries)) => entries.iter().find(|entry| entry.key == name).cloned(),
-            _ => None,
-        };
-        let Some(found) = found else {
-            let names: Vec<&str> = match services.map(|services| &services.value) {
-                Some(Value::Map(entries)) => entries.iter().map(|entry| entry.key.as_str()).collect(),
-                _ => Vec::new(),
-            };
+        let services = self.services.get(&from)?;
+        let Some(found) = services.get(&name).cloned() else {
+            let names: Vec<&str> = services.keys().map(String::as_str).collect();
             let hint = suggest::nearest(&name, &names).map(|near| format!("did you mean '{near}'?"));
             reader.error_with_hint(
                 extends.at,
@@ -111,7 +112,7 @@ impl Files {
         let file = reader.add_file(source.name.clone(), source.name.clone());
         let root = load::read(reader, &source.text, file)?;
         self.by_name.insert(source.name, file);
-        self.roots.insert(file, root);
+        self.services.insert(file, services_of(&root));
         Some(file)
     }
 }

@@ -56,28 +56,32 @@ impl Inputs for NoInputs {
 #[derive(Clone)]
 pub struct Scope<'a> {
     inputs: &'a dyn Inputs,
-    set: Rc<BTreeMap<String, Rc<str>>>,
+    /// The variables of each enclosing scope and of this one, outermost first.
+    sets: Vec<Rc<BTreeMap<String, String>>>,
     pub expansion: Expansion,
 }
 
 impl<'a> Scope<'a> {
     /// A scope with only the user's environment.
     pub fn new(inputs: &'a dyn Inputs) -> Self {
-        Self { inputs, set: Rc::default(), expansion: Expansion::default() }
+        Self { inputs, sets: Vec::new(), expansion: Expansion::default() }
     }
 
     /// A nested scope. The variables of this scope override those in `set`.
     pub fn within(&self, set: BTreeMap<String, String>) -> Self {
-        let mut set: BTreeMap<String, Rc<str>> = set.into_iter().map(|(name, value)| (name, value.into())).collect();
-        set.extend(self.set.iter().map(|(name, value)| (name.clone(), value.clone())));
-        Self { inputs: self.inputs, set: Rc::new(set), expansion: self.expansion.clone() }
+        let mut inner = self.clone();
+        inner.sets.push(Rc::new(set));
+        inner
     }
 
     /// Returns a variable's value. Once the app exceeds its expansion limit, every variable is unset.
     pub fn variable(&self, name: &str) -> Option<String> {
+        if self.expansion.is_exceeded() {
+            return None;
+        }
         match self.inputs.variable(name) {
-            Some(value) => self.expansion.copy(&value),
-            None => self.expansion.copy(self.set.get(name)?),
+            Some(value) => self.expansion.charge(value.len()).then_some(value),
+            None => self.expansion.copy(self.sets.iter().find_map(|set| set.get(name))?),
         }
     }
 
@@ -88,7 +92,7 @@ impl<'a> Scope<'a> {
 
     /// Like [`Inputs::read`], within the app's expansion limit.
     pub fn read(&self, from: &str, path: &str) -> Result<Source, ReadError> {
-        if self.expansion.is_exceeded() {
+        if !self.expansion.charge(from.len() + path.len()) {
             return Err(ReadError::Failed(Expansion::message()));
         }
         self.inputs.read(from, path).inspect(|source| _ = self.expansion.charge(source.text.len()))

@@ -13,6 +13,8 @@ use super::{FILE_BYTES_MAX, dotenv, extends, keys, merge, normalize, numbers, vo
 pub const FILES_MAX: usize = 64;
 /// The maximum nesting depth of `include`.
 const DEPTH_MAX: usize = 8;
+/// The maximum length of `project_directory`, which is that of a path in Linux.
+const DIRECTORY_BYTES_MAX: usize = 4_096;
 
 /// Merges files into one tree, with later files taking precedence. Reports an error and returns `None` on failure.
 pub fn load(reader: &mut Reader, sources: Vec<Source>) -> Option<Node> {
@@ -27,6 +29,13 @@ pub fn load(reader: &mut Reader, sources: Vec<Source>) -> Option<Node> {
     let mut root = root?;
     leave_out(reader, &mut root)?;
     merge::settle(&mut root);
+    // The steps below take quadratic time in the number of services.
+    if let Some(Node { place, value: Value::Map(services) }) = root.get("services")
+        && !services.is_empty()
+        && !reader.check_service_count(*place, services.len())
+    {
+        return None;
+    }
     normalize::deduplicate(&mut root);
     normalize::remove_unset(&mut root);
     volumes_from::resolve(reader, &mut root);
@@ -85,6 +94,11 @@ pub fn read(reader: &mut Reader, text: &str, file: u16) -> Option<Node> {
     };
     let mut whole = None;
     for mut root in documents {
+        let Some(left) = reader.nodes.checked_sub(root.value.weight()) else {
+            reader.error(root.place, "", "the app's files are too large in total, or expand too many aliases");
+            return None;
+        };
+        reader.nodes = left;
         numbers::check(reader, &root, &unquoted);
         let Value::Map(entries) = &mut root.value else {
             reader.error(root.place, "", format!("expected a mapping, found {}", root.value.kind()));
@@ -252,6 +266,10 @@ fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
             reader.error(place, "include", "path is required");
             continue;
         }
+        if directory.as_ref().is_some_and(|directory| directory.len() > DIRECTORY_BYTES_MAX) {
+            reader.error(place, "include.project_directory", "the path is too long");
+            return None;
+        }
         let mut sources = Vec::new();
         for path in paths {
             let Some(source) = reader.read_relative(place, &path, "include") else { continue };
@@ -312,8 +330,9 @@ fn add(
         };
         let key = entries[slot].key.clone();
         let Value::Map(ours) = &mut entries[slot].value.value else { continue };
-        for part in parts {
-            let Some(at) = ours.iter().position(|known| known.key == part.key) else {
+        let places = merge::places(ours, &parts);
+        for (part, at) in parts.into_iter().zip(places) {
+            let Some(at) = at else {
                 ours.push(part);
                 continue;
             };

@@ -1,7 +1,7 @@
 //! Merges two files by Compose's rules. Scalars are replaced, mappings are merged by key, and lists are concatenated.
 //! Some keys have their own rule.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::tree::{Entry, Node, Value};
 
@@ -123,27 +123,38 @@ fn join_maps(
     other: Value,
     path: &mut Vec<String>,
 ) -> Node {
-    let (mut entries, other) = match (one, other) {
+    let (one, other) = match (one, other) {
         (Value::Map(one), Value::Map(other)) => (one, other),
         // One side is not a mapping. The parser reports the type error later.
         (_, other) => return Node { place, value: other },
     };
-    for entry in other {
-        let at = entries.iter().position(|known| known.key == entry.key);
-        match (at, &entry.value.value) {
-            (Some(at), Value::Reset) => drop(entries.remove(at)),
-            (Some(at), _) => {
-                let known = entries.remove(at);
+    let places = places(&one, &other);
+    let mut entries: Vec<Option<Entry>> = one.into_iter().map(Some).collect();
+    for (entry, at) in other.into_iter().zip(places) {
+        match at.and_then(|at| Some((at, entries[at].take()?))) {
+            Some(_) if matches!(entry.value.value, Value::Reset) => {}
+            Some((at, known)) => {
                 path.push(entry.key.clone());
                 let value = merge(known.value, entry.value, path);
                 path.pop();
-                entries.insert(at, Entry { value, ..entry });
+                entries[at] = Some(Entry { value, ..entry });
             }
-            (None, _) => entries.push(entry),
+            None => entries.push(Some(entry)),
         }
     }
     // Errors about the merged mapping point to the earlier file.
-    Node { place: base.min(place), value: Value::Map(entries) }
+    Node { place: base.min(place), value: Value::Map(entries.into_iter().flatten().collect()) }
+}
+
+/// For each entry of `wanted`, the index of the first entry of `known` with the same key.
+pub fn places(known: &[Entry], wanted: &[Entry]) -> Vec<Option<usize>> {
+    let mut found: BTreeMap<&str, Option<usize>> = wanted.iter().map(|entry| (entry.key.as_str(), None)).collect();
+    for (at, entry) in known.iter().enumerate() {
+        if let Some(place) = found.get_mut(entry.key.as_str()) {
+            place.get_or_insert(at);
+        }
+    }
+    wanted.iter().map(|entry| found[entry.key.as_str()]).collect()
 }
 
 /// Converts a list of `NAME=VALUE` to a mapping. Other values are unchanged.

@@ -154,6 +154,7 @@ pub fn apply(reader: &mut Reader, item: Node, path: &str, container: &mut Contai
     match backing {
         Some(Backing::Bind(source, is_read_only)) => {
             let host = [source.scalar(), subpath.as_deref()].into_iter().flatten().collect::<Vec<_>>().join("/");
+            reader.scope.expansion.charge(host.len()).then_some(())?;
             let flag = |value: bool| Node::text(place, value.to_string());
             let bind = [
                 ("type", Node::text(place, "bind")),

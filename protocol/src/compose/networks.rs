@@ -39,6 +39,9 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Network> {
         if !is_network_name(name) {
             let message = format!("invalid network name '{}'; use letters, digits, '.', '_' and '-'", shown(name));
             reader.error(at, &path, message);
+            // Each alias on the network would copy the name, which may be of any length.
+            networks.insert(shown(&key), Network::default());
+            continue;
         }
         networks.insert(key, network);
     }

@@ -12,6 +12,7 @@ use super::quantity::shown;
 use super::secrets::ToSet;
 use super::tree::{Entry, Node, Position, Value};
 use super::{AppFile, Problem, depends, load, names, networks, secrets, service, sidecar, volumes};
+use crate::base::codec::encode;
 use crate::model::container::OPTIONS_MAX;
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
 use crate::model::volume::{Content, Named};
@@ -19,6 +20,12 @@ use crate::model::{AppSpec, ServiceSpec};
 
 /// The maximum total size of all values after interpolation, in bytes.
 const VALUE_BYTES_MAX: usize = 4 << 20;
+/// The maximum number of parts of a key path in a message. The last one holds the shortened rest.
+const PATH_PARTS_MAX: usize = 24;
+/// The maximum number of nodes in all files of an app, with their aliases expanded.
+const NODES_MAX: usize = 300_000;
+/// A service with a longer name is not read. The name is invalid, and each path in the service would repeat it.
+const READ_NAME_BYTES_MAX: usize = 255;
 /// The maximum number of nodes that `extends` may copy.
 const COPIES_MAX: usize = 200_000;
 
@@ -85,12 +92,14 @@ pub struct Reader<'a> {
     pub scope: Scope<'a>,
     /// The remaining byte budget for values.
     pub budget: usize,
+    /// The remaining node budget for files.
+    pub nodes: usize,
     /// The remaining node budget for `extends`.
     pub copies: usize,
     /// The declared networks.
     pub networks: BTreeMap<String, networks::Network>,
     /// The declared volumes, configs and secrets.
-    pub volumes: BTreeMap<String, Named>,
+    pub volumes: Rc<BTreeMap<String, Named>>,
     pub configs: Rc<BTreeMap<String, Content>>,
     pub secrets: Rc<BTreeMap<String, Content>>,
     /// The volumes that `driver_opts` turns into something else.
@@ -120,9 +129,10 @@ impl<'a> Reader<'a> {
             options,
             scope: Scope::new(inputs),
             budget: VALUE_BYTES_MAX,
+            nodes: NODES_MAX,
             copies: COPIES_MAX,
             networks: BTreeMap::new(),
-            volumes: BTreeMap::new(),
+            volumes: Rc::default(),
             configs: Rc::default(),
             secrets: Rc::default(),
             backings: BTreeMap::new(),
@@ -235,7 +245,7 @@ impl<'a> Reader<'a> {
             self.networks = networks::top(self, entry.value);
         }
         if let Some(entry) = top.remove("volumes") {
-            self.volumes = volumes::top(self, entry.value);
+            self.volumes = volumes::top(self, entry.value).into();
         }
         if let Some(entry) = top.remove("configs") {
             self.configs = secrets::top(self, entry.value, secrets::Kind::Config).into();
@@ -268,24 +278,39 @@ impl<'a> Reader<'a> {
         (!name.is_empty()).then_some(Node { place, value: Value::Scalar(name) })
     }
 
+    /// Returns whether an app may have this many services. Records an error if not.
+    pub fn check_service_count(&mut self, place: Position, count: usize) -> bool {
+        let is_valid = (1..=SERVICES_MAX).contains(&count);
+        if !is_valid {
+            self.error(place, "services", format!("an app must have 1 to {SERVICES_MAX} services"));
+        }
+        is_valid
+    }
+
     fn services(&mut self, node: Node) -> BTreeMap<String, ServiceSpec> {
         let place = node.place;
         let Some(mut entries) = self.map(node, "services") else { return BTreeMap::new() };
-        if entries.is_empty() || entries.len() > SERVICES_MAX {
-            self.error(place, "services", format!("an app must have 1 to {SERVICES_MAX} services"));
-        }
+        self.check_service_count(place, entries.len());
         let renamed = names::services(self, &mut entries);
         let sidecars = sidecar::places(&entries);
         let mut services: BTreeMap<String, ServiceSpec> = BTreeMap::new();
         for Entry { key: name, at, value } in entries {
             let path = format!("services.{name}");
-            if let Some(service) = service::read(self, value, at, &path) {
+            if name.len() <= READ_NAME_BYTES_MAX
+                && !self.scope.expansion.is_exceeded()
+                && let Some(service) = service::read(self, value, at, &path)
+            {
+                // A service holds copies of the top-level definitions that it uses.
+                self.scope.expansion.charge(encode(&service).len());
                 services.insert(name, service);
             }
         }
         depends::check(self, place, &mut services);
         sidecar::connect(self, sidecars, &mut services);
-        networks::connect(&mut services);
+        // This step copies names between services, so they must be valid.
+        if self.problems.is_empty() {
+            networks::connect(&mut services);
+        }
         renamed.add_aliases(&mut services);
         let tasks: u64 = services.values().map(|service| u64::from(service.most_replicas())).sum();
         if tasks > u64::from(REPLICAS_MAX) {
@@ -392,7 +417,7 @@ pub fn join(path: &str, key: &str) -> String {
 }
 
 fn shown_path(path: &str) -> String {
-    path.split('.').map(shown).collect::<Vec<_>>().join(".")
+    path.splitn(PATH_PARTS_MAX, '.').map(shown).collect::<Vec<_>>().join(".")
 }
 
 /// Converts a name to a DNS label: lower case, with hyphens for other characters. The result may be empty.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::load::FILES_MAX;
 use super::tree::{self, Node, Position, Value};
 use super::{FILE_BYTES_MAX, Problem, Source};
 
@@ -25,7 +26,8 @@ impl Positions {
     pub fn add(&mut self, source: &Source) {
         let Ok(file) = u16::try_from(self.files.len()) else { return };
         self.files.push(source.name.clone());
-        if source.text.len() <= FILE_BYTES_MAX
+        if self.files.len() <= FILES_MAX
+            && source.text.len() <= FILE_BYTES_MAX
             && let Ok((documents, _)) = tree::read(&source.text, file)
         {
             documents.iter().rev().for_each(|root| self.walk(root, "", 0));

@@ -5,23 +5,44 @@ use std::collections::BTreeSet;
 use super::tree::Position;
 use super::{PROBLEMS_MAX, Problem};
 
+/// The maximum total size of the listed problems, in bytes.
+const BYTES_MAX: usize = 4 << 20;
+/// The maximum length of a message or a hint, in characters.
+const TEXT_CHARS_MAX: usize = 4_096;
+
 /// Problems in the order in which they were found.
 #[derive(Default)]
 pub struct Problems {
     all: Vec<(Position, Problem)>,
     /// Several services may read the same environment file and find the same problem.
     seen: BTreeSet<String>,
+    /// The total size of `seen`.
+    bytes: usize,
     /// The first problem beyond the limit, and the number of such problems.
     omitted: Option<(Problem, usize)>,
 }
 
 impl Problems {
-    pub fn add(&mut self, at: Position, problem: Problem) {
-        if self.all.len() + 1 >= PROBLEMS_MAX {
+    pub fn add(&mut self, at: Position, mut problem: Problem) {
+        for text in problem.hint.iter_mut().chain([&mut problem.message, &mut problem.file]) {
+            if let Some((end, _)) = text.char_indices().nth(TEXT_CHARS_MAX) {
+                *text = format!("{}…", &text[..end]);
+            }
+        }
+        if self.all.len() + 1 >= PROBLEMS_MAX || self.bytes >= BYTES_MAX {
             self.omitted.get_or_insert((problem, 0)).1 += 1;
-        } else if self.seen.insert(problem.to_string()) {
+            return;
+        }
+        let text = problem.to_string();
+        let bytes = text.len();
+        if self.seen.insert(text) {
+            self.bytes += bytes;
             self.all.push((at, problem));
         }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
     }
 
     /// Moves all problems of `other` into this list.

@@ -119,7 +119,9 @@ fn read(reader: &mut Reader, content: Content, place: Position, path: &str) -> O
 fn from_here(reader: &Reader, content: Content, place: Position) -> Content {
     match content {
         Content::File(file) => match reader.base(place).rsplit_once('/') {
-            Some((directory, _)) if !file.starts_with('/') => Content::File(format!("{directory}/{file}")),
+            Some((directory, _)) if !file.starts_with('/') && reader.scope.expansion.charge(directory.len()) => {
+                Content::File(format!("{directory}/{file}"))
+            }
             _ => Content::File(file),
         },
         Content::Variable(name) => {

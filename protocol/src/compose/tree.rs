@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 use serde_saphyr::{Spanned, Tagged};
@@ -17,6 +17,8 @@ use super::numbers::{self, Unquoted};
 const NODES_MAX: usize = 100_000;
 /// The maximum number of YAML documents in a file.
 const DOCUMENTS_MAX: usize = 64;
+/// The maximum length of a key, in characters. YAML itself has this limit for a key without `?`.
+const KEY_CHARS_MAX: usize = 1_024;
 /// The amount of text that weighs as much as one node, in bytes.
 const NODE_BYTES: usize = 128;
 
@@ -329,8 +331,12 @@ impl<'de> Visitor<'de> for RawVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Raw, A::Error> {
         let mut map = Vec::new();
-        while let Some(entry) = entries.next_entry()? {
-            map.push(entry);
+        while let Some(key) = entries.next_key::<Spanned<String>>()? {
+            // The path of every value below a key repeats it.
+            if key.value.chars().nth(KEY_CHARS_MAX).is_some() {
+                return Err(A::Error::custom(format!("a key is longer than {KEY_CHARS_MAX} characters")));
+            }
+            map.push((key, entries.next_value()?));
         }
         Ok(Raw::Map(map))
     }

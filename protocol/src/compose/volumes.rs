@@ -1,6 +1,7 @@
 //! Parses `volumes`, at the top level and in a service: named volumes, bind mounts and tmpfs.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use super::container::switch;
 use super::keys::{self, Level};
@@ -107,7 +108,7 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str, container: &mut C
         match item.value {
             Value::Map(_) => long(reader, item, path, container),
             _ => {
-                let (known, origin) = (reader.volumes.clone(), Origin::at(reader, item.place));
+                let (known, origin) = (Rc::clone(&reader.volumes), Origin::at(reader, item.place));
                 if let Some(mount) = reader.value(&item, path, |text| short(text, &known, &origin)) {
                     mount.put(container);
                 }

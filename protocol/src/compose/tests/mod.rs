@@ -1,5 +1,6 @@
 //! Tests of the Compose parser on single files.
 
+mod expansion;
 mod gpus;
 mod networks;
 mod ports;
