@@ -45,7 +45,7 @@ use self::frontier::Frontier;
 use self::hashes::Hashes;
 use self::json::{json_of, to_json};
 use self::outcomes::add_batch;
-use self::summary::Summary;
+use self::summary::{BYTES_PER_SUMMARY, Summary};
 use super::record::Record;
 use crate::base::ids::{AppId, PeerId};
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
@@ -136,8 +136,12 @@ pub struct Document {
     is_unsound: bool,
     /// The applied changes, in order. Together with the genesis they make up the document.
     changes: Vec<ChangeBytes>,
-    /// Changes that wait for a dependency, with their bytes as received.
-    waiting: Vec<(Change, Arc<[u8]>)>,
+    /// The uncompressed size of the applied changes, in bytes.
+    size: u32,
+    /// That size when a summary was last due.
+    summarized_size: u32,
+    /// Changes that wait for a dependency: their dependencies, and their bytes as received.
+    waiting: Vec<(Vec<ChangeHash>, Arc<[u8]>)>,
     /// The hashes of the applied and the waiting changes.
     held: Hashes,
     /// The loaded Automerge document. It is closed soon after use, because it takes twenty times the size of its
@@ -188,6 +192,8 @@ impl Document {
             lost: BTreeSet::new(),
             is_unsound: false,
             changes: Vec::new(),
+            size: 0,
+            summarized_size: 0,
             waiting: Vec::new(),
             held: Hashes::default(),
             open: None,
@@ -216,6 +222,11 @@ impl Document {
     /// Whether no change has been applied.
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
+    }
+
+    /// The uncompressed size of the history, in bytes. Loading it takes several times as much memory.
+    pub(crate) fn size(&self) -> usize {
+        self.size as usize
     }
 
     /// Whether the merged services are invalid, so that an earlier state is in effect.
@@ -282,8 +293,8 @@ impl Document {
         let mut change = change.map(|own| summary.as_mut().map(|summary| summary.publish(&own)).unwrap_or(own));
         let bytes = change.as_mut().map(bytes_of);
         debug_assert!(result.is_ok(), "a local edit always applies: {result:?}");
-        if let Some(bytes) = &bytes {
-            self.hold(bytes);
+        if let Some((change, bytes)) = change.as_ref().zip(bytes.as_ref()) {
+            self.hold(change, bytes);
             // A local edit depends on every known change, so it can resolve a conflict but cannot create one.
             self.read(&doc, &before, &mut log);
             if self.is_unsound || !self.conflicts.is_empty() {
@@ -300,6 +311,25 @@ impl Document {
     /// Applies a change from any peer and returns whether the document changed. A change with a missing dependency is
     /// queued.
     pub fn apply(&mut self, given: &[u8]) -> Result<bool, DocumentError> {
+        let moved = self.apply_one(given)?;
+        while moved && let Some(at) = self.waiting.iter().position(|(deps, _)| self.has_loaded(deps)) {
+            let (_, bytes) = self.waiting.remove(at);
+            self.held.remove(blake3::hash(&bytes).as_bytes());
+            self.apply_one(&bytes)?;
+        }
+        Ok(moved)
+    }
+
+    /// Whether the loaded document, or the history that its summary stands for, has all of these changes.
+    fn has_loaded(&self, changes: &[ChangeHash]) -> bool {
+        match &self.summary {
+            Some(summary) => summary.has(changes),
+            None => self.open.as_ref().is_some_and(|doc| has_all(doc, changes)),
+        }
+    }
+
+    /// Like [`Document::apply`], but it may leave changes in the queue that are now ready.
+    fn apply_one(&mut self, given: &[u8]) -> Result<bool, DocumentError> {
         let hash = *blake3::hash(given).as_bytes();
         if self.held.contains(&hash) {
             return Ok(false);
@@ -315,14 +345,22 @@ impl Document {
         }
         let (was_deleted, is_end) = (self.deleted, deletes(&change));
         self.held.insert(hash);
+        // An early change must not load the whole history, only to wait.
+        if !is_end && self.summary.as_ref().is_some_and(|summary| !summary.has(change.deps())) {
+            self.waiting.push((change.deps().to_vec(), given.into()));
+            return Ok(false);
+        }
         let mut doc = self.take_open();
-        // Queued changes are blocked by this change or by others, so only this one can be ready.
-        let mut next = is_ready(&doc, &change).then_some(self.waiting.len());
-        self.waiting.push((change, given.into()));
+        let mut next: Option<(Change, Arc<[u8]>)> = None;
+        match has_all(&doc, change.deps()) {
+            true => next = Some((change, given.into())),
+            false => self.waiting.push((change.deps().to_vec(), given.into())),
+        }
         let before = doc.get_heads();
         let (mut moved, mut matters, mut log) = (false, false, PatchLog::active());
-        while let Some(at) = next {
-            let (change, bytes) = self.waiting.remove(at);
+        let batch_end = self.size.saturating_add(BYTES_PER_SUMMARY);
+        while let Some((change, bytes)) = next {
+            let size = size_of_change(&change);
             // A change that loses a conflict alters no value, so it produces no patch. Only the conflict list shows it.
             let may_matter = !self.conflicts.is_empty() || change.deps() != doc.get_heads();
             let looked_at = (may_matter && !matters).then(|| change.clone());
@@ -333,8 +371,12 @@ impl Document {
             }
             matters |= looked_at.is_some_and(|change| !conflicts::is_steward_note(&doc, &change));
             self.changes.push(ChangeBytes::Copied(bytes));
+            self.size = self.size.saturating_add(size);
             moved = true;
-            next = self.waiting.iter().position(|(change, _)| is_ready(&doc, change));
+            // A long queue is applied in batches, with a summary after each.
+            let ready = self.waiting.iter().position(|(deps, _)| self.size < batch_end && has_all(&doc, deps));
+            let bytes = ready.map(|at| self.waiting.remove(at).1);
+            next = bytes.and_then(|bytes| Some((Change::from_bytes(bytes.to_vec()).ok()?, bytes)));
         }
         if moved {
             self.read(&doc, &before, &mut log);
@@ -353,10 +395,10 @@ impl Document {
     /// new anyway.
     fn begin(&mut self, change: Change, given: &[u8]) -> Result<bool, DocumentError> {
         let is_end = deletes(&change);
-        let (doc, applied) = self.opened([change]);
+        let (doc, applied) = self.opened([change.clone()]);
         applied.map_err(|error| DocumentError::Inapplicable(error.to_string()))?;
         self.tip = None;
-        self.hold(given);
+        self.hold(&change, given);
         self.read_deleted(&doc);
         self.read_spec(&doc);
         self.read_notes(&doc);
@@ -419,11 +461,12 @@ impl Document {
     }
 
     /// Records an applied change.
-    fn hold(&mut self, change: &[u8]) {
-        self.held.insert(*blake3::hash(change).as_bytes());
+    fn hold(&mut self, change: &Change, bytes: &[u8]) {
+        self.held.insert(*blake3::hash(bytes).as_bytes());
+        self.size = self.size.saturating_add(size_of_change(change));
         // Most documents have one or two changes.
         self.changes.reserve_exact(usize::from(self.changes.len() < 2));
-        self.changes.push(ChangeBytes::Copied(change.into()));
+        self.changes.push(ChangeBytes::Copied(bytes.into()));
     }
 
     /// Drops the copy of a recent change that `record` contains.
@@ -533,8 +576,13 @@ fn is_bounded(spec: &AppSpec) -> bool {
     tasks <= u64::from(REPLICAS_MAX) && spec.services.len() <= SERVICES_MAX && spec.services.values().all(is_sound)
 }
 
-fn is_ready(doc: &Automerge, change: &Change) -> bool {
-    change.deps().iter().all(|dep| doc.get_change_meta_by_hash(dep).is_some())
+fn has_all(doc: &Automerge, changes: &[ChangeHash]) -> bool {
+    changes.iter().all(|hash| doc.get_change_meta_by_hash(hash).is_some())
+}
+
+/// The uncompressed size of a change, in bytes.
+fn size_of_change(change: &Change) -> u32 {
+    u32::try_from(change.raw_bytes().len()).unwrap_or(u32::MAX)
 }
 
 fn genesis_actor(app: &AppId) -> ActorId {
@@ -564,6 +612,13 @@ fn genesis(app: &AppId) -> Change {
         extra_bytes: Vec::new(),
         author: None,
     })
+}
+
+#[cfg(test)]
+impl Document {
+    pub(crate) fn set_size(&mut self, size: u32) {
+        self.size = size;
+    }
 }
 
 // Names of release 0a461c7.

@@ -216,7 +216,7 @@ impl Document {
 
     fn append(&mut self, change: &Change, bytes: &[u8], content: Content) {
         let Some(mut tip) = self.tip.take() else { return };
-        self.hold(bytes);
+        self.hold(change, bytes);
         tip.frontier.advance(change);
         match content {
             Content::Spec(spec) => self.set_spec(spec),

@@ -4,14 +4,15 @@
 //! continues on a *summary*: another Automerge document with only the current values, under their original operation IDs.
 //! A change that follows all others has the same operations in both. Only its number and its dependencies differ.
 //!
-//! Everything else loads the whole history: a concurrent or unusual change, a removal, and a search for an earlier state.
+//! A change that lacks a dependency waits beside the summary. Everything else loads the whole history: a concurrent or
+//! unusual change, a removal, and a search for an earlier state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
 use automerge::legacy::{ElementId, Key, ObjectId, Op, OpId, OpType, SortedVec};
 use automerge::{
-    ActorId, Automerge, Change, ExpandedChange, ObjId, ObjType, PatchLog, ROOT, ReadDoc, ScalarValue, Value,
+    ActorId, Automerge, Change, ChangeHash, ExpandedChange, ObjId, ObjType, PatchLog, ROOT, ReadDoc, ScalarValue, Value,
 };
 
 use super::direct::op_of;
@@ -21,6 +22,8 @@ use super::{Document, deletes};
 
 /// A new summary is made after this many changes.
 const CHANGES_PER_SUMMARY: usize = if cfg!(test) { 4 } else { 128 };
+/// A new summary is also made after changes of this total size, in bytes.
+pub(super) const BYTES_PER_SUMMARY: u32 = 2 << 20;
 
 /// Present while a document's loaded form is a summary.
 #[derive(Clone, Debug)]
@@ -29,14 +32,27 @@ pub(super) struct Summary {
     pub real: Frontier,
     /// The end of the summary's own history.
     own: Frontier,
+    /// The changes of the real history.
+    hashes: BTreeSet<ChangeHash>,
 }
 
 impl Summary {
+    /// Whether the real history has all of these changes.
+    pub fn has(&self, changes: &[ChangeHash]) -> bool {
+        changes.iter().all(|hash| self.hashes.contains(hash))
+    }
+
+    /// Appends a change to both histories.
+    fn advance(&mut self, own: &Change, real: &Change) {
+        self.own.advance(own);
+        self.real.advance(real);
+        self.hashes.insert(real.hash());
+    }
+
     /// Converts a change that was made on the summary to the one that the real history gets.
     pub fn publish(&mut self, own: &Change) -> Change {
         let real = after(&self.real, own.decode());
-        self.own.advance(own);
-        self.real.advance(&real);
+        self.advance(own, &real);
         real
     }
 }
@@ -57,16 +73,22 @@ impl Document {
             self.read_conflicts(&doc);
             self.open = Some(Box::new(doc));
         }
-        let is_due = self.changes.len().is_multiple_of(CHANGES_PER_SUMMARY) && self.may_be_summarized();
-        let Some(doc) = self.open.as_deref().filter(|_| is_due) else { return };
+        let is_due = self.changes.len().is_multiple_of(CHANGES_PER_SUMMARY)
+            || self.size - self.summarized_size >= BYTES_PER_SUMMARY;
+        let Some(doc) = self.open.as_deref().filter(|_| is_due && self.may_be_summarized()) else { return };
+        self.summarized_size = self.size;
         let real = self.summary.as_ref().map(|summary| summary.real.clone()).or_else(|| Frontier::of(doc));
-        if let Some((real, (doc, own))) = real.and_then(|real| Some((real.clone(), summary_of(doc, real.next_op)?))) {
-            (self.open, self.summary) = (Some(Box::new(doc)), Some(Box::new(Summary { real, own })));
-        }
+        let Some((real, (current, own))) = real.and_then(|real| Some((real.clone(), summary_of(doc, real.next_op)?)))
+        else {
+            return;
+        };
+        let all = || doc.get_changes_meta(&[]).iter().map(|change| change.hash).collect::<BTreeSet<_>>();
+        let hashes = self.summary.take().map_or_else(all, |summary| summary.hashes);
+        (self.open, self.summary) = (Some(Box::new(current)), Some(Box::new(Summary { real, own, hashes })));
     }
 
     fn may_be_summarized(&self) -> bool {
-        self.is_plain() && self.conflicts.is_empty()
+        !self.is_empty() && !self.deleted && !self.is_unsound && self.conflicts.is_empty()
     }
 
     /// Applies a change to the summary. Returns `false` if that is not possible.
@@ -78,12 +100,11 @@ impl Document {
             return false;
         }
         let (own, before, mut log) = (after(&summary.own, expanded), doc.get_heads(), PatchLog::active());
-        summary.own.advance(&own);
-        summary.real.advance(change);
+        summary.advance(&own, change);
         if doc.apply_changes_log_patches([own], &mut log).is_err() {
             return false;
         }
-        self.hold(bytes);
+        self.hold(change, bytes);
         self.read(&doc, &before, &mut log);
         // The whole history is checked for conflicts after the same changes.
         if change.deps().len() > 1 {
@@ -261,6 +282,33 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn changes_that_arrive_early_never_load_the_whole_history() {
+        let (mut author, mut reader) = (Document::new(AppId::default()), Document::new(AppId::default()));
+        let changes: Vec<Vec<u8>> =
+            (0..40u8).map(|number| author.edit(EditorId([1; 16]), &deploy(1, number % 12)).unwrap()).collect();
+        changes[..20].iter().for_each(|change| assert!(reader.apply(change).unwrap()));
+        for change in changes[21..].iter().rev() {
+            assert!(!reader.apply(change).unwrap());
+            assert!(reader.summary.is_some() && reader.has_waiting());
+        }
+        assert!(reader.apply(&changes[20]).unwrap());
+        assert!(reader.summary.is_some() && !reader.has_waiting());
+        assert_eq!((&reader.spec, reader.size()), (&author.spec, author.size()));
+        assert_eq!(reader, author);
+    }
+
+    #[test]
+    fn large_changes_are_summarized_by_their_uncompressed_size() {
+        let mut document = Document::new(AppId::default());
+        for letter in ["a", "b"] {
+            let service = ServiceSpec { command: vec![letter.repeat(1 << 20)], ..ServiceSpec::default() };
+            let edit = Edit::Spec(AppSpec { services: [("s".into(), service)].into(), single_run: false });
+            assert!(document.edit(EditorId([1; 16]), &edit).unwrap().len() < 10_000);
+        }
+        assert!(document.size() > 2 << 20 && document.summary.is_some());
     }
 
     #[test]
