@@ -49,3 +49,4 @@ mod tokens;
 mod volume_moves;
 mod volume_presence;
 mod volumes;
+mod write_shares;

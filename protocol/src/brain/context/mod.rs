@@ -4,7 +4,9 @@
 //! number generator. The order of effects and of random draws is part of the brain's deterministic behaviour.
 //!
 //! - `writer`: batches this peer's records and holds effects back until those records are durable.
+//! - `write_shares`: divides this peer's write budget among the namespaces.
 
+mod write_shares;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -13,6 +15,7 @@ use std::sync::Arc;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
+use self::write_shares::WriteShares;
 use self::writer::{Durable, Writer};
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
@@ -45,6 +48,9 @@ pub(super) struct Context {
     planted: BTreeSet<InjectedBug>,
     /// The user whose request is being handled.
     user: Option<String>,
+    /// The namespace of that request, which pays for its writes.
+    payer: Option<String>,
+    write_shares: WriteShares,
 }
 
 impl Context {
@@ -60,6 +66,8 @@ impl Context {
             is_deferring: false,
             retired: false,
             user: None,
+            payer: None,
+            write_shares: WriteShares::default(),
             planted: BTreeSet::new(),
             config,
         }
@@ -227,11 +235,34 @@ impl Context {
         if value.as_ref().is_some_and(|value| value.len() + id.len() + RECORD_BYTES > VALUE_BYTES_MAX) {
             return self.report(Some(self.me()), BadInput::Malformed);
         }
+        self.charge_payer(value.as_ref().map_or(0, Vec::len) + id.len() + RECORD_BYTES);
         if self.has(InjectedBug::LaterVersion) {
             value = value.map(later::with_a_new_field);
             self.writer.write(self.now, later::new_record(kind, id), Some(vec![0xf6]), Urgency::Ordinary);
         }
         self.writer.write(self.now, RecordKey { kind, id: id.into() }, value, urgency);
+    }
+
+    /// Whether a namespace has not used up its share of this peer's write budget.
+    pub(super) fn may_write(&mut self, namespace: &str) -> bool {
+        self.write_shares.allows(self.now.ms, namespace)
+    }
+
+    /// Charges bytes to a namespace's share of the write budget.
+    pub(super) fn charge(&mut self, namespace: &str, bytes: usize) {
+        self.write_shares.charge(self.now.ms, namespace, bytes);
+    }
+
+    /// Charges bytes to the namespace of the current request, if there is one.
+    pub(super) fn charge_payer(&mut self, bytes: usize) {
+        if let Some(namespace) = &self.payer {
+            self.write_shares.charge(self.now.ms, namespace, bytes);
+        }
+    }
+
+    /// Sets the namespace that pays for the following writes.
+    pub(super) fn set_payer(&mut self, namespace: Option<String>) {
+        self.payer = namespace;
     }
 
     /// Emits an effect once all writes so far are durable.

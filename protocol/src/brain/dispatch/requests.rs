@@ -14,9 +14,14 @@ impl Brain {
         let origin = |change, user| Origin { request: id, change, by: Scope { user, ..scope.clone() } };
         let refused = match request {
             Request::Scoped { scope, request } => {
+                if let Err(refusal) = requests::check_write_share(env, &scope.namespace, &request) {
+                    return env.cx.emit(Effect::Reply { request: id, reply: Err(refusal) });
+                }
                 env.cx.set_user(Some(scope.user.clone()));
+                env.cx.set_payer(Some(scope.namespace.clone()));
                 self.requested(id, &scope, *request);
                 self.env.cx.set_user(None);
+                self.env.cx.set_payer(None);
                 return;
             }
             Request::SetNamespace(namespace) => resources::set_namespace(env, id, &scope.user, namespace),

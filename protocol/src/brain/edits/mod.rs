@@ -36,7 +36,12 @@ fn write_edit(env: &mut Env, app: &AppId, edit: &Edit, user: Option<&str>, chang
     let hand = EditorId::new(&env.cx.me(), env.cx.config().seed);
     let document = env.state.documents().get(app);
     let (before, revisions) = document.map(|one| (one.spec.clone(), one.revisions.clone())).unwrap_or_default();
+    let size = |env: &Env| env.state.documents().get(app).map_or(0, |document| document.size());
+    let size_before = size(env);
     let Some(bytes) = env.state.edit_document(app, hand, edit) else { return false };
+    // The record is charged when it is written. Every peer also holds what compression has removed from it.
+    let removed = size(env).saturating_sub(size_before + bytes.len());
+    env.cx.charge_payer(removed);
     // Release 0a461c7 classifies changes by these summaries, so their fixed words must not change.
     let summary = match edit {
         Edit::Spec(spec) => plan::summary("deploy", &before, spec),

@@ -265,7 +265,7 @@ impl Frameworks {
         };
         let services: BTreeMap<_, _> = templates.into_iter().map(service).collect();
         if created > 0 || !services.is_empty() {
-            journals.check_write_budget(env)?;
+            journals::check_write_budget(env, &app.namespace)?;
         }
         if !services.is_empty() {
             let spec = AppSpec { services, single_run: false };

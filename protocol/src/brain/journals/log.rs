@@ -17,7 +17,7 @@ use crate::brain::context::Urgency;
 use crate::brain::env::{Env, Signal};
 use crate::brain::gossip::{self, Gossip};
 use crate::framework::{Confirmed, Op, Outcome, Refusal, Segment, record_key};
-use crate::ledger::budget::{BURST_BYTES, CHANGED_BYTES_MAX, RATE_BYTES};
+use crate::ledger::budget::CHANGED_BYTES_MAX;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::membership::State;
 use crate::wire::Message;
@@ -131,23 +131,6 @@ impl Log {
 
     fn token(&self, batch: u64) -> u64 {
         TOKEN_MARK | u64::from(self.stream) << 31 | batch & 0x7fff_ffff
-    }
-}
-
-/// This peer's allowance for journals, as the monotonic time in µs at which it is whole again. It leaves a part of the
-/// write budget to the peer's other records.
-#[derive(Debug, Default)]
-pub(super) struct Budget(u64);
-
-impl Budget {
-    const BYTES_PER_S: u64 = RATE_BYTES / 8 * 5;
-
-    fn spend(&mut self, now_ms: u64, bytes: usize) {
-        self.0 = self.0.max(now_ms * 1_000) + bytes as u64 * 1_000_000 / Self::BYTES_PER_S;
-    }
-
-    pub(super) fn is_spent(&self, now_ms: u64) -> bool {
-        self.0.saturating_sub(now_ms * 1_000) > BURST_BYTES / 2 * 1_000_000 / Self::BYTES_PER_S
     }
 }
 
@@ -268,7 +251,7 @@ impl Journals {
             env.cx.write(Kind::JOURNAL, &key, Some(value), Urgency::Now);
             keys.push(RecordKey { kind: Kind::JOURNAL, id: key.into() });
         }
-        self.budget.spend(now, bytes);
+        env.cx.charge(&app.namespace, bytes);
         (log.bytes, log.checkpoint_bytes) =
             if is_checkpoint { (0, bytes) } else { (log.bytes + bytes, log.checkpoint_bytes) };
         (log.is_forced, log.needs_checkpoint, log.published) = (false, false, confirmed);
@@ -401,17 +384,22 @@ impl Journals {
             }
         }
     }
+}
 
-    /// Refuses new work while this peer writes faster, or holds more, than other peers accept from it.
-    pub(in crate::brain) fn check_write_budget(&self, env: &Env) -> Result<(), Refusal> {
-        let held = env.state.ledger().owner(&env.cx.me()).map_or(0, |own| own.bytes);
-        if held > CHANGED_BYTES_MAX / 2 || self.budget.is_spent(env.cx.now().ms) {
-            return Err(Refusal::Busy(
-                "the framework's leader has reached its write limit; wait a moment, then try again".into(),
-            ));
-        }
-        Ok(())
+/// Refuses new work while a namespace writes faster than its share of this peer's budget allows, or while its journals
+/// take more of this peer's storage than remains free.
+pub(in crate::brain) fn check_write_budget(env: &mut Env, namespace: &str) -> Result<(), Refusal> {
+    let is_full = env.state.ledger().owner(&env.cx.me()).is_some_and(|own| {
+        let (free, prefix) = (CHANGED_BYTES_MAX.saturating_sub(own.bytes), format!("{namespace}/"));
+        let segments = || own.of_kind(Kind::JOURNAL).filter(|one| one.record.key.id.starts_with(&prefix));
+        own.bytes > free && segments().map(|one| one.record.size() as u64).sum::<u64>() >= free
+    });
+    if is_full || !env.cx.may_write(namespace) {
+        return Err(Refusal::Busy(
+            "the framework's leader has reached its write limit; wait a moment, then try again".into(),
+        ));
     }
+    Ok(())
 }
 
 /// Whether no other peer could confirm a batch. A suspected peer still might.

@@ -17,6 +17,7 @@ use crate::framework::{Cause, Op, Submission, Table, TaskState, Update};
 use crate::wire::Message;
 use crate::wire::framework::{Body, FrameworkMessage};
 pub(super) use log::Deferred;
+pub(super) use log::check_write_budget;
 pub(super) use receipts::{confirm_segments, promised, review_receipts, vouch_for_head};
 
 /// A framework counts as present for this long after a contact, in ms. It is shorter than the detection of a failure,
@@ -29,7 +30,6 @@ pub(super) struct Journals {
     logs: BTreeMap<AppId, log::Log>,
     /// The monotonic time of the last contact with each framework, in ms.
     contacts: BTreeMap<AppId, u64>,
-    budget: log::Budget,
 }
 
 impl Journals {

@@ -7,7 +7,7 @@
 //! - `rollout`: runs, restarts and rollout commands for a deployed service.
 //! - `features`: keeps the features that older peers would misread out of a mixed cluster.
 //! - `images`: resolves image names to digests, and refuses a rollback to an image that is gone.
-//! - `isolation`: keeps the change records of namespaces apart.
+//! - `isolation`: keeps the change records of namespaces apart, and each namespace within its share of the writes.
 //! - `replicas`: checks that replicas have their stable addresses.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
 
@@ -45,6 +45,7 @@ use crate::wire::Message;
 pub(crate) use dry_run::check_deploy;
 pub(super) use images::record_image;
 pub(crate) use images::{import_notes, names_to_resolve, with_resolved};
+pub(super) use isolation::check_write_share;
 
 /// How long a reply waits for copies, in ms.
 const COPIES_MS: u64 = 1_000;
