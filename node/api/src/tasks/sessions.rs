@@ -33,6 +33,15 @@ use crate::http::principal::Identity;
 pub trait Containers: Send + Sync + 'static {
     /// Connects to a process that serves one exec or copy session in a container.
     fn enter(&self, claim: ClaimId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
+    /// Like [`Containers::enter`]. If `revoked` completes, no process of the session outlives it. By default, `revoked`
+    /// is ignored.
+    fn enter_revocable(
+        &self,
+        claim: ClaimId,
+        _revoked: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
+        self.enter(claim)
+    }
     /// Connects to the standard streams of the container's main process.
     fn attach(&self, claim: ClaimId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
     /// Connects to a process that serves one copy to or from a local volume. `user` is the task that uses the volume.
@@ -217,7 +226,11 @@ async fn here(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duple
     let id = claim.claim;
     require_role(api, &claim.row.task, api.read(move |view| view.task_role(&id)).await?)?;
     let opened = match kind {
-        Kind::Exec | Kind::Copy => api.containers.enter(claim.claim).await,
+        Kind::Exec | Kind::Copy => {
+            let caller = api.clone();
+            let revoked = Box::pin(async move { drop(caller.caller_ended().await) });
+            api.containers.enter_revocable(claim.claim, revoked).await
+        }
         Kind::Attach => api.containers.attach(claim.claim).await,
     };
     opened.map_err(|error| {

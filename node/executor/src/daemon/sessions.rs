@@ -14,6 +14,7 @@ use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::control::CHECK_FLAG;
 use rialto_node_task::volumes::{VOLUME_FLAG, VolumeStore};
 use rialto_protocol::base::ids::{ClaimId, TaskId, VolumeId};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -32,6 +33,31 @@ impl Sessions {
     pub async fn enter(&self, claim: ClaimId) -> io::Result<UnixStream> {
         self.check(claim)?;
         enter(&self.0, claim)
+    }
+
+    /// Like [`Sessions::enter`]. If `revoked` completes, closing the connection ends every process of the session.
+    #[doc(hidden)]
+    pub fn enter_revocable(
+        &self,
+        claim: ClaimId,
+        revoked: impl Future<Output = ()> + Send + 'static,
+    ) -> io::Result<UnixStream> {
+        self.check(claim)?;
+        let (notices, theirs) = std::os::unix::net::UnixStream::pair()?;
+        notices.set_nonblocking(true)?;
+        let mut notices = UnixStream::from_std(notices)?;
+        let stream = spawn_with(&self.0, &[self.0.dir(claim).path().as_os_str()], OwnedFd::from(theirs).into())?;
+        self.0.runtime.spawn(async move {
+            // The process writes nothing, so the read ends when the process does.
+            let is_revoked = tokio::select! {
+                () = revoked => true,
+                _ = notices.read_u8() => false,
+            };
+            if is_revoked {
+                let _ = notices.write_u8(1).await;
+            }
+        });
+        Ok(stream)
     }
 
     /// Returns a connection to the standard streams of the container's first process.
@@ -162,6 +188,11 @@ pub(super) fn enter_for_check(supervisor: &Supervisor, claim: ClaimId) -> io::Re
 }
 
 fn spawn(supervisor: &Supervisor, arguments: &[&OsStr]) -> io::Result<UnixStream> {
+    spawn_with(supervisor, arguments, Stdio::null())
+}
+
+/// The process reads the notice of a revocation from `notices`.
+fn spawn_with(supervisor: &Supervisor, arguments: &[&OsStr], notices: Stdio) -> io::Result<UnixStream> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
     let mut process = tokio::process::Command::new(&supervisor.config.shim)
@@ -171,7 +202,7 @@ fn spawn(supervisor: &Supervisor, arguments: &[&OsStr]) -> io::Result<UnixStream
         .env_clear()
         .current_dir("/")
         .stdin(OwnedFd::from(theirs))
-        .stdout(Stdio::null())
+        .stdout(notices)
         .stderr(Stdio::null())
         .spawn()?;
     supervisor.runtime.spawn(async move { process.wait().await });

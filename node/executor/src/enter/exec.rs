@@ -19,11 +19,10 @@ use rialto_protocol::api::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
 use super::frames::{Connection, Received};
 use super::join::{self, Program};
 use super::reaper::Check;
+use super::session_processes::SessionProcesses;
 use super::terminal::{self, Terminal};
 use super::{Entered, broken, failed};
 
-/// How long a process may keep running after its client disconnected and its streams were closed.
-const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most input to buffer for the process. Reading from the client pauses at this limit.
 const PENDING_MAX: usize = 4 * FRAME_BYTES_MAX;
 /// How often to send an empty frame to the client while the input buffer is full.
@@ -45,6 +44,7 @@ pub fn run(entered: &Entered, exec: &Exec, is_check: bool, connection: &mut Conn
     let mut ends = ends(&root, exec, owner, &mut program).map_err(stream_error)?;
     let (error_reader, error_pipe) =
         pipe2(OFlag::O_CLOEXEC).map_err(|errno| broken("cannot create a pipe")(errno.into()))?;
+    let processes = (!is_check).then(|| SessionProcesses::begin(&entered.plan.cgroup));
     let pid = join::start(entered, &program, &spec, &error_pipe).map_err(|error| {
         let startup_error = startup_error(&error_reader);
         failed(ErrorCode::Conflict, if startup_error.is_empty() { error.to_string() } else { startup_error })
@@ -52,8 +52,16 @@ pub fn run(entered: &Entered, exec: &Exec, is_check: bool, connection: &mut Conn
     // Close the ends that belong to the child.
     drop((program, error_pipe));
     let pidfd = Pidfd::of(pid.as_raw()).map_err(broken("cannot open the new process"))?;
-    let check = is_check.then(|| Check { reaper: pid.as_raw(), cgroup: entered.plan.cgroup.clone() });
-    ends.relay(connection, &pidfd, check.as_ref());
+    match (ends.relay(connection, &pidfd), processes) {
+        (Relayed::Exited, _) => {}
+        (Relayed::ClientGone, Some(processes)) => {
+            // Closing a terminal hangs up its processes, so the input and output end first.
+            drop(ends);
+            processes.hang_up(pid, &pidfd);
+        }
+        // The streams stay open, because closing them could end the first process and release the others.
+        (Relayed::ClientGone, None) => Check { reaper: pid.as_raw(), cgroup: entered.plan.cgroup.clone() }.kill(&pidfd),
+    }
     let code = wait(pid);
     let startup_error = startup_error(&error_reader);
     if !startup_error.is_empty() {
@@ -149,30 +157,37 @@ fn ends(root: &File, exec: &Exec, owner: u32, program: &mut Program) -> io::Resu
     Ok(ends)
 }
 
+/// The reason why a relay has ended.
+#[derive(Debug, PartialEq, Eq)]
+enum Relayed {
+    /// The process has exited, and its output is sent.
+    Exited,
+    ClientGone,
+}
+
 impl Ends {
-    /// Relays data in both directions until the process has exited and its output is sent.
-    fn relay(&mut self, connection: &mut Connection, pidfd: &Pidfd, check: Option<&Check>) {
-        let mut client_gone: Option<Instant> = None;
+    /// Relays data in both directions.
+    fn relay(&mut self, connection: &mut Connection, pidfd: &Pidfd) -> Relayed {
         // Frames that arrived with the first one are already buffered and will not wake `poll`.
         let held = connection.held().map(|frame| frame.map_or(Received::Nothing, Received::Frame));
         let mut stays = self.receive(held, connection, pidfd);
         self.copy_input();
-        loop {
+        while stays {
             let began = Instant::now();
-            let (received, ended) = self.wait(connection, pidfd, client_gone);
+            let (received, ended) = self.wait(connection, pidfd);
             if ended {
                 // Other processes may hold the streams forever. Send the available output and do not wait for more.
                 for _ in 0..REST_READS_MAX {
-                    if !self.copy_outputs(connection, client_gone.is_some()) {
+                    if !self.copy_outputs(connection) {
                         break;
                     }
                 }
-                return;
+                return Relayed::Exited;
             }
             match (received, self.has_capacity()) {
                 (true, true) => {
                     let received = connection.receive();
-                    stays &= self.receive(received, connection, pidfd);
+                    stays = self.receive(received, connection, pidfd);
                 }
                 (true, false) => stays = false,
                 // The proxy that forwards input is blocked. It detects a disconnected client only by writing to it.
@@ -181,23 +196,12 @@ impl Ends {
                 }
                 (false, _) => {}
             }
-            if !stays && client_gone.is_none() {
-                // Do this before closing the streams, which could end the first process and release the others.
-                if let Some(check) = check {
-                    return check.kill(pidfd);
-                }
-                client_gone = Some(Instant::now());
-                // Closing a terminal hangs up its processes. Without a terminal, SIGHUP does the same.
-                (self.input, self.master) = (None, None);
-                self.outputs.clear();
-                let _ = pidfd.signal(libc::SIGHUP);
+            if stays {
+                self.copy_input();
+                self.copy_outputs(connection);
             }
-            if client_gone.is_some_and(|since| since.elapsed() >= DISCONNECT_TIMEOUT) {
-                let _ = pidfd.signal(libc::SIGKILL);
-            }
-            self.copy_input();
-            self.copy_outputs(connection, client_gone.is_some());
         }
+        Relayed::ClientGone
     }
 
     /// Returns whether the input buffer can take more data.
@@ -207,23 +211,21 @@ impl Ends {
 
     /// Waits for any event. Returns whether the client is readable (or has disconnected, if the input buffer is full)
     /// and whether the process has exited.
-    fn wait(&self, connection: &Connection, pidfd: &Pidfd, client_gone: Option<Instant>) -> (bool, bool) {
-        let mut fds = vec![PollFd::new(pidfd.0.as_fd(), PollFlags::POLLIN)];
-        // A closed connection would wake `poll` continuously.
-        if client_gone.is_none() {
-            fds.push(PollFd::new(connection.fd(), if self.has_capacity() { PollFlags::POLLIN } else { CLOSED }));
-        }
+    fn wait(&self, connection: &Connection, pidfd: &Pidfd) -> (bool, bool) {
+        let mut fds = vec![
+            PollFd::new(pidfd.0.as_fd(), PollFlags::POLLIN),
+            PollFd::new(connection.fd(), if self.has_capacity() { PollFlags::POLLIN } else { CLOSED }),
+        ];
         if let Some(input) = self.input.as_ref().filter(|_| !self.pending.is_empty()) {
             fds.push(PollFd::new(input.as_fd(), PollFlags::POLLOUT));
         }
         fds.extend(self.outputs.iter().map(|(_, file)| PollFd::new(file.as_fd(), PollFlags::POLLIN)));
-        let timeout = match client_gone {
-            Some(_) => PollTimeout::from(1_000_u16),
-            None if self.has_capacity() => PollTimeout::NONE,
-            None => PollTimeout::try_from(PROBE_INTERVAL).unwrap_or(PollTimeout::MAX),
+        let timeout = match self.has_capacity() {
+            true => PollTimeout::NONE,
+            false => PollTimeout::try_from(PROBE_INTERVAL).unwrap_or(PollTimeout::MAX),
         };
         match poll(&mut fds, timeout) {
-            Ok(_) => (client_gone.is_none() && fds[1].any().unwrap_or(true), fds[0].any().unwrap_or(true)),
+            Ok(_) => (fds[1].any().unwrap_or(true), fds[0].any().unwrap_or(true)),
             Err(_) => (false, false),
         }
     }
@@ -273,7 +275,7 @@ impl Ends {
     }
 
     /// Sends the available output. Returns whether there was any.
-    fn copy_outputs(&mut self, connection: &mut Connection, client_gone: bool) -> bool {
+    fn copy_outputs(&mut self, connection: &mut Connection) -> bool {
         let mut any = false;
         let mut buffer = vec![0; FRAME_BYTES_MAX];
         self.outputs.retain_mut(|(is_error, file)| match file.read(&mut buffer) {
@@ -283,7 +285,7 @@ impl Ends {
                 let bytes = buffer[..count].to_vec();
                 let frame = if *is_error { Frame::ErrorOutput(bytes) } else { Frame::Output(bytes) };
                 // Keep the stream open after a failure: the next poll reports the disconnect.
-                let _ = (!client_gone).then(|| connection.send(&frame));
+                let _ = connection.send(&frame);
                 true
             }
             Err(error) => matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted),
@@ -322,7 +324,7 @@ mod tests {
 
     #[test]
     fn a_disconnect_is_noticed_while_the_process_reads_no_input() {
-        let mut process = Command::new("env").args(["--default-signal=HUP", "sleep", "30"]).spawn().unwrap();
+        let mut process = Command::new("sleep").arg("30").spawn().unwrap();
         let pidfd = Pidfd::of(process.id() as i32).unwrap();
         let (_unread, input) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK).unwrap();
         let pending = vec![0; 2 * PENDING_MAX];
@@ -332,7 +334,8 @@ mod tests {
         client.write_all(&Frame::Input(vec![0]).encode()).unwrap();
         // Like the proxy, leave the other direction open.
         client.shutdown(std::net::Shutdown::Write).unwrap();
-        ends.relay(&mut Connection::new(connection), &pidfd, None);
-        assert!(!process.wait().unwrap().success(), "the process received SIGHUP");
+        assert_eq!(ends.relay(&mut Connection::new(connection), &pidfd), Relayed::ClientGone);
+        process.kill().unwrap();
+        process.wait().unwrap();
     }
 }

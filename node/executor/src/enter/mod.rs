@@ -10,6 +10,7 @@
 //! | `exec` | Runs a command and relays its streams |
 //! | `join` | Joins the container's cgroups and namespaces and drops privileges |
 //! | `reaper` | Kills all processes of a health check that has timed out |
+//! | `session_processes` | Ends the processes of a session whose client is gone |
 //! | `terminal` | Allocates a pseudo-terminal in the container |
 //! | `copy` | Copies files as tar archives |
 //! | `volume` | Backs up and restores a whole volume |
@@ -19,6 +20,7 @@ mod exec;
 mod frames;
 mod join;
 mod reaper;
+mod session_processes;
 mod terminal;
 mod volume;
 

@@ -20,6 +20,14 @@ impl api::Containers for ContainersForApi {
         async move { Ok(Box::new(self.sessions()?.enter(claim).await?) as Box<dyn Duplex>) }.boxed()
     }
 
+    fn enter_revocable(
+        &self,
+        claim: ClaimId,
+        revoked: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
+        async move { Ok(Box::new(self.sessions()?.enter_revocable(claim, revoked)?) as Box<dyn Duplex>) }.boxed()
+    }
+
     fn attach(&self, claim: ClaimId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
         async move { Ok(Box::new(self.sessions()?.attach(claim).await?) as Box<dyn Duplex>) }.boxed()
     }

@@ -483,3 +483,40 @@ async fn five_hundred_starts_and_stops_leave_nothing() {
     assert!(left.is_ok(), "{after_first} descriptors became {}", descriptors());
     peer.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disconnect_hangs_up_a_session_and_a_revocation_ends_all_its_processes() {
+    if !containers_run() {
+        return;
+    }
+    let mut peer = Peer::new().await;
+    let claim = peer.start(with(host(&["sleep", "700"]), |container| container.init = true));
+    peer.running(claim).await;
+    let sleeps_become = async |expected: &[&str]| {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+        loop {
+            let lines = exec(&peer, claim, &["sh", "-c", "cat /proc/[0-9]*/cmdline"]).await.output;
+            let all = ["700", "701", "702", "703", "704"];
+            let found: Vec<&str> = all.into_iter().filter(|time| lines.contains(&format!("sleep\0{time}\0"))).collect();
+            if found == expected {
+                return;
+            }
+            assert!(tokio::time::Instant::now() < deadline, "{found:?} instead of {expected:?}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    // Another session's process, which must stay.
+    exec(&peer, claim, &["sh", "-c", "sleep 704 >/dev/null 2>&1 &"]).await;
+    let (revoke, revoked) = tokio::sync::oneshot::channel();
+    let sessions = peer.executor().sessions().unwrap();
+    let stream = sessions.enter_revocable(claim, async move { revoked.await.unwrap() }).unwrap();
+    let mut session = Session { stream, decoder: Default::default(), outcome: Default::default() };
+    let line = "(trap '' HUP; setsid sleep 701 &); (trap '' HUP; sleep 702) & sleep 703; echo done";
+    session.send(&Frame::Open(Open::Exec(command(&["sh", "-c", line])))).await;
+    sleeps_become(&["700", "701", "702", "703", "704"]).await;
+    drop(session);
+    sleeps_become(&["700", "701", "702", "704"]).await;
+    revoke.send(()).unwrap();
+    sleeps_become(&["700", "704"]).await;
+    peer.close().await;
+}
