@@ -7,14 +7,18 @@ use super::{LookupError, TokenChecker, TokenFault, View};
 use crate::api::{TokenRow, Tokens, WhoAmI, listed};
 use crate::base::ids::{PeerId, TokenId};
 use crate::base::time::rfc3339;
-use crate::ledger::index::tokens::TokenRecord;
+use crate::ledger::index::tokens::{RETENTION_MS, TokenRecord};
 use crate::model::token::{Authority, Grant};
 
 impl View<'_> {
     /// Copies the state that decides whether tokens are valid.
     pub fn token_checker(&self) -> TokenChecker {
-        let wall = self.now.wall.saturating_add_signed(self.brain.majority_offset_ms(self.now));
-        TokenChecker::new(self.brain.index(), self.brain.config().cluster, wall)
+        TokenChecker::new(self.brain.index(), self.brain.config().cluster, self.token_time())
+    }
+
+    /// The wall-clock time by which tokens expire, in ms.
+    fn token_time(&self) -> u64 {
+        self.now.wall.saturating_add_signed(self.brain.majority_offset_ms(self.now))
     }
 
     /// Describes a caller.
@@ -75,7 +79,9 @@ impl View<'_> {
     }
 
     fn token_records(&self) -> impl Iterator<Item = &TokenRecord> {
-        self.brain.index().tokens.issued.iter().map(|(_, _, record)| record)
+        let horizon = self.token_time().saturating_sub(RETENTION_MS);
+        let all = self.brain.index().tokens.issued.iter().map(|(_, _, record)| record);
+        all.filter(move |record| record.grant.expires >= horizon)
     }
 
     fn token_row(&self, checker: &TokenChecker, record: &TokenRecord) -> TokenRow {

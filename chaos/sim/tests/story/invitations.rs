@@ -191,7 +191,7 @@ fn a_peer_that_does_not_know_of_its_removal_admits_no_lasting_member() {
 }
 
 #[test]
-fn expired_invitations_and_their_revocations_are_collected() {
+fn expired_invitations_are_collected_and_their_revocations_stay() {
     let mut cluster = configured(|world| world.forget_after_ms = 20_000);
     for (number, uses) in [(1, Some(2)), (2, None), (3, None)] {
         invite_for(&mut cluster, 0, number, uses, 20_000).unwrap();
@@ -207,7 +207,7 @@ fn expired_invitations_and_their_revocations_are_collected() {
     cluster.run(20_000);
     assert_eq!([41, 42].map(|kind| held(&cluster, kind)), [0, 1]);
     cluster.run(20_000);
-    assert_eq!(held(&cluster, 42), 0);
+    assert_eq!(held(&cluster, 42), 1, "the clocks may be wrong");
     assert!(cluster.world.machines[0].disk.local.keys().all(|key| !key.starts_with("invitation/")));
 }
 

@@ -1,10 +1,9 @@
-//! Tests users' tokens: offline checks, the spread and collection of revocations, and what an admin may delegate.
+//! Tests users' tokens: offline checks, the spread and survival of revocations, and what an admin may delegate.
 
 use rialto_protocol::api::TokenBody;
 use rialto_protocol::base::ids::TokenId;
 use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
 use rialto_protocol::event::Request;
-use rialto_protocol::ledger::record::Kind;
 use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::namespace::Quota;
 use rialto_protocol::model::token::{Authority, Grant};
@@ -88,23 +87,23 @@ fn a_peer_that_was_down_learns_a_revocation_whose_writer_was_removed() {
 }
 
 #[test]
-fn records_are_collected_an_hour_after_their_token_expires() {
+fn a_revocation_survives_clocks_that_are_wrong_in_either_direction() {
+    const DAYS_40: i64 = 40 * 86_400_000;
     let mut cluster = TestCluster::new(3, 3);
-    let [short, long] = [60, 86_400].map(|ttl_seconds| {
-        let grant = create(&mut cluster, 0, operator(), body(Role::Viewer, &["default"], ttl_seconds)).unwrap();
-        revoke(&mut cluster, 1, operator(), &grant).unwrap();
-        grant
-    });
-    let mut held_after = |ms: i64| {
+    let [kept, revoked] =
+        [(); 2].map(|()| create(&mut cluster, 0, operator(), body(Role::Viewer, &["default"], 86_400)).unwrap());
+    revoke(&mut cluster, 1, operator(), &revoked).unwrap();
+    let listed_after = |cluster: &mut TestCluster, ms: i64| {
         cluster.world.machines.iter_mut().for_each(|machine| machine.wall_offset_ms += ms);
         cluster.run(30_000);
-        let records = || cluster.world.machines[2].disk.records.values().filter(|one| one.record.value.is_some());
-        [52, 53].map(|kind| records().filter(|one| one.record.key.kind == Kind(kind)).count())
+        cluster.view(2).tokens(&operator(), true).tokens.len()
     };
-    assert_eq!(held_after(3_000_000), [2, 2]);
-    assert_eq!(held_after(1_000_000), [1, 1]);
-    assert_eq!(check(&cluster, 2, &short), Err(TokenFault::Expired(short.expires)));
-    assert_eq!(check(&cluster, 2, &long), Err(TokenFault::Revoked));
+    assert_eq!(listed_after(&mut cluster, DAYS_40), 0);
+    assert_eq!(check(&cluster, 2, &kept), Err(TokenFault::Expired(kept.expires)));
+    assert_eq!(listed_after(&mut cluster, -DAYS_40), 2);
+    for at in 0..3 {
+        assert_eq!([&kept, &revoked].map(|grant| check(&cluster, at, grant)), [Ok(()), Err(TokenFault::Revoked)]);
+    }
 }
 
 #[test]

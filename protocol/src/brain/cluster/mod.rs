@@ -2,6 +2,7 @@
 //!
 //! - `members`: drives the failure detector and turns its commands into effects and records.
 //! - `admission`: invitations, and the admission of joining machines.
+//! - `expired`: which records about expired tokens and invitations are deleted.
 //! - `machine_record`: this machine's own record, and the requests that change it.
 //! - `machine_labels`: the labels that users set on this machine while it runs.
 //! - `removal`: permanent removal of a machine.
@@ -11,6 +12,7 @@
 //! - `tls`: this machine's TLS listener, and the replacement of the cluster's TLS root.
 
 mod admission;
+mod expired;
 mod machine_labels;
 mod machine_record;
 mod members;

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::admission::require_membership;
+use super::expired::surplus;
 use crate::base::codec::encode;
 use crate::base::ids::{InvitationId, PeerId};
 use crate::base::injected_bug::InjectedBug;
@@ -120,12 +121,12 @@ pub(super) fn undo_void_admissions(env: &mut Env) {
     }
 }
 
-/// Deletes this peer's revocations of invitations that expired long ago. The delay lets a partition heal first.
+/// Deletes this peer's surplus of revocations of invitations that expired long ago. The delay lets a partition heal
+/// first.
 pub(super) fn collect_revocations(env: &mut Env) {
     let horizon = env.majority_now().wall.saturating_sub(env.cx.config().forget_after_ms);
     let own = env.state.index().invitations.revocations.of(env.cx.me());
-    let old: Vec<InvitationId> = own.filter(|(_, one)| one.expires < horizon).map(|(id, _)| id).collect();
-    for id in old {
+    for id in surplus(own.map(|(id, one)| (one.expires, id)), horizon) {
         env.write_and_apply(Kind::REVOCATION, &id.hex(), None, Urgency::Ordinary);
     }
 }

@@ -1,4 +1,4 @@
-//! Creates and revokes users' tokens, and collects their records after they expire.
+//! Creates and revokes users' tokens, and collects the surplus of their expired records.
 //!
 //! A revocation is never undone. If its record disappears before the token expires, for example with the discarded
 //! records of a stolen key, each peer that held it writes it again as its own.
@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 
 use super::Cluster;
+use super::expired::surplus;
 use crate::base::codec::encode;
 use crate::base::ids::TokenId;
 use crate::base::injected_bug::InjectedBug;
@@ -14,7 +15,7 @@ use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::effect::{Reply, RequestError};
 use crate::ledger::index::token_checker::{TokenChecker, TokenFault};
-use crate::ledger::index::tokens::{TokenRecord, TokenRevocation};
+use crate::ledger::index::tokens::{RETENTION_MS, TokenRecord, TokenRevocation};
 use crate::ledger::record::Kind;
 use crate::model::access::Role;
 use crate::model::namespace::namespace_fault;
@@ -31,8 +32,6 @@ const ANCESTORS_MAX: usize = 8;
 const DELEGATED_MAX: usize = 1_000;
 /// Maximum number of retained tokens that one peer has signed for cluster administrators, including revoked ones.
 const SIGNED_MAX: usize = 10_000;
-/// How long records outlive their token, in ms. A peer whose clock is less far behind never accepts a revoked token.
-const RETENTION_MS: u64 = 3_600_000;
 
 /// Revocations whose record has just disappeared, each with the expiry of its token.
 pub(super) type LostRevocations = BTreeMap<TokenId, u64>;
@@ -203,14 +202,15 @@ fn write_token_revocation(env: &mut Env, id: TokenId, expires: u64) {
     env.write_and_apply(Kind::TOKEN_REVOCATION, &id.hex(), Some(value), Urgency::Now);
 }
 
-/// Deletes this peer's records about tokens that have expired.
+/// Deletes this peer's surplus of records about tokens that have expired.
 pub(super) fn collect_tokens(env: &mut Env) {
     let (me, tokens) = (env.cx.me(), &env.state.index().tokens);
     let horizon = env.majority_now().wall.saturating_sub(RETENTION_MS);
-    let issued = tokens.issued.of(me).map(|(id, record)| (Kind::TOKEN, id, record.grant.expires));
-    let revoked = tokens.revoked.of(me).map(|(id, record)| (Kind::TOKEN_REVOCATION, id, record.expires));
-    let old: Vec<_> = issued.chain(revoked).filter(|(_, _, expires)| *expires < horizon).collect();
-    for (kind, id, _) in old {
-        env.write_and_apply(kind, &id.hex(), None, Urgency::Ordinary);
+    let issued = surplus(tokens.issued.of(me).map(|(id, record)| (record.grant.expires, id)), horizon);
+    let revoked = surplus(tokens.revoked.of(me).map(|(id, record)| (record.expires, id)), horizon);
+    for (kind, ids) in [(Kind::TOKEN, issued), (Kind::TOKEN_REVOCATION, revoked)] {
+        for id in ids {
+            env.write_and_apply(kind, &id.hex(), None, Urgency::Ordinary);
+        }
     }
 }

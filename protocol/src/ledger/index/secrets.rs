@@ -11,8 +11,6 @@ use crate::model::pool::sort_for_eviction;
 use crate::model::secret::{KeyMaintenance, SEALED_TO_MAX, Seal, Sealed, Secret};
 use crate::model::tls::{ROOT_PREFIX, RootName};
 
-/// How long the removal of a secret is remembered: 30 days, in ms.
-const REMOVED_MS: u64 = 30 * 86_400_000;
 /// The maximum number of removals that one peer remembers.
 const REMOVED_MAX: usize = 1_024;
 
@@ -132,9 +130,9 @@ impl Secrets {
         duty
     }
 
-    /// The secrets and keys that `me` wrote and can now delete. A removal is kept as long as an absent peer might
-    /// return with the old value.
-    pub fn spent(&self, me: &PeerId, members: &BTreeSet<PeerId>, wall: u64) -> (Vec<String>, Vec<KeyId>) {
+    /// The secrets and keys that `me` wrote and can now delete. A removal is kept whatever its age, because an absent
+    /// peer might return with the old value, and a clock might be wrong.
+    pub fn spent(&self, me: &PeerId, members: &BTreeSet<PeerId>) -> (Vec<String>, Vec<KeyId>) {
         let own = self.secrets.iter().filter(|(_, all)| all.contains_key(me));
         let (mut names, mut removed) = (Vec::new(), Vec::new());
         for (name, all) in own {
@@ -151,9 +149,7 @@ impl Secrets {
         removed.sort();
         sort_for_eviction(&mut removed, |(_, name)| unqualify(name).0);
         let over = removed.len().saturating_sub(REMOVED_MAX);
-        let is_old = |at: u64| at.saturating_add(REMOVED_MS) < wall;
-        let spent = removed.iter().enumerate().filter(|(place, (at, _))| *place < over || is_old(*at));
-        names.extend(spent.map(|(_, (_, name))| (*name).clone()));
+        names.extend(removed.iter().take(over).map(|(_, name)| (*name).clone()));
         let current = self.current(members);
         // Keep an old key while any secret is still encrypted with it.
         let used: BTreeSet<KeyId> = self.secrets.values().flat_map(BTreeMap::values).map(|secret| secret.key).collect();
@@ -208,26 +204,24 @@ mod tests {
         assert_eq!(secrets.get("a").unwrap().sealed, Some(vec![2]));
         assert_eq!(secrets.after("a"), 21);
         let members: BTreeSet<PeerId> = [1, 2].map(peer).into();
-        assert_eq!(secrets.spent(&peer(1), &members, 30), (vec!["a".into()], vec![]));
+        assert_eq!(secrets.spent(&peer(1), &members), (vec!["a".into()], vec![]));
         secrets.take(peer(1), "a", None);
         secrets.take(peer(2), "a", Some(secret("a", 30, 1, None)));
         assert!(secrets.get("a").is_none() && secrets.iter().next().is_none());
-        assert_eq!(secrets.spent(&peer(2), &members, 30), (vec![], vec![]));
+        assert_eq!(secrets.spent(&peer(2), &members), (vec![], vec![]));
         // An absent peer set the secret before its removal, so it stays removed.
         secrets.take(peer(3), "a", Some(secret("a", 25, 1, Some(3))));
         assert!(secrets.get("a").is_none());
-        assert_eq!(secrets.spent(&peer(3), &members, 30), (vec!["a".into()], vec![]));
+        assert_eq!(secrets.spent(&peer(3), &members), (vec!["a".into()], vec![]));
         secrets.take(peer(3), "a", Some(secret("a", 30, 1, Some(3))));
         assert!(secrets.get("a").is_none(), "a removal wins a tie");
         secrets.take(peer(3), "a", None);
-        // The removal is eventually dropped.
-        assert_eq!(secrets.spent(&peer(2), &members, 31 + REMOVED_MS).0, ["a".to_string()]);
         for number in 0..REMOVED_MAX as u64 {
             let name = format!("b{number:04}");
             secrets.take(peer(2), &name, Some(secret(&name, 40 + number, 1, None)));
         }
         assert_eq!(
-            secrets.spent(&peer(2), &members, 40).0,
+            secrets.spent(&peer(2), &members).0,
             ["a".to_string()],
             "the oldest removal is dropped when there are too many"
         );
@@ -303,7 +297,7 @@ mod tests {
         secrets.seal(peer(1), KeyId([2; 16]), Some(key(2, 20, &[1, 2])));
         let duty = secrets.duty(&peer(1), &left, |_| true);
         assert_eq!((duty.new_key, duty.stale.len()), (None, 1));
-        assert_eq!(secrets.spent(&peer(1), &left, 20).1, [], "the old key is kept until its secrets are re-encrypted");
+        assert_eq!(secrets.spent(&peer(1), &left).1, [], "the old key is kept until its secrets are re-encrypted");
         secrets.take(peer(1), "a", Some(secret("a", 10, 2, Some(9))));
         assert_eq!(secrets.get("a").unwrap().key, KeyId([2; 16]), "under the later key");
         assert!(secrets.duty(&peer(1), &left, |_| true).is_none());

@@ -11,6 +11,9 @@ use super::invitations::ByOwner;
 use crate::base::ids::TokenId;
 use crate::model::token::Grant;
 
+/// How long after its expiry a token is listed and counts against the limits, in ms. Its records stay at least as long.
+pub(crate) const RETENTION_MS: u64 = 3_600_000;
+
 /// The value of a `token` record. Its key is the token's ID in hexadecimal, and its owner is the issuer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TokenRecord {
