@@ -19,7 +19,7 @@ use rialto_protocol::api::{ErrorBody, ErrorCode};
 use rialto_protocol::model::token::TOKEN_PREFIX;
 use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::idle::IdleConnections;
 use crate::namespace::Selected;
@@ -29,6 +29,9 @@ use crate::{Endpoint, Error, Lines, Tried, Trust};
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// The response timeout of calls that do not long-poll.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a call that a peer has deferred is repeated, and the pause before each attempt.
+const RETRIES_MAX: usize = 30;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The idle time before the first TCP keepalive probe, and the interval between probes, in seconds.
 const PROBE_S: u32 = 10;
 /// The maximum size of a buffered response. Listing 100,000 tasks takes a third of this.
@@ -198,7 +201,20 @@ impl Client {
         Err(Error::NoPeer(tried))
     }
 
+    /// Sends a call. It is repeated for a while if a peer asks for that with `Retry-After`.
     pub(crate) async fn open(&self, call: Call) -> Result<(String, Response<Incoming>), Error> {
+        for _ in 0..RETRIES_MAX {
+            let mut is_deferred = false;
+            match self.open_once(&call, &mut is_deferred).await {
+                Err(error) if is_deferred && error.code() == Some(ErrorCode::Busy) => sleep(RETRY_INTERVAL).await,
+                result => return result,
+            }
+        }
+        self.open_once(&call, &mut false).await
+    }
+
+    /// Tries each peer once. Sets `is_deferred` if one responds with `Retry-After`.
+    async fn open_once(&self, call: &Call, is_deferred: &mut bool) -> Result<(String, Response<Incoming>), Error> {
         let mut tried = Vec::new();
         let mut failed = None;
         for (index, endpoint) in self.candidates() {
@@ -231,6 +247,7 @@ impl Client {
             if call.reuses_connections && matches!(sent, Ok(Ok(_))) {
                 self.idle.keep(index, connection);
             }
+            *is_deferred |= matches!(&sent, Ok(Ok(response)) if response.headers().contains_key(header::RETRY_AFTER));
             match sent {
                 Ok(Ok(response)) => match refused_or(&peer, response).await {
                     // The peer is shutting down or overloaded. Try the next one.

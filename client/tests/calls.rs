@@ -170,3 +170,17 @@ async fn a_browser_that_the_dashboard_refuses_can_send_the_rest_of_its_body() {
     stream.read_to_string(&mut response).await.unwrap();
     assert!(response.starts_with("HTTP/1.1 401"), "{response}");
 }
+
+#[tokio::test]
+async fn a_call_that_the_peer_defers_is_repeated() {
+    let (dir, is_first) = (tempfile::tempdir().unwrap(), std::sync::atomic::AtomicBool::new(true));
+    let peer = Peer::start(dir.path(), move |_, mut response| {
+        if !is_first.swap(false, std::sync::atomic::Ordering::Relaxed) {
+            return response.json(json!({ "apps": [] }));
+        }
+        let body = json!({ "code": "busy", "message": "too fast" }).to_string();
+        response.raw(&format!("HTTP/1.1 429 X\r\nretry-after: 1\r\ncontent-length: {}\r\n\r\n{body}", body.len()));
+    });
+    assert!(client(&[&peer.socket]).apps().await.is_ok());
+    assert_eq!(peer.requests().len(), 2);
+}
