@@ -21,6 +21,7 @@
 //! | `namespaces` | Namespaces, their quotas and their policies |
 //! | `tokens` | Users' tokens |
 //! | `shared` | The handlers' access to the brain, confined to the caller's namespace |
+//! | `pools` | The capacity that namespaces share |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
 //! | `compose` | Plans and deploys of uploaded Compose files |
 //! | `frameworks` | Frameworks, their groups, named tasks and events |
@@ -58,6 +59,7 @@ mod locks;
 mod metrics;
 mod namespaces;
 mod openapi;
+mod pools;
 mod routes;
 mod secrets;
 mod shared;
@@ -119,7 +121,6 @@ pub use volume_moves::open_transfer;
 use http::auth::Authenticator;
 use http::authorize::Authorizer;
 use http::caller::{Caller, OnBehalf};
-use http::followers::Followers;
 use http::validity::Validity;
 use tasks::watch::Watches;
 
@@ -191,8 +192,7 @@ struct Api {
     last_measurement: metrics::LastMeasurement,
     requests: Arc<metrics::Requests>,
     validity: Arc<Validity>,
-    followers: Followers,
-    uploads: compose::Slots,
+    pools: pools::Pools,
     docker: docker::Cache,
     resolved_images: frameworks::ResolvedImages,
     /// Held from reading a namespace until writing it, so that concurrent changes at this peer lose nothing.
@@ -282,8 +282,7 @@ pub fn router_with(Setup { state, token_key }: Setup) -> Router {
         last_measurement: Default::default(),
         requests: Default::default(),
         validity: validity.clone(),
-        followers: Followers::default(),
-        uploads: compose::Slots::default(),
+        pools: Default::default(),
         docker: docker::Cache::default(),
         resolved_images: Default::default(),
         namespace_edits: Default::default(),
@@ -293,7 +292,8 @@ pub fn router_with(Setup { state, token_key }: Setup) -> Router {
     let api = Shared::new(api, Arc::new(Caller::anonymous()));
     let (routes, mut rules) = routes::build(&api);
     let routes = docker::add_routes(dashboard::assets::add_routes(routes), &mut rules);
-    let authorizer = Arc::new(Authorizer { rules, validity: validity.clone() });
+    let authorizer =
+        Arc::new(Authorizer { rules, validity: validity.clone(), connections: api.pools.connections.clone() });
     let router = routes
         .method_not_allowed_fallback(wrong_method)
         .fallback(unknown_path)

@@ -1,14 +1,15 @@
 //! The handlers' access to the brain, confined to the caller's namespace.
 
 use axum::Json;
+use rialto_node_base::pool::Permit;
 use rialto_protocol::api::Envelope;
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::view::View;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::Shared;
 use super::http::error::Problem;
+use super::pools::exhausted;
 use super::tasks::watch::Watcher;
 
 impl Shared {
@@ -28,7 +29,11 @@ impl Shared {
         read: impl FnOnce(View<'_>) -> T + Send + 'static,
     ) -> Result<T, Problem> {
         let caller = self.caller.clone();
-        let result = self.handle.read(move |brain, now| read(brain.view(now).in_namespace(&caller.scope.namespace)));
+        let permit = self.pools.reads.take(self.namespace()).await;
+        let result = self.handle.read(move |brain, now| {
+            let _permit = permit;
+            read(brain.view(now).in_namespace(&caller.scope.namespace))
+        });
         result.await.ok_or_else(Problem::going_down)
     }
 
@@ -38,7 +43,9 @@ impl Shared {
         read: impl FnOnce(View<'_>) -> Result<T, Problem> + Send + 'static,
     ) -> Result<Json<Envelope<T>>, Problem> {
         let caller = self.caller.clone();
+        let permit = self.pools.reads.take(self.namespace()).await;
         let answer = self.handle.read(move |brain, now| {
+            let _permit = permit;
             let view = brain.view(now).in_namespace(&caller.scope.namespace);
             read(view).map(|data| Envelope { as_of: now.wall, members_seen: view.members_seen(), data })
         });
@@ -57,7 +64,8 @@ impl Shared {
     }
 
     /// Reserves a slot for a streaming or waiting request.
-    pub(super) fn follower(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        self.followers.reserve(self.namespace())
+    pub(super) fn follower(&self) -> Result<Permit, Problem> {
+        let namespace = self.namespace();
+        self.pools.followers.try_take(namespace).ok_or_else(|| exhausted(namespace, "streaming or waiting requests"))
     }
 }

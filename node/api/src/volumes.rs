@@ -68,12 +68,22 @@ pub async fn one(
     let row = same.min_by_key(|row| (row.machine != at.machine, row.state == "gone"));
     let mut row: VolumeRow = row.ok_or_else(|| Problem::not_found(format!("volume {name}")))?;
     if at.owner == api.me {
-        let measured = timeout(MEASURE_TIMEOUT, api.containers.measure_volume(at.volume.id)).await;
+        let measured = timeout(MEASURE_TIMEOUT, scan(&api, at.volume.id)).await;
         if let Ok(Ok((bytes, files, path))) = measured {
             (row.bytes, row.files, row.path) = (Some(bytes), Some(files), Some(path.display().to_string()));
         }
     }
     Ok(api.answer_with(row).await?.into_response())
+}
+
+/// Measures a local volume. A scan cannot be cancelled, so it keeps its permit even if the caller gives up.
+async fn scan(api: &Shared, id: VolumeId) -> std::io::Result<(u64, u64, std::path::PathBuf)> {
+    let (permit, containers) = (api.pools.scans.take(api.namespace()).await, api.containers.clone());
+    let scanning = tokio::spawn(async move {
+        let _permit = permit;
+        containers.measure_volume(id).await
+    });
+    scanning.await?
 }
 
 /// Creates a volume on this machine or on the named one.

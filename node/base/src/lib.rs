@@ -8,13 +8,16 @@
 //! | [`sys`] | Linux interfaces: cgroups, pidfds and extended attributes |
 //! | [`host`], [`labels`] | The host's name and disks; the rules for a machine's labels |
 //! | [`reserve`] | Disk space that is kept for deleting on a full disk |
+//! | [`pool`], [`json`] | Limited capacity that namespaces share; a bound on untrusted JSON |
 //! | [`instruments`] | The counters and histograms behind the metrics |
 
 pub mod host;
 pub mod identity;
 pub mod instruments;
 pub mod invitation;
+pub mod json;
 pub mod labels;
+pub mod pool;
 pub mod reserve;
 pub mod sealing;
 pub mod sys;

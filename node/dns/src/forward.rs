@@ -10,9 +10,9 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::DNSClass;
+use rialto_node_base::pool::Pool;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::cache::ResponseCache;
@@ -26,7 +26,7 @@ const WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of upstream servers, as in resolv.conf(5).
 const SERVERS_MAX: usize = 3;
 const PORT: u16 = 53;
-/// Maximum number of concurrent upstream queries.
+/// Maximum number of concurrent upstream queries of one namespace.
 const UPSTREAM_QUERIES_MAX: usize = 256;
 /// The rate limit for forwarded queries per client: burst size and queries per second.
 const BURST: u32 = 1_000;
@@ -52,7 +52,7 @@ pub struct Forwarder {
     local: LocalClients,
     known: Mutex<Known>,
     /// Lower than the handler's limit, so that unresponsive upstream servers cannot block queries for the zone.
-    slots: Semaphore,
+    slots: Pool,
 }
 
 struct Known {
@@ -66,7 +66,7 @@ impl Forwarder {
     pub fn new(local: LocalClients) -> Self {
         let limits = Limits::new(BURST, PER_SECOND);
         let known = Known { cache: ResponseCache::default(), limits, servers: None };
-        Self { local, known: Mutex::new(known), slots: Semaphore::new(UPSTREAM_QUERIES_MAX) }
+        Self { local, known: Mutex::new(known), slots: Pool::new(UPSTREAM_QUERIES_MAX) }
     }
 
     /// Resolves a query from the cache or upstream.
@@ -74,7 +74,7 @@ impl Forwarder {
     /// # Errors
     ///
     /// Returns the response code for a client that is not local or is over its rate limit, or if no server responds.
-    pub async fn ask(&self, question: &Question, client: IpAddr) -> Result<Answer, ResponseCode> {
+    pub async fn ask(&self, question: &Question, client: IpAddr, namespace: &str) -> Result<Answer, ResponseCode> {
         if !self.local.has(client) {
             return Err(ResponseCode::Refused);
         }
@@ -97,7 +97,7 @@ impl Forwarder {
                 }
             }
         };
-        let _slot = self.slots.try_acquire().map_err(|_| ResponseCode::ServFail)?;
+        let _slot = self.slots.try_take(namespace).ok_or(ResponseCode::ServFail)?;
         let answer = ask(question, &servers).await.ok_or(ResponseCode::ServFail)?;
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.cache.put(question, &answer, Instant::now());
@@ -193,7 +193,7 @@ mod tests {
         let question =
             Question { name: Name::from_ascii("example.org.").unwrap(), kind: RecordType::A, class: DNSClass::IN };
         for stranger in ["192.0.2.1", "10.208.9.9"] {
-            let refused = forwarder.ask(&question, stranger.parse().unwrap()).await;
+            let refused = forwarder.ask(&question, stranger.parse().unwrap(), "a").await;
             assert_eq!(refused.unwrap_err(), ResponseCode::Refused);
         }
     }

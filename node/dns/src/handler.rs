@@ -8,15 +8,15 @@ use std::time::Instant;
 use hickory_proto::op::{Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RData, RecordType};
 use rialto_node_base::instruments::DNS_FORWARDS;
+use rialto_node_base::pool::Pool;
 use rialto_node_network::{Source, Sources};
-use tokio::sync::Semaphore;
 
 use super::forward::Forwarder;
-use super::namespaces::{self, InProgress, Sender};
+use super::namespaces::{self, Sender};
 use super::task_names::{self, TaskLookup};
 use super::zone::{self, Answer, Directory, Lookup, Question, Zone, ZoneName};
 
-/// Maximum number of concurrent queries. Further queries get SERVFAIL.
+/// Maximum number of concurrent queries of one namespace. Further queries get SERVFAIL.
 const QUESTIONS_MAX: usize = 512;
 
 /// A parsed query.
@@ -46,8 +46,7 @@ pub struct Handler {
     directory: Arc<dyn Directory>,
     zone: Zone,
     sources: Sources,
-    slots: Semaphore,
-    in_progress: InProgress,
+    slots: Pool,
     offset: AtomicUsize,
     /// Resolves names outside the zone.
     forwarder: Option<Forwarder>,
@@ -55,16 +54,8 @@ pub struct Handler {
 
 impl Handler {
     pub fn new(directory: Arc<dyn Directory>, machine: &str, forwarder: Option<Forwarder>, sources: Sources) -> Self {
-        let slots = Semaphore::new(QUESTIONS_MAX);
-        Self {
-            directory,
-            zone: Zone::new(machine),
-            sources,
-            slots,
-            in_progress: InProgress::default(),
-            offset: AtomicUsize::new(0),
-            forwarder,
-        }
+        let slots = Pool::new(QUESTIONS_MAX);
+        Self { directory, zone: Zone::new(machine), sources, slots, offset: AtomicUsize::new(0), forwarder }
     }
 
     /// Identifies the sender of a query.
@@ -86,8 +77,7 @@ impl Handler {
         }
         let Some(question) = &asked.question else { return Resolution::nothing(ResponseCode::FormErr) };
         let from = &asked.from;
-        let share = from.tenant().map(|namespace| self.in_progress.enter(namespace));
-        let (None | Some(Some(_)), Ok(_slot)) = (&share, self.slots.try_acquire()) else {
+        let Some(_slot) = self.slots.try_take(from.payer()) else {
             return Resolution::nothing(ResponseCode::ServFail);
         };
         match self.find_for_task(question, from).await {
@@ -158,10 +148,11 @@ impl Handler {
         if self.is_withheld(&question.name, from) {
             return Resolution::nothing(ResponseCode::NXDomain);
         }
-        let mut answer = match DNS_FORWARDS.record(Instant::now(), forwarder.ask(question, from.address).await) {
-            Ok(answer) => answer,
-            Err(code) => return Resolution::nothing(code),
-        };
+        let mut answer =
+            match DNS_FORWARDS.record(Instant::now(), forwarder.ask(question, from.address, from.payer()).await) {
+                Ok(answer) => answer,
+                Err(code) => return Resolution::nothing(code),
+            };
         let leads_inside = |data: &RData| matches!(data, RData::CNAME(alias) if self.is_withheld(&alias.0, from));
         if answer.answers.iter().any(|record| leads_inside(&record.data)) {
             answer.answers.retain(|record| !self.is_withheld(&record.name, from));

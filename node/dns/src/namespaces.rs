@@ -4,9 +4,7 @@
 //! The forms never overlap: a short name has at most three labels unless it is a port name, which starts with `_` and
 //! has at most five.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 
 use hickory_proto::rr::Name;
 use rialto_node_network::Source;
@@ -14,8 +12,6 @@ use rialto_protocol::model::app::NAMESPACE;
 
 /// The label that follows the name of a namespace.
 pub const LABEL: &str = "ns";
-/// Maximum number of concurrent queries of one namespace, except the default one.
-const QUERIES_MAX: usize = 128;
 
 /// The sender of a query.
 #[derive(Clone, Debug)]
@@ -37,6 +33,15 @@ impl Sender {
     /// The sender's namespace, if its use of the server is limited.
     pub fn tenant(&self) -> Option<&str> {
         self.home().filter(|home| *home != NAMESPACE)
+    }
+
+    /// The namespace whose part of a pool the sender uses. Strangers share a part that no namespace has.
+    pub fn payer(&self) -> &str {
+        match &self.source {
+            Source::Task(task) => &task.namespace,
+            Source::Machine => NAMESPACE,
+            Source::Outside | Source::Unknown => "",
+        }
     }
 
     /// Whether the sender may resolve the names of a namespace.
@@ -71,35 +76,6 @@ pub fn split(name: &Name) -> Option<(String, Name)> {
     Some((String::from_utf8_lossy(namespace).to_ascii_lowercase(), short))
 }
 
-/// Counts the queries in progress, so that one namespace cannot occupy the server.
-#[derive(Default)]
-pub struct InProgress(Mutex<HashMap<String, usize>>);
-
-/// One counted query.
-pub struct Slot<'a>(&'a InProgress, &'a str);
-
-impl InProgress {
-    /// Counts a query until the slot is dropped. Returns `None` if the namespace has too many.
-    pub fn enter<'a>(&'a self, namespace: &'a str) -> Option<Slot<'a>> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = counts.entry(namespace.into()).or_default();
-        (*count < QUERIES_MAX).then(|| {
-            *count += 1;
-            Slot(self, namespace)
-        })
-    }
-}
-
-impl Drop for Slot<'_> {
-    fn drop(&mut self) {
-        let mut counts = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match counts.get_mut(self.1) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => drop(counts.remove(self.1)),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -116,15 +92,5 @@ mod tests {
         for short in ["web.shop", "1.web.shop", "_http._tcp.web.shop", "_http._tcp.tasks.web.shop"] {
             assert_eq!(split(&format!("{short}.Team.NS")), Some(format!("team {short}.rialto.internal.")));
         }
-    }
-
-    #[test]
-    fn one_namespace_cannot_occupy_the_server() {
-        let queries = InProgress::default();
-        let slots: Vec<Slot<'_>> = std::iter::from_fn(|| queries.enter("red")).collect();
-        assert_eq!(slots.len(), QUERIES_MAX);
-        assert!(queries.enter("blue").is_some());
-        drop(slots);
-        assert!(queries.0.lock().unwrap().is_empty());
     }
 }

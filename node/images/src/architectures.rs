@@ -50,7 +50,7 @@ async fn platforms(registry: &Throttled, digest: Option<Digest>) -> Option<Vec<P
     let document = registry.manifest(&digest).await.ok()?;
     if is_index(&document) {
         // An entry without a platform may be for any architecture, so the result is then unknown.
-        let index: Index = serde_json::from_slice(&document).ok()?;
+        let index: Index = super::manifest::document("index", &document).ok()?;
         return index.manifests.into_iter().map(|entry| entry.platform).collect();
     }
     let config = configuration(registry, &Manifest::read(&document).ok()?.config).await?;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::ImageError;
-use super::manifest::BlobRef;
+use super::manifest::{BlobRef, document};
+use super::{ImageError, LAYERS_MAX};
 
 /// One image of an archive.
 #[derive(Debug, Deserialize)]
@@ -20,8 +20,7 @@ pub struct Saved {
 
 /// Parses `manifest.json` and returns its images.
 pub fn read(manifest: &[u8]) -> Result<Vec<Saved>, ImageError> {
-    let all: Vec<Saved> = serde_json::from_slice(manifest)
-        .map_err(|error| ImageError::Invalid(format!("cannot parse manifest.json in the archive: {error}")))?;
+    let all: Vec<Saved> = document("manifest.json", manifest)?;
     if all.is_empty() {
         return Err(ImageError::Invalid("manifest.json in the archive lists no image".into()));
     }
@@ -36,6 +35,10 @@ impl Saved {
 
     /// Builds the equivalent OCI manifest. `files` holds the received files by path.
     pub fn manifest(&self, files: &BTreeMap<String, BlobRef>) -> Result<Vec<u8>, ImageError> {
+        if self.layers.len() > LAYERS_MAX {
+            let count = self.layers.len();
+            return Err(ImageError::Invalid(format!("the image has {count} layers; 1 to {LAYERS_MAX} are supported")));
+        }
         let find = |path: &String| {
             files
                 .get(path)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest};
+use rialto_node_base::json::check_size;
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -174,9 +175,12 @@ fn named(descriptor: &Descriptor) -> Result<BlobRef, ImageError> {
     Ok(BlobRef { digest, bytes: descriptor.size() })
 }
 
-fn document<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, ImageError> {
-    serde_json::from_slice(bytes)
-        .map_err(|error| ImageError::Invalid(format!("cannot parse the image's {what}: {error}")))
+/// Parses one of an image's JSON documents. `what` names it in errors.
+pub fn document<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, ImageError> {
+    // An error may quote a value of any length.
+    let invalid = |error: String| ImageError::Invalid(format!("cannot parse the image's {what}: {error:.500}"));
+    check_size(bytes).map_err(|error| invalid(error.to_string()))?;
+    serde_json::from_slice(bytes).map_err(|error| invalid(error.to_string()))
 }
 
 impl From<Healthcheck> for HealthCheck {

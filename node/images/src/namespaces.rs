@@ -4,20 +4,37 @@
 //! can use only what it has imported or downloaded with its own login. The stores share no files.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use std::{fs, io};
 
+use rialto_node_base::pool::Pool;
 use rialto_protocol::model::app::{NAMESPACE, is_dns_label};
 use rialto_storage::state_file;
 use tokio::sync::watch;
 
-use super::{ImageError, Images, Settings};
+use super::{ImageError, Images, Settings, blocking};
 
 /// The directory of the other namespaces' stores.
 const NAMESPACES: &str = "namespaces";
 /// The file with the incarnation of the namespace that a store belongs to.
 const INCARNATION: &str = "incarnation.json";
+/// The threads that unpack the layers of pulled images.
+static UNPACKERS: LazyLock<Pool> = LazyLock::new(|| Pool::new(8));
 
 impl Images {
+    /// Runs work that unpacks layers, on one of this namespace's part of the threads for that.
+    pub(crate) async fn unpacking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, ImageError> + Send + 'static,
+    ) -> Result<T, ImageError> {
+        let permit = UNPACKERS.take(self.namespace()).await;
+        blocking(move || {
+            let _permit = permit;
+            work()
+        })
+        .await
+    }
+
     /// The namespace that this store belongs to.
     #[doc(hidden)]
     pub fn namespace(&self) -> &str {

@@ -235,7 +235,7 @@ impl Images {
             Source::Holder(_) | Source::Fetcher(_) => Origin::Peer,
         };
         let (images, name, is_pinned) = (self.clone(), sources.image.to_owned(), digest.is_some());
-        blocking(move || images.install(&name, &indexes, &bytes, origin, is_pinned)).await
+        self.unpacking(move || images.install(&name, &indexes, &bytes, origin, is_pinned)).await
     }
 
     /// Downloads the layers and unpacks each as soon as it is complete.
@@ -255,7 +255,7 @@ impl Images {
             let unpack = move || {
                 let (images, packed, id) = (self.clone(), layer.digest.clone(), id.clone());
                 let (name, budget) = (name.clone(), budget.clone());
-                blocking(move || images.unpack(&packed, &id, &name, None, &budget))
+                self.unpacking(move || images.unpack(&packed, &id, &name, None, &budget))
             };
             let pull = async move {
                 if has_failed.load(Ordering::Relaxed) {

@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum number of streams per connection. Yamux closes a connection that exceeds it, so the per-protocol limits of
 /// both directions sum to less.
-pub(super) const STREAMS_MAX: usize = 2_048;
+pub(super) const STREAMS_MAX: usize = 3_584;
 
 /// A permit that counts one open stream until it is dropped.
 pub(super) type StreamPermit = OwnedSemaphorePermit;
@@ -51,8 +51,8 @@ impl StreamKind {
         match self {
             StreamKind::Hello => 8,
             StreamKind::Link => 4,
-            // The API's limit of streaming requests, plus headroom for ordinary ones.
-            StreamKind::Api => 256 + 64,
+            // The streams of all namespaces, plus room for the peer's own requests.
+            StreamKind::Api => 3 * 320 + 64,
             // The connections that a non-voter forwards, plus room for Raft and for the leases of tasks.
             StreamKind::Locks => rialto_locks_service::Slot::Forwarded.total_max() + 64,
         }

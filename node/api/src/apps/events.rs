@@ -9,11 +9,12 @@ use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
+use rialto_node_base::pool::Permit;
 use rialto_protocol::api::{AppEvent, AppEvents};
 use rialto_protocol::view::cursor::Cursor;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::no_such_app;
@@ -78,7 +79,7 @@ async fn follow(
     mut watcher: Watcher,
     sse: bool,
     lines: mpsc::Sender<Bytes>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 ) {
     loop {
         let name = app.clone();

@@ -60,7 +60,12 @@ impl Shared {
             Some((view.stored_revision(&app, &row.revision)?, view.app_spec(&app)))
         });
         let Some((revision, current)) = found.await? else { return Ok(()) };
-        let Ok(Some((_, spec))) = tokio::task::spawn_blocking(move || revision.specs()).await else { return Ok(()) };
+        let permit = self.pools.histories.take(self.namespace()).await;
+        let loaded = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            revision.specs()
+        });
+        let Ok(Some((_, spec))) = loaded.await else { return Ok(()) };
         let absent = self.read(move |view| {
             let pinned = spec.services.iter().filter_map(|(name, service)| {
                 let (image, digest) = (&service.image, service.image_digest.as_ref()?);

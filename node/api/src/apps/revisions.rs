@@ -31,13 +31,14 @@ pub async fn one(
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<RevisionDetail>>, Problem> {
     let permit = api.follower()?;
+    let history = api.pools.histories.take(api.namespace()).await;
     let missing = Problem::not_found(format!("revision {revision} of app {app}")).at("revision");
     let name = app.clone();
     let (stored, current) = api.read(move |view| (view.stored_revision(&name, &revision), view.app(&name))).await?;
     let stored = stored.ok_or(missing)?;
     // Rebuilding a long history takes time, so it happens outside the brain's thread.
     let detail = tokio::task::spawn_blocking(move || {
-        let _permit = permit;
+        let _permits = (permit, history);
         let (before, after) = stored.specs()?;
         let masked = |from: Option<&AppSpec>| {
             let mut found = plan(&app, from, &after);

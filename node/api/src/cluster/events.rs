@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
+use rialto_node_base::pool::Permit;
 use rialto_node_driver::events::{EVENTS_MAX, EventLog, LoggedEvent};
 use rialto_protocol::api::{EventRow, Events as EventRows};
 use rialto_protocol::base::time::rfc3339;
@@ -13,7 +14,7 @@ use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::namespace::unqualify;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
 use crate::Shared;
 use crate::http::error::Problem;
@@ -92,13 +93,7 @@ impl Audience {
     }
 }
 
-async fn follow(
-    api: Shared,
-    audience: Audience,
-    mut after: u64,
-    lines: mpsc::Sender<Bytes>,
-    _permit: OwnedSemaphorePermit,
-) {
+async fn follow(api: Shared, audience: Audience, mut after: u64, lines: mpsc::Sender<Bytes>, _permit: Permit) {
     let mut changes = api.events.changes();
     loop {
         changes.borrow_and_update();

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::json::check_size;
+use rialto_node_base::pool::Permit;
 use rialto_protocol::api::{ErrorCode, VolumeRow};
 use rialto_protocol::compose::build::Build;
 use rialto_protocol::compose::{
@@ -12,13 +14,13 @@ use rialto_protocol::compose::{
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::container::Seccomp;
 use rialto_protocol::model::volume::{Content, SECRET_BYTES_MAX};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::paths::{self, LocalPaths};
 use super::upload::{ComposeUpload, Files, OUTSIDE, join};
 use crate::Shared;
-use crate::apps::validate::{check_app_name, check_spec};
+use crate::apps::validate::{SPEC_BYTES_MAX, check_app_name, check_spec};
 use crate::http::error::Problem;
 
 /// How long a request waits for the parser. The parser's own limits end its work.
@@ -27,6 +29,10 @@ const PARSE_TIMEOUT: Duration = Duration::from_secs(20);
 const STACK_BYTES: usize = 8 << 20;
 /// The maximum number of Compose files that a request names.
 const COMPOSE_FILES_MAX: usize = 16;
+/// The maximum number of active profiles. Each service is compared with each.
+const PROFILES_MAX: usize = 1_000;
+/// The maximum total size of an upload's secrets, in bytes. Many secrets can name the same file.
+const SECRETS_BYTES_MAX: usize = 8 << 20;
 
 /// An app without errors.
 pub struct LoadedApp {
@@ -78,7 +84,7 @@ impl Report {
 pub async fn load(
     api: &Shared,
     upload: ComposeUpload,
-    slot: Arc<OwnedSemaphorePermit>,
+    slot: Arc<Permit>,
 ) -> Result<(Option<LoadedApp>, Report), Problem> {
     let volumes = api.read(|view| view.volumes()).await?;
     let (done, result) = oneshot::channel();
@@ -99,6 +105,9 @@ pub async fn load(
 
 fn read(mut upload: ComposeUpload, volumes: &[VolumeRow], report: &mut Report) -> Result<Option<LoadedApp>, Problem> {
     upload.app.as_deref().map(check_app_name).transpose()?;
+    if upload.profiles.len() > PROFILES_MAX {
+        return Err(Problem::invalid(format!("an upload may have at most {PROFILES_MAX} profiles")).at("profiles"));
+    }
     let files = Files::take(&mut upload)?;
     let options = Options { profiles: upload.profiles, ..Options::default() };
     let sources = sources(&files, upload.compose_files, &options)?;
@@ -195,15 +204,25 @@ fn content<'a>(files: &'a Files, from: &str, path: &str) -> Result<&'a [u8], Str
 
 fn embed_seccomp_profiles(files: &Files, first: &str, spec: &mut AppSpec, report: &mut Report) {
     let mut profiles: BTreeMap<String, Result<Seccomp, String>> = BTreeMap::new();
+    let mut embedded = 0;
     for (name, service) in &mut spec.services {
         let Seccomp::File(path) = &service.container.seccomp else { continue };
         let read = || -> Result<Seccomp, String> {
-            let json = serde_json::from_slice::<serde_json::Value>(content(files, first, path)?);
+            let text = content(files, first, path)?;
+            check_size(text).map_err(|error| format!("{path}: {error}"))?;
+            let json = serde_json::from_slice::<serde_json::Value>(text);
             Seccomp::profile(json.map_err(|error| format!("{path}: {error}"))?.to_string())
         };
         let profile = profiles.entry(join(first, path).unwrap_or_else(|| path.clone())).or_insert_with(read).clone();
         match profile {
-            Ok(profile) => service.container.seccomp = profile,
+            Ok(profile) => {
+                embedded += if let Seccomp::Profile { json, .. } = &profile { json.len() } else { 0 };
+                service.container.seccomp = profile;
+                // The app is too large already, which the check of the whole spec reports.
+                if embedded > SPEC_BYTES_MAX {
+                    return;
+                }
+            }
             Err(message) => {
                 report.error(&format!("services.{name}.security_opt"), message, "upload the profile as a JSON file");
             }
@@ -212,7 +231,7 @@ fn embed_seccomp_profiles(files: &Files, first: &str, spec: &mut AppSpec, report
 }
 
 fn read_secrets(files: &Files, app: &str, to_set: ToSet, report: &mut Report) -> Vec<(String, Vec<u8>)> {
-    let mut secrets = Vec::new();
+    let (mut secrets, mut total) = (Vec::new(), 0);
     for (name, source) in to_set {
         let name = name.of(app);
         let value = match &source {
@@ -223,6 +242,12 @@ fn read_secrets(files: &Files, app: &str, to_set: ToSet, report: &mut Report) ->
         };
         let message = match value {
             Ok(value) if (1..=SECRET_BYTES_MAX).contains(&value.len()) => {
+                total += value.len();
+                if total > SECRETS_BYTES_MAX {
+                    let message = format!("the secrets exceed {} MiB in total", SECRETS_BYTES_MAX >> 20);
+                    report.error("secrets", message, "set them separately and use `external: true`");
+                    break;
+                }
                 secrets.push((name, value.to_vec()));
                 continue;
             }

@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{FromRequest, Request};
+use rialto_node_base::pool::Permit;
 use rialto_protocol::api::plan::{self, Plan};
 use rialto_protocol::api::{CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, conflict_remark, credentials};
 use rialto_protocol::compose;
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::apps::resolve::Lookups;
@@ -37,36 +37,27 @@ use upload::ComposeUpload;
 
 /// The maximum size of a request. It leaves room for the encoding of the files.
 const BODY_BYTES_MAX: usize = 12 << 20;
-/// The maximum number of uploads that a peer holds in memory.
-const UPLOADS_MAX: usize = 4;
 /// How long a request waits for another upload to finish.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of errors, and of warnings, in a response.
 const PROBLEMS_MAX: usize = 200;
 
-/// Limits the number of concurrent uploads.
-pub struct Slots(Arc<Semaphore>);
-
-impl Default for Slots {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(UPLOADS_MAX)))
-    }
-}
-
 /// A large JSON body, and the slot that was reserved before it was read.
-pub struct Received<T>(T, Arc<OwnedSemaphorePermit>);
+pub struct Received<T>(T, Arc<Permit>);
 
 impl<T: DeserializeOwned + Send + 'static> FromRequest<Shared> for Received<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, api: &Shared) -> Result<Self, Problem> {
-        let Ok(Ok(slot)) = timeout(QUEUE_TIMEOUT, api.uploads.0.clone().acquire_owned()).await else {
-            let problem = Problem::new(ErrorCode::Busy, "this peer is busy with other uploads");
-            return Err(problem.hint("try again, or use another peer"));
+        extract::check_length(request.body(), BODY_BYTES_MAX)?;
+        let namespace = extract::namespace_of(&request, api);
+        let Ok(slot) = timeout(QUEUE_TIMEOUT, api.pools.uploads.take(&namespace)).await else {
+            return Err(crate::pools::exhausted(&namespace, "uploads"));
         };
         let bytes = extract::read_body(request.into_body(), BODY_BYTES_MAX).await?;
-        let parsed = tokio::task::spawn_blocking(move || extract::read_json(&bytes)).await;
-        Ok(Self(parsed.map_err(|_| Problem::going_down())??, Arc::new(slot)))
+        // The thread keeps the slot even if the client disconnects.
+        let parse = move || extract::read_json(&bytes).map(|value| Self(value, Arc::new(slot)));
+        tokio::task::spawn_blocking(parse).await.map_err(|_| Problem::going_down())?
     }
 }
 

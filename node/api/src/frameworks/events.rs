@@ -8,12 +8,13 @@ use std::time::Duration;
 use axum::Extension;
 use axum::body::Bytes;
 use axum::response::Response;
+use rialto_node_base::pool::Permit;
 use rialto_node_driver::updates::Updates;
 use rialto_protocol::api::{FrameworkEvent, FrameworkEvents, LogLine};
 use rialto_protocol::framework::Refusal;
 use rialto_protocol::model::namespace::qualify;
 use serde::Deserialize;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::check_name;
@@ -70,13 +71,7 @@ pub async fn read(
 }
 
 /// Sends events and keeps the framework alive, until the stream ends or the client disconnects.
-async fn stream(
-    mut reader: Reader,
-    first: FrameworkEvents,
-    follow: bool,
-    pages: mpsc::Sender<Bytes>,
-    _permit: OwnedSemaphorePermit,
-) {
+async fn stream(mut reader: Reader, first: FrameworkEvents, follow: bool, pages: mpsc::Sender<Bytes>, _permit: Permit) {
     let (api, name) = (reader.api.clone(), reader.name.clone());
     let ended = tokio::select! {
         ended = reader.send(first, follow, &pages) => ended,

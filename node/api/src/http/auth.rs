@@ -14,6 +14,7 @@ use rialto_protocol::view::TokenFault;
 use tokio_util::sync::CancellationToken;
 
 use super::caller::Credential;
+use super::connection::Connection;
 use super::error::Problem;
 use super::lifetime::task_ended;
 use super::principal::Identity;
@@ -48,11 +49,15 @@ pub async fn authenticate(
     mut request: Request,
     next: Next,
 ) -> Response {
-    match authenticator.identify(request.extensions(), request.uri(), request.headers()) {
+    let identified = match authenticator.identify(request.extensions(), request.uri(), request.headers()) {
+        Ok(Some(found)) => validity.check(&found.1.authority, None).await.map(|()| Some(found)),
+        other => other,
+    };
+    if let (Ok(None) | Err(_), Some(connection)) = (&identified, request.extensions().get::<Connection>()) {
+        connection.release();
+    }
+    match identified {
         Ok(Some((identity, credential))) => {
-            if let Err(problem) = validity.check(&credential.authority, None).await {
-                return problem.into_response();
-            }
             request.extensions_mut().insert(identity);
             request.extensions_mut().insert(credential);
         }

@@ -7,11 +7,13 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::Method;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use rialto_node_base::pool::Pool;
 use rialto_protocol::api::{ErrorCode, listed};
 use rialto_protocol::model::access::Role;
 use rialto_protocol::model::app::NAMESPACE;
 
 use super::caller::{Caller, Credential, take_namespace};
+use super::connection::Connection;
 use super::error::Problem;
 use super::lifetime;
 use super::principal::Identity;
@@ -60,6 +62,7 @@ impl Rules {
 pub struct Authorizer {
     pub rules: Rules,
     pub validity: Arc<Validity>,
+    pub connections: Pool,
 }
 
 /// Attaches the [`Caller`] to a request and serves it for as long as the caller's credential is valid, or rejects it.
@@ -77,6 +80,11 @@ pub async fn authorize(State(authorizer): State<Arc<Authorizer>>, mut request: R
         Ok(caller) => Arc::new(caller),
         Err(problem) => return problem.into_response(),
     };
+    if let Some(connection) = request.extensions().get::<Connection>()
+        && let Err(problem) = connection.assign(&authorizer.connections, &caller)
+    {
+        return problem.into_response();
+    }
     request.extensions_mut().insert(caller.clone());
     if request.method() == Method::DELETE && !matches!(rule.access, Access::Namespace(_)) {
         // The request may revoke a token or remove a machine or a namespace, and the next request must see that. It

@@ -7,18 +7,34 @@ use rialto_protocol::api::{ErrorBody, ErrorCode};
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::view::LookupError;
 
+/// The maximum length of an error's message, hint and place, in characters. They may quote the request.
+const TEXT_CHARS_MAX: usize = 4_096;
+
+/// Removes the middle of a text that is too long.
+fn shortened(text: String) -> String {
+    if text.chars().nth(TEXT_CHARS_MAX).is_none() {
+        return text;
+    }
+    let starts = || text.char_indices().map(|(at, _)| at);
+    let (head, tail) = (starts().nth(TEXT_CHARS_MAX / 2), starts().nth_back(TEXT_CHARS_MAX / 2 - 2));
+    format!("{}…{}", &text[..head.unwrap_or_default()], &text[tail.unwrap_or_default()..])
+}
+
 /// An API error: an [`ErrorBody`] with an HTTP status.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
     body: Box<ErrorBody>,
     status: StatusCode,
+    /// Whether the same peer will accept the request in a moment.
+    is_brief: bool,
 }
 
 impl Problem {
     /// Creates an error with the default HTTP status of `code`.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let status = StatusCode::from_u16(code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        Self { body: Box::new(ErrorBody { code, message: message.into(), hint: None, place: None }), status }
+        let body = Box::new(ErrorBody { code, message: shortened(message.into()), hint: None, place: None });
+        Self { body, status, is_brief: false }
     }
 
     pub fn invalid(message: impl Into<String>) -> Self {
@@ -41,13 +57,13 @@ impl Problem {
 
     /// Sets the suggested next step.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
-        self.body.hint = Some(hint.into());
+        self.body.hint = Some(shortened(hint.into()));
         self
     }
 
     /// Sets the field, line or machine that caused the error.
     pub fn at(mut self, place: impl Into<String>) -> Self {
-        self.body.place = Some(place.into());
+        self.body.place = Some(shortened(place.into()));
         self
     }
 
@@ -76,7 +92,10 @@ impl From<RequestError> for Problem {
             RequestError::NotFound(_) => ErrorCode::NotFound,
             RequestError::Invalid(_) => ErrorCode::Invalid,
             RequestError::Denied(_) => ErrorCode::Denied,
-            RequestError::Busy => ErrorCode::Busy,
+            RequestError::Busy => {
+                let problem = Problem::new(ErrorCode::Busy, error.to_string());
+                return Self { is_brief: true, ..problem.hint("a peer limits how fast each namespace makes changes") };
+            }
         };
         Problem::new(code, error.to_string())
     }
@@ -98,7 +117,7 @@ impl From<LookupError> for Problem {
 impl From<ErrorBody> for Problem {
     fn from(body: ErrorBody) -> Self {
         let status = StatusCode::from_u16(body.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        Self { body: Box::new(body), status }
+        Self { body: Box::new(body), status, is_brief: false }
     }
 }
 
@@ -108,6 +127,9 @@ impl IntoResponse for Problem {
         if self.body.code == ErrorCode::Unauthorized {
             let challenge = axum::http::HeaderValue::from_static("Bearer");
             response.headers_mut().insert(axum::http::header::WWW_AUTHENTICATE, challenge);
+        }
+        if self.is_brief {
+            response.headers_mut().insert(axum::http::header::RETRY_AFTER, axum::http::HeaderValue::from_static("1"));
         }
         response
     }

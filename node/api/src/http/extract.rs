@@ -1,19 +1,25 @@
 //! Request extractors for bodies, path segments and queries. They bound the input and report the position of an error.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, Bytes};
+use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use http_body_util::{BodyExt, Limited};
+use futures::StreamExt;
+use rialto_node_base::json::check_size;
+use rialto_node_base::pool::Pool;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::base::ids::ChangeId;
 use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 
+use super::caller::Caller;
 use super::error::Problem;
+use crate::Shared;
+use crate::pools::exhausted;
 
 /// Maximum size of a request body. Image archives are streamed and exempt.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
@@ -23,44 +29,78 @@ const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 /// A JSON body. The content type is ignored.
 pub struct Json<T>(pub T);
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
+impl<T: DeserializeOwned> FromRequest<Shared> for Json<T> {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
-        let bytes = read_body(request.into_body(), BODY_BYTES_MAX).await?;
-        read_json(&bytes).map(Json)
+    async fn from_request(request: Request, api: &Shared) -> Result<Self, Problem> {
+        let namespace = namespace_of(&request, api);
+        Self::receive(request.into_body(), &api.pools.body_bytes, &namespace).await
     }
 }
 
-/// Parses JSON. An unknown field at any depth is an error that names the field.
+/// The namespace of a request. An extractor gets the router's state, which does not know the caller.
+pub(crate) fn namespace_of(request: &Request, state: &Shared) -> String {
+    request.extensions().get::<Arc<Caller>>().unwrap_or(&state.caller).scope.namespace.clone()
+}
+
+impl<T: DeserializeOwned> Json<T> {
+    /// Reads a body once `pool` has room for it.
+    async fn receive(body: Body, pool: &Pool, namespace: &str) -> Result<Self, Problem> {
+        let length = check_length(&body, BODY_BYTES_MAX)?;
+        let permit = tokio::time::timeout(BODY_TIME_MAX, pool.take_many(namespace, length)).await;
+        let _permit = permit.map_err(|_| exhausted(namespace, "request bodies"))?;
+        read_json(&read_body(body, BODY_BYTES_MAX).await?).map(Json)
+    }
+}
+
+/// Parses JSON. An unknown field at any depth is an error that names the first such field.
 pub fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
-    let mut unknown = Vec::new();
+    check_size(bytes).map_err(|error| Problem::invalid(format!("invalid JSON body: {error}")).at("body"))?;
+    let mut unknown = None;
     let mut json = serde_json::Deserializer::from_slice(bytes);
-    let value = serde_ignored::deserialize(&mut json, |path| unknown.push(path.to_string()));
+    let value = serde_ignored::deserialize(&mut json, |path| _ = unknown.get_or_insert_with(|| path.to_string()));
     let value = value.and_then(|value| json.end().map(|()| value)).map_err(|error| {
         let place = format!("body:{}:{}", error.line(), error.column());
         Problem::invalid(format!("invalid JSON body: {error}")).at(place)
     })?;
-    match unknown.into_iter().next() {
+    match unknown {
         Some(path) => Err(Problem::invalid(format!("unknown field `{path}`")).at(path)),
         None => Ok(value),
     }
 }
 
+/// Rejects a body that announces more than `bytes_max` bytes. Returns the most that it can have.
+pub fn check_length(body: &Body, bytes_max: usize) -> Result<usize, Problem> {
+    match body.size_hint().exact() {
+        Some(length) if length > bytes_max as u64 => Err(too_large(bytes_max)),
+        length => Ok(length.map_or(bytes_max, |length| length as usize)),
+    }
+}
+
+fn too_large(bytes_max: usize) -> Problem {
+    let message = format!("the request body exceeds the limit of {bytes_max} bytes");
+    Problem::invalid(message).at("body").with_status(StatusCode::PAYLOAD_TOO_LARGE)
+}
+
 /// Reads a whole body of at most `bytes_max` bytes.
 pub async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Problem> {
-    let collected = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, bytes_max).collect()).await;
-    match collected {
-        Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => {
-            let message = format!("the request body exceeds the limit of {bytes_max} bytes");
-            Err(Problem::invalid(message).at("body").with_status(StatusCode::PAYLOAD_TOO_LARGE))
+    // Each chunk is copied at once, because a chunk of one byte can hold a whole buffer.
+    let read = async {
+        let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
+        while let Some(chunk) = chunks.next().await {
+            let chunk =
+                chunk.map_err(|error| Problem::invalid(format!("cannot read the request body: {error}")).at("body"))?;
+            if bytes.len() + chunk.len() > bytes_max {
+                return Err(too_large(bytes_max));
+            }
+            bytes.extend_from_slice(&chunk);
         }
-        Ok(Err(error)) => Err(Problem::invalid(format!("cannot read the request body: {error}")).at("body")),
-        Err(_) => Err(Problem::new(ErrorCode::TimedOut, "timed out reading the request body")
-            .at("body")
-            .with_status(StatusCode::REQUEST_TIMEOUT)),
-    }
+        Ok(Bytes::from(bytes))
+    };
+    tokio::time::timeout(BODY_TIME_MAX, read).await.unwrap_or_else(|_| {
+        let problem = Problem::new(ErrorCode::TimedOut, "timed out reading the request body");
+        Err(problem.at("body").with_status(StatusCode::REQUEST_TIMEOUT))
+    })
 }
 
 /// The single variable segment of a route.
@@ -128,13 +168,16 @@ pub fn change_id(text: &str) -> Result<ChangeId, Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use axum::http::Request as HttpRequest;
 
     #[derive(Debug, Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Scale {
         #[allow(dead_code)]
         replicas: u32,
+    }
+
+    async fn refusal(body: Body) -> Problem {
+        Json::<Scale>::receive(body, &Pool::new(BODY_BYTES_MAX), "a").await.err().expect("it is refused")
     }
 
     #[tokio::test]
@@ -148,8 +191,7 @@ mod tests {
             (b"{\"replicas\": 4294967296}", Some("body:1:23")),
         ];
         for (bytes, place) in cases {
-            let request = HttpRequest::new(Body::from(bytes));
-            let problem = Json::<Scale>::from_request(request, &()).await.err().expect("it is refused");
+            let problem = refusal(Body::from(bytes)).await;
             assert_eq!(problem.body().place.as_deref(), place, "{}", String::from_utf8_lossy(bytes));
             assert_eq!(problem.status(), 400);
         }
@@ -157,9 +199,12 @@ mod tests {
 
     #[tokio::test]
     async fn body_over_one_mebibyte_is_rejected() {
-        let request = HttpRequest::new(Body::from(vec![b' '; BODY_BYTES_MAX + 1]));
-        let problem = Json::<Scale>::from_request(request, &()).await.err().expect("it is refused");
-        assert_eq!(problem.status(), 413);
+        let bytes = vec![b' '; BODY_BYTES_MAX + 1];
+        let announced = Body::from(bytes.clone());
+        assert_eq!(check_length(&announced, BODY_BYTES_MAX).unwrap_err().status(), 413, "before it is read");
+        for body in [announced, Body::from_stream(Body::from(bytes).into_data_stream())] {
+            assert_eq!(refusal(body).await.status(), 413);
+        }
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Forwards API requests to other peers, as HTTP/1.1 over a mesh stream.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -8,12 +10,15 @@ use axum::http::{HeaderValue, Request, Response, Uri, header};
 use futures::future::BoxFuture;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use rialto_node_base::pool::Pool;
 use rialto_protocol::api::ErrorBody;
 use rialto_protocol::base::ids::PeerId;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
+use tokio_util::io::InspectReader;
 
+use super::caller::Caller;
 use super::error::Problem;
 
 /// Timeout for opening a stream, and default timeout for receiving the response head.
@@ -22,6 +27,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const SMALL_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a buffered response.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// Maximum number of one namespace's open requests to one peer: its streaming requests there, and some ordinary ones.
+const STREAMS_MAX: usize = 256 + 64;
 
 /// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -63,15 +70,34 @@ pub enum CallError {
 }
 
 /// Implements [`Peers`] on top of an [`Open`].
-pub struct Forward<O>(O);
+pub struct Forward<O> {
+    open: O,
+    /// The streams to each peer that callers hold.
+    streams: Mutex<BTreeMap<PeerId, Pool>>,
+}
 
 impl<O: Open> Forward<O> {
     pub fn new(open: O) -> Self {
-        Self(open)
+        Self { open, streams: Mutex::default() }
+    }
+
+    /// Opens a stream, which counts against the namespace of `caller` until it closes.
+    async fn open(&self, peer: PeerId, caller: Option<Arc<Caller>>) -> io::Result<Box<dyn Duplex>> {
+        let Some(caller) = caller else { return self.open.open(peer).await };
+        let pool = {
+            let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+            streams.entry(peer).or_insert_with(|| Pool::new(STREAMS_MAX)).clone()
+        };
+        let permit = pool.take(&caller.scope.namespace).await;
+        let holds_permit = move |_: &[u8]| {
+            let _permit = &permit;
+        };
+        Ok(Box::new(InspectReader::new(self.open.open(peer).await?, holds_permit)))
     }
 
     async fn send(&self, peer: PeerId, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
-        let stream = timeout(RESPONSE_TIMEOUT, self.0.open(peer)).await.map_err(|_| CallError::TimedOut)??;
+        let caller = request.extensions_mut().remove::<Arc<Caller>>();
+        let stream = timeout(RESPONSE_TIMEOUT, self.open(peer, caller)).await.map_err(|_| CallError::TimedOut)??;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // The connection task runs for as long as the response body is being read.
         tokio::spawn(async move {

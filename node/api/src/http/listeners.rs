@@ -19,19 +19,20 @@ use rialto_linger::RequestBody;
 use rialto_protocol::base::ids::PeerId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
 use super::auth::{OverTls, Transport};
+use super::connection::Connection;
 use super::principal::user_name;
 use super::tcp_socket::TcpSocket;
 use super::tls::TlsListener;
 use crate::certificates::CurrentCertificates;
 
-/// Maximum number of open connections per listener.
-const CONNECTIONS_MAX: usize = 1024;
+/// Maximum number of open connections per listener. The namespaces' pool of connections takes up to three quarters.
+const CONNECTIONS_MAX: usize = 2048;
 /// Timeout for receiving a request head. It also closes idle connections.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// TCP keepalive: idle time before the first probe.
@@ -156,9 +157,13 @@ pub(super) async fn serve<L, D>(
 {
     let slots = Arc::new(Semaphore::new(service.connections_max));
     let open = TaskTracker::new();
+    let is_full = watch::Sender::new(false);
+    let set_full = |new: bool| is_full.send_if_modified(|old| std::mem::replace(old, new) != new);
     loop {
         let accepted = async {
+            set_full(slots.available_permits() == 0);
             let slot = slots.clone().acquire_owned().await;
+            set_full(false);
             (listener.accept().await.0, slot)
         };
         let (stream, slot) = tokio::select! {
@@ -169,8 +174,14 @@ pub(super) async fn serve<L, D>(
         if let Some(socket) = TcpSocket::of(&stream) {
             service.extensions.insert(socket);
         }
+        let (connection, is_full) = (Connection::default(), is_full.subscribe());
+        service.extensions.insert(connection.clone());
         open.spawn(async move {
-            serve_connection(service, transport.await, stream, closing).await;
+            let transport = transport.await;
+            tokio::select! {
+                () = serve_connection(service, transport, stream, closing) => {}
+                () = connection.displaced(is_full) => {}
+            }
             drop(slot);
         });
     }
@@ -208,6 +219,19 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn silent_connections_give_way_when_the_listener_is_full() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let service = Service { connections_max: 1, ..Service::from(Router::new()) };
+        tokio::spawn(serve(service, |_: &TcpStream| ready(Transport::Tcp), listener, CancellationToken::new()));
+        let _silent = TcpStream::connect(address).await.unwrap();
+        let mut client = TcpStream::connect(address).await.unwrap();
+        client.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+        assert_eq!(tokio::time::timeout(HEADER_TIMEOUT / 2, client.read_u8()).await.unwrap().unwrap(), b'H');
+    }
 
     #[tokio::test]
     async fn stale_socket_is_replaced_and_live_socket_is_kept() {

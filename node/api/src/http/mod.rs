@@ -6,15 +6,15 @@
 //! - `authorize` checks a request against its route's rule and attaches the `caller`.
 //! - `extract` reads requests.
 //! - `error`, `stamp` and `ndjson` build responses.
-//! - `followers` bounds the streaming and waiting requests of each namespace.
+//! - `connection` bounds the connections of each namespace.
 //! - `forward` sends requests to other peers.
 
 pub mod auth;
 pub mod authorize;
 pub mod caller;
+pub mod connection;
 pub mod error;
 pub mod extract;
-pub mod followers;
 pub mod forward;
 pub mod lifetime;
 pub mod listeners;

@@ -203,11 +203,16 @@ pub async fn import(
     Options(ImportOptions { name, fallback }): Options<ImportOptions>,
     body: Body,
 ) -> Result<Json<Envelope<ImageRow>>, Problem> {
-    let archive = body.into_data_stream().map(|chunk| chunk.map_err(std::io::Error::other));
     for name in [&name, &fallback].into_iter().flatten() {
         check_new_name(name)?;
     }
     check_room(&api).await?;
+    // The archive holds the permit, because its reader may outlive this request.
+    let permit = api.pools.imports.take(api.namespace()).await;
+    let archive = body.into_data_stream().map(move |chunk| {
+        let _permit = &permit;
+        chunk.map_err(std::io::Error::other)
+    });
     let mut imported = quota::import(&api, name, fallback, archive.boxed()).await?;
     // The client of shipped content requests its copies separately.
     if is_shipped(&imported.name) {

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::http::{Method, Request as HttpRequest};
 use axum::response::Response;
 use futures::stream::{self, StreamExt};
+use rialto_node_base::pool::Permit;
 use rialto_protocol::api::{Envelope, ErrorCode, Freed, FreedRow, LayerRow, PullLine};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
@@ -15,7 +16,7 @@ use rialto_protocol::model::namespace::{qualify, unqualify};
 use rialto_protocol::view::View;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use super::{Reclaimed, announce_image, check_new_name, check_room};
@@ -60,7 +61,7 @@ pub async fn pull(api: Shared, Segment(name): Segment, _: Options<NoOptions>) ->
 
 /// Runs the pull and streams its progress. If the client disconnects, the pull is cancelled and the data received so
 /// far is kept.
-async fn stream_pull(api: Shared, name: String, holders: Vec<PeerId>, lines: Lines, _permit: OwnedSemaphorePermit) {
+async fn stream_pull(api: Shared, name: String, holders: Vec<PeerId>, lines: Lines, _permit: Permit) {
     let (progress_tx, mut progress) = watch::channel(Vec::new());
     let mut pulling = api.images.pull(name, holders, progress_tx);
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);

@@ -12,6 +12,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use rialto_node_base::pool::Permit;
 use rialto_node_executor::Usage;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::UPGRADE;
@@ -20,7 +21,6 @@ use rialto_protocol::model::Volume;
 use rialto_protocol::model::access::Role;
 use rialto_protocol::view::{ClaimAt, LookupError};
 use tokio::io::copy_bidirectional;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::progress::has_ended;
 use crate::Shared;
@@ -131,7 +131,7 @@ pub fn require_upgrade(request: &Request) -> Result<(), Problem> {
 pub fn bridge(
     api: &Shared,
     identity: Identity,
-    permit: OwnedSemaphorePermit,
+    permit: Permit,
     request: Request,
     mut remote: Box<dyn Duplex>,
 ) -> Response {

@@ -140,8 +140,9 @@ impl Sessions {
 
     /// Returns a volume's size in bytes, its number of files and its path.
     pub async fn measure_volume(&self, id: VolumeId) -> io::Result<(u64, u64, PathBuf)> {
-        // Limit concurrency: a client may give up and retry while a scan is still running.
-        static MEASURING: Semaphore = Semaphore::const_new(2);
+        // Limit concurrency: a client may give up and retry while a scan is still running. The API divides these
+        // scans among the namespaces.
+        static MEASURING: Semaphore = Semaphore::const_new(6);
         let permit = MEASURING.acquire().await.map_err(io::Error::other)?;
         let store = self.0.volumes.clone();
         let measured = tokio::task::spawn_blocking(move || {

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use rialto_node_base::pool::{Permit, Pool};
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_images::{Fetch, Images, Lease};
 use rialto_node_task::anonymous::AnonymousVolumes;
@@ -24,7 +25,7 @@ use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::volume::Content;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -78,8 +79,8 @@ pub(super) struct Supervisor {
     pub parent_cgroups: ParentCgroups,
     etc: HostEtc,
     shims: ForkClient,
-    /// Limits concurrent starts. More would only compete for the same CPUs.
-    starts: Semaphore,
+    /// Limits each namespace's concurrent starts. More would only compete for the same CPUs.
+    starts: Pool,
     /// Cancelled when the executor is dropped. Jobs end then, but containers keep running.
     pub quit: CancellationToken,
     /// Keeps the descriptor that `config.shim` refers to open.
@@ -144,7 +145,7 @@ impl Supervisor {
             sockets: Default::default(),
             siblings: Default::default(),
             hierarchies,
-            starts: Semaphore::new((2 * cores).max(4)),
+            starts: Pool::new((2 * cores).max(4)),
             quit,
             _program: program,
             runtime: Handle::current(),
@@ -260,17 +261,14 @@ impl Supervisor {
     }
 
     /// Obtains the image, the secrets and a start permit for a task.
-    pub async fn prepare(
-        &self,
-        spec: &TaskSpec,
-    ) -> Result<(TaskImages, Vec<Lease>, SecretFiles, SemaphorePermit<'_>), String> {
+    pub async fn prepare(&self, spec: &TaskSpec) -> Result<(TaskImages, Vec<Lease>, SecretFiles, Permit), String> {
         let secrets = self.open_secrets(spec).await?;
         self.images.ensure_shipped(spec, self.fetch.as_ref()).await?;
         let (images, leases) = self.obtain_images(spec).await?;
         if let Some(network) = self.config.network.as_ref().filter(|_| spec.address.is_some()) {
             network.wait_until_set_up().await;
         }
-        let permit = self.starts.acquire().await.map_err(|error| error.to_string())?;
+        let permit = self.starts.take(&spec.task.app.namespace).await;
         Ok((images, leases, secrets, permit))
     }
 
@@ -293,7 +291,7 @@ impl Supervisor {
         claim: ClaimId,
         mut shim: ShimClient,
         mut stop_requests: watch::Receiver<StopRequest>,
-        mut permit: Option<SemaphorePermit<'_>>,
+        mut permit: Option<Permit>,
     ) {
         let mut stuck_at: Option<Instant> = None;
         let plan = self.dir(claim).read_plan().ok();

@@ -10,4 +10,5 @@ mod follow;
 mod frameworks;
 mod metrics;
 mod openapi;
+mod tenants;
 mod tokens;

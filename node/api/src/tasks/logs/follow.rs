@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
+use rialto_node_base::pool::Permit;
 use rialto_protocol::api::{ErrorCode, LogLine, TaskRow};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::view::ClaimAt;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -43,7 +44,7 @@ pub struct Follow {
 }
 
 /// Streams until all tasks have finished, the client disconnects or the peer shuts down.
-pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Lines, _permit: OwnedSemaphorePermit) {
+pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Lines, _permit: Permit) {
     let Follow { target, part, states, mut deployed } = what;
     let mut selector = ClaimSelector::new(target.clone(), part);
     let is_run = deployed.is_some();
