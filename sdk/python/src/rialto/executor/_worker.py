@@ -67,6 +67,7 @@ class _Worker:
 
     def __init__(self, replies: BinaryIO) -> None:
         self._replies = replies
+        self._pid = os.getpid()
         self._dumps: Callable[[object], bytes] = importlib.import_module("cloudpickle").dumps
         self._lock = threading.Lock()
         self._calls: deque[tuple[bytes, bytes]] = deque()
@@ -113,14 +114,33 @@ class _Worker:
     def _call(self, function: bytes, arguments: bytes) -> Outcome:
         try:
             args, kwargs = pickle.loads(arguments)
-            return self._dumps((_plain_function(function) or pickle.loads(function))(*args, **kwargs)), None
+            result = (_plain_function(function) or pickle.loads(function))(*args, **kwargs)
+            self._end_if_forked(None)
+            return self._dumps(result), None
         except BaseException as error:
+            self._end_if_forked(error)
             frames = error.__traceback__ and error.__traceback__.tb_next
             text = "".join(traceback.format_exception(type(error), error, frames))
             try:
                 return self._dumps(error), text
             except Exception:
                 return b"", text
+
+    def _end_if_forked(self, error: BaseException | None) -> None:
+        """Ends a child that has left the call that forked it, as the end of a script would. It must not reply."""
+        if os.getpid() == self._pid:
+            return
+        code: object = 1
+        try:
+            if error is None or isinstance(error, SystemExit):
+                code = error and error.code
+                if not isinstance(code, int | None):
+                    print(code, file=sys.stderr)
+            else:
+                traceback.print_exception(error)
+            sys.stdout.flush()
+        finally:
+            os._exit(code & 0xFF if isinstance(code, int) else code is not None)
 
 
 @functools.lru_cache(maxsize=4)
@@ -135,7 +155,17 @@ def _receive(requests: BinaryIO) -> Any:
     return pickle.loads(requests.read(LENGTH.unpack(header)[0])) if header else None
 
 
+def _disconnect(streams: list[BinaryIO]) -> None:
+    """Takes the pool's streams from a forked child, which would keep them open after a crash of the worker."""
+    null = os.open(os.devnull, os.O_RDWR)
+    # The child may reuse the descriptors, so its own children find the list empty.
+    while streams:
+        os.dup2(null, streams.pop().fileno(), inheritable=False)
+    os.close(null)
+
+
 def main(requests: BinaryIO, replies: BinaryIO) -> None:
+    os.register_at_fork(after_in_child=functools.partial(_disconnect, [requests, replies]))
     sys.meta_path.insert(0, _Importer(_receive(requests)))
     worker = _Worker(replies)
     while batch := _receive(requests):
