@@ -85,6 +85,50 @@ def test_a_call_that_crashes_its_worker_fails_alone(pool, until):
     assert [future.result() for future in futures] == [n for n in range(60) if n != 30]
 
 
+@pytest.mark.parametrize(("end", "code"), [(sys.exit, 7), (fail, 1), (abs, 0)], ids=["exit", "raise", "return"])
+def test_a_forked_child_ends_without_a_reply(pool, end, code):
+    def fork():
+        if (child := os.fork()) == 0:
+            return end(7)
+        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+
+    assert pool.submit(fork).result(timeout=60) == code
+    assert list(pool.map(abs, range(50), timeout=60)) == list(range(50))
+
+
+def test_a_crash_is_noticed_while_a_forked_child_lives(pool):
+    with pytest.raises(rialto.WorkerLost, match="exit code 9"):
+        pool.submit(lambda: os._exit(9) if os.fork() else time.sleep(600)).result(timeout=90)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_program_shares_neither_connections_nor_the_pool(lab, pool):
+    cluster = rialto.connect(lab.socket("m1"))
+    cluster.machines()
+    if (child := os.fork()) == 0:
+        try:
+            assert all("user" in cluster.request("GET", "/v1/whoami") for _ in range(100))
+            with pytest.raises(rialto.BrokenPool):
+                pool.submit(int)
+            os._exit(0)
+        finally:
+            os._exit(1)
+    assert all(cluster.machines() for _ in range(100))
+    assert os.waitpid(child, 0)[1] == 0
+
+
+def test_a_pool_that_fits_no_machine_breaks(cluster):
+    cases = {
+        "absent:1": {"image": "absent:1", "spec": {"pull": "never"}},
+        "needs 64 cores": {"cpus": 64},
+        "constraint": {"constraints": ["node.hostname == absent"]},
+    }
+    futures = {message: cluster.executor(**options).submit(int) for message, options in cases.items()}
+    for message, future in futures.items():
+        with pytest.raises(rialto.BrokenPool, match=f"no machine can run a worker.*{message}"):
+            future.result(timeout=60)
+
+
 def test_a_slow_call_does_not_hold_up_its_batch(cluster, until):
     pool = cluster.executor(min_workers=2, max_workers=2)
     until(lambda: pool.workers == 2)

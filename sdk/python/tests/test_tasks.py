@@ -40,6 +40,23 @@ def test_a_run_that_cannot_start_says_why(cluster):
     assert cluster.run("host", ["no-such-program"]).wait() == 127
 
 
+def test_a_long_wait_logs_its_obstacle(cluster, caplog, monkeypatch, until):
+    monkeypatch.setattr("rialto._transport._FIRST_POLL_SECONDS", 0.05)
+    sick = {"container": {"health": {"test": {"shell": "false"}, "start_period_ms": 600_000}}, "stop_grace_ms": 1}
+    app = cluster.deploy("sick", {"web": rialto.service("host", ["sleep", "600"], spec=sick)})
+    until(lambda: any(task.state == "running" for task in app.tasks()))
+
+    def is_explained(wait):
+        caplog.clear()
+        with pytest.raises(TimeoutError):
+            wait(timeout=0.5)
+        return "to be running: sick.web.1 is running, starting" in caplog.text
+
+    until(lambda: is_explained(app.wait))
+    until(lambda: is_explained(cluster.task("sick.web.1").wait_running))
+    app.remove()
+
+
 def test_an_app_is_deployed_discovered_scaled_and_removed(cluster, until):
     web = rialto.service(
         "host", ["sh", "-c", "echo up; exec busybox httpd -f"], ports=[80], spec={"stop_grace_ms": 1, "drain_ms": 0}

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import logging
 import math
 import os
 import random
 import ssl
 import threading
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from http.client import HTTPResponse
 from typing import Any
@@ -20,6 +21,8 @@ from ._connection import BROKEN, CONNECT_SECONDS, Address, Connection, interrupt
 from ._peers import Peers
 
 Json = dict[str, Any]
+
+_log = logging.getLogger(__name__)
 
 _SIGNED_TOKEN = "rialto-token1."
 _RESPONSE_SECONDS = 30.0
@@ -33,7 +36,8 @@ _PAUSE_SECONDS_MAX = 1.0
 # A context's peers are updated at this interval, and at the shorter one while none of them responds.
 _REFRESH_SECONDS = 60.0
 _REFRESH_SECONDS_MIN = 2.0
-# The longest wait that one request asks of a peer.
+# The longest wait that the first request, and each later one, asks of a peer.
+_FIRST_POLL_SECONDS = 15.0
 _POLL_SECONDS = 60.0
 
 
@@ -147,6 +151,7 @@ class Transport:
 
     def __init__(self, peers: Peers, namespace: str | None, timeout: float) -> None:
         self.peers, self.namespace, self.timeout = peers, namespace, timeout
+        self._pid = os.getpid()
         self._lock = threading.Lock()
         self._idle: list[tuple[Connection, float]] = []
         # When each address last failed. Those that failed longest ago are tried first.
@@ -174,11 +179,14 @@ class Transport:
         """Returns a connection that has switched to another protocol."""
         return self._send(request, is_stream=True)[0]
 
-    def wait(self, path: str, timeout: float | None, what: str, **query: object) -> Json:
-        """Repeats a request that waits for a condition until the condition holds."""
-        deadline = Deadline(timeout)
+    def wait(self, path: str, timeout: float | None, what: str, why: Callable[[], str | None], **query: object) -> Json:
+        """Repeats a request that waits for a condition until the condition holds.
+
+        Between requests, it logs the obstacle that `why` returns, if there is one.
+        """
+        deadline, longest = Deadline(timeout), _FIRST_POLL_SECONDS
         while True:
-            seconds = min(deadline.left(), _POLL_SECONDS)
+            seconds, longest = min(deadline.left(), longest), _POLL_SECONDS
             query["timeout_ms"] = math.ceil(seconds * 1000)
             try:
                 return self.call(Request("GET", path, query, response_seconds=seconds + _RESPONSE_SECONDS))
@@ -187,6 +195,8 @@ class Transport:
                     raise
             if deadline.left() == 0:
                 raise TimeoutError(f"timed out after {timeout} s waiting for {what}")
+            if obstacle := why():
+                _log.warning("still waiting for %s: %s", what, obstacle)
 
     def avoid(self, address: Address) -> None:
         """Makes later requests try this address last."""
@@ -240,6 +250,10 @@ class Transport:
             backoff.pause(deadline.left())
 
     def _connect(self, address: Address, timeout: float) -> Connection:
+        if os.getpid() != self._pid:
+            # On a connection that it shares with its parent, a forked child could read the parent's response.
+            self._pid, self._lock = os.getpid(), threading.Lock()
+            self.close()
         while True:
             with self._lock:
                 if not self._idle:

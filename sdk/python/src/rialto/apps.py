@@ -9,7 +9,7 @@ from typing import Any, Literal
 from . import _records
 from ._transport import Request, Transport, path
 from .logs import Output, read_output, read_text
-from .tasks import TaskStatus, new_change
+from .tasks import TaskStatus, describe, new_change
 
 
 @dataclass(frozen=True)
@@ -66,8 +66,16 @@ class App:
         timeout: float | None = None,
     ) -> list[TaskStatus]:
         """Waits until the latest revision runs and is healthy, or until the jobs have finished. Returns the tasks."""
-        what = f"{self.name} to be {until}"
-        response = self._transport.wait(path("apps", self.name, "wait"), timeout, what, until=until, service=service)
+
+        def why() -> str | None:
+            tasks = list_tasks(self._transport, f"{self.name}.{service or ''}")
+            # Each slot counts with its latest attempt.
+            latest = {task.task: task for task in sorted(tasks, key=lambda task: task.attempt)}.values()
+            late = (task for task in latest if task.state != "running" or task.health not in (None, "healthy"))
+            return next((describe(task) for task in late if task.exit_code != 0 and task.state != "stopped"), None)
+
+        target, what = path("apps", self.name, "wait"), f"{self.name} to be {until}"
+        response = self._transport.wait(target, timeout, what, why, until=until, service=service)
         return [_records.parse(TaskStatus, row) for row in response["tasks"]]
 
     def scale(self, replicas: int, service: str | None = None) -> None:

@@ -9,6 +9,7 @@ import os
 import secrets
 import socket
 import threading
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -18,7 +19,7 @@ from distributed import Scheduler, SpecCluster
 from distributed.core import Status
 from distributed.deploy.spec import ProcessInterface
 
-from . import errors, specs
+from . import _pending, errors, specs
 from .cluster import Cluster, connect
 from .framework import Event, NamedTask
 
@@ -121,6 +122,7 @@ class RialtoCluster(SpecCluster):
             self._framework.close()
             raise
         threading.Thread(target=self._follow, args=[self.loop], name=f"rialto-{name}-events", daemon=True).start()
+        threading.Thread(target=self._report_obstacles, args=[cluster], name=f"rialto-{name}", daemon=True).start()
 
     async def _close(self) -> None:
         try:
@@ -143,6 +145,17 @@ class RialtoCluster(SpecCluster):
             except errors.RialtoError as error:
                 _log.error("%s no longer replaces its workers: %s", self.name, error)
                 return
+
+    def _report_obstacles(self, cluster: Cluster) -> None:
+        """Logs why no worker starts. Dask would wait for one in silence."""
+        time.sleep(_pending.WARNING_SECONDS)
+        while self.status not in (Status.closing, Status.closed):
+            scheduler: Any = self.scheduler
+            if self.workers and not scheduler.workers:
+                obstacles = _pending.explain(cluster._transport, self._framework.name)
+                if obstacles.codes:
+                    _log.warning("%s has no worker yet: %s", self.name, obstacles.text)
+            time.sleep(_pending.WARNING_INTERVAL_SECONDS)
 
     def _log_tail(self, event: Event) -> str:
         try:

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from . import _records, errors, specs
+from . import _pending, _records, errors, specs
 from ._session import Frame, Session, exit_code
 from ._transport import Deadline, Request, Transport, path
 from .logs import Output, read_output, read_text
@@ -38,6 +38,12 @@ class TaskStatus:
     lost: bool = False
     started_at: str | None = None
     ended_at: str | None = None
+
+
+def describe(status: TaskStatus) -> str:
+    """Returns a task's state and its cause for a message."""
+    code = None if status.exit_code is None else f"exit code {status.exit_code}"
+    return f"{status.task} is " + ", ".join(filter(None, [status.state, status.health, code, status.reason]))
 
 
 def new_change() -> str:
@@ -127,7 +133,15 @@ class Task:
     def _wait(self, until: Literal["running", "finished"], timeout: float | None) -> TaskStatus:
         # A wait fails at once at a peer that does not know the task yet.
         self.status()
-        row = self._transport.wait(path("tasks", self.name), timeout, f"{self.name} to be {until}", wait=until)
+
+        def why() -> str | None:
+            status = self.status()
+            if status.state == "pending":
+                return _pending.explain(self._transport, self.name).text
+            # A task may take any time to finish.
+            return None if until == "finished" and status.state == "running" else describe(status)
+
+        row = self._transport.wait(path("tasks", self.name), timeout, f"{self.name} to be {until}", why, wait=until)
         return _records.parse(TaskStatus, row)
 
 

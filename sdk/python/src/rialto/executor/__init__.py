@@ -5,6 +5,7 @@
 | `_pool` | The public interface, and the size of the framework's group of workers |
 | `_calls` | The queue of calls, its division into batches, and retries |
 | `_link` | The connection to one worker |
+| `_starvation` | The wait for a first worker |
 | `_shipping` | The source code that is sent to each worker |
 | `_worker` | The program that runs the calls in the container |
 

@@ -28,6 +28,7 @@ _BATCH_GROWTH = 4
 _IDLE_SECONDS = 0.5
 _EXIT_SECONDS = 1.0
 _STARTS_MAX = 3
+_GREETING_SECONDS = 60.0
 _GREETING_BYTES_MAX = 1 << 16
 _ERROR_TAIL_CHARACTERS = 2000
 
@@ -65,6 +66,8 @@ class Link:
         self._is_retired = False
         self.is_ready = False
         """Whether the worker's process has ever accepted calls."""
+        self.failure: str | None = None
+        """The last error, if the link gave up on a task that still runs."""
         self.idle_since: float | None = None
         self.thread = threading.Thread(target=self._run, name=f"rialto-{task}", daemon=True)
 
@@ -101,7 +104,7 @@ class Link:
             self.retire()
 
     def _reconnect(self) -> None:
-        backoff, failed_starts = Backoff(), 0
+        backoff, failed_starts, cause = Backoff(), 0, ""
         # The task's events end this loop if its machine is lost. The deadline covers a machine that stays a member.
         deadline = Deadline(self._shared.transport.timeout)
         while not self._is_retired and deadline.left():
@@ -133,6 +136,7 @@ class Link:
                 backoff, deadline = Backoff(), Deadline(self._shared.transport.timeout)
             elif not self._is_retired:
                 backoff.pause()
+        self.failure = None if self._is_retired else cause
 
     def _start(self, session: Session) -> None:
         with self._lock:
@@ -141,11 +145,13 @@ class Link:
                 session.interrupt()
         self._received.clear()
         self._function, self._error_tail = b"", ""
+        deadline = Deadline(_GREETING_SECONDS)
         # A wrapper script or a site hook may print something before the greeting.
         while b"\n" not in (rest := self._received.partition(_shipping.GREETING)[2]):
             if len(self._received) > _GREETING_BYTES_MAX:
                 raise errors.BrokenPool(f"{self._shared.python} in {self._task} is not a Python interpreter")
-            self._receive(session)
+            if not self._receive(session, deadline.left()):
+                raise _Crashed(f"{self._shared.python} in {self._task} did not start within {_GREETING_SECONDS:.0f} s")
         self._received.clear()
         if (version := rest.partition(b"\n")[0].decode(errors="replace")) != _shipping.VERSION:
             raise errors.BrokenPool(

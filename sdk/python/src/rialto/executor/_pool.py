@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import concurrent.futures
 import logging
+import os
 import secrets
 import threading
 import time
@@ -22,6 +23,7 @@ from ..framework import Event, Framework
 from . import _shipping
 from ._calls import Call, CallQueue
 from ._link import Link, Shared
+from ._starvation import Starvation
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
@@ -34,7 +36,6 @@ _GROUP = "worker"
 _FAILOVER_SECONDS = 60
 _TICK_SECONDS = 0.1
 _JOIN_SECONDS = 2.0
-_PENDING_WARNING_SECONDS = 15.0
 # The pool breaks after this many containers in a row have ended by themselves without ever serving.
 _FAILED_STARTS_MAX = 3
 
@@ -92,6 +93,8 @@ class Executor(concurrent.futures.Executor):
         self._active = 0
         # The workers that the pool has removed, until their last event.
         self._removed: set[str] = set()
+        self._pid = os.getpid()
+        self._has_had_worker = False
         self._has_lost_worker = False
         self._is_stopping = False
         self._failed_starts = 0
@@ -122,6 +125,8 @@ class Executor(concurrent.futures.Executor):
         self, fn: Callable[Parameters, Result], /, *args: Parameters.args, **kwargs: Parameters.kwargs
     ) -> Future[Result]:
         """Schedules `fn(*args, **kwargs)`. The function and the arguments are pickled before this returns."""
+        if os.getpid() != self._pid:
+            raise errors.BrokenPool(f"the pool {self.name} belongs to the process that this one was forked from")
         call = Call(fn.data if isinstance(fn, _Pickled) else _dumps(fn), _dumps((args, kwargs)), Future())
         self._calls.put(call)
         if self._size < self._most and self._size < len(self._calls):
@@ -135,6 +140,9 @@ class Executor(concurrent.futures.Executor):
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Refuses further calls, and removes the workers once the submitted calls have finished."""
+        # A forked child has neither the pool's threads nor its calls.
+        if os.getpid() != self._pid:
+            return
         self._calls.close(cancel=cancel_futures)
         self._wake.set()
         if wait:
@@ -159,14 +167,14 @@ class Executor(concurrent.futures.Executor):
 
     def _control(self) -> None:
         try:
-            starved_since = time.monotonic()
+            starvation = None
             while not self._calls.is_over():
                 self._resize()
                 if self._links or not self._size:
-                    starved_since = time.monotonic()
-                elif time.monotonic() - starved_since > _PENDING_WARNING_SECONDS:
-                    _log.warning("the pool has no worker yet; `rialto explain %s` gives the reason", self.name)
-                    starved_since = float("inf")
+                    starvation = None
+                else:
+                    starvation = starvation or Starvation(self._shared.transport, self.name)
+                    starvation.check(has_had_worker=self._has_had_worker)
                 self._wake.wait(_TICK_SECONDS)
                 self._wake.clear()
         except BaseException as error:
@@ -186,6 +194,9 @@ class Executor(concurrent.futures.Executor):
                 if is_idle and self._active > max(self._least, len(self._calls)) and link.retire(only_if_idle=True):
                     self._active -= 1
             remove = [id for id, link in self._links.items() if id not in self._removed and not link.thread.is_alive()]
+            failure = next(filter(None, (self._links[id].failure for id in remove)), None)
+            if failure and not any(link.is_ready for link in self._links.values()):
+                raise errors.BrokenPool(f"cannot reach a worker: {failure}")
             self._removed.update(remove)
             size = max(self._least, self._active, min(self._most, len(self._calls)))
             has_lost_worker, self._has_lost_worker = self._has_lost_worker, False
@@ -210,6 +221,7 @@ class Executor(concurrent.futures.Executor):
             if event.state == "running" and not (link or is_removed or self._is_stopping):
                 link = self._links[event.id] = Link(self._shared, event.task)
                 self._active += 1
+                self._has_had_worker = True
                 link.thread.start()
             elif event.state == "stopping" or event.finished:
                 self._has_lost_worker |= not is_removed
