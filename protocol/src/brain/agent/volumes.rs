@@ -1,7 +1,7 @@
 //! Reserves disk space for the volumes that have a size.
 //!
 //! A volume outlives its tasks, so its size is no part of a claim. Its machine records the size, and counts it as used
-//! until the volume is removed or has moved. Like any disk reservation, it is not enforced.
+//! until the volume is removed or has moved. Only the namespace's limit is enforced, in `disk`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
