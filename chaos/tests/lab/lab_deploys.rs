@@ -48,6 +48,12 @@ fn a_refused_command_changes_nothing() {
         expect(&run(&lab, "shop", &web("volumes: ['/srv/in:/in:ro']"), &[command]), 7, "allows no bind mounts");
     }
     expect(&run(&lab, "shop", &web("mem_limit: 9000g"), &["deploy"]), 7, "nothing was changed");
+    machine.done(&["namespace", "create", "team", "--limit", "disk=1m", "--allow", "image=host"]).unwrap();
+    fs::write(shop.join("large"), vec![1; 2 << 20]).unwrap();
+    for command in ["plan", "deploy"] {
+        let refused = run(&lab, "shop", &web("volumes: ['./large:/large:ro']"), &["--namespace", "team", command]);
+        expect(&refused, 4, "local paths do not fit");
+    }
     for command in ["plan", "deploy", "down"] {
         let other = run(&lab, "two/docker", &format!("services: {{blog: {{{IDLE}}}}}"), &[command]);
         expect(&other, 4, "another project with the services store");

@@ -23,6 +23,9 @@ pub struct DeployCheckBody {
     /// The services whose images the client will import before the deploy.
     #[serde(default)]
     pub built: Vec<String>,
+    /// The size in bytes of each path that ships with the app, by its digest in the form `sha256:HEX`.
+    #[serde(default)]
+    pub shipped: BTreeMap<String, u64>,
 }
 
 /// The response of `POST /v1/apps/{app}/check`.

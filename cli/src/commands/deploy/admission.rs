@@ -21,6 +21,7 @@ pub fn describe(spec: &AppSpec, secrets: &Secrets, paths: &LocalPaths, built: Ve
     body.spec = spec.clone();
     body.secrets = secrets.iter().map(|(name, value)| (name.clone(), value.len() as u32)).collect();
     body.seeded = paths.seeded();
+    body.shipped = paths.shipped();
     body.built = built;
     body
 }

@@ -195,6 +195,11 @@ impl LocalPaths {
         self.notes.push(one_line(&text));
     }
 
+    /// The size of each path that ships, by its digest.
+    pub fn shipped(&self) -> BTreeMap<String, u64> {
+        self.shipments.iter().map(|shipment| (format!("sha256:{}", shipment.digest), shipment.bytes())).collect()
+    }
+
     /// The volumes into which a deploy copies local data.
     pub fn seeded(&self) -> Vec<String> {
         self.seeds.keys().cloned().collect()

@@ -3,6 +3,9 @@
 //! A deploy needs its files, volumes and secrets in the cluster first. Clients therefore check it before they store
 //! those. Another change may still cause a refusal afterwards, and [`commit`] then restores the secrets.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use axum::Json;
 use rialto_protocol::api::{Changed, DeployBody, DeployCheck, DeployCheckBody, Envelope, ErrorCode, SecretDeployBody};
 use rialto_protocol::base::ids::ChangeId;
@@ -18,6 +21,9 @@ use crate::secrets::{stored_name, value_of};
 
 /// The maximum number of secrets of one deploy.
 const SECRETS_MAX: usize = 4_096;
+/// How often a deferred write is repeated, and the pause before each attempt.
+const BUSY_RETRIES_MAX: usize = 40;
+const BUSY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The namespace-wide names and the values of the secrets that a deploy sets.
 pub type Secrets = Vec<(String, Vec<u8>)>;
@@ -39,10 +45,11 @@ pub async fn check(
     extract::Json(body): extract::Json<DeployCheckBody>,
 ) -> Result<Json<Envelope<DeployCheck>>, Problem> {
     check_app_name(&app)?;
-    let DeployCheckBody { mut spec, secrets, seeded, built, .. } = body;
+    let DeployCheckBody { mut spec, secrets, seeded, built, shipped, .. } = body;
     let sizes = secrets.into_iter().map(|(name, bytes)| (name, bytes as usize)).collect();
     let mut found = DeployCheck::default();
-    match api.check_deploy(&app, &spec, sizes, seeded).await {
+    let checked = api.check_deploy(&app, &spec, sizes, seeded).await;
+    match checked.and(api.check_room(shipped).await) {
         Err(problem) if problem.body().code == ErrorCode::Busy => return Err(problem),
         Err(problem) => found.refusal = Some(problem.into_body()),
         Ok(()) => {
@@ -75,6 +82,23 @@ pub fn sizes(secrets: &Secrets) -> Vec<(String, usize)> {
 }
 
 impl Shared {
+    /// Fails if the content that is not stored yet exceeds the namespace's disk limit. `shipped` has sizes by digest.
+    pub async fn check_room(&self, mut shipped: BTreeMap<String, u64>) -> Result<(), Problem> {
+        if shipped.is_empty() {
+            return Ok(());
+        }
+        let limited = self.read(|view| view.image_room().map(|room| (room, view.stored_images()))).await?;
+        let Some(((room, limit), stored)) = limited else { return Ok(()) };
+        for row in stored {
+            shipped.remove(&row.digest);
+        }
+        if shipped.into_values().fold(0, u64::saturating_add) <= room {
+            return Ok(());
+        }
+        let problem = Problem::new(ErrorCode::Denied, format!("the app's local paths do not fit: {limit}"));
+        Err(problem.hint("remove images or volumes, or have the limit raised"))
+    }
+
     /// Fails if a deploy would be refused. It asks no registry, and assumes that the shipped content will be stored.
     pub async fn check_deploy(
         &self,
@@ -119,7 +143,10 @@ pub(super) async fn commit(
     let work = tokio::spawn(async move {
         let (_slot, mut replaced) = (slot, Vec::new());
         let mut result = match replace(&api, secrets, &mut replaced).await {
-            Ok(()) => api.change(Request::Deploy { change, author: api.user(), app, spec }).await,
+            Ok(()) => {
+                let request = || Request::Deploy { change, author: api.user(), app: app.clone(), spec: spec.clone() };
+                until_not_busy(|| api.change(request())).await
+            }
             Err(problem) => Err(problem),
         };
         match &mut result {
@@ -137,7 +164,7 @@ async fn replace(api: &Shared, secrets: Secrets, replaced: &mut Vec<Replaced>) -
     for (name, value) in secrets {
         let stored = stored_name(api, &name)?;
         let before = api.secrets.read(stored.clone()).await.ok();
-        if api.secrets.put_as(api.caller.scope.clone(), stored.clone(), Some(value.clone())).await? {
+        if until_not_busy(|| put(api, &stored, Some(value.clone()))).await? {
             replaced.push(Replaced { name, stored, value, before });
         }
     }
@@ -149,9 +176,28 @@ async fn restore(api: &Shared, replaced: Vec<Replaced>) {
     for Replaced { stored, value, before, .. } in replaced {
         if let Some(before) = before
             && api.secrets.read(stored.clone()).await == Ok(Some(value))
-            && let Err(error) = api.secrets.put_as(api.caller.scope.clone(), stored.clone(), before).await
+            && let Err(error) = until_not_busy(|| put(api, &stored, before.clone())).await
         {
-            tracing::warn!(%error, secret = %stored, "cannot restore a secret after a refused deploy");
+            tracing::warn!(error = %error.body().message, secret = %stored, "cannot restore a secret after a refused deploy");
         }
     }
+}
+
+async fn put(api: &Shared, stored: &str, value: Option<Vec<u8>>) -> Result<bool, Problem> {
+    Ok(api.secrets.put_as(api.caller.scope.clone(), stored.into(), value).await?)
+}
+
+/// Repeats a write while the peer slows the namespace down. A deploy's own secrets can use up its share of the writes.
+async fn until_not_busy<T, F>(write: impl Fn() -> F) -> Result<T, Problem>
+where
+    F: Future<Output = Result<T, Problem>>,
+{
+    for _ in 0..BUSY_RETRIES_MAX {
+        match write().await {
+            Err(problem) if problem.body().code == ErrorCode::Busy => {}
+            result => return result,
+        }
+        tokio::time::sleep(BUSY_INTERVAL).await;
+    }
+    write().await
 }

@@ -186,6 +186,7 @@ async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> {
     api.check_images(&loaded.app, &spec, lookups).await?;
     let seeded = loaded.paths.seeds.keys().cloned().collect();
     api.check_deploy(&loaded.app, &spec, apps::admission::sizes(&loaded.secrets), seeded).await?;
+    api.check_room(loaded.paths.sizes.clone()).await?;
     loaded.spec = spec;
     loaded.notes.extend(remarks);
     Ok(())

@@ -29,6 +29,8 @@ const MEDIA_TYPE: &str = "application/vnd.oci.image";
 pub struct LocalPaths {
     /// The OCI layouts of the shipped content, by image name.
     pub images: BTreeMap<String, Vec<u8>>,
+    /// The size of the layer in each of those, by its digest.
+    pub sizes: BTreeMap<String, u64>,
     /// The content for the volumes that may still be empty, by volume.
     pub seeds: BTreeMap<String, Vec<u8>>,
 }
@@ -60,7 +62,9 @@ pub fn resolve(
     for (source, role) in local_paths::resolve(spec, &inspect, &existing) {
         let path = join(first, &source).unwrap_or_default();
         let mut ship = |holes: &[String], effect: &str| -> io::Result<(usize, String)> {
-            let (digest, layout) = layout(&pack(files, &path, ROOT, holes)?)?;
+            let layer = pack(files, &path, ROOT, holes)?;
+            let (digest, layout) = layout(&layer)?;
+            paths.sizes.insert(format!("sha256:{digest}"), layer.len() as u64);
             local_paths::set_digest(spec, &source, &digest);
             let size = layout.len();
             paths.images.insert(image_name(app, &source, &digest), layout);

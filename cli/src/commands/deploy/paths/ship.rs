@@ -111,10 +111,15 @@ impl Shipment {
         Ok(Self { source: source.into(), root: root.into(), entries, layers, config, manifest, digest })
     }
 
+    /// The total size of the files.
+    pub fn bytes(&self) -> u64 {
+        self.entries.iter().map(|entry| entry.bytes).sum()
+    }
+
     /// The number and the total size of the files, for messages.
     pub fn size(&self) -> String {
         let files = self.entries.iter().filter(|entry| entry.kind.is_file());
-        let bytes = human::bytes(files.clone().map(|entry| entry.bytes).sum());
+        let bytes = human::bytes(self.bytes());
         format!("{}, {bytes}", human::count(files.count() as u64, "file"))
     }
 
