@@ -111,7 +111,7 @@ Examples:
 The contents are replaced atomically once the whole archive has arrived, so an interrupted restore
 changes nothing. No task may use the volume, and the restore waits for one that is stopping.
 
-If the volume is missing or its machine is down, it is created on `--machine`, or else on the
+If the volume does not exist or its machine is down, it is created on `--machine`, or else on the
 machine that suits its tasks best. The tasks start there with the restored data.")]
     Restore {
         #[command(flatten)]

@@ -44,7 +44,7 @@ const LINGER: Duration = Duration::from_secs(5);
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreOptions {
-    /// The machine for a volume that is missing or whose machine is down, by name or id. The default is the one that
+    /// The machine for a volume that is new or whose machine is down, by name or id. The default is the one that
     /// suits the volume's tasks best.
     machine: Option<String>,
 }

@@ -77,6 +77,11 @@ fn a_volume_on_the_disk_is_recorded_again_and_takes_no_name_that_is_in_use() {
     assert_eq!(states, ["given up", "here"]);
     assert_eq!(placed(&mut cluster), (2, vec![forgotten.id]));
 
+    // A scan that overlaps a removal does not undo it.
+    cluster.world.call(1, Request::VolumeRemove { id: VolumeId([2; 16]), force: false }).unwrap().unwrap();
+    report(&mut cluster, 1, |scan| scan.unknown.push((VolumeId([2; 16]), "shop/data".into())));
+    assert_eq!(cluster.view(0).volumes().len(), 1);
+
     // The volume's disk is moved to another machine.
     cluster.world.crash(2, true);
     report(&mut cluster, 0, |scan| scan.unknown.push((forgotten.id, "shop/data".into())));

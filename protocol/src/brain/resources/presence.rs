@@ -11,7 +11,7 @@ use crate::base::ids::{TaskId, VolumeId};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::volumes;
-use crate::ledger::record::Kind;
+use crate::ledger::record::{Kind, RecordKey};
 use crate::model::Volume;
 use crate::model::namespace::unqualify;
 use crate::model::volume_scan::{VolumeScan, anonymous_id};
@@ -44,10 +44,13 @@ impl ResourceState {
     }
 }
 
-/// Records a volume that is on the disk, unless a move is responsible for its directory.
+/// Records a volume that is on the disk, unless it has just been removed or a move is responsible for its directory.
 fn record_found(env: &mut Env, volume: &Volume) {
     let (me, index) = (env.cx.me(), &env.state.index().volumes);
-    let is_accounted_for = index.of(&me).any(|own| own.id == volume.id)
+    let key = RecordKey { kind: Kind::VOLUME, id: volume.id.hex().into() };
+    // The record of a removal counts too.
+    let is_accounted_for = env.state.ledger().get(&me, &key).is_some()
+        || env.cx.writer().is_writing(&key)
         || index.moves.of_source(me).any(|(_, record)| record.phase.has_moved() && record.has(&volume.id))
         || index.moves.arrivals(&me).any(|(_, arrival)| arrival.copies.contains(&volume.id));
     if is_accounted_for || volume.fault().is_some() || volumes::volume_room(env, unqualify(&volume.name).0) == 0 {
