@@ -28,6 +28,8 @@ const MARGIN_MS: u64 = 5_000;
 const CHANGE_MS: u64 = 3_000;
 /// How long a shutdown waits to learn of other machines that shut down at the same time, in ms.
 const TOGETHER_MS: u64 = 500;
+/// A wait that lasts this long is reported in an event, in ms.
+const REPORT_MS: u64 = 15_000;
 
 /// A stop that waits for other tasks. Times are monotonic, in ms.
 #[derive(Debug)]
@@ -37,6 +39,8 @@ pub(super) struct HeldStop {
     since_ms: u64,
     /// The time limit, as of the last review.
     until_ms: u64,
+    /// Whether an event has reported the wait.
+    is_reported: bool,
 }
 
 /// The stops that wait on this machine.
@@ -90,7 +94,8 @@ impl Agent {
             return false;
         }
         let now = env.cx.now().ms;
-        let new = || HeldStop { why, reason: reason.into(), since_ms: now, until_ms: now + CHANGE_MS };
+        let new =
+            || HeldStop { why, reason: reason.into(), since_ms: now, until_ms: now + CHANGE_MS, is_reported: false };
         let held = self.order.held.entry(id).or_insert_with(new);
         // The end of a drain cancels its stops, so any other reason replaces that one. In a shutdown it takes
         // precedence, because it makes the steward wait for this machine's return.
@@ -129,7 +134,7 @@ impl Agent {
             self.order.held.iter().map(|(id, held)| (*id, self.held_until(env, id, held, &mut known))).collect();
         for (id, until_ms) in limits {
             if let Some(until_ms) = until_ms.filter(|until_ms| now < *until_ms) {
-                self.order.held.entry(id).and_modify(|held| held.until_ms = until_ms);
+                self.keep_holding(env, id, until_ms);
                 continue;
             }
             let Some(HeldStop { why, reason, .. }) = self.order.held.remove(&id) else { continue };
@@ -138,6 +143,18 @@ impl Agent {
                 env.note_in(&task.app.namespace, "stop-order", task.to_string(), text);
             }
             self.begin_stop(env, id, why, &reason, self.drain_ms(&env.state, &id, why));
+        }
+    }
+
+    /// Records the time limit of a stop that still waits, and reports a long wait once.
+    fn keep_holding(&mut self, env: &mut Env, id: ClaimId, until_ms: u64) {
+        let (Some(held), Some(mine)) = (self.order.held.get_mut(&id), self.bidder.claims.get(&id)) else { return };
+        let (now, task) = (env.cx.now().ms, &mine.claim.task);
+        held.until_ms = until_ms;
+        if now >= held.since_ms + REPORT_MS && !std::mem::replace(&mut held.is_reported, true) {
+            let seconds = (until_ms - now).div_ceil(1_000);
+            let text = format!("the task keeps running for up to {seconds} s, until the tasks that need it have ended");
+            env.note_in(&task.app.namespace, "stop-order", task.to_string(), text);
         }
     }
 
