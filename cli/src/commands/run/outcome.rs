@@ -43,6 +43,8 @@ pub fn exit_status(row: &TaskRow, stopped: Option<Stopped>) -> Result<Exit, Fail
         ("exited", Some(Ok(code))) => {
             if row.oom_killed {
                 report("rialto: the task ran out of memory and was killed; raise its limit with --memory");
+            } else if let Some(reason) = reason {
+                report(format!("rialto: the task was stopped: {reason}"));
             }
             Ok(Exit::Task(code))
         }
