@@ -12,7 +12,7 @@ use super::machine::drains;
 use crate::base::ids::{AppId, ClaimId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
-use crate::brain::rules::stop_order::{self, is_outdated, is_unwanted, outlasts_owner};
+use crate::brain::rules::stop_order::{self, is_ordered, is_outdated, is_unwanted, outlasts_owner};
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
@@ -22,6 +22,8 @@ use crate::wire::StopReason;
 
 /// The interval at which held stops are evaluated again, in ms.
 pub(super) const REVIEW_MS: u64 = 100;
+/// Each service that a review examines lengthens that interval by this much, which bounds the CPU time of reviews.
+const SERVICE_REVIEW_MS: u64 = 5;
 /// The time that a task gets in addition to its drain and grace periods, for commands and reports to arrive, in ms.
 const MARGIN_MS: u64 = 5_000;
 /// How long a stop waits for the change that caused it, which tells what else stops, in ms.
@@ -90,7 +92,8 @@ impl Agent {
         };
         let Some(document) = env.state.documents().get(&claim.task.app) else { return false };
         let is_needed = |service: &ServiceSpec| stop_order::needs(service).any(|name| name == claim.task.service);
-        if !self.is_sidecar(&id) && !document.known_services().any(|(_, service)| is_needed(service)) {
+        let is_concerned = || self.is_sidecar(&id) || document.known_services().any(|(_, service)| is_needed(service));
+        if !is_ordered(document) || !is_concerned() {
             return false;
         }
         let now = env.cx.now().ms;
@@ -120,7 +123,6 @@ impl Agent {
         if self.order.held.is_empty() || now < self.order.review_ms {
             return;
         }
-        self.order.review_ms = now + REVIEW_MS;
         if !drains(env) && !self.order.is_shutdown {
             let before = self.order.held.len();
             self.order.held.retain(|_, held| held.why != StopReason::Draining);
@@ -132,6 +134,7 @@ impl Agent {
         let mut known = BTreeMap::new();
         let limits: Vec<(ClaimId, Option<u64>)> =
             self.order.held.iter().map(|(id, held)| (*id, self.held_until(env, id, held, &mut known))).collect();
+        self.order.review_ms = now + REVIEW_MS + SERVICE_REVIEW_MS * known.len() as u64;
         for (id, until_ms) in limits {
             if let Some(until_ms) = until_ms.filter(|until_ms| now < *until_ms) {
                 self.keep_holding(env, id, until_ms);
@@ -169,7 +172,7 @@ impl Agent {
     ) -> Option<u64> {
         let claim = self.claim(id)?;
         let (app, name) = (&claim.task.app, &claim.task.service);
-        let document = env.state.documents().get(app)?;
+        let document = env.state.documents().get(app).filter(|document| is_ordered(document))?;
         let news_ms = match held.why {
             StopReason::Draining if self.order.is_shutdown => TOGETHER_MS,
             StopReason::Unwanted | StopReason::Outdated
@@ -242,17 +245,15 @@ impl Agent {
         let Some(document) = self.claim(&id).and_then(|claim| env.state.documents().get(&claim.task.app)) else {
             return Vec::new();
         };
-        let services = document.known_services().filter(|(_, one)| one.container.network.shared_with.is_some());
-        let leading = services.filter(|(_, service)| !outlasts_owner(document, service));
-        let slots =
-            leading.filter_map(|(name, service)| Some((env.state.index().slots(&document.app, name)?, service)));
-        let mut guests = Vec::new();
-        for (slots, service) in slots {
-            let claims = slots.values().flatten().map(|entry| &entry.claim);
-            let joined = claims.filter(|claim| claim.network_of == Some(id) && !claim.state.has_ended());
-            guests.extend(joined.map(|claim| (claim.id, stop_ms(service))));
+        let has_guests = document.known_services().any(|(_, one)| one.container.network.shared_with.is_some());
+        if !has_guests || !is_ordered(document) {
+            return Vec::new();
         }
-        guests
+        let leading = |guest: &Claim| {
+            let service = document.known_service(&guest.task.service)?;
+            (!outlasts_owner(document, service)).then(|| (guest.id, stop_ms(service)))
+        };
+        self.guests_of(id).filter_map(leading).collect()
     }
 
     /// Stops the guests of a stopping claim. Returns whether the claim must still wait for them.

@@ -11,6 +11,14 @@ use crate::model::{AppSpec, Claim, ClaimState, Mode, Sequence, ServiceSpec};
 use crate::steward::array;
 use crate::wire::PROTOCOL_POOL;
 
+/// The largest number of services whose stops are ordered. The work grows with the square of that number.
+const SERVICES_MAX: usize = 200;
+
+/// Whether an app is small enough for its tasks to stop in order.
+pub(in crate::brain) fn is_ordered(document: &Document) -> bool {
+    document.known_services().nth(SERVICES_MAX).is_none()
+}
+
 /// The services that a service needs directly: those in `depends_on`, and the one whose network it joins.
 pub(in crate::brain) fn needs(service: &ServiceSpec) -> impl Iterator<Item = &str> {
     service.depends_on.keys().chain(&service.container.network.shared_with).map(String::as_str)
@@ -77,6 +85,9 @@ pub(in crate::brain) fn revision_before_restart(spec: &AppSpec, name: &str) -> O
             && service.rollout.max_unavailable.is_none()
             && service.rollout.pace(false).order == Sequence::StopFirst
     };
+    if spec.services.len() > SERVICES_MAX {
+        return None;
+    }
     let service = spec.services.get(name).filter(|service| service.restarts > 0 && is_interrupted(service))?;
     let all = dependencies_of(spec, name).into_iter().all(|name| spec.services.get(name).is_some_and(is_interrupted));
     all.then(|| ServiceSpec { restarts: service.restarts - 1, ..service.clone() }.revision())
