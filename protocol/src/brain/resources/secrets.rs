@@ -27,7 +27,7 @@ pub(in crate::brain) fn secrets_tick(env: &mut Env) {
     if !env.dirty.take_secrets() {
         return;
     }
-    let (names, keys) = env.state.index().secrets.spent(&env.cx.me(), &env.state.readers());
+    let (names, keys) = env.state.index().secrets.spent(&env.cx.me(), &env.state.readers(), env.cx.now().wall);
     for name in names {
         env.state.remove_secret(env.cx.me(), &name);
         env.cx.write(Kind::SECRET, &name, None, Urgency::Ordinary);

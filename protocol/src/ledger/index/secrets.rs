@@ -131,8 +131,8 @@ impl Secrets {
     }
 
     /// The secrets and keys that `me` wrote and can now delete. A removal is kept whatever its age, because an absent
-    /// peer might return with the old value, and a clock might be wrong.
-    pub fn spent(&self, me: &PeerId, members: &BTreeSet<PeerId>) -> (Vec<String>, Vec<KeyId>) {
+    /// peer might return with the old value, and a clock might be wrong. The time therefore has no effect.
+    pub fn spent(&self, me: &PeerId, members: &BTreeSet<PeerId>, _wall: u64) -> (Vec<String>, Vec<KeyId>) {
         let own = self.secrets.iter().filter(|(_, all)| all.contains_key(me));
         let (mut names, mut removed) = (Vec::new(), Vec::new());
         for (name, all) in own {
@@ -204,15 +204,15 @@ mod tests {
         assert_eq!(secrets.get("a").unwrap().sealed, Some(vec![2]));
         assert_eq!(secrets.after("a"), 21);
         let members: BTreeSet<PeerId> = [1, 2].map(peer).into();
-        assert_eq!(secrets.spent(&peer(1), &members), (vec!["a".into()], vec![]));
+        assert_eq!(secrets.spent(&peer(1), &members, u64::MAX), (vec!["a".into()], vec![]));
         secrets.take(peer(1), "a", None);
         secrets.take(peer(2), "a", Some(secret("a", 30, 1, None)));
         assert!(secrets.get("a").is_none() && secrets.iter().next().is_none());
-        assert_eq!(secrets.spent(&peer(2), &members), (vec![], vec![]));
+        assert_eq!(secrets.spent(&peer(2), &members, u64::MAX), (vec![], vec![]));
         // An absent peer set the secret before its removal, so it stays removed.
         secrets.take(peer(3), "a", Some(secret("a", 25, 1, Some(3))));
         assert!(secrets.get("a").is_none());
-        assert_eq!(secrets.spent(&peer(3), &members), (vec!["a".into()], vec![]));
+        assert_eq!(secrets.spent(&peer(3), &members, u64::MAX), (vec!["a".into()], vec![]));
         secrets.take(peer(3), "a", Some(secret("a", 30, 1, Some(3))));
         assert!(secrets.get("a").is_none(), "a removal wins a tie");
         secrets.take(peer(3), "a", None);
@@ -221,7 +221,7 @@ mod tests {
             secrets.take(peer(2), &name, Some(secret(&name, 40 + number, 1, None)));
         }
         assert_eq!(
-            secrets.spent(&peer(2), &members).0,
+            secrets.spent(&peer(2), &members, u64::MAX).0,
             ["a".to_string()],
             "the oldest removal is dropped when there are too many"
         );
@@ -297,7 +297,11 @@ mod tests {
         secrets.seal(peer(1), KeyId([2; 16]), Some(key(2, 20, &[1, 2])));
         let duty = secrets.duty(&peer(1), &left, |_| true);
         assert_eq!((duty.new_key, duty.stale.len()), (None, 1));
-        assert_eq!(secrets.spent(&peer(1), &left).1, [], "the old key is kept until its secrets are re-encrypted");
+        assert_eq!(
+            secrets.spent(&peer(1), &left, u64::MAX).1,
+            [],
+            "the old key is kept until its secrets are re-encrypted"
+        );
         secrets.take(peer(1), "a", Some(secret("a", 10, 2, Some(9))));
         assert_eq!(secrets.get("a").unwrap().key, KeyId([2; 16]), "under the later key");
         assert!(secrets.duty(&peer(1), &left, |_| true).is_none());
