@@ -2,7 +2,7 @@
 //!
 //! `file` loads the Compose files, `paths` transfers the local paths that they mount, `build` builds their images, and
 //! `secrets` stores their secrets. `admission` finds a refusal before anything is changed, and `origin` detects
-//! another project of the same name.
+//! another project of the same name. `older_peer` omits what an older peer would refuse.
 //!
 //! While the command waits, `rollout` detects a
 //! failed rollout, `readiness` decides when tasks are ready, and `progress` and `tree` report progress. `verdict`
@@ -11,6 +11,7 @@
 pub mod admission;
 pub mod build;
 pub mod file;
+pub mod older_peer;
 pub mod origin;
 pub mod paths;
 mod problems;
@@ -53,6 +54,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     let mut loaded = deadline.excluding(|| file::read(&deploy.files))?;
     file::warn(&loaded.warnings);
     origin::check(client, &loaded).await?;
+    older_peer::adapt(client, &mut loaded.spec).await?;
     let secrets = secrets::load(&loaded.secrets, &loaded.app)?;
     let mut paths = LocalPaths::compare(client, &mut loaded, Some(deadline)).await?;
     let selection = match (deploy.build, deploy.no_build) {

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::deploy::file::{self, LoadedApp};
 use super::deploy::paths::LocalPaths;
 use super::deploy::secrets::{self, Secrets};
-use super::deploy::{admission, build, deployed_spec, origin};
+use super::deploy::{admission, build, deployed_spec, older_peer, origin};
 use crate::args;
 use crate::exit::Failure;
 use crate::human;
@@ -21,6 +21,7 @@ use crate::output::{Output, one_line};
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
     let mut loaded = file::read(&plan.files)?;
     let other_project = origin::check(client, &loaded).await.err();
+    older_peer::adapt(client, &mut loaded.spec).await?;
     let mut paths = LocalPaths::compare(client, &mut loaded, None).await?;
     let mut notes = std::mem::take(&mut paths.notes);
     if !loaded.builds.is_empty() {
