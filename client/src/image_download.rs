@@ -14,6 +14,7 @@ use crate::{Client, Error};
 const SEARCHING_MAX: Duration = Duration::from_secs(30);
 
 /// An image archive that is being received.
+#[non_exhaustive]
 pub struct ImageDownload {
     peer: String,
     body: Incoming,

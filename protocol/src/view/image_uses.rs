@@ -20,6 +20,7 @@ const REVISIONS_MAX: usize = 11;
 
 /// The images that the apps of one namespace name.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct ImageUses {
     by_tag: BTreeMap<String, BTreeSet<Use>>,
     /// The digests of the running tasks. During a rollout they can be older than every recent revision.
@@ -59,6 +60,7 @@ impl ImageUses {
 }
 
 /// The histories of a namespace's apps. Another thread can read them.
+#[non_exhaustive]
 pub struct Histories {
     apps: Vec<(Arc<Document>, Vec<Arc<Stored>>)>,
     running: BTreeSet<String>,
@@ -66,6 +68,7 @@ pub struct Histories {
 
 /// The images of the revisions that were read before, by app and change.
 #[derive(Debug, Default)]
+#[non_exhaustive]
 pub struct RevisionImages(BTreeMap<(AppId, Arc<str>), Vec<NamedImage>>);
 
 impl Histories {

@@ -68,6 +68,7 @@ pub trait Images: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Imported, ImageError>>;
     /// Like [`Images::import`], but stores the image only if `admits` accepts its digest and its size in bytes. By
     /// default it is not asked.
+    #[doc(hidden)]
     fn import_if(
         &self,
         name: Option<String>,
@@ -108,6 +109,7 @@ pub trait Images: Send + Sync + 'static {
     /// It covers all namespaces and returns stored names.
     fn collect(&self, unused_for: Option<Duration>) -> BoxFuture<'_, Result<Reclaimed, ImageError>>;
     /// Returns the images that the recent revisions of the namespace's apps name. By default there are none.
+    #[doc(hidden)]
     fn earlier_uses(&self) -> BoxFuture<'_, Result<ImageUses, ImageError>> {
         Box::pin(async { Ok(ImageUses::default()) })
     }

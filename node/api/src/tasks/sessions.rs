@@ -35,6 +35,7 @@ pub trait Containers: Send + Sync + 'static {
     fn enter(&self, claim: ClaimId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
     /// Like [`Containers::enter`]. If `revoked` completes, no process of the session outlives it. By default, `revoked`
     /// is ignored.
+    #[doc(hidden)]
     fn enter_revocable(
         &self,
         claim: ClaimId,
@@ -48,6 +49,7 @@ pub trait Containers: Send + Sync + 'static {
     fn copy_volume(&self, volume: &Volume, user: Option<String>) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
     /// Creates the directory of a volume that has no record yet. It has the deletion mark from the start, so that it is
     /// not mistaken for a volume that the ledger has lost.
+    #[doc(hidden)]
     fn stage_volume(&self, _volume: &Volume) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(std::future::ready(Err(io::ErrorKind::Unsupported.into())))
     }
