@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use super::{Reach, View};
 use crate::base::ids::{ClaimId, PeerId, TaskId, VolumeId};
 use crate::brain::{revision_of, volumes};
+use crate::ledger::record::{Kind, RecordKey};
 use crate::membership::State;
 use crate::model::namespace::{cli_for, unqualify};
+use crate::model::volume_scan::anonymous_id;
 use crate::model::{ClaimState, Mode, Volume, constraint};
 use crate::steward::array;
 
@@ -80,20 +82,31 @@ impl View<'_> {
             return machine
                 .is_some_and(|own| constraint::unmet(&service.constraints, &own.name, &own.labels).is_some());
         }
-        let holders = volumes::anonymous_holders(&self.brain.env, app, name, slot);
-        let mut claims = self.brain.index().slots(app, name).and_then(|slots| slots.get(slot)).into_iter().flatten();
-        let has_moved = claims.any(|entry| {
-            entry.owner != me
-                && entry.claim.state == ClaimState::Running
-                && holders.contains(&entry.owner)
-                && self.brain.members().state(&entry.owner) == State::Alive
-        });
         // The finished tasks of a job array would fill the disk.
         let is_done = || {
             service.replicas > 1
                 && service.is_batch()
                 && self.is_finished(document, name, revision_of(document, name, service), slot)
         };
-        has_moved || service.replicas > 0 && !array::is_own(slot, service.replicas) || is_done()
+        self.has_moved_away(task) || service.replicas > 0 && !array::is_own(slot, service.replicas) || is_done()
+    }
+
+    /// Whether another machine runs a replica, and got it after this one. A machine that returns after a crash is alive
+    /// before the end of its old claim is known, so a running claim alone does not prove a move.
+    fn has_moved_away(&self, task: &TaskId) -> bool {
+        let (TaskId { app, service, slot }, me) = (task, self.brain.me());
+        let holders = volumes::anonymous_holders(&self.brain.env, app, service, slot);
+        let claims = || self.brain.index().slots(app, service).and_then(|slots| slots.get(slot)).into_iter().flatten();
+        let own_attempt = claims().filter(|entry| entry.owner == me).map(|entry| entry.claim.attempt).max();
+        // Finished claims are dropped after a while. The record of the volumes stays.
+        let key = RecordKey { kind: Kind::ANONYMOUS_VOLUME, id: anonymous_id(task).hex().into() };
+        let kept_since = self.brain.ledger().get(&me, &key).map_or(0, |stored| stored.record.stamp);
+        claims().any(|entry| {
+            entry.owner != me
+                && entry.claim.state == ClaimState::Running
+                && own_attempt.map_or(entry.claim.accepted_at > kept_since, |own| entry.claim.attempt > own)
+                && holders.contains(&entry.owner)
+                && self.brain.members().state(&entry.owner) == State::Alive
+        })
     }
 }

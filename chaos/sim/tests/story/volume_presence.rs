@@ -143,3 +143,26 @@ fn a_replica_prefers_its_anonymous_volumes_and_leaves_them_when_it_must_move() {
     cluster.deploy("shop", vec![("web", service(1, 100))]);
     cluster.wait("the removal", 60_000, |cluster| is_obsolete(cluster, next, &task));
 }
+
+#[test]
+fn the_old_claim_of_a_returning_machine_does_not_delete_newer_anonymous_volumes() {
+    let mut cluster = TestCluster::new(5, 3);
+    cluster.deploy("shop", vec![("db", service(1, 100))]);
+    let (home, _) = placed(&mut cluster);
+    let task = cluster.containers(home, "shop")[0].spec.task.clone();
+    report(&mut cluster, home, |scan| scan.anonymous.extend([task.clone()]));
+    cluster.world.crash(home, true);
+    let (next, _) = placed(&mut cluster);
+    report(&mut cluster, next, |scan| scan.anonymous.extend([task.clone()]));
+    let claim = *cluster.world.machines[next].executor.live.keys().next().unwrap();
+    cluster.at = next;
+    cluster.scale("shop", 0);
+    cluster.wait("the stop", 30_000, |cluster| !cluster.world.machines[next].executor.live.contains_key(&claim));
+    cluster.run(5_000);
+
+    cluster.world.start(home);
+    for _ in 0..5_000 {
+        cluster.run(1);
+        assert!(cluster.view(next).obsolete_anonymous_volumes(BTreeSet::from([task.clone()])).is_empty());
+    }
+}
