@@ -9,7 +9,7 @@ use crate::ledger::record::{Kind, RecordKey};
 use crate::membership::State;
 use crate::model::namespace::{cli_for, unqualify};
 use crate::model::volume_scan::anonymous_id;
-use crate::model::{ClaimState, Mode, Volume, constraint};
+use crate::model::{ClaimState, Mode, Volume};
 use crate::steward::array;
 
 impl View<'_> {
@@ -76,11 +76,9 @@ impl View<'_> {
         let Some(service) = document.spec.services.get(name).filter(|_| !document.deleted) else {
             return document.deleted || !document.is_empty();
         };
-        let me = self.brain.me();
         if service.mode == Mode::Global {
-            let machine = self.brain.index().machines.get(&me);
-            return machine
-                .is_some_and(|own| constraint::unmet(&service.constraints, &own.name, &own.labels).is_some());
+            // It never moves. A machine that no longer meets its constraints may meet them again.
+            return false;
         }
         // The finished tasks of a job array would fill the disk.
         let is_done = || {
