@@ -6,6 +6,7 @@ mod autoscale;
 mod networks;
 mod projects;
 mod secrets;
+mod written_files;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,6 +101,7 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
         .into_iter()
         .chain(start_first_notes(app, then))
         .chain(anonymous::notes(then))
+        .chain(written_files::notes(now, then))
         .chain(autoscale::notes(then))
         .chain(networks::notes(app, now, then))
         .collect();
