@@ -7,7 +7,7 @@ use rialto_node::mesh::{MeshEvent, PeerStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::fixture::{Node, TIMEOUT, admit};
+use super::fixture::{API_STREAMS_MAX, Node, TIMEOUT, admit};
 
 async fn incoming(node: &mut Node) -> PeerStream {
     node.until("a byte stream", |event| match event {
@@ -65,7 +65,7 @@ async fn opening_waits_at_the_stream_limit() {
     admit(&nodes);
     let to = nodes[1].peer();
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    for _ in 0..320 {
+    for _ in 0..API_STREAMS_MAX {
         ours.push(nodes[0].mesh.open(to, &[]).await.unwrap());
         theirs.push(incoming(&mut nodes[1]).await);
     }

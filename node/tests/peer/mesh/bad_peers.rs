@@ -13,7 +13,7 @@ use rialto_protocol::wire::{self, Message};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::fixture::{Node, beat, counted, introduce};
+use super::fixture::{API_STREAMS_MAX, Node, beat, counted, introduce};
 
 const LINK: StreamProtocol = StreamProtocol::new("/rialto/link/1");
 const API: StreamProtocol = StreamProtocol::new("/rialto/api/1");
@@ -32,9 +32,11 @@ impl Foreign {
         let peer = Identity::from_secret([number; 32]).peer();
         to.mesh.set_members(vec![(peer, Vec::new())]);
         let keypair = identity::Keypair::ed25519_from_bytes([number; 32]).unwrap();
+        let mut streams = yamux::Config::default();
+        streams.set_max_num_streams(2 * API_STREAMS_MAX);
         let mut swarm = SwarmBuilder::with_existing_identity(keypair)
             .with_tokio()
-            .with_tcp(tcp::Config::default(), noise::Config::new, yamux::Config::default)
+            .with_tcp(tcp::Config::default(), noise::Config::new, || streams)
             .unwrap()
             .with_behaviour(|_| libp2p_stream::Behaviour::new())
             .unwrap()
@@ -110,7 +112,7 @@ async fn stream_over_the_limit_is_rejected() {
     let node = Node::start(1).await;
     let foreign = Foreign::connect(2, &node).await;
     let mut open = Vec::new();
-    for _ in 0..=320 {
+    for _ in 0..=API_STREAMS_MAX {
         open.push(foreign.open(API).await.unwrap());
     }
     counted(&node.mesh, "the rejection", |counters| counters.streams_refused == 1).await;

@@ -17,6 +17,8 @@ use tokio::time::{Instant, timeout_at};
 pub const CLUSTER: ClusterId = ClusterId([9; 16]);
 /// A timeout that is generous even on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
+/// The number of API streams that one peer may open to another.
+pub const API_STREAMS_MAX: usize = 1_024;
 
 pub struct Node {
     pub identity: Identity,
