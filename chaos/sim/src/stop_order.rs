@@ -64,7 +64,8 @@ impl World {
         let change = ChangeId(phase.rng.bytes());
         let request = match phase.rng.below(3) {
             0 => Request::Scale { change, author, app, service: None, replicas: 0 },
-            1 => Request::Remove { change, author, app },
+            // Some seeds shorten the retention of removed apps to seconds. A forgotten app has no dependencies.
+            1 if phase.world.forget_after_ms >= WITHIN_MS => Request::Remove { change, author, app },
             _ => Request::Deploy { change, author, app, spec: app_of(service(0, 10)) },
         };
         let tasks = running(phase.world);
