@@ -3,6 +3,7 @@
 //! The peers' clocks are set relative to the time of the recording, so these tests pass at any date.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 
 use anyhow::ensure;
 use rialto_chaos::netns::{Lab, Machine};
@@ -23,15 +24,20 @@ struct Restored {
     state: State,
     /// The time at which the peers started, in seconds since 1970.
     started_at: i64,
+    /// A peer's cgroups are named after its identity, and a lab removes them when it ends. So only one lab at a time may
+    /// run a recording. This field is dropped after the lab.
+    _recording: File,
 }
 
 impl Restored {
     fn after(release: &str, seconds: i64) -> Option<Self> {
         let release = releases().join(release);
+        let recording = File::open(&release).unwrap();
+        recording.lock().unwrap();
         let (mut lab, state) = (machines(4)?, State::read(&release).unwrap());
         let started_at = state.recorded_at + seconds;
         data::restore(&mut lab, &release, started_at).unwrap();
-        Some(Self { lab, state, started_at })
+        Some(Self { lab, state, started_at, _recording: recording })
     }
 
     fn peers(&self) -> &[Machine] {
