@@ -162,10 +162,10 @@ impl Proxy {
     }
 }
 
-/// Whether a path stays within `/ui/`, even if a reverse proxy in front of the peer resolves its dot segments.
+/// Whether a path leads to `/ui/` or stays within it, even if a reverse proxy resolves its dot segments.
 fn is_dashboard_path(path: &str) -> bool {
     let has_dots = path.to_ascii_lowercase().replace("%2e", ".").contains("..");
-    path == "/ui" || (path.starts_with("/ui/") && !has_dots)
+    path == "/" || path == "/ui" || (path.starts_with("/ui/") && !has_dots)
 }
 
 /// Whether `Host` is the loopback interface, and `Origin` is absent or the same. This blocks DNS rebinding and other
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn only_paths_within_the_dashboard_need_no_key() {
-        for path in ["/ui", "/ui/", "/ui/assets/main.js", "/ui/tasks/shop.web.1"] {
+        for path in ["/", "/ui", "/ui/", "/ui/assets/main.js", "/ui/tasks/shop.web.1"] {
             assert!(is_dashboard_path(path), "{path}");
         }
         for path in ["/v1/ledger", "/uix", "/ui/../v1/ledger", "/ui/%2E%2e/v1/ledger", "/ui/.%2e%2fv1/ledger"] {

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
+const KINDS: [&str; 5] = ["html", "js", "mjs", "css", "svg"];
+
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=../ui");
     let mut files = Vec::new();
@@ -23,7 +25,7 @@ fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
         let path = entry?.path();
         if path.is_dir() {
             collect(&path, files)?;
-        } else if path.extension().is_some_and(|kind| ["html", "js", "css", "svg"].iter().any(|known| kind == *known)) {
+        } else if path.extension().is_some_and(|kind| KINDS.iter().any(|known| kind == *known)) {
             files.push(path);
         }
     }

@@ -96,7 +96,7 @@ async fn invalid_requests_are_rejected_with_code_and_place() {
     };
     let too_large = format!("{{\"change\": \"{}\"}}", "x".repeat(api_body_max()));
     let cases: Vec<Wrong> = vec![
-        ("GET", "/", String::new(), 404, ErrorCode::NotFound, Some("path")),
+        ("GET", "/index.html", String::new(), 404, ErrorCode::NotFound, Some("path")),
         ("GET", "/v1", String::new(), 404, ErrorCode::NotFound, Some("path")),
         ("GET", "/v2/status", String::new(), 404, ErrorCode::NotFound, Some("path")),
         ("DELETE", "/v1/status", String::new(), 405, ErrorCode::Invalid, Some("method")),

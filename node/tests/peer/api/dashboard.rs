@@ -57,7 +57,8 @@ async fn the_files_need_no_token_and_carry_a_strict_policy() {
         assert!(header("content-security-policy").starts_with("default-src 'none'; script-src 'self';"));
         assert_eq!(get(path, &header("etag")).await.status(), 304);
     }
-    for (path, status) in [("/ui", 307), ("/ui/assets/none.js", 404), ("/uix", 401), ("/v1/overview", 401)] {
+    for (path, status) in [("/", 307), ("/ui", 307), ("/ui/assets/none.js", 404), ("/uix", 401), ("/v1/overview", 401)]
+    {
         assert_eq!(get(path, "").await.status(), status, "{path}");
     }
 }
