@@ -17,9 +17,11 @@ use rialto_protocol::model::volume::{Content, SECRET_BYTES_MAX};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::definition::update::{Update, keep_shipped};
 use super::paths::{self, LocalPaths};
 use super::upload::{ComposeUpload, Files, OUTSIDE, join};
 use crate::Shared;
+use crate::apps::no_such_app;
 use crate::apps::validate::{SPEC_BYTES_MAX, check_app_name, check_spec};
 use crate::http::error::Problem;
 
@@ -45,6 +47,8 @@ pub struct LoadedApp {
     pub resolve: bool,
     /// Whether the app is named after the uploaded directory.
     pub has_implicit_name: bool,
+    /// Whether this is a definition without edits. A deploy would still follow new images and secrets, so none is made.
+    pub is_unchanged: bool,
 }
 
 /// The errors and warnings of an upload.
@@ -80,19 +84,31 @@ impl Report {
     }
 }
 
-/// Loads an upload on a thread of its own, which keeps `slot` until it ends. The app is `None` if there are errors.
+/// Loads an upload. The app is `None` if there are errors.
 pub async fn load(
     api: &Shared,
     upload: ComposeUpload,
     slot: Arc<Permit>,
 ) -> Result<(Option<LoadedApp>, Report), Problem> {
-    let volumes = api.read(|view| view.volumes()).await?;
+    let updated = upload.app.clone().filter(|_| upload.base.is_some());
+    let (volumes, deployed) = api.read(|view| (view.volumes(), updated.and_then(|app| view.app_spec(&app)))).await?;
+    let load = move || {
+        let mut report = Report::default();
+        let app = read(upload, &volumes, deployed, &mut report)?;
+        Ok((app, report))
+    };
+    on_parser_thread(slot, load).await
+}
+
+/// Does work on a thread of its own, which keeps `slot` until it ends.
+pub async fn on_parser_thread<T: Send + 'static>(
+    slot: Arc<Permit>,
+    work: impl FnOnce() -> Result<T, Problem> + Send + 'static,
+) -> Result<T, Problem> {
     let (done, result) = oneshot::channel();
     let thread = std::thread::Builder::new().name("compose".into()).stack_size(STACK_BYTES).spawn(move || {
-        let mut report = Report::default();
-        let app = read(upload, &volumes, &mut report);
         // The client may have disconnected.
-        let _ = done.send(app.map(|app| (app, report)));
+        let _ = done.send(work());
         drop(slot);
     });
     thread.map_err(|error| Problem::new(ErrorCode::Busy, format!("cannot start the parser: {error}")))?;
@@ -103,8 +119,18 @@ pub async fn load(
     }
 }
 
-fn read(mut upload: ComposeUpload, volumes: &[VolumeRow], report: &mut Report) -> Result<Option<LoadedApp>, Problem> {
+fn read(
+    mut upload: ComposeUpload,
+    volumes: &[VolumeRow],
+    deployed: Option<Arc<AppSpec>>,
+    report: &mut Report,
+) -> Result<Option<LoadedApp>, Problem> {
     upload.app.as_deref().map(check_app_name).transpose()?;
+    let update = match (&upload.base, &upload.app) {
+        (Some(base), Some(app)) => Some(Update::new(deployed.ok_or_else(|| no_such_app(app))?, base)?),
+        (Some(_), None) => return Err(Problem::invalid("`base` requires `app`").at("base")),
+        (None, _) => None,
+    };
     if upload.profiles.len() > PROFILES_MAX {
         return Err(Problem::invalid(format!("an upload may have at most {PROFILES_MAX} profiles")).at("profiles"));
     }
@@ -112,7 +138,7 @@ fn read(mut upload: ComposeUpload, volumes: &[VolumeRow], report: &mut Report) -
     let options = Options { profiles: upload.profiles, ..Options::default() };
     let sources = sources(&files, upload.compose_files, &options)?;
     let first = sources[0].name.clone();
-    let AppFile { name, mut spec, secrets, builds, warnings, .. } =
+    let AppFile { name, mut spec, mut secrets, builds, warnings, .. } =
         match compose::load_files(sources.clone(), &options, &files) {
             Ok(parsed) => parsed,
             Err(errors) => {
@@ -135,14 +161,27 @@ fn read(mut upload: ComposeUpload, volumes: &[VolumeRow], report: &mut Report) -
     };
     check_builds(&builds, report);
     embed_seccomp_profiles(&files, &first, &mut spec, report);
+    if let Some(update) = &update {
+        // The definition itself replaces neither a shipped file of its name nor the project's directory.
+        let is_new = |path: String| !path.is_empty() && path != first && files.exists(&path);
+        keep_shipped(&mut spec, &update.deployed, &|source| join(&first, source).is_some_and(is_new));
+        update.keep_secrets(&mut secrets);
+    }
     let secrets = read_secrets(&files, &app, secrets, report);
     let (paths, notes) = paths::resolve(&files, &first, &app, &mut spec, volumes, report);
+    let mut is_unchanged = false;
+    if let Some(update) = update.filter(|_| report.errors.is_empty()) {
+        spec = update.apply(&spec, upload.resolve)?;
+        is_unchanged = spec == *update.deployed && secrets.is_empty() && paths.seeds.is_empty() && !upload.resolve;
+    }
     if report.errors.is_empty()
+        && !is_unchanged
         && let Err(problem) = check_spec(&spec)
     {
         report.errors.push(report.locate(problem));
     }
-    let loaded = LoadedApp { app, spec, secrets, paths, notes, resolve: upload.resolve, has_implicit_name };
+    let loaded =
+        LoadedApp { app, spec, secrets, paths, notes, resolve: upload.resolve, has_implicit_name, is_unchanged };
     Ok(report.errors.is_empty().then_some(loaded))
 }
 

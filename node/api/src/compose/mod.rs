@@ -3,9 +3,11 @@
 //! - `upload` holds the files in memory. It is the parser's only source of files and variables.
 //! - `load` parses them on a thread of its own, and `paths` packs the local paths that they mount.
 //! - `transfer` ships those paths and fills new volumes.
+//! - `definition` writes a deployed app as a file, and applies the edits of that file.
 //!
 //! The peer keeps nothing between a plan and its deploy, so a client sends the files with each request.
 
+pub mod definition;
 mod load;
 mod paths;
 mod transfer;
@@ -124,6 +126,7 @@ pub async fn plan(
     let mut plan = None;
     if let Some(loaded) = loaded.as_mut().filter(|_| !check) {
         match admit(&api, loaded).await {
+            Ok(()) if loaded.is_unchanged => plan = Some(Plan { app: loaded.app.clone(), ..Plan::default() }),
             Ok(()) => plan = Some(compare(&api, loaded, &mut report).await?),
             Err(problem) if problem.status().is_client_error() => report.errors.push(report.locate(problem)),
             Err(problem) => return Err(problem),
@@ -155,6 +158,13 @@ pub async fn deploy(
     let (loaded, report) = load::load(&api, upload, slot.clone()).await?;
     let Some(mut loaded) = loaded else { return Err(report.into_problem()) };
     admit(&api, &mut loaded).await?;
+    if loaded.is_unchanged {
+        let unchanged = api.answer(move |view| {
+            let found = view.app(&loaded.app).ok_or_else(|| apps::no_such_app(&loaded.app))?;
+            Ok(Changed { app: found.app, generation: found.generation, copies: 1, changed: false, remarks: Vec::new() })
+        });
+        return unchanged.await;
+    }
     let LoadedApp { app, spec, secrets: values, paths, .. } = loaded;
     let mut created = Vec::new();
     let deployed = async {
@@ -174,6 +184,9 @@ pub async fn deploy(
 
 /// Pins the images, and makes the checks of a deploy before anything is changed.
 async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> {
+    if loaded.is_unchanged {
+        return Ok(());
+    }
     let name = loaded.app.clone();
     if loaded.has_implicit_name
         && let Some(deployed) = api.read(move |view| view.app_spec(&name)).await?

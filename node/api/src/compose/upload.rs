@@ -40,6 +40,8 @@ pub struct ComposeUpload {
     pub variables: BTreeMap<String, String>,
     /// Resolves image tags again, even if the app already has digests for them.
     pub resolve: bool,
+    /// The definition of `app` that the files were edited from. Only their differences from it are applied to the app.
+    pub base: Option<String>,
 }
 
 /// One file of an upload. It has either `text` or `base64`.
