@@ -183,6 +183,7 @@ impl Setup {
 struct Api {
     state: State,
     watches: Watches,
+    terminals: tasks::terminal::Terminals,
     meter: usage::Meter,
     disk_meter: usage::DiskMeter,
     history: usage::history::History,
@@ -274,6 +275,7 @@ pub fn router_with(Setup { state, token_key }: Setup) -> Router {
     let api = Arc::new(Api {
         state,
         watches,
+        terminals: Default::default(),
         meter: usage::Meter::default(),
         disk_meter: Default::default(),
         history: Default::default(),

@@ -46,6 +46,7 @@ mod shares;
 mod shipped;
 pub mod snapshot;
 mod subnets;
+mod task_service;
 mod tasks;
 mod tls;
 mod tokens;
@@ -77,6 +78,7 @@ pub use restores::{RestorePlan, VolumeUser};
 pub use shares::NamespaceShare;
 pub use shipped::{Retention, ShippedVersion};
 pub use subnets::SubnetUsage;
+pub use task_service::TaskService;
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
 

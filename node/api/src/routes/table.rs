@@ -139,6 +139,10 @@ fn machine_routes() -> Section {
             "Remove a machine. See [Removing a machine](clusters/operations.md#removing-a-machine) and \
              [Responding to a stolen key](clusters/security.md#responding-to-a-stolen-key).",
         ),
+        get("/v1/machines/{machine}/usage", ANY_USER, usage::machine::read)
+            .for_peers()
+            .returns::<Reply<usage::machine::MachineUsage>>()
+            .about("Get a machine's reservations and use in the last hour. The machine must be reachable."),
         get("/v1/machines/{machine}/drain", CLUSTER, cluster::machines::drain_report)
             .about("Predict or follow a drain. See [Draining a machine](clusters/operations.md#draining-a-machine)."),
         post("/v1/machines/{machine}/drain", CLUSTER, cluster::machines::drain)
@@ -274,6 +278,8 @@ fn compose_routes() -> Section {
             .about("Plan the deploy of uploaded files. Errors in the files are listed in a response with status 200."),
         post("/v1/compose/deploy", DEPLOYER, compose::deploy)
             .about("Deploy uploaded files. It also sets their secrets and ships the paths that they mount."),
+        get("/v1/apps/{app}/definition", DEPLOYER, compose::definition::read)
+            .about("Get an app as a Compose file. To deploy an edited copy, send the original as the upload's `base`."),
     ];
     Section { name: "Compose files", introduction, routes }
 }
@@ -295,6 +301,17 @@ fn task_routes() -> Section {
         post("/v1/tasks/{task}/command", DEPLOYER, tasks::command::run)
             .returns::<Ndjson<tasks::command::CommandLine>>()
             .about("Run a command in a task and stream its output. It has no input, and a disconnect ends it."),
+        post("/v1/tasks/{task}/terminal", DEPLOYER, tasks::terminal::open)
+            .returns::<Ndjson<tasks::terminal::TerminalLine>>()
+            .about("Run a command in a terminal and stream its output. A disconnect ends it."),
+        post("/v1/terminals/input", DEPLOYER, tasks::terminal::input)
+            .for_peers()
+            .returns::<Reply<tasks::terminal::TerminalInputTaken>>()
+            .about("Type in a terminal or resize it. Only the credential that opened the terminal may."),
+        get("/v1/tasks/{task}/setup", VIEWER, tasks::setup::read).about(
+            "Get a task's image, command, variables and mounts. `{task}` is a full claim ID, or a name for the \
+             task's next attempt. A framework's task needs the role `deployer`.",
+        ),
         get("/v1/tasks/{task}/copy", DEPLOYER, tasks::sessions::copy)
             .for_peers()
             .returns::<Session>()

@@ -40,13 +40,7 @@ pub async fn run(
     _: Options<NoOptions>,
     Json(CommandBody { command }): Json<CommandBody>,
 ) -> Result<Response, Problem> {
-    if command.is_empty() {
-        return Err(Problem::invalid("the command is empty").at("command"));
-    }
-    let open = Frame::Open(Open::Exec(Exec { command, ..Exec::default() }));
-    if open.encode().len() > FRAME_BYTES_MAX {
-        return Err(Problem::invalid(format!("the command exceeds {} KiB", FRAME_BYTES_MAX >> 10)).at("command"));
-    }
+    let open = opening(Exec { command, ..Exec::default() })?;
     let permit = api.follower()?;
     let mut session = SessionClient::new(open_exec(&api, &task).await?);
     session.send(&open).await?;
@@ -65,8 +59,20 @@ pub async fn run(
     Ok(stream_of(body))
 }
 
+/// The frame that starts a process.
+pub(super) fn opening(exec: Exec) -> Result<Frame, Problem> {
+    if exec.command.is_empty() {
+        return Err(Problem::invalid("the command is empty").at("command"));
+    }
+    let open = Frame::Open(Open::Exec(exec));
+    if open.encode().len() > FRAME_BYTES_MAX {
+        return Err(Problem::invalid(format!("the command exceeds {} KiB", FRAME_BYTES_MAX >> 10)).at("command"));
+    }
+    Ok(open)
+}
+
 /// Sends the output, and returns the last line.
-async fn relay(session: &mut SessionClient, lines: &Lines) -> CommandLine {
+pub(super) async fn relay(session: &mut SessionClient, lines: &Lines) -> CommandLine {
     loop {
         let (stream, bytes) = match session.receive().await {
             Ok(Frame::Output(bytes)) => ("stdout", bytes),
@@ -79,7 +85,7 @@ async fn relay(session: &mut SessionClient, lines: &Lines) -> CommandLine {
     }
 }
 
-async fn send(lines: &Lines, line: &CommandLine) {
+pub(super) async fn send(lines: &Lines, line: &(impl Serialize + Sync)) {
     if let Ok(text) = serde_json::to_string(line) {
         lines.send_raw((text + "\n").into()).await;
     }

@@ -2,7 +2,8 @@
 //!
 //! - `logs` reads and follows output, `sessions` serves exec, copy and attach, and `stats` reports resource usage.
 //! - `command` runs a command without an upgraded connection, through `session_client`.
-//! - `restart` restarts one task.
+//! - `terminal` does the same with a terminal and input.
+//! - `restart` restarts one task, and `setup` describes what it runs.
 //! - `watch` shares app snapshots among waiting requests, and `progress` evaluates their conditions.
 //! - `blocked` finds the waits that a failed job makes pointless.
 
@@ -13,7 +14,9 @@ pub mod progress;
 pub mod restart;
 pub mod session_client;
 pub mod sessions;
+pub mod setup;
 pub mod stats;
+pub mod terminal;
 pub mod watch;
 
 use std::time::Duration;

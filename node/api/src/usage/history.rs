@@ -1,13 +1,14 @@
 //! `GET /v1/usage/history`: the capacity, allocation and measured use of the last hour.
 //!
 //! Once a minute, each peer records the cluster's capacity and allocation from its ledger, and the use of its own
-//! tasks. Nothing is sent until a client asks. The samples are in memory, so a restart of the peer discards them.
+//! tasks and host. Nothing is sent until a client asks. The samples are in memory, so a restart discards them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use axum::Json;
+use rialto_node_base::sys::load::{CpuMeter, memory_used};
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_executor::UsageSample;
 use rialto_protocol::api::Envelope;
@@ -16,6 +17,7 @@ use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::machine::{self, MachinePoint};
 use super::meter::{Used, by_namespace};
 use super::{COLLECT_TIMEOUT, measure_with, names_of, visible};
 use crate::http::error::Problem;
@@ -56,9 +58,8 @@ impl Series {
 
     /// The sum over some namespaces, by minute.
     fn sum(&self, selection: &Selection) -> BTreeMap<u64, Resources> {
-        let is_meant = |name: &str| selection.namespaces.as_ref().is_none_or(|names| names.contains(name));
         let mut sums: BTreeMap<u64, Resources> = BTreeMap::new();
-        for sample in self.0.iter().filter(|(name, _)| is_meant(name)).flat_map(|(_, samples)| samples) {
+        for sample in self.0.iter().filter(|(name, _)| selection.has(name)).flat_map(|(_, samples)| samples) {
             sums.entry(sample.minute).or_default().add(&Resources::of(sample.cpu_millis, sample.memory_bytes));
         }
         sums
@@ -72,6 +73,9 @@ struct Samples {
     allocated: Series,
     /// The use of this machine's tasks.
     used: Series,
+    /// The reservations on this machine, and the use of all its processes. Each has one series, without a name.
+    allocated_here: Series,
+    host: Series,
 }
 
 /// This peer's samples.
@@ -88,6 +92,19 @@ impl History {
         let sums = self.samples().used.sum(selection);
         sums.into_iter().map(|(minute, amounts)| (minute.to_string(), amounts)).collect()
     }
+
+    /// The past of this machine.
+    pub(super) fn of_machine(&self, selection: &Selection, with_host: bool) -> Vec<MachinePoint> {
+        let (samples, all) = (self.samples(), Selection::default());
+        let (mut used, mut host) = (samples.used.sum(selection), samples.host.sum(&all));
+        let points = samples.allocated_here.sum(&all).into_iter().map(|(minute, allocated)| MachinePoint {
+            at: minute * MINUTE_MS,
+            allocated,
+            used: used.remove(&minute).unwrap_or_default(),
+            host: host.remove(&minute).filter(|_| with_host),
+        });
+        points.collect()
+    }
 }
 
 /// The namespaces that a history covers.
@@ -95,19 +112,29 @@ impl History {
 #[schemars(rename = "HistorySelection")]
 pub struct Selection {
     /// `null` selects all.
-    namespaces: Option<BTreeSet<String>>,
+    pub(super) namespaces: Option<BTreeSet<String>>,
+}
+
+impl Selection {
+    pub(super) fn has(&self, namespace: &str) -> bool {
+        self.namespaces.as_ref().is_none_or(|names| names.contains(namespace))
+    }
 }
 
 /// Takes a sample at the start of each minute, for as long as the API exists.
 pub(crate) async fn sample_every_minute(api: Weak<Api>) {
     let mut earlier = UsageSample::new(Vec::new());
+    let mut cpu = CpuMeter::default();
+    cpu.read();
     loop {
         tokio::time::sleep(Duration::from_millis(MINUTE_MS - wall_ms() % MINUTE_MS)).await;
         let Some(api) = api.upgrade() else { return };
         let current = UsageSample::new(api.containers.usage().await);
         let used = by_namespace(&api, &earlier, &current, MINUTE_MS).await;
-        let usage = api.handle.read(|brain, now| brain.view(now).usage(|_| true)).await;
-        let (Ok(used), Some(usage)) = (used, usage) else { return };
+        let me = api.me.hex();
+        let seen = api.handle.read(move |brain, now| (brain.view(now).usage(|_| true), brain.view(now).machine(&me)));
+        let (Ok(used), Some((usage, own))) = (used, seen.await) else { return };
+        let host = Resources::of(cpu.read(), memory_used());
         earlier = current;
         let minute = (wall_ms() + MINUTE_MS / 2) / MINUTE_MS;
         let exists: BTreeSet<String> = usage.namespaces.iter().map(|row| row.namespace.clone()).collect();
@@ -116,6 +143,9 @@ pub(crate) async fn sample_every_minute(api: Weak<Api>) {
         samples.capacity.record(minute, [(String::new(), usage.capacity)].into());
         samples.allocated.record(minute, allocating.map(|row| (row.namespace, row.allocated)).collect());
         samples.used.record(minute, used);
+        let allocated = own.map(|(_, row)| machine::allocated(&row)).unwrap_or_default();
+        samples.allocated_here.record(minute, [(String::new(), allocated)].into());
+        samples.host.record(minute, [(String::new(), host)].into());
         // A later namespace of the same name may belong to another tenant.
         samples.allocated.0.retain(|name, _| exists.contains(name));
         samples.used.0.retain(|name, _| exists.contains(name));
@@ -178,6 +208,22 @@ mod tests {
         let all = series.sum(&Selection::default());
         assert_eq!((all.len() as u64, &all[&199]), (MINUTES_MAX, &Resources::of(2, 20)));
         assert_eq!(series.sum(&Selection { namespaces: Some(["a".to_string()].into()) })[&199], Resources::of(1, 10));
+    }
+
+    #[test]
+    fn a_machines_history_has_only_the_selected_use() {
+        let history = History::default();
+        for minute in 1..100 {
+            let mut samples = history.samples();
+            samples.used.record(minute, amounts(&["a", "b"]));
+            samples.allocated_here.record(minute, amounts(&[""]));
+            samples.host.record(minute, amounts(&[""]));
+        }
+        let all = history.of_machine(&Selection::default(), true);
+        assert_eq!((all.len() as u64, &all[0].used), (MINUTES_MAX, &Resources::of(2, 20)));
+        assert_eq!(all[0].host, Some(Resources::of(1, 10)));
+        let own = history.of_machine(&Selection { namespaces: Some(["a".to_string()].into()) }, false);
+        assert!(own.iter().all(|point| point.used == Resources::of(1, 10) && point.host.is_none()));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `cgroup` | The cgroup hierarchies |
 //! | `delegation` | The cgroup subtree that systemd provides for tasks |
+//! | `load` | The CPU and the memory that the host's processes use |
 //! | `process` | Process identity, pidfds and clocks |
 //! | `probe`, `kernel` | Checks that this host can run containers |
 //! | `remove_tree`, `tree_size` | Deletes and measures directory trees of any depth |
@@ -12,6 +13,7 @@
 pub mod cgroup;
 pub mod delegation;
 pub mod kernel;
+pub mod load;
 pub mod probe;
 pub mod process;
 pub mod remove_tree;

@@ -27,6 +27,7 @@ const EXPECTED: &str = "
     DELETE /v1/apps/{app}                     deployer
     POST   /v1/apps/{app}/check               deployer
     POST   /v1/apps/{app}/deploy              deployer
+    GET    /v1/apps/{app}/definition          deployer
     GET    /v1/apps/{app}/events              viewer
     GET    /v1/apps/{app}/history             viewer
     GET    /v1/apps/{app}/history/{revision}  viewer
@@ -99,6 +100,7 @@ const EXPECTED: &str = "
     POST   /v1/machines/{machine}/drain       cluster  peer
     PATCH  /v1/machines/{machine}/labels      cluster  peer
     POST   /v1/machines/{machine}/undrain     cluster  peer
+    GET    /v1/machines/{machine}/usage       user     peer
     GET    /v1/namespaces                     user
     POST   /v1/namespaces                     cluster
     GET    /v1/namespaces/{name}              user
@@ -128,6 +130,9 @@ const EXPECTED: &str = "
     GET    /v1/tasks/{task}/copy              deployer peer
     GET    /v1/tasks/{task}/exec              deployer peer
     POST   /v1/tasks/{task}/restart           deployer peer
+    GET    /v1/tasks/{task}/setup             viewer
+    POST   /v1/tasks/{task}/terminal          deployer
+    POST   /v1/terminals/input                deployer peer
     GET    /v1/tls                            anyone   peer
     GET    /v1/tokens                         admin
     POST   /v1/tokens                         admin
