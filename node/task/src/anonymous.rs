@@ -1,13 +1,16 @@
 //! Keeps the anonymous volumes of replicas across their tasks, in `DATA/executor/volumes/ID`.
 //!
 //! Each such directory has the file `task`, which names the replica, and one volume for each path in the container.
+//!
+//! A deletion has three steps: the caller nominates a replica, confirms with the brain that it has no task here, and
+//! deletes. A task that starts after the confirmation cancels the nomination, so its volumes never vanish under it.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rialto_protocol::base::ids::TaskId;
 use rialto_protocol::model::volume_scan::anonymous_id;
@@ -19,8 +22,12 @@ use crate::volumes::DATA;
 const TASK: &str = "task";
 /// A directory gets this extension before it is deleted, so that no task finds a part of it.
 const GOING: &str = "going";
-/// Keeps a deletion from starting while a task's directory is created.
-static CHANGING: Mutex<()> = Mutex::new(());
+
+/// The directories that may be deleted. The lock keeps a deletion from starting while a task's directory is created.
+fn nominated() -> MutexGuard<'static, BTreeSet<PathBuf>> {
+    static NOMINATED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    NOMINATED.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// The directory `DATA/executor/volumes`.
 #[derive(Clone, Debug)]
@@ -39,7 +46,8 @@ impl AnonymousVolumes {
 
     /// Returns the `data` of the replica's volume at a path in the container, and creates it if necessary.
     pub fn make(&self, task: &TaskId, at: &str) -> io::Result<PathBuf> {
-        let _changing = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut nominated = nominated();
+        nominated.remove(&self.dir(task));
         let data = self.place(task, at)?.join(DATA);
         fs::create_dir_all(&data).map(|()| data)
     }
@@ -71,15 +79,29 @@ impl AnonymousVolumes {
         self.entries().filter(|dir| dir.extension().is_none()).filter_map(|dir| owner(&dir)).collect()
     }
 
-    /// Deletes the volumes of these replicas, except those that a process uses. It also completes earlier deletions.
+    /// Completes earlier deletions, and then makes these replicas the only candidates for the next one.
+    pub fn nominate(&self, tasks: &[TaskId]) -> io::Result<()> {
+        self.finish_deletions()?;
+        let mut nominated = nominated();
+        nominated.retain(|dir| !dir.starts_with(&self.0));
+        nominated.extend(tasks.iter().map(|task| self.dir(task)));
+        Ok(())
+    }
+
+    /// Deletes the volumes of these replicas, if they are still nominated and no process uses them.
     pub fn delete(&self, tasks: &[TaskId]) -> io::Result<()> {
-        let finish = || self.entries().filter(|dir| dir.extension().is_some()).try_for_each(|dir| clear(&dir));
-        finish()?;
-        tasks.iter().try_for_each(|task| self.set_aside(task)).and(finish())
+        tasks.iter().try_for_each(|task| self.set_aside(task)).and(self.finish_deletions())
+    }
+
+    fn finish_deletions(&self) -> io::Result<()> {
+        self.entries().filter(|dir| dir.extension().is_some()).try_for_each(|dir| clear(&dir))
     }
 
     fn set_aside(&self, task: &TaskId) -> io::Result<()> {
-        let (dir, _changing) = (self.dir(task), CHANGING.lock().unwrap_or_else(PoisonError::into_inner));
+        let (dir, mut nominated) = (self.dir(task), nominated());
+        if !nominated.remove(&dir) {
+            return Ok(());
+        }
         let volumes = fs::read_dir(&dir)?.flatten().map(|entry| entry.path()).filter(|path| path.is_dir());
         let locks: Option<Vec<_>> = volumes.map(|volume| alone(&volume)).collect::<io::Result<_>>()?;
         locks.map_or(Ok(()), |_held| fs::rename(&dir, dir.with_extension(GOING)))
@@ -110,10 +132,24 @@ mod tests {
             assert!(!store.make(task, at).unwrap().join("rows").exists());
         }
         let user = alone(made.parent().unwrap()).unwrap();
-        store.delete(&[first.clone(), second]).unwrap();
+        let delete = |tasks: &[TaskId]| store.nominate(tasks).and_then(|()| store.delete(tasks)).unwrap();
+        delete(&[first.clone(), second]);
         assert_eq!(store.tasks(), BTreeSet::from([first.clone()]));
         drop(user);
-        store.delete(&[first]).unwrap();
+        delete(&[first]);
         assert_eq!(store.entries().count(), 0);
+    }
+
+    #[test]
+    fn a_start_during_a_deletion_keeps_its_data() {
+        let data = tempfile::tempdir().unwrap();
+        let (store, tasks) = (AnonymousVolumes::at(data.path()), [TaskId::default()]);
+        let rows = store.make(&tasks[0], "/db").unwrap().join("rows");
+        fs::write(&rows, "1").unwrap();
+        store.nominate(&tasks).unwrap();
+        // The task has its directory, and its shim has not locked it yet.
+        store.make(&tasks[0], "/db").unwrap();
+        store.delete(&tasks).unwrap();
+        assert!(rows.exists());
     }
 }

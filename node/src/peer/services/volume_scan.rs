@@ -1,10 +1,12 @@
 //! Reports the volumes on this machine's disks to the brain, and deletes the anonymous ones that are no longer needed.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::time::{Duration, Instant};
 
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::Sessions;
+use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::transfer::on_thread;
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::TaskId;
@@ -95,13 +97,22 @@ impl Scanner {
     }
 
     fn delete(&self, tasks: Vec<TaskId>) -> JoinHandle<()> {
-        let (_, anonymous) = self.sessions.volume_stores();
+        let ((_, anonymous), handle) = (self.sessions.volume_stores(), self.handle.clone());
         tokio::spawn(async move {
-            if let Err(error) = on_thread(move || anonymous.delete(&tasks)).await {
+            if let Err(error) = delete_if_obsolete(anonymous, &handle, tasks).await {
                 tracing::warn!(%error, "cannot delete anonymous volumes");
                 // Keep a lasting fault from flooding the log.
                 sleep(INTERVAL * 30).await;
             }
         })
     }
+}
+
+/// Deletes the anonymous volumes of those tasks that are still obsolete after their nomination.
+async fn delete_if_obsolete(store: AnonymousVolumes, handle: &Handle, tasks: Vec<TaskId>) -> io::Result<()> {
+    let nominating = store.clone();
+    let tasks: BTreeSet<TaskId> =
+        on_thread(move || nominating.nominate(&tasks).map(|()| tasks.into_iter().collect())).await?;
+    let confirmed = handle.read(|brain, now| brain.view(now).obsolete_anonymous_volumes(tasks)).await;
+    on_thread(move || store.delete(&confirmed.unwrap_or_default())).await
 }
