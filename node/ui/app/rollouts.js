@@ -18,6 +18,7 @@ const COMMANDS = {
 };
 /** @type {Record<string, [label: string, tone: import("../core/states.js").Tone, commands: Command[]]>} */
 const PHASES = {
+  waiting: ["waiting for a dependency", "warn", ["rollback"]],
   going: ["rolling out", "info", ["pause", "rollback"]],
   canary: ["awaiting promotion", "warn", ["promote", "rollback"]],
   paused: ["paused", "warn", ["resume", "rollback"]],

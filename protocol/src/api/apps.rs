@@ -173,11 +173,14 @@ pub struct Rollouts {
     pub rollouts: Vec<RolloutRow>,
 }
 
+/// The phase of a rollout that cannot begin until a dependency meets its condition.
+pub const ROLLOUT_WAITING: &str = "waiting";
+
 /// The status of a service's latest rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutRow {
     pub service: String,
-    /// `going`, `canary`, `paused`, `failed`, `reverting` or `done`.
+    /// `waiting` for a dependency, `going`, `canary`, `paused`, `failed`, `reverting` or `done`.
     pub phase: String,
     /// The number of tasks at the new revision.
     pub updated: u32,

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::api::{App, ImageRow, OutdatedSecrets, conflict_remark};
+use crate::api::{App, ImageRow, OutdatedSecrets, ROLLOUT_WAITING, RolloutRow, conflict_remark};
 use crate::base::ids::{AppId, ChangeId};
-use crate::brain::{edits, requests};
+use crate::brain::{edits, requests, revision_of, steward};
 use crate::effect::RequestError;
 use crate::ledger::Document;
 use crate::membership::State;
 use crate::model::access::Scope;
 use crate::model::namespace::unqualify;
+use crate::model::rollout::Phase;
 use crate::model::{AppSpec, Executor, ServiceSpec};
 use crate::view::explain::{amount, of};
 use crate::view::{Reach, View};
@@ -70,12 +71,12 @@ impl View<'_> {
     }
 
     /// The latest rollout of each service of an app. `None` if the app does not exist.
-    pub fn rollouts(&self, app: &str) -> Option<Vec<crate::api::RolloutRow>> {
+    pub fn rollouts(&self, app: &str) -> Option<Vec<RolloutRow>> {
         let app = self.brain.state().app_named(self.namespace, app)?;
         let services = self.brain.documents().get(app)?.spec.services.keys();
         let row = |service: &String| {
             let held = self.brain.state().progress_of(app, service)?;
-            Some(crate::api::RolloutRow {
+            Some(RolloutRow {
                 service: service.clone(),
                 phase: held.phase.word().into(),
                 updated: held.updated,
@@ -88,6 +89,42 @@ impl View<'_> {
             })
         };
         Some(services.filter_map(row).collect())
+    }
+
+    /// Like [`View::rollouts`]. An update that waits for a dependency takes the place of a finished rollout. Its
+    /// steward reports nothing until it begins.
+    pub fn rollouts_with_waiting(&self, app: &str) -> Option<Vec<RolloutRow>> {
+        let mut rows: BTreeMap<String, RolloutRow> =
+            self.rollouts(app)?.into_iter().map(|row| (row.service.clone(), row)).collect();
+        let app = self.brain.state().app_named(self.namespace, app)?;
+        let (document, mut conditions) = (self.brain.documents().get(app)?, BTreeMap::new());
+        for (name, service) in &document.spec.services {
+            let progress = self.brain.state().progress_of(app, name);
+            let is_finished = progress.as_ref().is_none_or(|held| held.phase == Phase::Done);
+            if service.depends_on.is_empty() || service.is_batch() || service.replicas == 0 || !is_finished {
+                continue;
+            }
+            let to = revision_of(document, name, service);
+            let claims = self.brain.index().slots(app, name).into_iter().flat_map(|slots| slots.values().flatten());
+            let live = claims.filter(|entry| !entry.claim.state.has_ended()).map(|entry| entry.claim.revision);
+            let Some(from) = live.chain(progress.map(|held| held.to)).find(|from| *from != to) else { continue };
+            let Some(reason) = steward::blocking_dependency(&self.brain.env, document, name, &mut conditions) else {
+                continue;
+            };
+            let row = RolloutRow {
+                service: name.clone(),
+                phase: ROLLOUT_WAITING.into(),
+                updated: 0,
+                total: steward::shown_slots(&self.brain.env, app, document, name, service).len() as u32,
+                failed: 0,
+                back: false,
+                from: format!("{from:016x}"),
+                to: format!("{to:016x}"),
+                reason: Some(reason),
+            };
+            rows.insert(name.clone(), row);
+        }
+        Some(rows.into_values().collect())
     }
 
     fn app_row(&self, app: &AppId, document: &Document) -> App {

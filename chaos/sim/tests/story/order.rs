@@ -306,3 +306,32 @@ fn a_renamed_service_makes_way_if_both_cannot_run_together() {
         });
     }
 }
+
+#[test]
+fn an_update_behind_a_failed_job_is_shown_as_waiting() {
+    let mut cluster = TestCluster::new(1, 2);
+    let deploy_version = |cluster: &mut TestCluster, version: u32, exit_code: u32| {
+        let text = format!(
+            "services:
+  migrate: {{image: host, command: [fail, '{exit_code}'], restart: 'no', environment: [V={version}]}}
+  web:
+    image: host
+    command: [forever]
+    environment: [V={version}]
+    depends_on: {{migrate: {{condition: service_completed_successfully}}}}
+"
+        );
+        let spec = compose::parse(&text, "compose.yaml").unwrap().spec;
+        cluster.deploy(APP, spec.services.iter().map(|(name, service)| (name.as_str(), service.clone())).collect());
+        cluster.run(30_000);
+        cluster.view(1).rollouts_with_waiting(APP).unwrap().into_iter().find(|row| row.service == "web")
+    };
+    assert_eq!(deploy_version(&mut cluster, 1, 0), None);
+    // The second failure follows a finished rollout.
+    for version in [2, 4] {
+        let row = deploy_version(&mut cluster, version, 3).unwrap();
+        assert_eq!((row.phase.as_str(), row.updated, row.total), ("waiting", 0, 1));
+        assert!(row.reason.unwrap().ends_with("migrate.1 exited with code 3"));
+        assert_eq!(deploy_version(&mut cluster, version + 1, 0).unwrap().phase, "done");
+    }
+}

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
 use rialto_client::{Client, Error};
-use rialto_protocol::api::RolloutRow;
+use rialto_protocol::api::{ROLLOUT_WAITING, RolloutRow};
 use rialto_protocol::model::AppSpec;
 
 use crate::exit::{Exit, Failure};
@@ -30,7 +30,12 @@ pub struct RolloutTracker {
 /// Returns the latest rollout of each service. The map is empty for a new app.
 pub async fn latest_rollouts(client: &Client, app: &str) -> BTreeMap<String, RolloutRow> {
     let rows = client.rollouts(app).await.map(|answer| answer.data.rollouts).unwrap_or_default();
-    rows.into_iter().map(|row| (row.service.clone(), row)).collect()
+    rows.into_iter().filter(has_begun).map(|row| (row.service.clone(), row)).collect()
+}
+
+/// The wait for tasks reports a dependency that delays a rollout.
+fn has_begun(row: &RolloutRow) -> bool {
+    row.phase != ROLLOUT_WAITING
 }
 
 /// The state of a change.
@@ -59,7 +64,7 @@ impl RolloutTracker {
     /// Queries the current state of the change.
     pub async fn rollout_state(&self, client: &Client) -> Result<RolloutState, Error> {
         let mut rows = client.rollouts(&self.app).await?.data.rollouts;
-        rows.retain(|row| self.is_tracked(row));
+        rows.retain(|row| has_begun(row) && self.is_tracked(row));
         let back: Vec<&RolloutRow> = rows.iter().filter(|row| row.back).collect();
         if !back.is_empty() {
             let current = client.app(&self.app).await?.data.spec;

@@ -14,7 +14,7 @@ use crate::http::extract::{self, NoOptions, Options, Segment, change_id};
 
 pub async fn list(api: Shared, Segment(app): Segment) -> Result<Json<Envelope<Rollouts>>, Problem> {
     let found = move |view: View<'_>| {
-        view.rollouts(&app).map(|rollouts| Rollouts { rollouts }).ok_or_else(|| no_such_app(&app))
+        view.rollouts_with_waiting(&app).map(|rollouts| Rollouts { rollouts }).ok_or_else(|| no_such_app(&app))
     };
     api.answer(found).await
 }

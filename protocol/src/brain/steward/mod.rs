@@ -76,8 +76,8 @@ pub(crate) use autoscale::autoscaling;
 pub(crate) use explain::PlacementAttempts;
 pub(super) use frameworks::is_new_steward;
 pub(super) use migration::relocate;
-pub(crate) use plan::shown_slots;
 pub(super) use plan::{begin_schedule, service_for_rollback};
+pub(crate) use plan::{blocking_dependency, shown_slots};
 pub(crate) use unhealthy::next_unhealthy;
 
 /// Interval at which every app is reconciled regardless of changes, in ms.

@@ -29,7 +29,7 @@ static NO_OUTCOMES: BTreeMap<String, Outcome> = BTreeMap::new();
 pub(super) type SlotsInFlight = BTreeMap<String, BTreeSet<String>>;
 
 /// By service and condition, the reason why the condition is not met.
-pub(super) type Conditions = BTreeMap<(String, Condition), Option<String>>;
+pub(crate) type Conditions = BTreeMap<(String, Condition), Option<String>>;
 
 /// The steward's in-memory state for one service.
 #[derive(Debug, Default)]
@@ -310,6 +310,24 @@ fn inject_rollout_bug(env: &Env, service: &ServiceSpec) -> Option<ServiceSpec> {
         planted.rollout.canary = 1;
     }
     Some(planted)
+}
+
+/// The dependency that keeps a service's current revision from its first start. `known` caches the conditions.
+pub(crate) fn blocking_dependency(
+    env: &Env,
+    document: &Document,
+    name: &str,
+    known: &mut Conditions,
+) -> Option<String> {
+    let (app, service) = (&document.app, document.spec.services.get(name)?);
+    let (claims, outcomes) = (env.state.index().slots(app, name).unwrap_or(&NO_SLOTS), document.outcomes_by_slot(name));
+    if graph::has_begun(revision_of(document, name, service), claims, outcomes.as_deref().unwrap_or(&NO_OUTCOMES)) {
+        return None;
+    }
+    service.depends_on.iter().find_map(|(other, condition)| {
+        let evaluate = || unmet(env, app, &document.spec, other, *condition);
+        known.entry((other.clone(), *condition)).or_insert_with(evaluate).clone()
+    })
 }
 
 /// Describes why a service does not meet a condition. `None` if it does.
