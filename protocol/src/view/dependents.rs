@@ -122,17 +122,35 @@ impl View<'_> {
         self.services_that(|service| registry_of(&service.spec.image).map(canonical_registry) == Some(registry))
     }
 
-    /// The services that mount a volume. A released volume has none.
+    /// The services that mount a volume, and a warning about those that would with more replicas. A released volume
+    /// has neither.
     pub fn volume_dependents(&self, id: &VolumeId) -> Dependents {
         let mut volumes = self.brain.index().volumes.iter();
         let found =
             volumes.find(|(owner, volume)| volume.id == *id && volumes::volume_counts(&self.brain.env, owner, volume));
-        match found.filter(|(_, volume)| self.local_name(&volume.name).is_some()) {
-            Some((_, volume)) => self.services_that(|one| {
-                self.brain.state().mounts_volume((one.app, one.name, one.spec), one.spec.replicas, &volume.name)
-            }),
-            None => Dependents::default(),
-        }
+        let Some((stored, name)) = found.and_then(|(_, volume)| Some((&volume.name, self.local_name(&volume.name)?)))
+        else {
+            return Dependents::default();
+        };
+        let mounts = |one: &Active<'_>, replicas: u32| {
+            self.brain.state().mounts_volume((one.app, one.name, one.spec), replicas, stored)
+        };
+        let users = self.services_that(|one| mounts(one, one.spec.replicas));
+        let deployed = self.services_within(Reach::Namespace).filter(|(document, _)| !document.spec.single_run);
+        let stopped: Vec<String> = deployed
+            .map(|(document, name)| Active { app: &document.app, name, spec: &document.spec.services[name] })
+            .filter(|one| mounts(one, u32::MAX))
+            .map(|one| one.dependent(None))
+            .filter(|one| !users.dependents.contains(one))
+            .map(|one| one.name)
+            .collect();
+        let warning = (!stopped.is_empty()).then(|| {
+            format!(
+                "volume {name} belongs to a stopped replica of {}, which would start without its data",
+                listed(stopped)
+            )
+        });
+        Dependents { warnings: warning.into_iter().collect(), ..users }
     }
 
     /// The services of other apps that share a network or a volume with an app.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use rialto_protocol::api::VolumeRow;
 use rialto_protocol::base::ids::{TaskId, VolumeId};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::volume::{Named, VolumeMount};
@@ -164,5 +165,21 @@ fn the_old_claim_of_a_returning_machine_does_not_delete_newer_anonymous_volumes(
     for _ in 0..5_000 {
         cluster.run(1);
         assert!(cluster.view(next).obsolete_anonymous_volumes(BTreeSet::from([task.clone()])).is_empty());
+    }
+}
+
+#[test]
+fn the_volume_of_a_stopped_replica_has_a_warning() {
+    let mut cluster = TestCluster::new(6, 1);
+    cluster.deploy("shop", vec![("db", ServiceSpec { replicas: 2, ..mounting("data-{{.Task.Slot}}") })]);
+    cluster.wait("the tasks", 60_000, |cluster| cluster.running("shop") == 2);
+    for (replicas, expected) in [(2, [(1, 0), (1, 0)]), (1, [(1, 0), (0, 1)]), (0, [(0, 1), (0, 1)])] {
+        cluster.scale("shop", replicas);
+        cluster.run(5_000);
+        let view = cluster.view(0);
+        let of = |row: &VolumeRow| view.volume_dependents(&VolumeId::from_hex(&row.id).unwrap());
+        let found: Vec<_> = view.volumes().iter().map(of).collect();
+        assert_eq!(found.iter().map(|one| (one.dependents.len(), one.warnings.len())).collect::<Vec<_>>(), expected);
+        assert!(found.iter().flat_map(|one| &one.warnings).all(|text| text.contains("stopped replica of shop.db")));
     }
 }
