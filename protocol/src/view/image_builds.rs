@@ -9,13 +9,12 @@ use crate::api::listed;
 use crate::base::ids::PeerId;
 use crate::brain::rules;
 use crate::ledger::index::images::ImageCopy;
+use crate::model::PullPolicy;
 use crate::model::app::registry_of;
 use crate::model::images::{built_repository, digest_of, tag_of, without_digest};
 use crate::model::shipped::{COPIES, is_shipped};
 use crate::wire::PROTOCOL_POOL;
 
-/// How long a built image waits for its deploy, in ms.
-const UNDEPLOYED_MS: u64 = 3_600_000;
 /// The maximum number of warnings about images that no reachable machine has.
 const WARNINGS_MAX: usize = 10;
 
@@ -159,11 +158,19 @@ impl View<'_> {
         Some(ImageSurvey { builds, deployed, unrecorded, latest_import })
     }
 
-    /// Each image that a deploy builds has a tag of its own. It is superseded once a later one is deployed, or if its
-    /// deploy never came.
+    /// Each image that a deploy builds has a tag of its own. It is superseded once a later one is deployed. A user's
+    /// import can have such a name too, so neither the name nor the age is enough: the later image must be deployed as
+    /// a build is, with the pull policy `never`.
     fn supersede_built(&self, builds: &mut [ImageBuild], deployed: &ImageUses) {
         let mut latest: BTreeMap<String, u64> = BTreeMap::new();
-        for build in builds.iter().filter(|build| deployed.contains(build)) {
+        let services = self.services_within(Reach::Namespace).map(|(document, name)| &document.spec.services[name]);
+        let never_pulled: BTreeSet<&str> = services
+            .filter(|service| service.pull == PullPolicy::Never)
+            .map(|service| service.image.as_str())
+            .collect();
+        for build in
+            builds.iter().filter(|build| never_pulled.contains(build.name.as_str()) && deployed.contains(build))
+        {
             if let Some(repository) = built_repository(&build.name) {
                 let at = latest.entry(repository.into()).or_default();
                 *at = build.brought_at.max(*at);
@@ -171,9 +178,7 @@ impl View<'_> {
         }
         for build in builds.iter_mut().filter(|build| build.is_imported) {
             let Some(repository) = built_repository(&build.name) else { continue };
-            let has_successor = latest.get(repository).is_some_and(|at| *at > build.brought_at);
-            let is_old = build.brought_at > 0 && self.now.wall.saturating_sub(build.brought_at) > UNDEPLOYED_MS;
-            build.is_superseded = has_successor || is_old;
+            build.is_superseded = latest.get(repository).is_some_and(|at| *at > build.brought_at);
         }
     }
 

@@ -4,7 +4,7 @@ use rialto_protocol::base::ids::{ChangeId, PeerId};
 use rialto_protocol::event::{Description, Request};
 use rialto_protocol::model::images::IMPORT_MARK;
 use rialto_protocol::model::sidecar::PreStartStep;
-use rialto_protocol::model::{AppSpec, Executor, RolloutCommand, ServiceSpec};
+use rialto_protocol::model::{AppSpec, Executor, PullPolicy, RolloutCommand, ServiceSpec};
 use rialto_protocol::view::{ImageBuild, RevisionImages};
 use rialto_sim::foresee::{WhatIf, foresee};
 use rialto_sim::test_cluster::{TestCluster, service};
@@ -135,12 +135,21 @@ fn a_deploy_follows_imports_and_ten_earlier_revisions_keep_their_builds() {
 fn built_images_expire_and_other_tags_stay() {
     let mut cluster = TestCluster::new(3, 3);
     record(&mut cluster, 0, "web:1", 50, true, true);
+    // A user's imports, one of which another app runs.
+    for build in [51, 52] {
+        record(&mut cluster, 0, &format!("own:build-{build:012x}"), build, true, true);
+    }
+    cluster.world.machines.iter_mut().for_each(|machine| machine.wall_offset_ms += 7_200_000);
+    let (change, author, spec) = (ChangeId([52; 16]), "test".into(), app(&format!("own:build-{:012x}", 52), 0));
+    assert!(accepts(&mut cluster, 0, Request::Deploy { change, author, app: "own".into(), spec }));
     for build in 1..=13 {
         let name = format!("web:build-{build:012x}");
         record(&mut cluster, 0, &name, build, true, true);
         // The deploy of the last one is still to come.
         if build < 13 {
-            deploy(&mut cluster, build, app(&name, 0));
+            let mut spec = app(&name, 0);
+            spec.services.get_mut("web").unwrap().pull = PullPolicy::Never;
+            deploy(&mut cluster, build, spec);
         }
     }
     assert_eq!(expired(&cluster, &mut RevisionImages::default()), [digest(1)]);
