@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use rialto_client::{Client, new_change};
 use rialto_protocol::api::TypedHistory;
+use rialto_protocol::model::AppSpec;
+use rialto_protocol::model::images::digest_of;
 
 use super::history::short;
 use super::wait::warn_if_stuck;
 use crate::args::Rollback;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, report};
+use crate::output::{Output, one_line, report};
 
 pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Result<(), Failure> {
     let Rollback { app, to } = rollback;
@@ -24,8 +26,26 @@ pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Resul
         true => report(format!("rolled {app} back to revision {}", short(revision))),
         false => report(format!("{app} already matches revision {}", short(revision))),
     }
+    if let Ok(current) = client.app(&app).await {
+        unpinned_steps(&current.data.spec).iter().for_each(|note| report(format!("note: {}", one_line(note))));
+    }
     warn_if_stuck(client, &app).await;
     out.data(&changed, String::new)
+}
+
+/// Notes on the images of `pre_start` steps. A revision has only their names, so a rollback restores no earlier build.
+fn unpinned_steps(spec: &AppSpec) -> BTreeSet<String> {
+    let mut notes = BTreeSet::new();
+    for (name, service) in &spec.services {
+        let images = service.container.pre_start.iter().filter_map(|step| step.image.as_deref());
+        for image in images.filter(|image| *image != service.image && *image != "host" && digest_of(image).is_none()) {
+            notes.insert(format!(
+                "the pre_start steps of {name} run the newest build of {image}; to roll them back too, give each build \
+                 its own tag"
+            ));
+        }
+    }
+    notes
 }
 
 /// Finds the revision whose ID is, or ends with, `to`.
@@ -139,5 +159,16 @@ mod tests {
                 assert_eq!(found, before, "{revisions}, released: {is_released}");
             }
         }
+    }
+
+    #[test]
+    fn only_a_step_with_a_tag_of_its_own_gets_a_note() {
+        let text = format!(
+            "services: {{web: {{image: web, pre_start: [{{command: a}}, {{image: web}}, {{image: tools}}, \
+             {{image: 'other@sha256:{}'}}]}}}}",
+            "0".repeat(64)
+        );
+        let notes = Vec::from_iter(unpinned_steps(&rialto_protocol::compose::parse(&text, "f").unwrap().spec));
+        assert!(matches!(&notes[..], [note] if note.contains("newest build of tools")), "{notes:?}");
     }
 }
