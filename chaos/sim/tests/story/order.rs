@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use rialto_protocol::base::ids::{ChangeId, ClaimId};
 use rialto_protocol::compose;
 use rialto_protocol::event::{Description, Request};
-use rialto_protocol::model::Executor;
+use rialto_protocol::model::{Executor, ServiceSpec};
 use rialto_protocol::view::explain::Subject;
 use rialto_protocol::view::network::AppNet;
 use rialto_sim::InjectedBug;
 use rialto_sim::executor::{Container, Phase};
 use rialto_sim::invariants::STOP_ORDER;
 use rialto_sim::stop_order::run;
-use rialto_sim::test_cluster::TestCluster;
+use rialto_sim::test_cluster::{TestCluster, service};
 
 use super::disruption_budgets::check_seeds;
 
@@ -334,4 +334,32 @@ fn an_update_behind_a_failed_job_is_shown_as_waiting() {
         assert!(row.reason.unwrap().ends_with("migrate.1 exited with code 3"));
         assert_eq!(deploy_version(&mut cluster, version + 1, 0).unwrap().phase, "done");
     }
+}
+
+#[test]
+fn preempted_tasks_stop_in_order() {
+    let half = "deploy: {resources: {reservations: {cpus: '1.5'}}}";
+    let web = format!("{half}, depends_on: [db], x-rialto: {{drain: 5s}}");
+    let mut cluster = started(1, &[("db", half), ("web", &web), ("logs", "x-rialto: {sidecar_of: db}")]);
+    cluster.deploy("urgent", vec![("main", ServiceSpec { priority: 100, ..service(1, 3_900) })]);
+    assert_stops_in_order(&mut cluster, &["web", "db", "logs"]);
+    cluster.wait("the successor", 10_000, |cluster| cluster.running("urgent") == 1);
+}
+
+#[test]
+fn an_overdue_job_ends_after_its_guest() {
+    let job = "restart: 'no', x-rialto: {deadline: 30s}";
+    let mut cluster = started(1, &[("job", job), ("guest", "network_mode: 'service:job'")]);
+    assert_stops_in_order(&mut cluster, &["guest", "job"]);
+}
+
+#[test]
+fn isolation_ends_a_wait_for_other_tasks() {
+    let (db, web) = (on(1, "x-rialto: {stop_when_isolated: 1s}"), on(1, "depends_on: [db], x-rialto: {drain: 1h}"));
+    let mut cluster = started(3, &[("db", &db), ("web", &web)]);
+    cluster.scale(APP, 0);
+    cluster.run(5_000);
+    assert_eq!(serving(&cluster, "db"), 1);
+    cluster.cut_off(1);
+    cluster.wait("db ends", 60_000, |cluster| tasks(cluster, "db").is_empty());
 }

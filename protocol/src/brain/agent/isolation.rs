@@ -18,7 +18,9 @@ impl Agent {
     /// The tasks that isolation will stop, each with its monotonic deadline in ms.
     fn must_end(&self) -> impl Iterator<Item = (u64, ClaimId)> {
         let since = self.isolated_since_ms;
-        let live = self.bidder.claims.values().filter(|mine| mine.claim.state < ClaimState::Stopping);
+        let awaits_guests = |id: &ClaimId| self.order.hosts.contains_key(id);
+        let claims = self.bidder.claims.values();
+        let live = claims.filter(move |mine| mine.claim.state < ClaimState::Stopping || awaits_guests(&mine.claim.id));
         live.filter_map(move |mine| {
             Some((since?.saturating_add(mine.spec.as_ref()?.stop_when_isolated_ms?), mine.claim.id))
         })

@@ -71,10 +71,10 @@ struct Dependents {
     limit_ms: u64,
 }
 
-/// Whether a stop may wait. The others protect data, or free resources that are promised to another task.
+/// Whether a stop may wait. The others protect data, or keep a task from running twice.
 pub(super) fn may_wait(env: &Env, why: StopReason) -> bool {
-    use StopReason::{Draining, Duplicate, Outdated, Replaced, Restarted, Unhealthy, Unwanted};
-    matches!(why, Unwanted | Duplicate | Outdated | Draining | Restarted | Replaced | Unhealthy)
+    use StopReason::{Draining, Duplicate, Outdated, Overdue, Preempted, Replaced, Restarted, Unhealthy, Unwanted};
+    matches!(why, Unwanted | Duplicate | Outdated | Draining | Restarted | Replaced | Unhealthy | Preempted | Overdue)
         && !env.cx.has(InjectedBug::JumpGates)
 }
 

@@ -174,7 +174,8 @@ impl Agent {
         Some(in_place)
     }
 
-    /// Preempts a claim because of a quota. The grace period of a claim that is already stopping is capped too.
+    /// Preempts a claim because of a quota. The grace period of a claim that is already stopping is capped too. It
+    /// waits for no other task, or one namespace could keep the resources of another.
     pub(super) fn evict(&mut self, env: &mut Env, id: ClaimId, reason: &'static str) {
         let live = self.bidder.claims.get_mut(&id).filter(|mine| !mine.claim.state.has_ended());
         let Some(mine) = live else { return };
@@ -187,13 +188,16 @@ impl Agent {
             *spec = Arc::new(TaskSpec { grace_ms, drain_ms, ..TaskSpec::clone(spec) });
             env.cx.write_local(Local { key: spec_key(&id), value: Some(encode(&**spec)) }, Urgency::Ordinary);
         }
-        self.order.hosts.remove(&id);
         match self.draining.get_mut(&id) {
             Some(until_ms) => *until_ms = (env.cx.now().ms + DRAIN_MS).min(*until_ms),
-            None if !was_stopping => self.stop_claim_because(env, id, StopReason::Preempted, reason),
+            None if !was_stopping => {
+                let why = StopReason::Preempted;
+                self.begin_stop(env, id, why, reason, self.drain_ms(&env.state, &id, why));
+            }
             None if is_cut => self.order_stop(env, &id),
             None => {}
         }
+        self.order.hosts.remove(&id);
     }
 
     pub(super) fn quota_tick(&mut self, env: &mut Env) {

@@ -65,6 +65,10 @@ impl Agent {
     /// Takes a claim out of service. Its task is stopped after `drain_ms`, and after its guests.
     pub(super) fn begin_stop(&mut self, env: &mut Env, id: ClaimId, why: StopReason, reason: &str, drain_ms: u64) {
         self.order.held.remove(&id);
+        if !may_wait(env, why) {
+            // An earlier stop may be waiting for the task's guests.
+            self.order.hosts.remove(&id);
+        }
         let Some(mine) = self.bidder.claims.get_mut(&id) else { return };
         if mine.claim.state >= ClaimState::Stopping {
             return;
@@ -248,5 +252,18 @@ mod tests {
             edits::edit(&mut brain.env, &app(name), &Edit::Delete, "test", ChangeId([number; 16]), Urgency::Now);
         }
         assert_eq!(stops(&mut brain, true), [work, removed]);
+    }
+
+    #[test]
+    fn a_fencing_stop_ends_the_wait_for_guests() {
+        for (why, waits) in [(StopReason::Unwanted, true), (StopReason::Unleased, false), (StopReason::Isolated, false)]
+        {
+            let mut brain = founder();
+            let id = run(&mut brain, "shop", Restart::Always, 1);
+            brain.agent.stop_claim(&mut brain.env, id, StopReason::Preempted);
+            brain.agent.order.hosts.insert(id, u64::MAX);
+            brain.agent.stop_claim(&mut brain.env, id, why);
+            assert_eq!(brain.agent.order.hosts.contains_key(&id), waits, "{why:?}");
+        }
     }
 }
