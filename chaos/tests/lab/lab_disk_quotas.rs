@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use rialto_chaos::netns::{Lab, Machine, until};
 use rialto_protocol::api::{ClusterUsage, TaskRow};
@@ -91,6 +92,23 @@ fn a_task_is_stopped_at_its_disk_limit_and_its_tenant_recovers() {
     deploy(&lab, "team", "hog", "data", "rm /v/big; exec sleep 3600");
     wait_for_use("team", |bytes| bytes < MIB);
     until("room for an image", TIMEOUT, || deploy_site().ok().map_err(|error| error.to_string())).unwrap();
+
+    // A restore may use the room that is left, and that of the data which it replaces.
+    let restore = |name: &str, files: usize, mib: usize| {
+        let (dir, archive) = (lab.folder().join(format!("{files}-{mib}")), lab.folder().join("archive.tar"));
+        fs::create_dir_all(&dir).unwrap();
+        (0..files).for_each(|file| fs::write(dir.join(file.to_string()), vec![1; mib << 20]).unwrap());
+        assert!(Command::new("tar").arg("-C").arg(dir).arg("-cf").arg(&archive).arg(".").status().unwrap().success());
+        in_namespace(machine, "team", &["volume", "restore", name, &archive.to_string_lossy()])
+    };
+    restore("copy", 1, 5).ok().unwrap();
+    wait_for_use("team", |bytes| bytes >= 5 * MIB);
+    for (name, files, mib) in [("copy", 1, 9), ("copy", 9, 1), ("second", 1, 9)] {
+        let refused = restore(name, files, mib);
+        assert!(refused.code != 0 && refused.stderr.contains("disk limit"), "{refused:?}");
+    }
+    restore("copy", 1, 6).ok().unwrap();
+    in_namespace(machine, "team", &["volume", "rm", "--yes", "copy"]).ok().unwrap();
 
     deploy(&lab, "team", "kept", "", fill);
     shows(&["ps", "-a", "kept"], "its namespace exceeded its disk limit");

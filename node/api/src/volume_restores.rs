@@ -183,7 +183,8 @@ async fn create(api: &Shared, plan: &RestorePlan, volume: &Volume, client: &mut 
     let broken = |error: io::Error| Problem::new(ErrorCode::Internal, format!("cannot create the volume: {error}"));
     let extracted = async {
         api.containers.stage_volume(volume).await.map_err(broken)?;
-        let session = api.containers.copy_volume(volume, None).await.map_err(broken)?;
+        let room = api.read(|view| view.disk_room()).await?;
+        let session = api.containers.copy_volume_within(volume, None, room).await.map_err(broken)?;
         extract(session, plan, client).await
     };
     let (result, is_in_doubt) = match extracted.await {

@@ -223,7 +223,8 @@ async fn here(api: &Shared, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
         return Err(Problem::new(ErrorCode::Conflict, reason));
     }
     require_role(api, &format!("a service that mounts volume {}", unqualify(&at.volume.name).1), role)?;
-    let opened = api.containers.copy_volume(&at.volume, user).await;
+    let room = api.read(|view| view.disk_room()).await?;
+    let opened = api.containers.copy_volume_within(&at.volume, user, room).await;
     opened.map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot open the volume: {error}")))
 }
 

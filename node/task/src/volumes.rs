@@ -31,7 +31,8 @@ use rialto_protocol::model::volume::whole_name_fault;
 use super::mounts::clear;
 use super::presence::lock_marks;
 
-/// The `rialtod enter` flag that replaces the task directory. The volume's directory and the task that uses it follow.
+/// The `rialtod enter` flag that replaces the task directory. The volume's directory, the task that uses it and
+/// the bytes by which a restore may grow it follow. The last two may be empty.
 pub const VOLUME_FLAG: &str = "--volume";
 /// The store's directory in the data directory.
 pub(crate) const VOLUMES: &str = "volumes";

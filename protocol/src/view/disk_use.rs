@@ -88,6 +88,12 @@ impl View<'_> {
         self.brain.index().image_bytes(None)
     }
 
+    /// The bytes by which the data of the view's namespace may still grow. `None` if it has no disk limit.
+    pub fn disk_room(&self) -> Option<u64> {
+        let limit = self.brain.index().disk_limit(self.namespace)?;
+        Some(limit.saturating_sub(rules::disk_used(&self.brain.env, self.namespace)))
+    }
+
     /// The bytes of new images that fit under the disk limit of the view's namespace, and a sentence about that limit.
     /// `None` if it has none.
     pub fn image_room(&self) -> Option<(u64, String)> {

@@ -47,6 +47,17 @@ pub trait Containers: Send + Sync + 'static {
     fn attach(&self, claim: ClaimId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
     /// Connects to a process that serves one copy to or from a local volume. `user` is the task that uses the volume.
     fn copy_volume(&self, volume: &Volume, user: Option<String>) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
+    /// Like [`Containers::copy_volume`]. A restore fails if it would grow the volume by more than `room` bytes. By
+    /// default, `room` is ignored.
+    #[doc(hidden)]
+    fn copy_volume_within(
+        &self,
+        volume: &Volume,
+        user: Option<String>,
+        _room: Option<u64>,
+    ) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
+        self.copy_volume(volume, user)
+    }
     /// Creates the directory of a volume that has no record yet. It has the deletion mark from the start, so that it is
     /// not mistaken for a volume that the ledger has lost.
     #[doc(hidden)]

@@ -75,9 +75,22 @@ impl Sessions {
     ///
     /// `name` is the volume's name. `user` is the task that uses the volume, if any.
     pub fn copy_volume(&self, id: VolumeId, name: &str, user: Option<&str>) -> io::Result<UnixStream> {
+        self.copy_volume_within(id, name, user, None)
+    }
+
+    /// Like [`Sessions::copy_volume`]. A restore fails if it would grow the volume by more than `room` bytes.
+    #[doc(hidden)]
+    pub fn copy_volume_within(
+        &self,
+        id: VolumeId,
+        name: &str,
+        user: Option<&str>,
+        room: Option<u64>,
+    ) -> io::Result<UnixStream> {
+        let room = room.map(|bytes| bytes.to_string()).unwrap_or_default();
         // A volume that no task has used yet has no directory, so create it.
         let dir = self.0.volumes.around(id, name)?;
-        spawn(&self.0, &[VOLUME_FLAG.as_ref(), dir.as_os_str(), user.unwrap_or_default().as_ref()])
+        spawn(&self.0, &[VOLUME_FLAG.as_ref(), dir.as_os_str(), user.unwrap_or_default().as_ref(), room.as_ref()])
     }
 
     /// The stores of the named and the anonymous volumes.

@@ -185,8 +185,14 @@ fn head(metadata: &fs::Metadata) -> Header {
 }
 
 /// Extracts an archive into the directory `path`. If `path` is not a directory but its parent is, the archive's single
-/// top-level entry is renamed to `path`.
-pub fn write(root: &File, path: &str, owners: Owners, connection: &mut Connection) -> Result<(), Failed> {
+/// top-level entry is renamed to `path`. It fails once the entries take more than `room` bytes of disk.
+pub fn write(
+    root: &File,
+    path: &str,
+    owners: Owners,
+    mut room: Option<u64>,
+    connection: &mut Connection,
+) -> Result<(), Failed> {
     let (parent, name) = place(path)?;
     let whole = name.as_ref().map_or(parent.clone(), |name| parent.join(name));
     let is_dir = open(root, &whole, OFlag::O_PATH | OFlag::O_DIRECTORY).is_ok();
@@ -219,16 +225,32 @@ pub fn write(root: &File, path: &str, owners: Owners, connection: &mut Connectio
             };
         };
         let link = member.link.as_deref().filter(|_| member.kind.is_hard_link());
-        let put = match link.map(target).transpose()?.flatten() {
-            Some(first) => link_to(root, &first, &to),
-            None => put(root, &to, owners, &member, map, content),
-        };
-        put.map_err(|error| at(&format!("/{}", to.display()), error))
+        let unwritable = |error| at(&format!("/{}", to.display()), error);
+        if let Some(first) = link.map(target).transpose()?.flatten() {
+            return link_to(root, &first, &to).map_err(unwritable);
+        }
+        let mut content = content.take(room.map_or(u64::MAX, |room| room.saturating_add(1)));
+        let written = put(root, &to, owners, &member, map, &mut content);
+        if content.limit() == 0 {
+            return Err(over_limit());
+        }
+        written.map_err(unwritable)?;
+        if let Some(left) = &mut room {
+            let made = open(root, &to, LOCATE).and_then(|made| File::from(made).metadata()).map_err(unwritable)?;
+            *left = left.checked_sub(made.blocks() * 512).ok_or_else(over_limit)?;
+        }
+        Ok(())
     })?;
     match archive.read_past_end && owners == Owners::Kept {
         true => Err(failed(ErrorCode::Invalid, "the archive is truncated: its end marker is missing")),
         false => Ok(()),
     }
+}
+
+fn over_limit() -> Failed {
+    let message = "the archive does not fit under the namespace's disk limit; remove volumes or images, or have the \
+                   limit raised";
+    failed(ErrorCode::Denied, message)
 }
 
 /// Sets the owner, extended attributes, mode and time, in an order in which no step undoes another.

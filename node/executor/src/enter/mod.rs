@@ -68,7 +68,8 @@ pub fn enter_main(mut args: impl Iterator<Item = OsString>) -> ! {
     let served = match (dir == VOLUME_FLAG, args.next()) {
         (true, Some(dir)) => {
             let user = args.next().unwrap_or_default();
-            volume::serve(dir.as_ref(), &user.to_string_lossy(), &mut connection)
+            let room = args.next().and_then(|room| room.to_str()?.parse().ok());
+            volume::serve(dir.as_ref(), &user.to_string_lossy(), room, &mut connection)
         }
         (_, flag) => serve(&TaskDir::at(dir), flag.is_some_and(|flag| flag == CHECK_FLAG), &mut connection),
     };
@@ -102,7 +103,7 @@ fn serve(dir: &TaskDir, is_check: bool, connection: &mut Connection) -> Result<i
         Open::Read { path } => copy::read(&entered.files()?, &path, connection).map(|()| 0),
         Open::Write { path, kept } => {
             let owners = if kept { Owners::Kept } else { Owners::Root };
-            copy::write(&entered.files()?, &path, owners, connection).map(|()| 0)
+            copy::write(&entered.files()?, &path, owners, None, connection).map(|()| 0)
         }
         Open::Attach { .. } => {
             Err(failed(ErrorCode::Invalid, "attach sessions are served by the task's shim, not by rialtod enter"))

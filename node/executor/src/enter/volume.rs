@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::unistd::syncfs;
+use rialto_node_base::sys::tree_size::tree_size;
 use rialto_node_task::volumes::{DATA, RESTORING, lock_restore};
 use rialto_node_task::{mounts, presence};
 use rialto_protocol::api::ErrorCode;
@@ -25,8 +26,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const RELEASE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves one backup or restore. `volume` is the directory that contains `data`. `user` is the task that uses the
-/// volume, if the daemon knows one.
-pub fn serve(volume: &Path, user: &str, connection: &mut Connection) -> Result<i32, Failed> {
+/// volume, if the daemon knows one. A restore may grow the volume by `room` bytes.
+pub fn serve(volume: &Path, user: &str, room: Option<u64>, connection: &mut Connection) -> Result<i32, Failed> {
     let invalid = |message: String| failed(ErrorCode::Invalid, message);
     match connection.receive_first() {
         Ok(Frame::Open(Open::Read { path })) if path == "/" => {
@@ -36,7 +37,7 @@ pub fn serve(volume: &Path, user: &str, connection: &mut Connection) -> Result<i
             let data = File::open(volume.join(DATA)).map_err(broken("cannot access the volume"))?;
             copy::read_whole(&data, connection, || require_current(volume, &data))?;
         }
-        Ok(Frame::Open(Open::Write { path, .. })) if path == "/" => restore(volume, user, connection)?,
+        Ok(Frame::Open(Open::Write { path, .. })) if path == "/" => restore(volume, user, room, connection)?,
         Ok(_) => return Err(invalid("a volume can only be read or written as a whole; use the path /".into())),
         Err(error) => return Err(invalid(error.to_string())),
     }
@@ -55,7 +56,7 @@ fn require_current(volume: &Path, data: &File) -> Result<(), Failed> {
 
 /// Extracts the archive next to the volume's data and swaps the two atomically. An earlier failure leaves the volume
 /// unchanged.
-fn restore(volume: &Path, user: &str, connection: &mut Connection) -> Result<(), Failed> {
+fn restore(volume: &Path, user: &str, room: Option<u64>, connection: &mut Connection) -> Result<(), Failed> {
     let wrong = broken("cannot access the volume");
     let busy = || {
         failed(
@@ -78,7 +79,7 @@ fn restore(volume: &Path, user: &str, connection: &mut Connection) -> Result<(),
     }
     let staging = volume.join(RESTORING);
     mounts::clear(&staging).map_err(&wrong)?;
-    let restored = unpack(volume, &staging, connection).and_then(|()| {
+    let restored = unpack(volume, &staging, room, connection).and_then(|()| {
         let _held = mounts::alone(volume).map_err(&wrong)?.ok_or_else(in_use)?;
         swap(volume, &staging).map_err(&wrong)
     });
@@ -87,7 +88,7 @@ fn restore(volume: &Path, user: &str, connection: &mut Connection) -> Result<(),
     restored
 }
 
-fn unpack(volume: &Path, staging: &Path, connection: &mut Connection) -> Result<(), Failed> {
+fn unpack(volume: &Path, staging: &Path, room: Option<u64>, connection: &mut Connection) -> Result<(), Failed> {
     let wrong = broken("cannot access the volume");
     fs::create_dir(staging).map_err(&wrong)?;
     // Keep the volume's own owner and mode, unless the archive has an entry for it or the data is missing.
@@ -95,7 +96,8 @@ fn unpack(volume: &Path, staging: &Path, connection: &mut Connection) -> Result<
     if let Ok(now) = File::open(volume.join(DATA)) {
         mounts::set_metadata(&now, None, &new).map_err(&wrong)?;
     }
-    copy::write(&new, "/", Owners::Kept, connection)
+    let replaced = || tree_size(&volume.join(DATA)).map_or(0, |size| size.bytes);
+    copy::write(&new, "/", Owners::Kept, room.map(|room| room.saturating_add(replaced())), connection)
 }
 
 fn swap(volume: &Path, staging: &Path) -> io::Result<()> {

@@ -33,8 +33,18 @@ impl api::Containers for ContainersForApi {
     }
 
     fn copy_volume(&self, volume: &Volume, user: Option<String>) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
-        let opened =
-            self.sessions().and_then(|sessions| sessions.copy_volume(volume.id, &volume.name, user.as_deref()));
+        self.copy_volume_within(volume, user, None)
+    }
+
+    fn copy_volume_within(
+        &self,
+        volume: &Volume,
+        user: Option<String>,
+        room: Option<u64>,
+    ) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
+        let opened = self
+            .sessions()
+            .and_then(|sessions| sessions.copy_volume_within(volume.id, &volume.name, user.as_deref(), room));
         async move { Ok(Box::new(opened?) as Box<dyn Duplex>) }.boxed()
     }
 
