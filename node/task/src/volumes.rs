@@ -139,6 +139,12 @@ impl VolumeStore {
         self.make(id, name).map(|_| self.dir(id))
     }
 
+    /// The namespace of a volume that has a directory, and otherwise the default one.
+    pub fn namespace_of(&self, id: VolumeId) -> String {
+        let stored = fs::read_to_string(self.dir(id).join("name")).unwrap_or_default();
+        unqualify(stored.trim_end()).0.into()
+    }
+
     /// Sets or clears the deletion mark.
     pub fn mark(&self, id: VolumeId, leaving: bool) -> io::Result<()> {
         let (mark, _marking) = (self.dir(id).join(LEAVING), lock_marks());
@@ -277,5 +283,15 @@ mod tests {
         assert_eq!(fs::read_dir(data.path().join("volumes")).unwrap().count(), 3);
         store.mark(lost, true).unwrap();
         store.sweep(|| None).unwrap();
+    }
+
+    #[test]
+    fn a_deletion_is_charged_to_the_namespace_of_its_volume() {
+        let data = tempfile::tempdir().unwrap();
+        let store = VolumeStore::open(data.path()).unwrap();
+        let ids = [1, 2, 3].map(|byte| VolumeId([byte; 16]));
+        store.make(ids[0], &rialto_protocol::model::namespace::qualify("team", "shop/data")).unwrap();
+        store.make(ids[1], "shop/data").unwrap();
+        assert_eq!(ids.map(|id| store.namespace_of(id)), ["team", "default", "default"]);
     }
 }

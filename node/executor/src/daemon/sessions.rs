@@ -8,8 +8,9 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use rialto_node_base::pool::Pool;
 use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::control::CHECK_FLAG;
 use rialto_node_task::volumes::{VOLUME_FLAG, VolumeStore};
@@ -120,11 +121,13 @@ impl Sessions {
     /// Deletes the data of a removed volume. This may take long, and it continues if the future is dropped.
     pub async fn remove_volume(&self, id: VolumeId) -> io::Result<()> {
         // Leave the other blocking threads to starting tasks.
-        static DELETING: Semaphore = Semaphore::const_new(2);
+        static DELETING: LazyLock<Pool> = LazyLock::new(|| Pool::new(2));
         let store = self.0.volumes.clone();
         let (sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
-            let permit = DELETING.acquire().await;
+            let named = store.clone();
+            let namespace = tokio::task::spawn_blocking(move || named.namespace_of(id)).await.unwrap_or_default();
+            let permit = DELETING.take(&namespace).await;
             tokio::task::spawn_blocking(move || {
                 let _permit = permit;
                 if let Err(Err(error)) = sender.send(store.remove(id)) {
