@@ -9,7 +9,8 @@
 //! | `prompt` | Starts while the peer is slow. A task that starts promptly returns its token |
 //! | `crashing` | Starts of services whose tasks have recently failed soon after their start |
 //!
-//! Large requests leave a part of each bucket to small ones.
+//! Large requests leave a part of each bucket to small ones. A namespace that starts many tasks leaves half of that
+//! part to the other namespaces, however small its requests are.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +25,8 @@ use crate::wire::market::{DeclineReason, Solicit, full};
 const SUSTAINED: (u64, u64) = (10_000, 250);
 const PROMPT: (u64, u64) = (2_560, 250);
 const CRASHING: (u64, u64) = (200, 50);
+/// The same for the starts of one namespace that may empty the other buckets.
+const QUIET: (u64, u64) = (100, 20);
 /// A request for more tasks than this leaves the fraction `1 / RESERVE_SHARE` of each bucket.
 const SMALL_MAX: u32 = 32;
 const RESERVE_SHARE: u64 = 5;
@@ -39,15 +42,28 @@ fn tasks_per_record(app: &AppId) -> usize {
     if app.is_framework() { crate::ledger::bundle::BUNDLE_CLAIMS_MAX } else { 1 }
 }
 
+/// How much of each bucket a request must leave to others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reserve {
+    None,
+    Half,
+    Whole,
+}
+
 /// A token bucket, represented by the monotonic time in µs at which it is full again.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket(u64);
 
 impl Bucket {
-    /// The number of tokens that a request for `count` tasks may take.
-    fn available(self, (size, per_second): (u64, u64), now_ms: u64, count: u32) -> u64 {
+    /// The number of tokens that a request may take.
+    fn available(self, (size, per_second): (u64, u64), now_ms: u64, reserve: Reserve) -> u64 {
         let missing = self.0.saturating_sub(now_ms * 1_000).div_ceil(1_000_000 / per_second);
-        size.saturating_sub(missing).saturating_sub(if count > SMALL_MAX { size / RESERVE_SHARE } else { 0 })
+        let reserved = match reserve {
+            Reserve::None => 0,
+            Reserve::Half => size / RESERVE_SHARE / 2,
+            Reserve::Whole => size / RESERVE_SHARE,
+        };
+        size.saturating_sub(missing).saturating_sub(reserved)
     }
 
     fn take(&mut self, (_, per_second): (u64, u64), now_ms: u64, count: u64) {
@@ -61,6 +77,8 @@ pub(super) struct StartRate {
     sustained: Bucket,
     prompt: Bucket,
     crashing: Bucket,
+    /// By namespace. A full bucket has no entry.
+    quiet: BTreeMap<String, Bucket>,
     /// By app and service, the revision that crashed last and the monotonic time of that crash in ms.
     crashes: BTreeMap<(AppId, String), (u64, u64)>,
     /// The monotonic time at which old crashes are next removed, in ms.
@@ -73,10 +91,23 @@ impl StartRate {
         last.is_some_and(|(crashed, at_ms)| *crashed == revision && now_ms < at_ms + CRASHING_MS)
     }
 
+    /// The reserve that applies to a request for `count` tasks. `namespace` is `None` if there is only one.
+    fn reserve(&self, now_ms: u64, namespace: Option<&str>, count: u32) -> Reserve {
+        let own = namespace.and_then(|namespace| self.quiet.get(namespace));
+        match own.is_some_and(|own| own.available(QUIET, now_ms, Reserve::None) < u64::from(count)) {
+            _ if count > SMALL_MAX => Reserve::Whole,
+            true => Reserve::Half,
+            false => Reserve::None,
+        }
+    }
+
     /// Counts accepted tasks of one revision of a service.
     pub(super) fn accepted(&mut self, now_ms: u64, (app, service, revision): (&AppId, &str, u64), count: usize) {
         self.sustained.take(SUSTAINED, now_ms, count.div_ceil(tasks_per_record(app)) as u64);
         self.prompt.take(PROMPT, now_ms, count as u64);
+        self.quiet.retain(|_, own| own.0 > now_ms * 1_000);
+        let own = self.quiet.entry(app.namespace.clone()).or_default();
+        own.take(QUIET, now_ms, own.available(QUIET, now_ms, Reserve::None).min(count as u64));
         if self.is_crashing(now_ms, app, service, revision) {
             self.crashing.take(CRASHING, now_ms, count as u64);
         }
@@ -100,14 +131,15 @@ impl Agent {
         let is_crashing = |app: &AppId, service: &str| {
             revision_of(app, service).is_some_and(|revision| rate.is_crashing(now_ms, app, service, revision))
         };
+        let reserve = rate.reserve(now_ms, env.shares().map(|_| solicit.app.namespace.as_str()), count);
         // Open bids may all be awarded. This auction's own bid is repeated, and does not count.
         let bids = || self.bidder.reservations().filter(|bid| bid.auction != solicit.auction);
-        let sustained = rate.sustained.available(SUSTAINED, now_ms, count) * tasks_per_record(&solicit.app) as u64;
-        let general = sustained.min(rate.prompt.available(PROMPT, now_ms, count));
+        let sustained = rate.sustained.available(SUSTAINED, now_ms, reserve) * tasks_per_record(&solicit.app) as u64;
+        let general = sustained.min(rate.prompt.available(PROMPT, now_ms, reserve));
         let mut most = general.saturating_sub(bids().map(|bid| u64::from(bid.count)).sum());
         if is_crashing(&solicit.app, &solicit.service) {
             let open = bids().filter(|bid| is_crashing(&bid.app, &bid.service)).map(|bid| u64::from(bid.count));
-            most = most.min(rate.crashing.available(CRASHING, now_ms, count).saturating_sub(open.sum()));
+            most = most.min(rate.crashing.available(CRASHING, now_ms, reserve).saturating_sub(open.sum()));
         }
         match u32::try_from(most).unwrap_or(u32::MAX) {
             0 => Err(DeclineReason::Full(full::START_RATE.into())),
@@ -130,6 +162,26 @@ impl Agent {
             if service.is_some_and(|service| !service.finishes(claim.exit_code)) {
                 self.start_rate.crashed(now.ms, claim);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_requests_of_one_namespace_leave_starts_to_another() {
+        let (mut rate, busy) = (StartRate::default(), AppId { namespace: "busy".into(), ..AppId::default() });
+        let available = |rate: &StartRate, now_ms, namespace| {
+            rate.prompt.available(PROMPT, now_ms, rate.reserve(now_ms, namespace, 1))
+        };
+        for now_ms in (0..20_000).step_by(10) {
+            while available(&rate, now_ms, Some("busy")) > 0 {
+                rate.accepted(now_ms, (&busy, "web", 1), 1);
+            }
+            assert!(available(&rate, now_ms, Some("other")) > 200, "at {now_ms} ms");
+            assert!(available(&rate, now_ms, None) > 200, "without namespaces, a small request may take all");
         }
     }
 }
