@@ -105,7 +105,10 @@ impl Client {
     /// Like [`Client::deploy_as_planned`], and also sets secrets unless the deploy is refused
     /// (`POST /v1/apps/{app}/deploy`).
     pub async fn deploy_with_secrets(&self, app: &str, body: &SecretDeployBody) -> Result<Envelope<Changed>, Error> {
-        self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/deploy", escaped(app)), body)).await
+        // The peer writes the secrets one by one, within the namespace's share of its writes.
+        let writing = std::time::Duration::from_millis(250 * body.secrets.len() as u64);
+        self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/deploy", escaped(app)), body).waiting(writing))
+            .await
     }
 
     /// Checks a deploy without changing anything (`POST /v1/apps/{app}/check`).

@@ -9,13 +9,16 @@ use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::compose::ToSet;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::volume::Content;
+use rialto_protocol::wire::PROTOCOL_POOL;
 
 use crate::commands::secret;
 use crate::exit::{Exit, Failure};
 use crate::output::report;
 
-/// The maximum size of a request that holds an app and its secrets. A peer accepts 1 MiB.
-const REQUEST_BYTES_MAX: usize = 1_000_000;
+/// The maximum size of a request that holds an app and its secrets. It has room for 8 MiB of secrets.
+const REQUEST_BYTES_MAX: usize = 12 << 20;
+/// A peer of protocol 3 may close the connection on a larger request.
+const OLDER_BYTES_MAX: usize = 1_000_000;
 
 /// The namespace-wide names and the values of the secrets to set before a deploy.
 pub type Secrets = Vec<(String, Vec<u8>)>;
@@ -80,7 +83,7 @@ pub async fn deploy(
     let mut body = SecretDeployBody::default();
     (body.change, body.spec) = (change.hex(), spec.clone());
     body.secrets = secrets.iter().map(|(name, value)| (name.clone(), SecretBody::of(value))).collect();
-    if !secrets.is_empty() && serde_json::to_vec(&body).is_ok_and(|json| json.len() <= REQUEST_BYTES_MAX) {
+    if !secrets.is_empty() && fits(client, &body).await? {
         match client.deploy_with_secrets(app, &body).await {
             // A peer of protocol 3 lacks the route.
             Err(error) if error.code() == Some(ErrorCode::NotFound) => {}
@@ -97,6 +100,16 @@ pub async fn deploy(
         }
     }
     Ok(client.deploy_as_planned(app, spec.clone(), change).await?.data)
+}
+
+/// Whether the peer reads a body of this size.
+async fn fits(client: &Client, body: &SecretDeployBody) -> Result<bool, Error> {
+    Ok(match serde_json::to_vec(body).map_or(usize::MAX, |json| json.len()) {
+        0..=OLDER_BYTES_MAX => true,
+        bytes => {
+            bytes <= REQUEST_BYTES_MAX && client.version().await?["protocol"].as_u64() >= Some(PROTOCOL_POOL.into())
+        }
+    })
 }
 
 /// Reads the value of a secret.

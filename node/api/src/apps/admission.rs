@@ -15,8 +15,9 @@ use rialto_protocol::model::AppSpec;
 use super::validate::{check_app_name, check_spec};
 use super::{HOST, deploy_with, placement_error};
 use crate::Shared;
+use crate::compose::Received;
 use crate::http::error::Problem;
-use crate::http::extract::{self, NoOptions, Options, Segment};
+use crate::http::extract::{self, BODY_BYTES_MAX, NoOptions, Options, Segment};
 use crate::secrets::{stored_name, value_of};
 
 /// The maximum number of secrets of one deploy.
@@ -68,12 +69,28 @@ pub async fn deploy(
     api: Shared,
     Segment(app): Segment,
     _: Options<NoOptions>,
-    extract::Json(body): extract::Json<SecretDeployBody>,
+    Received(body, slot): Received<SecretDeployBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
     let SecretDeployBody { change, spec, secrets, .. } = body;
     let secrets: Result<Secrets, Problem> =
         secrets.into_iter().map(|(name, body)| Ok((name, value_of(&body)?))).collect();
-    deploy_with(api, app, DeployBody { change, spec, resolve: false, asked: true }, secrets?).await
+    let secrets = secrets?;
+    // Only the secrets may make this body larger than others.
+    if !serde_json::to_vec(&spec).is_ok_and(|json| json.len() <= BODY_BYTES_MAX) {
+        return Err(extract::too_large(BODY_BYTES_MAX).at("spec"));
+    }
+    let is_large = secrets.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > BODY_BYTES_MAX;
+    let work = deploy_with(api, app, DeployBody { change, spec, resolve: false, asked: true }, secrets);
+    if !is_large {
+        drop(slot);
+        return work.await;
+    }
+    // The secrets stay in memory if the client disconnects, so the work keeps the slot.
+    let work = tokio::spawn(async move {
+        let _slot = slot;
+        work.await
+    });
+    work.await.map_err(|_| Problem::going_down())?
 }
 
 /// The name and the size of each secret.

@@ -45,7 +45,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBLEMS_MAX: usize = 200;
 
 /// A large JSON body, and the slot that was reserved before it was read.
-pub struct Received<T>(T, Arc<Permit>);
+pub struct Received<T>(pub(crate) T, pub(crate) Arc<Permit>);
 
 impl<T: DeserializeOwned + Send + 'static> FromRequest<Shared> for Received<T> {
     type Rejection = Problem;

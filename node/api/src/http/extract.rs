@@ -77,7 +77,7 @@ pub fn check_length(body: &Body, bytes_max: usize) -> Result<usize, Problem> {
     }
 }
 
-fn too_large(bytes_max: usize) -> Problem {
+pub(crate) fn too_large(bytes_max: usize) -> Problem {
     let message = format!("the request body exceeds the limit of {bytes_max} bytes");
     Problem::invalid(message).at("body").with_status(StatusCode::PAYLOAD_TOO_LARGE)
 }

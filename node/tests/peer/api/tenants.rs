@@ -91,3 +91,18 @@ async fn a_namespace_that_writes_too_fast_is_told_to_try_again() {
     assert_eq!(refused.headers()["retry-after"], "1");
     assert_eq!(send(&issuer.router, &b, "PUT", "/v1/apps/x", large(100_000)).await.status(), 200);
 }
+
+#[tokio::test]
+async fn only_secrets_may_make_a_deploy_large() {
+    let (issuer, a, _) = two_tenants().await;
+    let status = async |secrets: usize, command_bytes: usize| {
+        let mut body = deploy(1, json!({ "s": { "image": "host", "command": ["x".repeat(command_bytes)] } }));
+        let secret = |number: usize| (format!("x/s{number}"), json!({ "value": "QUFB".repeat(20_000) }));
+        body["secrets"] = Value::Object((0..secrets).map(secret).collect());
+        send(&issuer.router, &a, "POST", "/v1/apps/x/deploy", body).await.status()
+    };
+    let small = status(1, 1).await;
+    assert_ne!(small, 413);
+    assert_eq!(status(40, 1).await, small);
+    assert_eq!(status(1, 2 << 20).await, 413);
+}
