@@ -8,7 +8,7 @@
 //! values to JSON, and `sizes` stores the sizes of autoscaled services. `direct` handles the most frequent changes
 //! without loading the document, and `operations` encodes a first specification for it. `decode` updates the decoded
 //! fields from a loaded document. `outcomes` and `change_bytes` keep a finished single run small.
-//! `removed` remembers the services that were removed last.
+//! `removed` remembers the services that were removed last, and `history` reads earlier specifications.
 //! `summary` stands in for a long history. Like `direct`, it continues from a `frontier`.
 
 mod change_bytes;
@@ -18,6 +18,7 @@ mod direct;
 mod edit;
 mod frontier;
 mod hashes;
+mod history;
 mod json;
 mod operations;
 mod outcomes;
@@ -25,7 +26,6 @@ mod removed;
 mod sizes;
 mod summary;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -410,36 +410,6 @@ impl Document {
         Ok(true)
     }
 
-    /// The specification right after this change, as its author saw it. `None` if the change is not part of this
-    /// document.
-    pub fn spec_at(&mut self, change: &[u8]) -> Option<AppSpec> {
-        if !self.changes.iter().any(|held| **held == *change) {
-            return None;
-        }
-        let hash = Change::from_bytes(change.to_vec()).ok()?.hash();
-        let doc = self.take_open();
-        let then = doc.fork_at(&[hash]).ok();
-        self.open = Some(Box::new(doc));
-        spec_of(&then?)
-    }
-
-    /// The specifications before and after a change, as its author saw them. The first change has none before it.
-    pub(crate) fn specs_around(&self, change: &[u8]) -> Option<(Option<AppSpec>, AppSpec)> {
-        let change = Change::from_bytes(change.to_vec()).ok()?;
-        let (doc, _) = self.opened(self.changes.iter().filter_map(|bytes| Change::from_bytes(bytes.to_vec()).ok()));
-        let at = |heads: &[ChangeHash]| spec_of(&doc.fork_at(heads).ok()?);
-        Some((at(change.deps()).filter(|spec| !spec.services.is_empty()), at(&[change.hash()])?))
-    }
-
-    /// The specification after each of these changes, as its author saw it. The history is replayed once.
-    pub(crate) fn specs_after(&self, changes: &[&[u8]]) -> Vec<Option<AppSpec>> {
-        if changes.is_empty() {
-            return Vec::new();
-        }
-        let (doc, _) = self.opened(self.changes.iter().filter_map(|bytes| Change::from_bytes(bytes.to_vec()).ok()));
-        changes.iter().map(|change| read_at(&doc, &[Change::from_bytes(change.to_vec()).ok()?.hash()])).collect()
-    }
-
     /// The position of a change in the history, which is greater than that of its dependencies. `None` if the bytes
     /// cannot be parsed.
     pub fn place(change: &[u8]) -> Option<u64> {
@@ -493,43 +463,6 @@ impl Document {
         let changes: Vec<Change> = std::iter::once(genesis(&self.app)).chain(changes).collect();
         let applied = doc.apply_changes(changes);
         (doc, applied)
-    }
-
-    /// The specification of a service at this revision, searching recent changes only.
-    pub fn service_at(&mut self, service: &str, revision: u64) -> Option<ServiceSpec> {
-        self.earlier(service, |then| then.revision() == revision)
-    }
-
-    /// The latest revision of a service that differs from `revision`, searching recent changes only.
-    pub fn revision_before(&mut self, service: &str, revision: u64) -> Option<u64> {
-        self.earlier(service, |then| then.revision() != revision).map(|then| then.revision())
-    }
-
-    fn earlier(&mut self, service: &str, is_meant: impl Fn(&ServiceSpec) -> bool) -> Option<ServiceSpec> {
-        let doc = self.take_open();
-        let found = self.states(&doc).find_map(|mut then| then.services.remove(service).filter(&is_meant));
-        self.open = Some(Box::new(doc));
-        found
-    }
-
-    /// The specifications before and after each change to the services, newest first. The order is the same on all
-    /// peers.
-    fn states(&self, doc: &Automerge) -> impl Iterator<Item = AppSpec> {
-        self.heads(doc).filter_map(move |heads| read_at(doc, &heads))
-    }
-
-    fn heads(&self, doc: &Automerge) -> impl Iterator<Item = Vec<ChangeHash>> + use<> {
-        let notes = ids_of(doc, &NOTES);
-        let changes = self.changes.iter().filter_map(|bytes| Change::from_bytes(bytes.to_vec()).ok());
-        let mut changes: Vec<Change> = changes.collect();
-        changes.sort_by_cached_key(|change| Reverse((change.start_op(), change.hash())));
-        // Skip the stewards' notes, which are numerous and change no service.
-        let changes = changes.into_iter().filter(move |change| !notes_only(change, &notes));
-        // The merge of concurrent changes appears only as the state before the next change, so include the dependencies
-        // too.
-        let heads = changes.flat_map(|change| [vec![change.hash()], change.deps().to_vec()]);
-        let mut seen = BTreeSet::new();
-        heads.filter(move |heads| seen.insert(heads.clone())).take(EARLIER_MAX)
     }
 }
 

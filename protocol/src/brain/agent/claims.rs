@@ -1,6 +1,4 @@
 //! This machine's side of an auction: answers solicitations and turns awards into durable claims.
-//!
-//! Claims also follow the changes to a service that need no restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +17,7 @@ use crate::base::injected_bug::InjectedBug;
 use crate::base::time::rfc3339;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::env::{Env, Signal};
-use crate::brain::rules::{self, HOST_IMAGE, revision_of};
+use crate::brain::rules::{self, HOST_IMAGE};
 use crate::brain::state::State;
 use crate::brain::volumes::{self, volume_limit};
 use crate::effect::Effect;
@@ -29,7 +27,7 @@ use crate::model::app::{DEFAULT_CPU_MILLIS, registry_of};
 use crate::model::container::unallowed;
 use crate::model::ports::reserved;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
-use crate::model::{Claim, ClaimState, Container, Guard, OnLost, PortBinding, Resources, ServiceSpec, TaskSpec};
+use crate::model::{Claim, ClaimState, Container, Guard, OnLost, PortBinding, Resources, TaskSpec};
 use crate::steward::{array, cron};
 use crate::wire::Message;
 use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason, Release, Slot, Solicit};
@@ -292,44 +290,6 @@ impl Agent {
         self.bidder.claims.values().filter(has_one).map(|mine| mine.claim.id).collect()
     }
 
-    /// Updates running claims when a service's priority, isolation timeout, drain period or retry policy changes.
-    pub(super) fn follow_apps(&mut self, env: &mut Env) {
-        if !env.dirty.take_specs() {
-            return;
-        }
-        self.permits.review_by(env.cx.now().ms);
-        let (mut claims, mut specs, mut once) = (Vec::new(), Vec::new(), Vec::new());
-        for LocalClaim { claim, spec, .. } in self.bidder.live() {
-            let Some(service) = service_run_by(env, claim) else { continue };
-            once.push((claim.id, service.on_lost == OnLost::Retry(0)));
-            if claim.priority != service.priority {
-                claims.push(Claim { priority: service.priority, ..claim.clone() });
-            }
-            let (stop_when_isolated_ms, drain_ms) = (service.stop_when_isolated_ms, service.drain_ms());
-            if let Some(spec) = spec
-                && (spec.stop_when_isolated_ms, spec.drain_ms) != (stop_when_isolated_ms, drain_ms)
-            {
-                specs.push((claim.id, TaskSpec { stop_when_isolated_ms, drain_ms, ..TaskSpec::clone(spec) }));
-            }
-        }
-        for (id, once) in once {
-            self.bidder.claims.get_mut(&id).into_iter().for_each(|mine| mine.once = once);
-        }
-        for claim in claims {
-            if let Some(mine) = self.bidder.claims.get_mut(&claim.id) {
-                mine.claim.priority = claim.priority;
-            }
-            self.write_claim(env, &claim, Urgency::Ordinary);
-        }
-        for (id, spec) in specs {
-            let local = Local { key: spec_key(&id), value: Some(encode(&spec)) };
-            env.cx.write_local(local, Urgency::Ordinary);
-            if let Some(mine) = self.bidder.claims.get_mut(&id) {
-                mine.spec = Some(Arc::new(spec));
-            }
-        }
-    }
-
     /// Builds the executor's task spec: the award's command, plus environment variables that identify the task and its
     /// address.
     pub(super) fn spec_for(&self, env: &Env, award: &Award, claim: &Claim) -> TaskSpec {
@@ -455,17 +415,6 @@ fn claim_for(env: &mut Env, award: &Award, slot: &Slot, mut need: Resources, doo
     }
 }
 
-/// Returns the current spec of a live claim's service, if the claim runs that revision.
-fn service_run_by<'a>(env: &'a Env, claim: &Claim) -> Option<&'a ServiceSpec> {
-    if claim.state >= ClaimState::Stopping {
-        return None;
-    }
-    let TaskId { app, service: name, .. } = &claim.task;
-    let document = env.state.documents().get(app)?;
-    let service = document.spec.services.get(name)?;
-    (revision_of(document, name, service) == claim.revision).then_some(service)
-}
-
 /// Draws a claim id that starts with two bytes of the clock. Claims that are created together also change together,
 /// and adjacent ids let them share a database page on every peer.
 fn new_claim_id(env: &mut Env) -> ClaimId {
@@ -497,11 +446,9 @@ mod tests {
 
     use super::*;
     use crate::base::ids::ChangeId;
-    use crate::brain::edits;
     use crate::brain::test_support::{app, founder};
     use crate::event::{Event, TaskReport};
-    use crate::ledger::Edit;
-    use crate::model::{AppSpec, Volume};
+    use crate::model::Volume;
 
     #[test]
     fn port_variable_comes_from_the_spec_unless_the_task_uses_the_host_network() {
@@ -542,26 +489,6 @@ mod tests {
                 Award { auction: bid.auction, bid: bid.bid, app: app("shop"), slots, container, ..Award::default() };
             brain.agent.awarded(&mut brain.env, me, &Arc::new(award));
             assert_eq!(brain.agent.bidder.claims.len(), claims, "privileged: {privileged}");
-        }
-    }
-
-    #[test]
-    fn running_claims_follow_changes_that_need_no_restart() {
-        let (priority, stop_when_isolated_ms, drain_ms) = (50, Some(7), Some(9));
-        let service = ServiceSpec { priority, stop_when_isolated_ms, drain_ms, ..ServiceSpec::default() };
-        let (now, earlier) = (service.revision(), service.revision() ^ 1);
-        for (revision, expected) in [(now, (50, Some(7), 9)), (earlier, (0, None, 0))] {
-            let mut brain = founder();
-            let spec = AppSpec { services: [("web".to_string(), service.clone())].into(), single_run: false };
-            edits::edit(&mut brain.env, &app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
-            let (id, task) = (ClaimId([1; 16]), TaskId { app: app("shop"), service: "web".into(), slot: "1".into() });
-            let claim = Claim { id, task, revision, state: ClaimState::Running, ..Claim::default() };
-            brain.agent.bidder.restore(claim, Some(TaskSpec::default()));
-            brain.agent.tick(&mut brain.env);
-            let LocalClaim { claim, spec: Some(spec), .. } = &brain.agent.bidder.claims[&id] else {
-                panic!("the claim has no spec")
-            };
-            assert_eq!((claim.priority, spec.stop_when_isolated_ms, spec.drain_ms), expected);
         }
     }
 

@@ -1,6 +1,7 @@
 //! The agent: this machine's side of scheduling. It bids for tasks, claims them and follows them to their end.
 //!
 //! - `claims`: bids, and turns awards into durable claims.
+//! - `live_changes`: applies the changes to a service that need no restart.
 //! - `replicas`: gives each task its own volumes, variables and names, and each volume one writer per slot.
 //! - `start_rate`: limits the rate at which tasks are accepted.
 //! - `offers`: offers freed capacity to pending services in priority order.
@@ -35,6 +36,7 @@ mod frameworks;
 mod global;
 mod isolation;
 mod leases;
+mod live_changes;
 mod machine;
 mod offers;
 mod order;

@@ -1,4 +1,4 @@
-//! Finds the copies of an image's builds in the index, and sums up their size.
+//! Finds images and the copies of their builds in the index, and sums up their size.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +34,45 @@ impl ImageCopy<'_> {
 }
 
 impl LedgerIndex {
+    /// When a user last imported this digest under this name, or 0 if unknown.
+    pub fn brought(&self, name: &str, digest: &str) -> u64 {
+        let held = self.images.get(name).into_iter().flat_map(BTreeMap::values);
+        held.filter(|image| image.digest == digest).map(|image| image.at).max().unwrap_or(0)
+    }
+
+    /// Resolves an image name to the most recently imported image.
+    pub fn image(&self, image: &str) -> Option<&Image> {
+        self.images.get(self.image_name(image)?)?.values().max_by_key(|held| (held.at, &held.digest))
+    }
+
+    /// Whether an image name is unambiguous: all machines have the same digest, or a user imported one explicitly.
+    pub fn is_clear(&self, image: &str) -> bool {
+        let Some(meant) = self.image(image) else { return false };
+        let all = self.image_name(image).and_then(|name| self.images.get(name));
+        meant.at > 0 || all.into_iter().flat_map(BTreeMap::values).all(|held| held.digest == meant.digest)
+    }
+
+    /// The name under which machines have an image. `web` and `web:latest` are equivalent.
+    pub fn image_name<'a>(&'a self, image: &'a str) -> Option<&'a str> {
+        let bare = image.strip_suffix(":latest").unwrap_or(image);
+        [image, bare].into_iter().find(|name| self.images.contains_key(*name)).or_else(|| {
+            let tagged = format!("{image}:latest");
+            self.images.get_key_value(&tagged).map(|(name, _)| name.as_str())
+        })
+    }
+
+    /// The stored name of a namespace's image, and the machines that have it.
+    pub(crate) fn stored_image(&self, namespace: &str, image: &str) -> Option<(&str, &BTreeMap<PeerId, Image>)> {
+        let (name, holders) = self.images.get_key_value(self.image_name(&qualify(namespace, image))?)?;
+        Some((name, holders))
+    }
+
+    /// The images of a namespace by name, with the machines that have them.
+    pub(crate) fn images_in(&self, namespace: &str) -> impl Iterator<Item = (&str, &BTreeMap<PeerId, Image>)> {
+        let all = self.images.iter().map(|(stored, holders)| (unqualify(stored), holders));
+        all.filter(move |((owner, _), _)| *owner == namespace).map(|((_, name), holders)| (name, holders))
+    }
+
     /// The copies of all builds of an image's tag, including those on machines that are down.
     pub(crate) fn copies_of<'a>(
         &'a self,

@@ -1,0 +1,95 @@
+//! Applies the changes to a service that need no restart to its running claims.
+
+use std::sync::Arc;
+
+use super::Agent;
+use super::tasks::spec_key;
+use crate::base::codec::encode;
+use crate::base::ids::TaskId;
+use crate::brain::context::Urgency;
+use crate::brain::env::Env;
+use crate::brain::rules::revision_of;
+use crate::ledger::store_op::Local;
+use crate::market::bidder::LocalClaim;
+use crate::model::{Claim, ClaimState, OnLost, ServiceSpec, TaskSpec};
+
+impl Agent {
+    /// Updates running claims when a service's priority, isolation timeout, drain period or retry policy changes.
+    pub(super) fn follow_apps(&mut self, env: &mut Env) {
+        if !env.dirty.take_specs() {
+            return;
+        }
+        self.permits.review_by(env.cx.now().ms);
+        let (mut claims, mut specs, mut once) = (Vec::new(), Vec::new(), Vec::new());
+        for LocalClaim { claim, spec, .. } in self.bidder.live() {
+            let Some(service) = service_run_by(env, claim) else { continue };
+            once.push((claim.id, service.on_lost == OnLost::Retry(0)));
+            if claim.priority != service.priority {
+                claims.push(Claim { priority: service.priority, ..claim.clone() });
+            }
+            let (stop_when_isolated_ms, drain_ms) = (service.stop_when_isolated_ms, service.drain_ms());
+            if let Some(spec) = spec
+                && (spec.stop_when_isolated_ms, spec.drain_ms) != (stop_when_isolated_ms, drain_ms)
+            {
+                specs.push((claim.id, TaskSpec { stop_when_isolated_ms, drain_ms, ..TaskSpec::clone(spec) }));
+            }
+        }
+        for (id, once) in once {
+            self.bidder.claims.get_mut(&id).into_iter().for_each(|mine| mine.once = once);
+        }
+        for claim in claims {
+            if let Some(mine) = self.bidder.claims.get_mut(&claim.id) {
+                mine.claim.priority = claim.priority;
+            }
+            self.write_claim(env, &claim, Urgency::Ordinary);
+        }
+        for (id, spec) in specs {
+            let local = Local { key: spec_key(&id), value: Some(encode(&spec)) };
+            env.cx.write_local(local, Urgency::Ordinary);
+            if let Some(mine) = self.bidder.claims.get_mut(&id) {
+                mine.spec = Some(Arc::new(spec));
+            }
+        }
+    }
+}
+
+/// Returns the current spec of a live claim's service, if the claim runs that revision.
+fn service_run_by<'a>(env: &'a Env, claim: &Claim) -> Option<&'a ServiceSpec> {
+    if claim.state >= ClaimState::Stopping {
+        return None;
+    }
+    let TaskId { app, service: name, .. } = &claim.task;
+    let document = env.state.documents().get(app)?;
+    let service = document.spec.services.get(name)?;
+    (revision_of(document, name, service) == claim.revision).then_some(service)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{ChangeId, ClaimId};
+    use crate::brain::edits;
+    use crate::brain::test_support::{app, founder};
+    use crate::ledger::Edit;
+    use crate::model::AppSpec;
+
+    #[test]
+    fn running_claims_follow_changes_that_need_no_restart() {
+        let (priority, stop_when_isolated_ms, drain_ms) = (50, Some(7), Some(9));
+        let service = ServiceSpec { priority, stop_when_isolated_ms, drain_ms, ..ServiceSpec::default() };
+        let (now, earlier) = (service.revision(), service.revision() ^ 1);
+        for (revision, expected) in [(now, (50, Some(7), 9)), (earlier, (0, None, 0))] {
+            let mut brain = founder();
+            let spec = AppSpec { services: [("web".to_string(), service.clone())].into(), single_run: false };
+            edits::edit(&mut brain.env, &app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
+            let (id, task) = (ClaimId([1; 16]), TaskId { app: app("shop"), service: "web".into(), slot: "1".into() });
+            let claim = Claim { id, task, revision, state: ClaimState::Running, ..Claim::default() };
+            brain.agent.bidder.restore(claim, Some(TaskSpec::default()));
+            brain.agent.tick(&mut brain.env);
+            let LocalClaim { claim, spec: Some(spec), .. } = &brain.agent.bidder.claims[&id] else {
+                panic!("the claim has no spec")
+            };
+            assert_eq!((claim.priority, spec.stop_when_isolated_ms, spec.drain_ms), expected);
+        }
+    }
+}
