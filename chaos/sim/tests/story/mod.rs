@@ -43,6 +43,7 @@ mod shutdown;
 mod sidecars;
 mod sim;
 mod size;
+mod stored_data;
 mod strict;
 mod subnets;
 mod tokens;

@@ -10,7 +10,7 @@ use rialto_protocol::model::volume_scan::VolumeScan;
 use rialto_protocol::model::{Mode, ServiceSpec, Volume};
 use rialto_sim::test_cluster::{TestCluster, service};
 
-fn mounting(name: &str) -> ServiceSpec {
+pub fn mounting(name: &str) -> ServiceSpec {
     let (mut service, name) = (service(1, 100), Some(Named::Own(name.into())));
     service.container.mounts.volumes = vec![VolumeMount { path: "/d".into(), name, read_only: false, no_copy: false }];
     service
