@@ -3,7 +3,7 @@
 mod session;
 
 use std::io;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
@@ -21,7 +21,7 @@ pub fn probe() -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    Err(io::Error::other(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim())))
+    Err(exit_failure(output.status, &output.stderr))
 }
 
 /// Loads a script atomically.
@@ -35,15 +35,47 @@ pub async fn run(script: &str) -> io::Result<()> {
         .spawn()?;
     let mut stdin = child.stdin.take().ok_or_else(|| io::Error::other("cannot open the standard input of nft"))?;
     let loaded = async {
-        stdin.write_all(script.as_bytes()).await?;
-        drop(stdin);
+        // If `nft` has ended early, its status and output give the reason.
+        match stdin.write_all(script.as_bytes()).await {
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => return Err(error),
+            _ => drop(stdin),
+        }
         child.wait_with_output().await
     };
     let output = timeout(LOADING_MAX, loaded).await.map_err(|_| io::Error::other("nft timed out"))??;
     if output.status.success() {
         return Ok(());
     }
-    Err(failure(&String::from_utf8_lossy(&output.stderr)))
+    Err(exit_failure(output.status, &output.stderr))
+}
+
+/// Joins the blocks of each table in a script at the place of the first one. `nft` 0.9.8 crashes on a second block.
+pub fn join_blocks(script: &str) -> String {
+    // Each part is a command, or the head of a block with its content.
+    let mut parts: Vec<(&str, String)> = Vec::new();
+    let mut lines = script.split_inclusive('\n');
+    while let Some(line) = lines.next() {
+        if !(line.starts_with("table ") && line.ends_with("{\n")) {
+            parts.push((line, String::new()));
+            continue;
+        }
+        let content: String = lines.by_ref().take_while(|line| *line != "}\n").collect();
+        match parts.iter_mut().find(|(head, _)| *head == line) {
+            Some((_, first)) => first.insert_str(first.len() - "}\n".len(), &content),
+            None => parts.push((line, content + "}\n")),
+        }
+    }
+    parts.iter().flat_map(|(head, content)| [*head, content.as_str()]).collect()
+}
+
+/// Makes an error from the end of a process. After a crash, it has printed nothing.
+fn exit_failure(status: ExitStatus, stderr: &[u8]) -> io::Error {
+    match String::from_utf8_lossy(stderr).trim() {
+        "" => io::Error::other(format!(
+            "nft ended without a message ({status}); check that `nft --version` is 0.9.8 or later, or upgrade nftables"
+        )),
+        output => failure(output),
+    }
 }
 
 /// Makes an error from the first lines that `nft` has printed.
@@ -66,4 +98,27 @@ pub async fn shown(family: &str, table: &str) -> Option<String> {
     let list = list.args(["list", "table", family, table]).stdin(Stdio::null()).kill_on_drop(true).output();
     let output = timeout(LOADING_MAX, list).await.ok()?.ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+
+    use super::*;
+
+    #[test]
+    fn each_table_gets_one_block() {
+        let block = |family: &str, content: &str| format!("table {family} t {{\n{content}}}\n");
+        let (one, two) = ("  chain a {\n  }\n", "  chain b {\n  }\n");
+        let (before, between) = ("table ip t\ndelete table ip t\n", "insert rule ip t a drop\n");
+        let script = [before, &block("ip", one), between, &block("bridge", one), &block("ip", two)].concat();
+        let joined = [before, &block("ip", &[one, two].concat()), between, &block("bridge", one)].concat();
+        assert_eq!(join_blocks(&script), joined);
+    }
+
+    #[test]
+    fn a_crash_is_reported_with_its_signal() {
+        let error = exit_failure(ExitStatus::from_raw(nix::libc::SIGSEGV), b"").to_string();
+        assert!(error.contains("SIGSEGV") && error.contains("nft --version"), "{error}");
+    }
 }

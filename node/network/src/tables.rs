@@ -102,7 +102,7 @@ impl Tables {
             frame += &ports::table(names);
         }
         let ports = desired.separation.map(|_| ports::rules(desired));
-        let main = Main { frame, rules, ports, access: Access::of(desired) };
+        let main = Main { frame: nft::join_blocks(&frame), rules, ports, access: Access::of(desired) };
         let mut state = shared.state.lock().await;
         let may_remain = main.ports.is_none() && state.main.as_ref().is_none_or(|before| before.ports.is_some());
         if may_remain && nft::shown("bridge", &names.table).await.is_some() {
