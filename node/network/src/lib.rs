@@ -32,6 +32,7 @@
 //! | `ingress` | Generates the rules for published ports |
 //! | `client_address`, `return_probe` | Keeps a client's address on its way to a task on another machine |
 //! | `published_ports`, `tcp_proxy`, `udp_relay` | Holds published ports and proxies traffic that the kernel does not translate |
+//! | `dns_port` | Leads the DNS queries of tasks to the peer's port |
 //! | `firewall` | Opens the host's firewall |
 
 mod access;
@@ -39,6 +40,7 @@ mod client_address;
 mod confinement;
 mod conntrack;
 mod departures;
+mod dns_port;
 mod fallback;
 mod firewall;
 mod ingress;
@@ -83,6 +85,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub use confinement::Separation;
+pub use dns_port::DNS_PORT;
 use namespace::{Namespace, TaskLink};
 use netlink::{Link, Netlink, Route};
 pub use path::Overlay;
@@ -133,6 +136,7 @@ struct Status {
     links: Vec<LinkRow>,
     faults: RoutingFaults,
     troubles: Vec<String>,
+    dns_trouble: Option<String>,
 }
 
 /// The names of the machines on this machine's segments whose direct route does not answer probes.
@@ -235,7 +239,14 @@ impl Network {
 
     /// Returns the current warnings, one sentence each.
     pub fn troubles(&self) -> Vec<String> {
-        self.0.seen.lock().unwrap_or_else(PoisonError::into_inner).troubles.clone()
+        let seen = self.0.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.troubles.iter().chain(&seen.dns_trouble).cloned().collect()
+    }
+
+    /// Sets or clears the warning about the DNS server for tasks.
+    #[doc(hidden)]
+    pub fn set_dns_trouble(&self, trouble: Option<String>) {
+        self.0.seen.lock().unwrap_or_else(PoisonError::into_inner).dns_trouble = trouble;
     }
 
     /// Returns a watcher for the address at which tasks reach this machine.

@@ -22,10 +22,8 @@ use tokio::task::JoinHandle;
 
 use super::departures::Departures;
 use super::ingress::{PortMap, Tasks};
-use super::{tcp_proxy, udp_relay};
+use super::{DNS_PORT, tcp_proxy, udp_relay};
 
-/// The port at which the machine serves DNS to its tasks, on its gateway address.
-const DNS_PORT: u16 = 53;
 /// The most concurrent proxied connections or UDP clients per port or range.
 const CLIENTS_MAX: usize = 1_024;
 /// The most ports that the peer holds. Each takes a socket.

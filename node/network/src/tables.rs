@@ -15,7 +15,9 @@ use super::access::Access;
 use super::monitor::Monitor;
 use super::rules::{self, Desired};
 use super::ruleset::Ruleset;
-use super::{Names, Network, client_address, confinement, conntrack, fallback, internal, nft, ports, translations};
+use super::{
+    Names, Network, client_address, confinement, conntrack, dns_port, fallback, internal, nft, ports, translations,
+};
 
 /// The pause after each round of notifications. It bounds the work that another program can cause.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -96,6 +98,7 @@ impl Tables {
         let mut frame = rules::table(&names.table, &names.bridge, desired.range, desired.subnet);
         frame += &client_address::table(names, desired.range, desired.subnet);
         frame += &fallback::table(names, desired.subnet);
+        frame += &dns_port::table(&names.table, desired.subnet);
         frame += &internal::table(&names.table, desired.range);
         if let Some(separation) = desired.separation {
             frame += &confinement::table(names, desired, separation);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rialto_node_dns::Dns;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::updates::Scope;
-use rialto_node_network::{Network, Reconciler, Separation};
+use rialto_node_network::{DNS_PORT, Network, Reconciler, Separation};
 use rialto_protocol::model::listeners::Listeners;
 use rialto_protocol::model::network::Subnet;
 use rialto_protocol::view::network::{AppNet, Machines};
@@ -125,15 +125,14 @@ fn replace<T>(entries: &mut BTreeMap<String, T>, scope: &Scope, changed: BTreeMa
     entries.extend(changed);
 }
 
-/// Serves DNS to tasks on port 53 of the gateway address.
+/// Serves DNS to tasks at the gateway address. The rules lead their queries from port 53 to [`DNS_PORT`].
 async fn serve_dns(network: Network, handle: Handle, closing: CancellationToken, machine: String) {
-    const PORT: u16 = 53;
     let directory = Arc::new(handle);
     let serving = network.gateway().serve(|gateway| {
         let (directory, machine, closing) = (directory.clone(), machine.clone(), closing.clone());
-        let sources = network.sources();
+        let network = network.clone();
         async move {
-            let dns = bind((gateway, PORT).into()).await.identifying(sources);
+            let dns = bind(&network, (gateway, DNS_PORT).into()).await.identifying(network.sources());
             dns.forwarding(Subnet::of(gateway)).serve(directory, machine, closing).await;
         }
     });
@@ -141,9 +140,16 @@ async fn serve_dns(network: Network, handle: Handle, closing: CancellationToken,
 }
 
 /// Binds the address, retrying until it succeeds.
-async fn bind(address: SocketAddr) -> Dns {
+async fn bind(network: &Network, address: SocketAddr) -> Dns {
     loop {
-        match Dns::share(address) {
+        let bound = Dns::share(address);
+        network.set_dns_trouble(bound.as_ref().err().map(|error| {
+            format!(
+                "tasks on this machine cannot resolve names, because their DNS server cannot listen on {address}: \
+                 {error}; stop the program that `ss -lntup sport = {DNS_PORT}` shows"
+            )
+        }));
+        match bound {
             Ok(dns) => return dns,
             Err(error) => tracing::warn!(%error, %address, "cannot bind the DNS server for tasks; retrying"),
         }
