@@ -2,8 +2,8 @@
 //!
 //! Other rules can drop a packet that Rialto's rules accept. Docker and `ufw`, for example, set the `iptables`
 //! forwarding policy to drop. In that case this module appends accept rules after all others, so the administrator's
-//! own deny rules still apply. It does not change `firewalld` or other nftables tables; it returns warnings with the
-//! commands to run.
+//! own deny rules still apply. [`ufw::position`] has the exceptions. The module does not change `firewalld` or other
+//! nftables tables; it returns warnings with the commands to run.
 
 use std::io;
 use std::process::Stdio;
@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::nft;
 use super::rules::PUBLISHED_MARK;
+use super::{nft, ufw};
 
 /// How many seconds to wait for the `iptables` lock.
 const LOCKED_S_MAX: &str = "5";
@@ -22,11 +22,19 @@ const ANY_BRIDGE: &str = "rialto-*";
 /// The timeout for an external program.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Opens the host's firewall for task traffic. Returns a warning with instructions for each firewall that still blocks
-/// it.
-pub async fn open(bridge: &str) -> Vec<String> {
+/// Returns the rules of `iptables`, which are empty if it is not installed. Returns `None` if they are unknown.
+pub async fn list() -> Option<String> {
+    match iptables(&["-S"]).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Some(String::new()),
+        listed => listed.inspect_err(|error| tracing::debug!(%error, "cannot list the iptables rules")).ok(),
+    }
+}
+
+/// Opens the host's firewall for task traffic, given the result of [`list`]. Returns a warning with instructions for
+/// each firewall that still blocks it.
+pub async fn open(bridge: &str, listed: &str) -> Vec<String> {
     let (iptables, firewalld, nftables) =
-        tokio::join!(open_iptables(bridge), check_firewalld(bridge), check_nftables(bridge));
+        tokio::join!(open_iptables(bridge, listed), check_firewalld(bridge), check_nftables(bridge));
     iptables.into_iter().chain(firewalld).chain(nftables).collect()
 }
 
@@ -64,21 +72,18 @@ fn signed(rule: &str, bridge: &str) -> String {
     rule.replace(" -j ACCEPT", &format!(" -m comment --comment {bridge} -j ACCEPT"))
 }
 
-async fn open_iptables(bridge: &str) -> Option<String> {
-    let listed = match iptables(&["-S"]).await {
-        Ok(listed) => listed,
-        Err(error) => {
-            // Most likely `iptables` is not installed, and then it has no rules either.
-            tracing::debug!(%error, "cannot list the iptables rules");
-            return None;
-        }
-    };
+async fn open_iptables(bridge: &str, listed: &str) -> Option<String> {
     let mut firewall_warnings = Vec::new();
     for (chain, rule) in rules(bridge) {
         let own = signed(&rule, bridge);
-        let passes = match accepts(&listed, chain, &[&rule, &own]) {
+        if let Some(position) = ufw::position(listed, chain, &own)
+            && insert(listed, chain, position, &own).await
+        {
+            continue;
+        }
+        let passes = match accepts(listed, chain, &[&rule, &own]) {
             Some(passes) => passes,
-            None if has(&listed, &format!("-P {chain} DROP")) => append(chain, &own).await,
+            None if has(listed, &format!("-P {chain} DROP")) => append(chain, &own).await,
             None => true,
         };
         if !passes {
@@ -124,6 +129,19 @@ async fn append(chain: &str, rule: &str) -> bool {
         tracing::debug!(%error, chain, rule, "cannot add an iptables rule");
     }
     added.is_ok()
+}
+
+/// Inserts a rule, or moves it there from a later position. Returns whether the rule is now present.
+async fn insert(listed: &str, chain: &str, position: usize, rule: &str) -> bool {
+    let inserted = async {
+        if has(listed, &format!("-A {chain} {rule}")) {
+            change("-D", chain, rule).await?;
+        } else if change("-C", chain, rule).await.is_ok() {
+            return Ok(());
+        }
+        change("-I", chain, &format!("{position} {rule}")).await
+    };
+    inserted.await.inspect_err(|error| tracing::debug!(%error, chain, rule, "cannot insert an iptables rule")).is_ok()
 }
 
 async fn change(how: &str, chain: &str, rule: &str) -> io::Result<()> {

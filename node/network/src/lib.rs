@@ -33,7 +33,7 @@
 //! | `client_address`, `return_probe` | Keeps a client's address on its way to a task on another machine |
 //! | `published_ports`, `tcp_proxy`, `udp_relay` | Holds published ports and proxies traffic that the kernel does not translate |
 //! | `dns_port` | Leads the DNS queries of tasks to the peer's port |
-//! | `firewall` | Opens the host's firewall |
+//! | `firewall`, `ufw` | Opens the host's firewall; lets the rules of `ufw` close published ports |
 
 mod access;
 mod client_address;
@@ -68,6 +68,7 @@ mod tables;
 mod tcp_proxy;
 mod translations;
 mod udp_relay;
+mod ufw;
 
 use std::collections::BTreeSet;
 use std::fs;

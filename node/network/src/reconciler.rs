@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::PoisonError;
+use std::time::Instant;
 
 use nix::sys::socket::{getsockopt, sockopt};
 use rialto_protocol::api::LinkRow;
@@ -26,6 +27,7 @@ use super::published_ports::PublishedPorts;
 use super::rules::{self, Desired};
 use super::stale_flows::StaleFlows;
 use super::tables::Tables;
+use super::ufw::Ufw;
 use super::{
     LocalNetwork, Network, Overlay, RoutingFaults, Separation, bridge_is_filtered, conntrack, firewall, ingress,
     link_of, translations,
@@ -47,6 +49,7 @@ pub struct Reconciler {
     filtered: bool,
     /// Warnings about the host's firewall.
     firewall_warnings: Vec<String>,
+    ufw: Ufw,
     own: Vec<IpAddr>,
     tables: Tables,
     published_ports: PublishedPorts,
@@ -80,6 +83,7 @@ impl Reconciler {
             routes: None,
             filtered: bridge_is_filtered(),
             firewall_warnings: Vec::new(),
+            ufw: Ufw::default(),
             own: Vec::new(),
             published_ports: PublishedPorts::new(departures.clone()),
             client_addresses: ClientAddresses::new(),
@@ -128,6 +132,7 @@ impl Reconciler {
             Desired { range, subnet, machines: &machines.others, apps, held: &held, own: &self.own, separation };
         let mut content = rules::rules(&desired);
         self.client_addresses.add_rules(&desired, machines, &mut content);
+        self.ufw.add_rules(&mut content);
         self.stale_flows.before_load(&behind);
         self.tables.load(&desired, content).await?;
         self.stale_flows.after_load(behind, &live);
@@ -154,7 +159,7 @@ impl Reconciler {
         self.machines = None;
         self.tables.check().await;
         if self.local_net.is_some() {
-            self.firewall_warnings = firewall::open(&self.network.0.names.bridge).await;
+            self.check_firewall().await;
         }
         let filtered = bridge_is_filtered();
         if let Some(local_net) = self.local_net.filter(|_| filtered != self.filtered) {
@@ -163,6 +168,14 @@ impl Reconciler {
                 Err(error) => tracing::warn!(%error, "cannot update the isolation of the bridge ports"),
             }
         }
+    }
+
+    async fn check_firewall(&mut self) {
+        let listed = firewall::list().await;
+        if let Some(listed) = &listed {
+            self.ufw.update(listed, Instant::now());
+        }
+        self.firewall_warnings = firewall::open(&self.network.0.names.bridge, &listed.unwrap_or_default()).await;
     }
 
     /// Waits until the host's firewall has changed. Cancel-safe.
@@ -207,7 +220,7 @@ impl Reconciler {
         // all.
         inner.netlink.route(Route { to, prefix, via: None, link: Some(bridge), on_link: false, mtu: None }).await?;
         forward()?;
-        self.firewall_warnings = firewall::open(&names.bridge).await;
+        self.check_firewall().await;
         self.local_net = Some(LocalNetwork { subnet, bridge });
         Ok(())
     }

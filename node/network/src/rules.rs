@@ -16,6 +16,7 @@ use super::ingress::{self, IDLE_PORTS, OTHER_PORTS};
 use super::overflow::any_of;
 use super::path::{VXLAN_NUMBER, VXLAN_PORT};
 use super::ruleset::Ruleset;
+use super::ufw::CHAIN as UFW;
 
 /// The conntrack mark for connections to a published port. Any client that reaches the machine may make them.
 pub const PUBLISHED_MARK: &str = "0x52000000";
@@ -66,6 +67,12 @@ table ip {name} {{
   }}
   chain {FORWARDED_PORTS} {{
   }}
+  chain {UFW} {{
+  }}
+  chain incoming {{
+    jump {UFW}
+    goto published
+  }}
   chain published {{
     meta l4proto . th dport vmap @doors
     goto {OTHER_PORTS}
@@ -74,7 +81,7 @@ table ip {name} {{
     type nat hook prerouting priority -100; policy accept;
     ip daddr {services} ip daddr vmap @services
     {names}
-    fib daddr type local goto published
+    fib daddr type local goto incoming
   }}
   chain output {{
     type nat hook output priority -100; policy accept;
@@ -187,7 +194,8 @@ pub fn bare() -> Ruleset {
     let mut bare = Ruleset::default();
     bare.sets.insert("machines".into(), ("ipv4_addr", BTreeSet::new()));
     bare.sets.insert("itself".into(), ("ipv4_addr . ipv4_addr", BTreeSet::new()));
-    bare.chains.extend([OTHER_PORTS, IDLE_PORTS, KEEP_CLIENT, FORWARDED_PORTS].map(|name| (name.into(), Vec::new())));
+    let chains = [OTHER_PORTS, IDLE_PORTS, KEEP_CLIENT, FORWARDED_PORTS, UFW];
+    bare.chains.extend(chains.map(|name| (name.into(), Vec::new())));
     bare
 }
 
