@@ -280,8 +280,9 @@ fn timed_published_ports_work_on_every_machine_and_skip_dead_tasks() {
         };
         let links = printed("ip", &["-o", "link"]);
         assert_eq!(links.lines().count(), 2, "its loopback and its wire: {links}");
-        let forwards = printed("cat", &["/proc/sys/net/ipv4/ip_forward"]);
-        assert_eq!(forwards.trim(), "1", "others may rely on it by now");
+        let settings = ["/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/ipv4/conf/eth0/forwarding"];
+        let untouched = lab.machine(3).inside("cat").args(settings).output().unwrap().stdout;
+        assert_eq!(printed("cat", &settings).as_bytes(), untouched);
     }
 }
 

@@ -32,6 +32,7 @@
 //! | `ingress` | Generates the rules for published ports |
 //! | `client_address`, `return_probe` | Keeps a client's address on its way to a task on another machine |
 //! | `published_ports`, `tcp_proxy`, `udp_relay` | Holds published ports and proxies traffic that the kernel does not translate |
+//! | `forwarding` | Enables IP forwarding for the traffic of tasks only |
 //! | `dns_port` | Leads the DNS queries of tasks to the peer's port |
 //! | `firewall`, `ufw` | Opens the host's firewall; lets the rules of `ufw` close published ports |
 
@@ -43,6 +44,7 @@ mod departures;
 mod dns_port;
 mod fallback;
 mod firewall;
+mod forwarding;
 mod ingress;
 mod internal;
 mod monitor;
@@ -365,7 +367,7 @@ impl Network {
         Ok(self.0.netlink.links().await?.iter().any(is_others))
     }
 
-    /// Removes the bridge, tunnel, routes and rules. IP forwarding stays enabled.
+    /// Removes the bridge, tunnel, routes and rules, and disables the forwarding that the peer has enabled.
     pub async fn remove(&self) {
         let names = &self.0.names;
         let mut failed = Vec::new();
@@ -377,6 +379,7 @@ impl Network {
         }
         if self.shares_host().await.is_ok_and(|shares| !shares) {
             failed.extend(self.0.netlink.remove_return_paths().await.err());
+            failed.extend(forwarding::disable().err());
         }
         let table = &names.table;
         failed.extend(nft::run(&format!("table ip {table}\ndelete table ip {table}\n")).await.err());
@@ -429,6 +432,11 @@ fn bridge_is_filtered() -> bool {
 /// Returns the name of the host end of a task's veth pair.
 fn link_of(claim: ClaimId) -> String {
     format!("rt{}", &claim.hex()[..12])
+}
+
+/// Whether [`link_of`] may have returned this name.
+fn is_task_link(name: &str) -> bool {
+    name.strip_prefix("rt").is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 #[cfg(test)]

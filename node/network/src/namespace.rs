@@ -13,8 +13,9 @@ use tokio::sync::oneshot;
 use super::netlink::Netlink;
 
 /// The sysctls that differ from the kernel's defaults. IPv6 is disabled because autoconfigured addresses would belong
-/// to no app's network.
-const SETTINGS: [(&str, &str); 5] = [
+/// to no app's network. VPN images expect forwarding, as under Docker. Setting it resets `accept_redirects`.
+const SETTINGS: [(&str, &str); 6] = [
+    ("ipv4/ip_forward", "1"),
     ("ipv6/conf/default/disable_ipv6", "1"),
     ("ipv4/conf/all/accept_redirects", "0"),
     ("ipv4/conf/default/accept_redirects", "0"),

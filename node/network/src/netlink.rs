@@ -10,7 +10,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 
 use futures::TryStreamExt;
 use nix::libc;
-use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkFlags};
+use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo};
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol};
 use rtnetlink::{
@@ -39,6 +39,7 @@ pub struct Link {
     /// Whether a neighbour on this link can be a next hop. Links that route by destination address, such as WireGuard,
     /// drop packets for the tasks behind the neighbour.
     pub has_hops: bool,
+    pub is_bridge: bool,
 }
 
 /// An address of this machine.
@@ -90,17 +91,18 @@ impl Netlink {
         let mut found = Vec::new();
         let mut links = self.handle.link().get().execute();
         while let Some(message) = links.try_next().await.map_err(to_io_error)? {
-            let (mut name, mut bridge) = (None, None);
+            let (mut name, mut bridge, mut is_bridge) = (None, None, false);
             for attribute in message.attributes {
                 match attribute {
                     LinkAttribute::IfName(text) => name = Some(text),
                     LinkAttribute::Controller(index) => bridge = Some(index).filter(|index| *index > 0),
+                    LinkAttribute::LinkInfo(info) => is_bridge = info.contains(&LinkInfo::Kind(InfoKind::Bridge)),
                     _ => {}
                 }
             }
             let (index, flags) = (message.header.index, message.header.flags);
             let has_hops = !flags.intersects(LinkFlags::Pointopoint | LinkFlags::Noarp);
-            found.extend(name.map(|name| Link { index, name, bridge, has_hops }));
+            found.extend(name.map(|name| Link { index, name, bridge, has_hops, is_bridge }));
         }
         Ok(found)
     }

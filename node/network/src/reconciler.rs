@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::client_address::ClientAddresses;
 use super::departures::Departures;
 use super::fallback::{Fallback, PROBE_PREFIX, SUSPECT_AFTER};
+use super::forwarding::{self, Forwarding};
 use super::netlink::{Address, Route};
 use super::owners::Owners;
 use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
@@ -50,6 +51,7 @@ pub struct Reconciler {
     /// Warnings about the host's firewall.
     firewall_warnings: Vec<String>,
     ufw: Ufw,
+    forwarding: Forwarding,
     own: Vec<IpAddr>,
     tables: Tables,
     published_ports: PublishedPorts,
@@ -84,6 +86,7 @@ impl Reconciler {
             filtered: bridge_is_filtered(),
             firewall_warnings: Vec::new(),
             ufw: Ufw::default(),
+            forwarding: Forwarding::new(),
             own: Vec::new(),
             published_ports: PublishedPorts::new(departures.clone()),
             client_addresses: ClientAddresses::new(),
@@ -133,9 +136,11 @@ impl Reconciler {
         let mut content = rules::rules(&desired);
         self.client_addresses.add_rules(&desired, machines, &mut content);
         self.ufw.add_rules(&mut content);
+        self.forwarding.add_rules(&mut content);
         self.stale_flows.before_load(&behind);
         self.tables.load(&desired, content).await?;
         self.stale_flows.after_load(behind, &live);
+        self.forwarding.enable()?;
         self.client_addresses.probe();
         self.fallback.probe();
         let mut troubles = unknown_addresses(desired_ports.keys(), &held, machines);
@@ -160,6 +165,9 @@ impl Reconciler {
         self.tables.check().await;
         if self.local_net.is_some() {
             self.check_firewall().await;
+            if let Err(error) = self.forwarding.read(&self.network.0.netlink).await {
+                tracing::warn!(%error, "cannot read the settings for IP forwarding");
+            }
         }
         let filtered = bridge_is_filtered();
         if let Some(local_net) = self.local_net.filter(|_| filtered != self.filtered) {
@@ -178,10 +186,13 @@ impl Reconciler {
         self.firewall_warnings = firewall::open(&self.network.0.names.bridge, &listed.unwrap_or_default()).await;
     }
 
-    /// Waits until the host's firewall has changed. Cancel-safe.
+    /// Waits until the host's firewall or its IP forwarding has changed. Cancel-safe.
     #[doc(hidden)]
     pub async fn firewall_changed(&self) {
-        self.tables.firewall_changed().await;
+        tokio::select! {
+            () = self.tables.firewall_changed() => {}
+            () = self.forwarding.changed() => {}
+        }
     }
 
     /// Returns a channel that changes when probes of other machines call for another update.
@@ -219,7 +230,10 @@ impl Reconciler {
         // Service addresses are translated before a packet leaves, but the host needs a route to send the packet at
         // all.
         inner.netlink.route(Route { to, prefix, via: None, link: Some(bridge), on_link: false, mtu: None }).await?;
-        forward()?;
+        if left.is_some() {
+            forwarding::warn_after_upgrade(&names.table).await;
+        }
+        self.forwarding.read(&inner.netlink).await?;
         self.check_firewall().await;
         self.local_net = Some(LocalNetwork { subnet, bridge });
         Ok(())
@@ -425,15 +439,6 @@ fn unknown_addresses<'a>(
     unknown
         .map(|ports| format!("no machine has the address of published port {ports}; change it in the app file"))
         .collect()
-}
-
-/// Enables IP forwarding. It is never disabled again, because other software may have come to rely on it.
-fn forward() -> io::Result<()> {
-    const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
-    if fs::read_to_string(FORWARDING)?.trim() == "0" {
-        fs::write(FORWARDING, "1")?;
-    }
-    Ok(())
 }
 
 fn route_error(whose: &str, error: &io::Error) -> io::Error {

@@ -12,6 +12,7 @@ use rialto_protocol::view::network::{AppNet, MachineNet};
 
 use super::client_address::{FORWARDED_PORTS, KEEP_CLIENT};
 use super::confinement::{self, Separation};
+use super::forwarding::CHAIN as ROUTING;
 use super::ingress::{self, IDLE_PORTS, OTHER_PORTS};
 use super::overflow::any_of;
 use super::path::{VXLAN_NUMBER, VXLAN_PORT};
@@ -69,6 +70,8 @@ table ip {name} {{
   }}
   chain {UFW} {{
   }}
+  chain {ROUTING} {{
+  }}
   chain incoming {{
     jump {UFW}
     goto published
@@ -112,6 +115,7 @@ table ip {name} {{
     oifname "{bridge}" goto inward
     iifname "{bridge}" ip saddr != {subnet} drop
     iifname "{bridge}" ip daddr {tasks} goto outward
+    goto {ROUTING}
   }}
   chain own {{
     type filter hook output priority 0; policy accept;
@@ -194,7 +198,7 @@ pub fn bare() -> Ruleset {
     let mut bare = Ruleset::default();
     bare.sets.insert("machines".into(), ("ipv4_addr", BTreeSet::new()));
     bare.sets.insert("itself".into(), ("ipv4_addr . ipv4_addr", BTreeSet::new()));
-    let chains = [OTHER_PORTS, IDLE_PORTS, KEEP_CLIENT, FORWARDED_PORTS, UFW];
+    let chains = [OTHER_PORTS, IDLE_PORTS, KEEP_CLIENT, FORWARDED_PORTS, UFW, ROUTING];
     bare.chains.extend(chains.map(|name| (name.into(), Vec::new())));
     bare
 }
