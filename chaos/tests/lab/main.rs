@@ -51,6 +51,7 @@ mod lab_guards;
 mod lab_half_close;
 mod lab_hard_limits;
 mod lab_histories;
+mod lab_host_software;
 mod lab_imports;
 mod lab_ingress;
 mod lab_invalid_input;
