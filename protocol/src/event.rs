@@ -56,6 +56,25 @@ pub enum ClientRequest {
         name: String,
         id: VolumeId,
     },
+    /// Changes some services of an app and leaves the others. The reply is [`crate::effect::Reply::Changed`].
+    Services {
+        scope: Scope,
+        change: ChangeId,
+        app: String,
+        action: ServiceAction,
+    },
+}
+
+/// The change of a [`ClientRequest::Services`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum ServiceAction {
+    /// Scales one service, or all, to 0.
+    Stop { service: Option<String> },
+    /// Gives one service, or all, the replicas that it had before it was stopped.
+    Start { service: Option<String> },
+    /// Sets the named services to their specifications in `spec`.
+    Deploy { spec: AppSpec, services: Vec<String> },
 }
 
 impl From<Event> for Input {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use hyper::Method;
 use rialto_protocol::api::{
     App, AppList, Apps, Changed, DeployBody, DeployCheck, DeployCheckBody, DispatchBody, Envelope, Explanation,
-    History, ImagesBody, LogLine, Resolved, RollbackBody, RolloutBody, Rollouts, RunBody, ScaleBody, SecretDeployBody,
-    Tasks, TypedHistory,
+    History, ImagesBody, LogLine, Resolved, RollbackBody, RolloutBody, Rollouts, RunBody, ScaleBody, ScheduleList,
+    SecretDeployBody, Tasks, TypedHistory,
 };
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
@@ -70,6 +70,11 @@ impl Client {
     /// Like [`Client::apps`], and also lists the schedules whose latest run has failed.
     pub async fn app_list(&self) -> Result<Envelope<AppList>, Error> {
         self.call_json(Call::get("/v1/apps")).await
+    }
+
+    /// Lists the scheduled services with their last and next runs (`GET /v1/schedules`).
+    pub async fn schedules(&self) -> Result<Envelope<ScheduleList>, Error> {
+        self.call_json(Call::get("/v1/schedules")).await
     }
 
     /// Returns an app and its spec (`GET /v1/apps/{app}`).
@@ -157,7 +162,37 @@ impl Client {
         service: Option<&str>,
         change: ChangeId,
     ) -> Result<Envelope<Changed>, Error> {
-        let mut query = Query::new(format!("/v1/apps/{}/restart", escaped(app)));
+        self.command_services("restart", app, service, change).await
+    }
+
+    /// Stops one service of an app, or all (`POST /v1/apps/{app}/stop`).
+    pub async fn stop_app(
+        &self,
+        app: &str,
+        service: Option<&str>,
+        change: ChangeId,
+    ) -> Result<Envelope<Changed>, Error> {
+        self.command_services("stop", app, service, change).await
+    }
+
+    /// Undoes the stop of one service of an app, or of all (`POST /v1/apps/{app}/start`).
+    pub async fn start_app(
+        &self,
+        app: &str,
+        service: Option<&str>,
+        change: ChangeId,
+    ) -> Result<Envelope<Changed>, Error> {
+        self.command_services("start", app, service, change).await
+    }
+
+    async fn command_services(
+        &self,
+        command: &str,
+        app: &str,
+        service: Option<&str>,
+        change: ChangeId,
+    ) -> Result<Envelope<Changed>, Error> {
+        let mut query = Query::new(format!("/v1/apps/{}/{command}", escaped(app)));
         query.add("change", Some(&change.hex()));
         query.add("service", service);
         self.call_json(Call::bare(Method::POST, query.0)).await

@@ -26,6 +26,9 @@ pub struct DeployCheckBody {
     /// The size in bytes of each path that ships with the app, by its digest in the form `sha256:HEX`.
     #[serde(default)]
     pub shipped: BTreeMap<String, u64>,
+    /// The services that the deploy updates. The default is all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<String>,
 }
 
 /// The response of `POST /v1/apps/{app}/check`.
@@ -49,4 +52,7 @@ pub struct SecretDeployBody {
     pub spec: AppSpec,
     /// The secrets to set, by name.
     pub secrets: BTreeMap<String, SecretBody>,
+    /// Updates only these services. The others stay as they are deployed, whatever `spec` says about them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! Response types for schedules whose latest run has failed.
+//! Response types for schedules and their latest runs.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,47 @@ pub struct AppList {
     /// The active schedules whose latest run has failed.
     #[serde(default)]
     pub failed_runs: Vec<FailedRun>,
+}
+
+/// The response of `GET /v1/schedules`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ScheduleList {
+    pub schedules: Vec<ScheduleRow>,
+}
+
+/// A scheduled service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ScheduleRow {
+    pub app: String,
+    pub service: String,
+    /// The cron expression.
+    pub cron: String,
+    /// The time zone of the expression.
+    pub time_zone: String,
+    /// Whether the service is stopped, so that no run is due.
+    pub stopped: bool,
+    /// The number of its tasks that run now.
+    pub running: u32,
+    /// The latest scheduled or dispatched run that has a result.
+    pub last_run: Option<RunResult>,
+    /// The next scheduled time, in RFC 3339.
+    pub next_run: Option<String>,
+}
+
+/// The result of a run. A run has failed if any of its tasks has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct RunResult {
+    /// The task that decides the result, as `app.service.slot`.
+    pub task: String,
+    pub succeeded: bool,
+    pub exit_code: Option<i32>,
+    /// Why the run has failed.
+    pub reason: Option<String>,
+    /// When the task ended, in RFC 3339.
+    pub ended_at: Option<String>,
 }
 
 /// The latest run of a schedule, which has failed.

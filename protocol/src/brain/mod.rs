@@ -253,6 +253,11 @@ impl Brain {
                 resources::volume_restored(&mut self.env, request, &scope, &name, id);
                 Event::Woke
             }
+            Input::Request { id: request, request: ClientRequest::Services { scope, change, app, action } } => {
+                let origin = requests::Origin { request, change, by: scope };
+                self.requests.change_services(&mut self.env, &origin, &app, action);
+                Event::Woke
+            }
         };
         if let Event::Received { from, message, .. } = &event
             && !self.is_news(message)

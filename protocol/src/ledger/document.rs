@@ -9,6 +9,7 @@
 //! without loading the document, and `operations` encodes a first specification for it. `decode` updates the decoded
 //! fields from a loaded document. `outcomes` and `change_bytes` keep a finished single run small.
 //! `removed` remembers the services that were removed last, and `history` reads earlier specifications.
+//! `emptied` finds the changes that stopped services.
 //! `summary` stands in for a long history. Like `direct`, it continues from a `frontier`.
 
 mod change_bytes;
@@ -16,6 +17,7 @@ mod conflicts;
 mod decode;
 mod direct;
 mod edit;
+mod emptied;
 mod frontier;
 mod hashes;
 mod history;
@@ -41,6 +43,7 @@ use self::change_bytes::ChangeBytes;
 use self::direct::Tip;
 pub use self::edit::Edit;
 use self::edit::write;
+pub(crate) use self::emptied::Emptied;
 use self::frontier::Frontier;
 use self::hashes::Hashes;
 use self::json::{json_of, to_json};

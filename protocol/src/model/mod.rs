@@ -53,6 +53,7 @@ pub mod rollout;
 mod scaling;
 pub mod schedule;
 pub mod secret;
+mod selection;
 pub mod shipped;
 pub mod sidecar;
 pub mod singleton;

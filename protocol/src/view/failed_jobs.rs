@@ -79,6 +79,6 @@ fn failed_dependency<'a>(document: &'a Document, job: &str) -> Option<&'a Outcom
     conditions.any(|condition| *condition == Condition::ServiceCompletedSuccessfully).then_some(failed)
 }
 
-fn ending(exit_code: Option<i32>, reason: Option<&str>) -> String {
+pub(super) fn ending(exit_code: Option<i32>, reason: Option<&str>) -> String {
     exit_code.map_or_else(|| reason.unwrap_or("it did not finish").into(), |code| format!("exit code {code}"))
 }

@@ -42,6 +42,7 @@ mod replicas;
 mod restores;
 mod rights;
 mod roles;
+mod schedules;
 mod shares;
 mod shipped;
 pub mod snapshot;

@@ -9,11 +9,11 @@ use std::time::Duration;
 use axum::Json;
 use rialto_protocol::api::{Changed, DeployBody, DeployCheck, DeployCheckBody, Envelope, ErrorCode, SecretDeployBody};
 use rialto_protocol::base::ids::ChangeId;
-use rialto_protocol::event::Request;
+use rialto_protocol::event::{Request, ServiceAction};
 use rialto_protocol::model::AppSpec;
 
 use super::validate::{check_app_name, check_spec};
-use super::{HOST, deploy_with, placement_error};
+use super::{HOST, deploy_services, placement_error};
 use crate::Shared;
 use crate::compose::Received;
 use crate::http::error::Problem;
@@ -46,7 +46,7 @@ pub async fn check(
     extract::Json(body): extract::Json<DeployCheckBody>,
 ) -> Result<Json<Envelope<DeployCheck>>, Problem> {
     check_app_name(&app)?;
-    let DeployCheckBody { mut spec, secrets, seeded, built, shipped, .. } = body;
+    let DeployCheckBody { mut spec, secrets, seeded, built, shipped, services, .. } = body;
     let sizes = secrets.into_iter().map(|(name, bytes)| (name, bytes as usize)).collect();
     let mut found = DeployCheck::default();
     let checked = api.check_deploy(&app, &spec, sizes, seeded).await;
@@ -54,7 +54,8 @@ pub async fn check(
         Err(problem) if problem.body().code == ErrorCode::Busy => return Err(problem),
         Err(problem) => found.refusal = Some(problem.into_body()),
         Ok(()) => {
-            spec.services.retain(|_, service| service.replicas > 0);
+            spec.services
+                .retain(|name, service| service.replicas > 0 && (services.is_empty() || services.contains(name)));
             for (_, service) in spec.services.iter_mut().filter(|(name, _)| built.contains(name)) {
                 service.image = HOST.into();
             }
@@ -71,7 +72,7 @@ pub async fn deploy(
     _: Options<NoOptions>,
     Received(body, slot): Received<SecretDeployBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    let SecretDeployBody { change, spec, secrets, .. } = body;
+    let SecretDeployBody { change, spec, secrets, services, .. } = body;
     let secrets: Result<Secrets, Problem> =
         secrets.into_iter().map(|(name, body)| Ok((name, value_of(&body)?))).collect();
     let secrets = secrets?;
@@ -80,7 +81,7 @@ pub async fn deploy(
         return Err(extract::too_large(BODY_BYTES_MAX).at("spec"));
     }
     let is_large = secrets.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > BODY_BYTES_MAX;
-    let work = deploy_with(api, app, DeployBody { change, spec, resolve: false, asked: true }, secrets);
+    let work = deploy_services(api, app, DeployBody { change, spec, resolve: false, asked: true }, secrets, services);
     if !is_large {
         drop(slot);
         return work.await;
@@ -150,9 +151,10 @@ pub(super) async fn commit(
     app: String,
     spec: AppSpec,
     secrets: Secrets,
+    services: Vec<String>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
     if secrets.is_empty() {
-        return api.change(Request::Deploy { change, author: api.user(), app, spec }).await;
+        return store(&api, change, app, spec, services).await;
     }
     api.check_deploy(&app, &spec, sizes(&secrets), Vec::new()).await?;
     // A client that disconnects must not stop the work between the secrets and the spec.
@@ -160,10 +162,7 @@ pub(super) async fn commit(
     let work = tokio::spawn(async move {
         let (_slot, mut replaced) = (slot, Vec::new());
         let mut result = match replace(&api, secrets, &mut replaced).await {
-            Ok(()) => {
-                let request = || Request::Deploy { change, author: api.user(), app: app.clone(), spec: spec.clone() };
-                until_not_busy(|| api.change(request())).await
-            }
+            Ok(()) => until_not_busy(|| store(&api, change, app.clone(), spec.clone(), services.clone())).await,
             Err(problem) => Err(problem),
         };
         match &mut result {
@@ -175,6 +174,19 @@ pub(super) async fn commit(
         result
     });
     work.await.map_err(|_| Problem::going_down())?
+}
+
+async fn store(
+    api: &Shared,
+    change: ChangeId,
+    app: String,
+    spec: AppSpec,
+    services: Vec<String>,
+) -> Result<Json<Envelope<Changed>>, Problem> {
+    match services.is_empty() {
+        true => api.change(Request::Deploy { change, author: api.user(), app, spec }).await,
+        false => api.change_services(change, app, ServiceAction::Deploy { spec, services }).await,
+    }
 }
 
 async fn replace(api: &Shared, secrets: Secrets, replaced: &mut Vec<Replaced>) -> Result<(), Problem> {

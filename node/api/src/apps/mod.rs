@@ -4,7 +4,7 @@
 //! - `resolve` pins image names to digests before a deploy, and `missing_images` rejects names that do not exist.
 //! - `admission` checks a deploy in advance, and sets its secrets only if it is accepted.
 //! - `image_volumes` notes the anonymous volumes that images declare.
-//! - `rollouts` controls rolling updates, and `runs` starts one-off runs.
+//! - `rollouts` controls rolling updates, `runs` starts one-off runs, and `stops` stops and starts services.
 //! - `revisions` compares the revisions of an app, and `schedules` lists its next runs.
 //! - `events` streams an app's events, and `explain` reports why its tasks are pending.
 
@@ -19,6 +19,7 @@ pub mod revisions;
 pub mod rollouts;
 pub mod runs;
 pub mod schedules;
+pub mod stops;
 pub mod validate;
 
 use std::collections::BTreeSet;
@@ -29,8 +30,9 @@ use rialto_protocol::api::{
     App, AppList, CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, Tasks,
     TypedHistory, listed,
 };
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::effect::Reply;
-use rialto_protocol::event::Request;
+use rialto_protocol::event::{ClientRequest, Request, ServiceAction};
 use rialto_protocol::model::app::registry_of;
 use rialto_protocol::model::images::tag_of;
 use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
@@ -74,8 +76,22 @@ pub async fn deploy_with(
     body: DeployBody,
     secrets: Secrets,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
+    deploy_services(api, app, body, secrets, Vec::new()).await
+}
+
+/// Like [`deploy_with`]. Unless `services` is empty, the deploy leaves all other services as they are.
+async fn deploy_services(
+    api: Shared,
+    app: String,
+    body: DeployBody,
+    secrets: Secrets,
+    services: Vec<String>,
+) -> Result<Json<Envelope<Changed>>, Problem> {
     check_app_name(&app)?;
     check_spec(&body.spec)?;
+    if !services.iter().all(|name| body.spec.services.contains_key(name)) {
+        return Err(Problem::invalid("the spec lacks one of the services to update").at("services"));
+    }
     let DeployBody { change, spec, resolve, asked } = body;
     let change = change_id(&change)?;
     let mut lookups = resolve::Lookups::new();
@@ -86,7 +102,7 @@ pub async fn deploy_with(
     api.check_images(&app, &spec, lookups).await?;
     let spec = api.with_architectures(&app, spec).await?;
     api.check_bind_mounts(&spec).await?;
-    let mut answer = admission::commit(api, change, app, spec, secrets).await?;
+    let mut answer = admission::commit(api, change, app, spec, secrets, services).await?;
     answer.0.data.remarks.extend(remarks);
     Ok(answer)
 }
@@ -300,7 +316,23 @@ impl Shared {
 
     /// Sends a document change to the brain and waits for the reply.
     pub async fn change(&self, request: Request) -> Result<Json<Envelope<Changed>>, Problem> {
-        match self.request(request).await? {
+        self.changed(self.request(request).await?).await
+    }
+
+    /// Like [`Shared::change`], for some services of an app.
+    async fn change_services(
+        &self,
+        change: ChangeId,
+        app: String,
+        action: ServiceAction,
+    ) -> Result<Json<Envelope<Changed>>, Problem> {
+        let request = ClientRequest::Services { scope: self.caller.scope.clone(), change, app, action };
+        let reply = self.handle.submit(request).await?;
+        self.changed(reply).await
+    }
+
+    async fn changed(&self, reply: Reply) -> Result<Json<Envelope<Changed>>, Problem> {
+        match reply {
             Reply::Changed { app, copies, changed } => {
                 self.answer_with(Changed {
                     app: app.name,

@@ -1,9 +1,9 @@
-//! `GET /v1/apps/{app}/schedules`: the next runs of an app's scheduled services.
+//! Lists scheduled services: those of the namespace, and the next runs of one app.
 
 use std::collections::BTreeMap;
 
 use axum::Json;
-use rialto_protocol::api::{Envelope, FailedRun};
+use rialto_protocol::api::{Envelope, FailedRun, ScheduleList};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -23,6 +23,12 @@ pub struct Schedules {
     failed_runs: Vec<FailedRun>,
 }
 
+/// `GET /v1/schedules`.
+pub async fn all(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<ScheduleList>>, Problem> {
+    api.answer(|view| Ok(view.schedules())).await
+}
+
+/// `GET /v1/apps/{app}/schedules`.
 pub async fn list(api: Shared, app: Segment, _: Options<NoOptions>) -> Result<Json<Envelope<Schedules>>, Problem> {
     let Json(Envelope { as_of, members_seen, data }) = super::one(api.clone(), app).await?;
     let name = data.app.clone();

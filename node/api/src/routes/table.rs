@@ -235,6 +235,10 @@ fn app_routes() -> Section {
         post("/v1/apps/{app}/images", DEPLOYER, apps::resolve::resolve).about("Resolve image names without deploying."),
         post("/v1/apps/{app}/scale", DEPLOYER, apps::scale)
             .about("Scale services. 0 replicas stops the tasks and keeps the app."),
+        post("/v1/apps/{app}/stop", DEPLOYER, apps::stops::stop).about("Stop services. It scales them to 0 replicas."),
+        post("/v1/apps/{app}/start", DEPLOYER, apps::stops::start).about(
+            "Start stopped services. Each gets the replicas that it had before, and its schedule or autoscaling resumes.",
+        ),
         post("/v1/apps/{app}/restart", DEPLOYER, apps::restart).about("Restart tasks as a rollout."),
         get("/v1/apps/{app}/wait", VIEWER, apps::wait).about(
             "Wait until an app runs or has finished. A wait for `running` ends when the most recently deployed \
@@ -245,6 +249,7 @@ fn app_routes() -> Section {
         get("/v1/apps/{app}/history/{revision}", VIEWER, apps::revisions::one)
             .about("Compare a revision with the one before it and with the current one. `{revision}` is a full ID."),
         get("/v1/apps/{app}/schedules", VIEWER, apps::schedules::list).about("List the next scheduled runs."),
+        get("/v1/schedules", VIEWER, apps::schedules::all).about("List the schedules with their last and next runs."),
         get("/v1/apps/{app}/secrets", VIEWER, secrets::outdated)
             .about("List the secrets that changed after each service was rolled out."),
         post("/v1/apps/{app}/rollback", DEPLOYER, apps::rollback).about(

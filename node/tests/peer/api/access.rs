@@ -40,6 +40,8 @@ const EXPECTED: &str = "
     POST   /v1/apps/{app}/scale               deployer
     GET    /v1/apps/{app}/schedules           viewer
     GET    /v1/apps/{app}/secrets             viewer
+    POST   /v1/apps/{app}/start               deployer
+    POST   /v1/apps/{app}/stop                deployer
     POST   /v1/apps/{app}/volumes             deployer
     GET    /v1/apps/{app}/wait                viewer
     POST   /v1/backup                         cluster
@@ -117,6 +119,7 @@ const EXPECTED: &str = "
     POST   /v1/rebalance                      cluster
     POST   /v1/registries/gate                cluster  peer
     POST   /v1/runs                           deployer
+    GET    /v1/schedules                      viewer
     GET    /v1/secrets                        viewer
     PUT    /v1/secrets/{name}                 deployer
     DELETE /v1/secrets/{name}                 deployer

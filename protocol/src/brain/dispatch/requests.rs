@@ -1,5 +1,6 @@
 //! Routes the requests of clients.
 
+use crate::brain::edits::Purpose;
 use crate::brain::requests::{self, Origin};
 use crate::brain::{Brain, cluster, resources, steward};
 use crate::effect::{Effect, Reply};
@@ -30,7 +31,7 @@ impl Brain {
                 self.requests.deploy(env, &origin(change, author), &app, spec, false)
             }
             Request::Scale { change, author, app, service, replicas } => {
-                self.requests.scale(env, &origin(change, author), &app, service, replicas)
+                self.requests.scale(env, &origin(change, author), &app, service, replicas, Purpose::Plain)
             }
             Request::Renew { change, author, app, service } => {
                 self.requests.renew(env, &origin(change, author), &app, service)

@@ -2,9 +2,11 @@
 //!
 //! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
 //! - `incarnation`: keeps a removed namespace's history from a later namespace of the same name.
+//! - `stops`: tells a stop from other changes of a replica count, and finds the count that a start restores.
 
 mod incarnation;
 mod secret_versions;
+mod stops;
 
 use self::incarnation::with_incarnation;
 use self::secret_versions::with_secret_versions;
@@ -17,22 +19,51 @@ use crate::ledger::document::EditorId;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::ledger::{ChangeValue, Edit};
 use crate::model::app::STEWARD;
-use crate::model::change::ChangeClass;
+use crate::model::change::{ChangeClass, ChangeKind};
 pub(crate) use incarnation::is_inherited;
 pub(crate) use secret_versions::changed_secrets;
 pub(super) use secret_versions::with_changed_secrets;
+pub(super) use stops::stopped_services;
+
+/// The command behind an edit, where the edit alone does not tell it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Plain,
+    Stop,
+    /// The edit changes only replica counts, even if it holds a whole spec.
+    Start,
+}
 
 /// Edits a document and writes the change as a record. Returns `false` if the edit changes nothing.
-pub(super) fn edit(env: &mut Env, app: &AppId, edit: &Edit, author: &str, change: ChangeId, urgency: Urgency) -> bool {
+pub(super) fn edit_for(
+    env: &mut Env,
+    app: &AppId,
+    edit: (&Edit, Purpose),
+    author: &str,
+    change: ChangeId,
+    urgency: Urgency,
+) -> bool {
     write_edit(env, app, edit, Some(author), change, urgency)
 }
 
-/// Like [`edit`], for a change that the steward makes without a request from a user.
-pub(super) fn edit_as_steward(env: &mut Env, app: &AppId, edit: &Edit, change: ChangeId, urgency: Urgency) {
-    write_edit(env, app, edit, None, change, urgency);
+#[cfg(test)]
+pub(super) fn edit(env: &mut Env, app: &AppId, edit: &Edit, author: &str, change: ChangeId, urgency: Urgency) -> bool {
+    edit_for(env, app, (edit, Purpose::Plain), author, change, urgency)
 }
 
-fn write_edit(env: &mut Env, app: &AppId, edit: &Edit, user: Option<&str>, change: ChangeId, urgency: Urgency) -> bool {
+/// Like [`edit_for`], for a change that the steward makes without a request from a user.
+pub(super) fn edit_as_steward(env: &mut Env, app: &AppId, edit: &Edit, change: ChangeId, urgency: Urgency) {
+    write_edit(env, app, (edit, Purpose::Plain), None, change, urgency);
+}
+
+fn write_edit(
+    env: &mut Env,
+    app: &AppId,
+    (edit, purpose): (&Edit, Purpose),
+    user: Option<&str>,
+    change: ChangeId,
+    urgency: Urgency,
+) -> bool {
     let hand = EditorId::new(&env.cx.me(), env.cx.config().seed);
     let document = env.state.documents().get(app);
     let (before, revisions) = document.map(|one| (one.spec.clone(), one.revisions.clone())).unwrap_or_default();
@@ -44,6 +75,7 @@ fn write_edit(env: &mut Env, app: &AppId, edit: &Edit, user: Option<&str>, chang
     env.cx.charge_payer(removed);
     // Release 0a461c7 classifies changes by these summaries, so their fixed words must not change.
     let summary = match edit {
+        Edit::Spec(spec) if purpose == Purpose::Start => stops::start_summary(&before, spec),
         Edit::Spec(spec) => plan::summary("deploy", &before, spec),
         Edit::Again(spec) => plan::summary("roll back", &before, spec),
         Edit::Replicas { service: Some(service), replicas, .. } => format!("scale {service} to {replicas}"),
@@ -68,11 +100,12 @@ fn write_edit(env: &mut Env, app: &AppId, edit: &Edit, user: Option<&str>, chang
         Edit::Back { service, .. } => format!("roll {service} back"),
     };
     let value = ChangeValue { app: app.clone(), bytes, author: user.unwrap_or(STEWARD).into(), summary };
-    let class = ChangeClass { kind: edit.kind(), by_steward: user.is_none() };
+    let kind = if purpose == Purpose::Start { ChangeKind::Scale } else { edit.kind() };
+    let class = ChangeClass { kind, by_steward: user.is_none() };
     let key = RecordKey { kind: Kind::CHANGE, id: change.hex().into() };
     env.state.record_change(app, env.cx.me(), key.clone());
     let value = with_secret_versions(env, app, edit, &revisions, ClassifiedChange { value, class }.encode());
-    let value = with_incarnation(env, app, value);
+    let value = with_incarnation(env, app, stops::with_mark(value, purpose));
     env.cx.write(Kind::CHANGE, &key.id, Some(value), urgency);
     env.announce_change(env.state.document_change(app.clone(), false));
     true

@@ -37,11 +37,21 @@ pub(in crate::brain) fn check_write_share(
         Request::Secret { secret, .. } if secret.sealed.is_some() => None,
         _ => return Ok(()),
     };
+    let looks_back = matches!(request, Request::Rollback { .. } | Request::Rollout { .. });
+    take_write_share(env, namespace, app.map(String::as_str), looks_back)
+}
+
+/// Like [`check_write_share`], for a change to an app. If it `looks_back`, it needs the app's whole history.
+pub(super) fn take_write_share(
+    env: &mut Env,
+    namespace: &str,
+    app: Option<&str>,
+    looks_back: bool,
+) -> Result<(), RequestError> {
     if !env.cx.may_write(namespace) {
         return Err(RequestError::Busy);
     }
     let document = app.and_then(|app| env.state.documents().get(env.state.app_named(namespace, app)?));
-    let looks_back = matches!(request, Request::Rollback { .. } | Request::Rollout { .. });
     if let Some(loaded) = document.filter(|one| looks_back || !one.is_open()).map(|one| one.size()) {
         env.cx.charge(namespace, loaded / LOADED_PER_WRITTEN);
     }

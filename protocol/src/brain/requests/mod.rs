@@ -9,6 +9,7 @@
 //! - `images`: resolves image names to digests, and refuses a rollback to an image that is gone.
 //! - `isolation`: keeps the change records of namespaces apart, and each namespace within its share of the writes.
 //! - `replicas`: checks that replicas have their stable addresses.
+//! - `services`: stops, starts and deploys some services of an app.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
 
 mod dry_run;
@@ -17,6 +18,7 @@ mod images;
 mod isolation;
 mod replicas;
 mod rollout;
+mod services;
 mod shipped;
 
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use crate::base::codec::{MESSAGE_BYTES_MAX, decode, encode};
 use crate::base::ids::{AppId, ChangeId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::{Context, Urgency};
+use crate::brain::edits::Purpose;
 use crate::brain::env::{Env, Signal};
 use crate::brain::gossip::Gossip;
 use crate::brain::{edits, resources, steward};
@@ -125,7 +128,12 @@ impl Requests {
         spec: AppSpec,
         is_back: bool,
     ) -> Result<(), RequestError> {
-        let Admitted { app, spec, warnings } = Self::admit(env, origin, name, spec)?;
+        let admitted = Self::admit(env, origin, name, spec)?;
+        self.store(env, origin, admitted, is_back)
+    }
+
+    fn store(&mut self, env: &mut Env, origin: &Origin, admitted: Admitted, is_back: bool) -> Result<(), RequestError> {
+        let Admitted { app, spec, warnings } = admitted;
         check_shipped(env, &app, &spec)?;
         let (edit, word) = if is_back { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
         self.change(env, origin, app.clone(), &edit, word)?;
@@ -180,6 +188,7 @@ impl Requests {
         name: &str,
         service: Option<String>,
         replicas: u32,
+        purpose: Purpose,
     ) -> Result<(), RequestError> {
         let app = env
             .state
@@ -195,7 +204,7 @@ impl Requests {
             return Err(RequestError::Invalid(fault));
         }
         let at = env.majority_now().wall;
-        self.change(env, origin, app, &Edit::Replicas { service, replicas, at }, "scaled")
+        self.change_for(env, origin, app, (&Edit::Replicas { service, replicas, at }, purpose), "scaled")
     }
 
     pub(super) fn roll_back(
@@ -248,6 +257,17 @@ impl Requests {
         edit: &Edit,
         word: &'static str,
     ) -> Result<(), RequestError> {
+        self.change_for(env, origin, app, (edit, Purpose::Plain), word)
+    }
+
+    fn change_for(
+        &mut self,
+        env: &mut Env,
+        origin: &Origin,
+        app: AppId,
+        (edit, purpose): (&Edit, Purpose),
+        word: &'static str,
+    ) -> Result<(), RequestError> {
         let Origin { request, change, ref by } = *origin;
         if self.pending.len() >= WAITING_MAX {
             return Err(RequestError::Busy);
@@ -259,7 +279,7 @@ impl Requests {
             check_change(env, origin, &app, edit)?;
             exclude_older_peers(env, &app, edit);
         }
-        if is_known || !edits::edit(env, &app, edit, &by.user, change, Urgency::Now) {
+        if is_known || !edits::edit_for(env, &app, (edit, purpose), &by.user, change, Urgency::Now) {
             env.cx.reply_when_durable(request, Reply::Changed { app, copies: 1, changed: false });
             return Ok(());
         }

@@ -126,11 +126,11 @@ fn unfinished_runs(env: &Env, app: &AppId) -> u64 {
     unfinished.sum()
 }
 
-fn known(env: &Env, by: &Scope, app: &str) -> Result<AppId, RequestError> {
+pub(super) fn known(env: &Env, by: &Scope, app: &str) -> Result<AppId, RequestError> {
     env.state.app_named(&by.namespace, app).cloned().ok_or_else(|| RequestError::NotFound(format!("app {app}")))
 }
 
-fn known_service(env: &Env, by: &Scope, app: &str, service: &str) -> Result<AppId, RequestError> {
+pub(super) fn known_service(env: &Env, by: &Scope, app: &str, service: &str) -> Result<AppId, RequestError> {
     let id = known(env, by, app)?;
     match env.state.documents()[&id].spec.services.contains_key(service) {
         true => Ok(id),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::State;
 use super::apply::app_of_change;
 use crate::base::ids::AppId;
-use crate::ledger::document::{DocumentError, EditorId};
+use crate::ledger::document::{DocumentError, EditorId, Emptied};
 use crate::ledger::record::{Edition, Kind, Stored};
 use crate::ledger::{ChangeValue, Document, Edit};
 use crate::model::AppSpec;
@@ -76,6 +76,11 @@ impl State {
     /// Edits a document. Returns the change, or `None` if the edit changes nothing.
     pub(in crate::brain) fn edit_document(&mut self, app: &AppId, editor: EditorId, edit: &Edit) -> Option<Vec<u8>> {
         self.modify(app, |document| document.edit(editor, edit))
+    }
+
+    /// See [`Document::emptied_services`].
+    pub(in crate::brain) fn emptied_services(&mut self, app: &AppId) -> Vec<Emptied> {
+        self.modify(app, Document::emptied_services)
     }
 
     /// Applies a change to a document. Among brains in one process that share the document, only the first computes the

@@ -1,0 +1,70 @@
+//! Lists the scheduled services with their latest results and their next runs.
+
+use super::View;
+use super::failed_jobs::ending;
+use crate::api::{RunResult, ScheduleList, ScheduleRow};
+use crate::base::time::rfc3339;
+use crate::ledger::Document;
+use crate::membership::State;
+use crate::model::{ClaimState, Outcome, ServiceSpec};
+use crate::steward::array;
+use crate::steward::last_run::last_result;
+
+impl View<'_> {
+    /// The scheduled services of the view's namespace.
+    pub fn schedules(&self) -> ScheduleList {
+        let rows = self.living_of(None).flat_map(|(_, document)| {
+            let services = document.spec.services.iter();
+            services.filter_map(move |(name, service)| self.schedule_row(document, name, service))
+        });
+        ScheduleList { schedules: rows.collect() }
+    }
+
+    fn schedule_row(&self, document: &Document, name: &str, service: &ServiceSpec) -> Option<ScheduleRow> {
+        let schedule = service.schedule.as_ref()?;
+        let (stopped, now) = (service.replicas == 0, self.brain.env.majority_now().wall);
+        let claims = self.brain.index().slots(&document.app, name).into_iter().flat_map(|slots| slots.values());
+        let running = claims.flatten().filter(|entry| {
+            entry.claim.state == ClaimState::Running && self.brain.members().state(&entry.owner) <= State::Suspect
+        });
+        Some(ScheduleRow {
+            app: document.app.name.clone(),
+            service: name.into(),
+            cron: schedule.cron.clone(),
+            time_zone: if schedule.time_zone.is_empty() { "UTC".into() } else { schedule.time_zone.clone() },
+            stopped,
+            running: running.count() as u32,
+            last_run: self.last_run(document, name, service, now),
+            next_run: schedule.instants().filter(|_| !stopped).and_then(|times| times.after(now)).map(rfc3339),
+        })
+    }
+
+    fn last_run(&self, document: &Document, name: &str, service: &ServiceSpec, now: u64) -> Option<RunResult> {
+        let result = |slot: &str, exit_code: Option<i32>, reason: String, ended_at: Option<u64>| {
+            let (task, succeeded) = (format!("{}.{name}.{slot}", document.app.name), exit_code == Some(0));
+            let reason = Some(reason).filter(|_| !succeeded);
+            (ended_at, RunResult { task, succeeded, exit_code, reason, ended_at: ended_at.map(rfc3339) })
+        };
+        let slots = self.brain.index().slots(&document.app, name);
+        let scheduled = slots.and_then(|slots| last_result(service, slots, now)).map(|entry| {
+            let claim = &entry.claim;
+            let reason = if claim.oom_killed {
+                "out of memory".into()
+            } else {
+                ending(claim.exit_code, claim.reason.as_deref())
+            };
+            result(&claim.task.slot, claim.exit_code, reason, claim.ended_at)
+        });
+        let dispatched = last_dispatched(document, name)
+            .map(|one| result(&one.slot, one.exit_code, ending(one.exit_code, one.reason.as_deref()), one.ended_at));
+        scheduled.into_iter().chain(dispatched).max_by_key(|(ended_at, _)| *ended_at).map(|(_, result)| result)
+    }
+}
+
+/// The outcome that decides the dispatched run which ended last: a failure if it has one.
+fn last_dispatched<'a>(document: &'a Document, service: &'a str) -> Option<&'a Outcome> {
+    let dispatched = || document.outcomes_of(service).filter(|outcome| array::parts(&outcome.slot).0.is_some());
+    let run = array::parts(&dispatched().max_by_key(|outcome| outcome.ended_at)?.slot).0;
+    let of_run = dispatched().filter(|outcome| array::parts(&outcome.slot).0 == run);
+    of_run.max_by_key(|outcome| (outcome.exit_code != Some(0), outcome.ended_at))
+}
