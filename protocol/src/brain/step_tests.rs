@@ -103,7 +103,7 @@ fn wrapped_requests_and_messages_are_handled() {
 fn task_options_reach_the_executor_and_service_options_restart_nothing() {
     let mut driver = Driver::start(Brain::open(config(), Restored::default(), BEGIN));
     let mut service = ServiceSpec { image: "host".into(), replicas: 1, ..ServiceSpec::default() };
-    service.container.set_options(TaskOptions { example: true });
+    service.container.set_options(TaskOptions { example: true, ..TaskOptions::default() });
     for (id, example) in [(2, false), (3, true), (4, false)] {
         let mut options = ServiceOptions::default();
         options.set_volume("/data", VolumeOptions { example });

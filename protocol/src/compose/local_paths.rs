@@ -141,7 +141,7 @@ pub fn resolve(
 /// Records the digest of a shipped path's content.
 pub fn set_digest(spec: &mut AppSpec, source: &str, digest: &str) {
     for mounts in spec.services.values_mut().map(|service| &mut service.container.mounts) {
-        for shipped in mounts.shipped.iter_mut().filter(|shipped| shipped.source == source) {
+        for shipped in mounts.shipped.iter_mut().filter(|shipped| shipped.source == source && shipped.app.is_none()) {
             shipped.digest = digest.into();
             if shipped.copy == Some(WritableCopy::Volume) {
                 mounts.subpaths.insert(shipped.path.clone(), digest.into());
@@ -219,8 +219,14 @@ fn below<'a>(outer: &str, inner: &'a str) -> Option<&'a str> {
 }
 
 fn mount(mounts: &mut Mounts, path: String, read_only: bool, source: &str, role: &Role) {
-    let shipped =
-        |copy| ShippedMount { path: path.clone(), source: source.into(), digest: String::new(), read_only, copy };
+    let shipped = |copy| ShippedMount {
+        path: path.clone(),
+        source: source.into(),
+        digest: String::new(),
+        read_only,
+        copy,
+        app: None,
+    };
     let volume = match role {
         Role::Shipped { .. } => return mounts.shipped.push(shipped(None)),
         Role::WritableFile { volume: None } => return mounts.shipped.push(shipped(Some(WritableCopy::Machine))),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::app::{AppSpec, ServiceSpec};
 use super::container::{Container, OPTIONS_MAX};
 use super::host_namespace::HostNamespace;
-use super::names::{is_host_name, is_host_name_template, is_network_name};
+use super::names::{is_host_name, is_host_name_template, is_network_name, is_service_name};
 use super::network::NetworkMode;
 use super::options::TaskOptions;
 use crate::base::codec::is_default;
@@ -96,9 +96,8 @@ pub struct NetworkOptions {
     /// Further options of `/etc/resolv.conf`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_options: Vec<String>,
-    /// Further options of the tasks. The API does not describe them while none exists.
+    /// Further options of the tasks.
     #[serde(skip_serializing_if = "is_default")]
-    #[schemars(skip)]
     pub(super) task: TaskOptions,
 }
 
@@ -222,6 +221,16 @@ impl AppSpec {
         }
         if let Some(message) = self.sidecar_fault(service) {
             return fault("sidecar", &message);
+        }
+        if service.container.base_service().is_some() {
+            // The owner of its network is in the app of the base service.
+            let is_valid =
+                self.single_run && !options.sidecar && options.shared_with.as_deref().is_none_or(is_service_name);
+            return if is_valid {
+                None
+            } else {
+                fault("task.base_service", "only a single run can be based on a service")
+            };
         }
         match self.services.get(options.shared_with.as_ref()?) {
             Some(owner) if owner.container.network.shared_with.is_none() => None,

@@ -348,7 +348,7 @@ impl Container {
             }
         }
         let health = self.health.as_ref().and_then(HealthCheck::fault).map(|message| ("health".into(), message));
-        health.or_else(|| self.mounts.fault())
+        health.or_else(|| self.mounts_fault())
     }
 }
 

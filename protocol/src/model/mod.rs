@@ -41,6 +41,7 @@ pub mod metadata;
 pub mod names;
 pub mod namespace;
 pub mod network;
+pub mod one_off;
 pub mod options;
 pub mod placement;
 pub mod policy;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::app::ServiceSpec;
 use super::container::Container;
+use super::one_off::BaseService;
 use crate::base::codec::is_default;
 
 /// The options of a service that do not affect its containers. Changing them restarts no task.
@@ -38,6 +39,10 @@ pub struct VolumeOptions {
 #[serde(default)]
 #[non_exhaustive]
 pub struct TaskOptions {
+    /// For a single run, the service whose names it resolves. The run may mount the volumes and secrets of that
+    /// service's app as shared ones named `APP/NAME`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub base_service: Option<BaseService>,
     /// Lets tests give the options another value than the default.
     #[cfg(test)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -131,7 +136,7 @@ mod tests {
         options.set_volume("/data", VolumeOptions { example: true });
         changed.set_options(options);
         assert_eq!(changed.revision(), service().revision());
-        changed.container.set_options(TaskOptions { example: true });
+        changed.container.set_options(TaskOptions { example: true, ..TaskOptions::default() });
         assert_ne!(changed.revision(), service().revision());
         let decoded: ServiceSpec = decode(&encode(&changed)).unwrap();
         assert!(decoded.options().volume("/data").example && decoded.container.options().example);

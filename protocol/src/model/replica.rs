@@ -61,7 +61,10 @@ impl Named {
     }
 
     fn filled(&self, task: &TaskId, machine: &str) -> Named {
-        self.renamed(shortened(template::fill(self.name(), task, machine)))
+        // A one-off task names the volumes of its base service with their app, which does not count for the length.
+        let (app, own) = self.name().split_at(self.name().find('/').map_or(0, |at| at + 1));
+        let own = template::fill(own, task, machine);
+        self.renamed(format!("{app}{}", if template::is_template(&own) { own } else { shortened(own) }))
     }
 }
 

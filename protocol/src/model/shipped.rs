@@ -40,6 +40,9 @@ pub struct ShippedMount {
     /// For a file that any service writes, the place of the copy that tasks see.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<WritableCopy>,
+    /// For a one-off task, the app of its base service if the content has shipped with that app.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<String>,
 }
 
 /// The place of a shipped file's writable copy. Versions with the same bytes share one copy.
@@ -56,7 +59,12 @@ pub enum WritableCopy {
 impl ShippedMount {
     /// The name of the image that holds the content.
     pub fn image(&self, app: &str) -> String {
-        image_name(app, &self.source, &self.digest)
+        self.image_of_version(app, &self.digest)
+    }
+
+    /// The name of the image that holds any version of the same path.
+    pub fn image_of_version(&self, app: &str, digest: &str) -> String {
+        image_name(self.app.as_deref().unwrap_or(app), &self.source, digest)
     }
 
     /// Returns an error message if the mount is invalid. `mounts` are all mounts of its service.

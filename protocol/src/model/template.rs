@@ -4,6 +4,8 @@ use crate::base::ids::{AppId, TaskId};
 
 /// The placeholder for a task's slot.
 pub(crate) const SLOT: &str = "{{.Task.Slot}}";
+/// The placeholder for the name of a task's machine.
+pub(crate) const MACHINE: &str = "{{.Node.Hostname}}";
 /// All placeholders, for messages.
 pub(crate) const SUPPORTED: &str = "{{.Service.Name}}, {{.Task.Slot}} and {{.Node.Hostname}}";
 

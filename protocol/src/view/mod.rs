@@ -34,6 +34,7 @@ mod namespaces;
 pub mod network;
 pub mod network_members;
 pub mod network_tenancy;
+mod one_off;
 mod outgoing;
 mod overview;
 mod reach;

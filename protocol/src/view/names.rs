@@ -73,13 +73,14 @@ impl<'a> Candidate<'a> {
 }
 
 impl View<'_> {
-    /// The task of this namespace that has an address on this machine.
+    /// The task of this namespace that has an address on this machine. A one-off task asks as its base service.
     pub fn name_client(&self, address: Ipv4Addr) -> Option<NameClient> {
         let me = self.brain.me();
         let claim = self.brain.index().claims_of(&me).find(|claim| {
             claim.address == Some(address) && !claim.state.has_ended() && claim.task.app.namespace == self.namespace
         })?;
-        Some(NameClient { task: claim.task.clone(), is_internal: self.is_internal(&claim.id) })
+        let task = self.base_of(&claim.task).unwrap_or_else(|| claim.task.clone());
+        Some(NameClient { task, is_internal: self.is_internal(&claim.id) })
     }
 
     /// Resolves a lower-case name for a task. Services of its own app take precedence over those of other apps.
@@ -108,7 +109,9 @@ impl View<'_> {
         let others = || {
             let apps = self.apps_within(Reach::Namespace).filter(|(app, _)| **app != client.app);
             let shares = |one: &Candidate<'_>| {
-                !one.service.networks.is_empty() || service.networks.iter().any(|name| name.starts_with(&one.app.name))
+                let joins = || service.networks.iter().any(|name| name.starts_with(&one.app.name));
+                // A one-off task has the host name of its base service, and must not get that service's traffic.
+                one.service.container.base_service().is_none() && (!one.service.networks.is_empty() || joins())
             };
             apps.flat_map(|(app, document)| Candidate::all(app, &document.spec)).filter(shares).collect::<Vec<_>>()
         };
@@ -228,10 +231,12 @@ impl View<'_> {
         let local = self.brain.bidder().live().map(|mine| &mine.claim);
         for claim in local.filter(|claim| claim.address.is_none()) {
             let app = &claim.task.app;
+            let base = self.base_of(&claim.task);
+            let home = base.as_ref().map_or(app, |base| &base.app);
             // A framework's tasks change too often for a file in each of them.
-            if !app.is_framework() && is_selected(only, app) {
+            if !app.is_framework() && (is_selected(only, app) || is_selected(only, home)) {
                 let entry = found.entry(qualify(&app.namespace, &app.name));
-                let new = || AppHosts { readers: Vec::new(), hosts: self.hosts_of(app) };
+                let new = || AppHosts { readers: Vec::new(), hosts: self.hosts_of(home) };
                 entry.or_insert_with(new).readers.push(claim.id);
             }
         }

@@ -1,6 +1,6 @@
 //! Decides which protocol version an app needs. A feature that older peers would misread needs one row in [`FEATURES`].
 
-use super::PROTOCOL_SAFETY;
+use super::{PROTOCOL_POOL, PROTOCOL_SAFETY};
 use crate::model::app::is_dns_label;
 use crate::model::attachment::{Membership, NetworkOptions};
 use crate::model::health::{HealthTest, OnUnhealthy};
@@ -56,6 +56,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_SAFETY, Name("a name that is not a DNS label", |name| !is_dns_label(name)), None),
         (PROTOCOL_SAFETY, FirstOf(network_option), None),
         (PROTOCOL_SAFETY, Flag("support for separate networks and host names", has_networks), Some(ONE_NETWORK)),
+        (PROTOCOL_POOL, Flag("rialto run --service", |one| one.container.base_service().is_some()), None),
     ]
 };
 

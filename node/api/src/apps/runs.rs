@@ -33,11 +33,14 @@ pub async fn run(
 ) -> Result<Response, Problem> {
     let RunBody { change, app, mut spec } = body;
     check_app_name(&app)?;
+    spec.single_run = true;
     check_spec(&spec)?;
     let change = change_id(&change)?;
-    spec.single_run = true;
     for service in spec.services.values_mut() {
         service.replicas = service.replicas.max(1);
+    }
+    if spec.services.values().any(|service| service.container.base_service().is_some()) {
+        spec = api.read(move |view| view.with_base_builds(spec)).await??;
     }
     // A registry can be slow, so check that the app name is free only afterwards.
     let (spec, remarks) = api.resolved(&app, spec, false, &mut Default::default()).await?;

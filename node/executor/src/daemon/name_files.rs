@@ -134,7 +134,8 @@ fn resolv_conf(spec: &TaskSpec, of_host: &str) -> String {
     let mut text = match spec.address {
         _ if options.disabled => String::new(),
         Some(address) => {
-            let own = [format!("{}.rialto.internal", spec.task.app.name), "rialto.internal".into()];
+            let app = spec.container.base_service().map_or(&spec.task.app.name, |base| &base.app);
+            let own = [format!("{app}.rialto.internal"), "rialto.internal".into()];
             let search = search_line(own.iter().chain(domains.iter().filter(|domain| !own.contains(domain))));
             format!("nameserver {}\n{search}options timeout:3\n", Subnet::of(address).gateway())
         }

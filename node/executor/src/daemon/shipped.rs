@@ -14,7 +14,7 @@ use rialto_node_images::Images;
 use rialto_node_task::dir::{SHIPPED_PREFIX, TaskDir};
 use rialto_node_task::mounts::{Mounted, Source, clear, set_metadata};
 use rialto_protocol::model::TaskSpec;
-use rialto_protocol::model::shipped::{ROOT, ShippedMount, WritableCopy, image_name};
+use rialto_protocol::model::shipped::{ROOT, ShippedMount, WritableCopy};
 
 use super::written_file::{Version, hash};
 
@@ -44,7 +44,7 @@ fn add(store: &Images, app: &str, shipped: &ShippedMount, tree: PathBuf, all: &m
         return Err(io::Error::other("the content has the wrong file type"));
     }
     let hash_of = |digest: &str| {
-        let (earlier, _lease) = store.shipped_layers(&image_name(app, &shipped.source, digest)).ok()?;
+        let (earlier, _lease) = store.shipped_layers(&shipped.image_of_version(app, digest)).ok()?;
         hash(&earlier.store.join(earlier.layers.first()?).join(ROOT)).ok()
     };
     let provide = |copy: &Path, scratch: &Path| {

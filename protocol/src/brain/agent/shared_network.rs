@@ -24,7 +24,8 @@ impl Agent {
             |owner: &Claim| self.guests_of(owner.id).filter(|guest| guest.task.service == award.service).count();
         let me = env.cx.me();
         let is_eligible = |owner: &&Claim| !award.container.network.sidecar || owner.task.slot == slot;
-        let owners = rules::running_on(env, &award.app, owner, &me).filter(is_eligible);
+        let owners =
+            rules::running_on(env, rules::home_app(env, &award.app, &award.container), owner, &me).filter(is_eligible);
         let chosen =
             owners.min_by_key(|owner| (owner.task.slot != slot, guests(owner), std::cmp::Reverse(owner.attempt)));
         chosen.map(|owner| Some(owner.id)).ok_or(NackReason::NoRoom)

@@ -9,7 +9,7 @@ use crate::ledger::index::ClaimEntry;
 use crate::market::reasons::FilterReason;
 use crate::membership::State;
 use crate::model::container::unallowed;
-use crate::model::{Claim, ClaimState, Executor, Machine, Mode, ServiceSpec, constraint};
+use crate::model::{Claim, ClaimState, Container, Executor, Machine, Mode, ServiceSpec, constraint};
 use crate::wire::market::DeclineReason;
 
 /// Why a machine with `has` tasks of a service is not solicited for more. `None` if it is eligible.
@@ -67,7 +67,7 @@ pub(in crate::brain) fn unfit_for_shared_network(
     service: &ServiceSpec,
 ) -> Option<DeclineReason> {
     if let Some(owner) = &service.container.network.shared_with {
-        let is_absent = running_on(env, app, owner, peer).next().is_none();
+        let is_absent = running_on(env, home_app(env, app, &service.container), owner, peer).next().is_none();
         return is_absent.then(|| DeclineReason::Constraint(format!("network_mode: service:{owner}")));
     }
     let is_single = service.replicas == 1 && service.mode == Mode::Replicated;
@@ -85,6 +85,11 @@ pub(in crate::brain) fn unfit_for_shared_network(
         let volumes = guest.container.mounts.names(app).filter(|(name, _)| volumes::holder(env, name).is_some());
         unmet.map(|unmet| DeclineReason::Constraint(unmet.to_string())).or_else(|| volumes::astray(env, peer, volumes))
     })
+}
+
+/// The app whose services a task refers to by their short names: that of its base service, or else its own.
+pub(in crate::brain) fn home_app<'a>(env: &'a Env, app: &'a AppId, container: &Container) -> &'a AppId {
+    container.base_service().and_then(|base| env.state.app_named(&app.namespace, &base.app)).unwrap_or(app)
 }
 
 /// The running claims of a service on one machine.

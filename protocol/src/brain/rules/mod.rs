@@ -26,7 +26,7 @@ pub(crate) use budgets::{budget_of, down_slots};
 pub(super) use disk::{VolumeSizes, has_volume_quota, overuse_hold, volume_growth, volume_hold, volume_sizes};
 pub(crate) use disk::{disk_excess, disk_hold, disk_used};
 pub(crate) use filter::passed_over;
-pub(super) use filter::{running_on, unfit_for_shared_network};
+pub(super) use filter::{home_app, running_on, unfit_for_shared_network};
 pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable, stranded_image};
 pub(super) use policy::unfit_for_namespace;
 pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption};

@@ -5,6 +5,7 @@ use crate::base::ids::AppId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
 use crate::brain::volumes;
+use crate::model::namespace::unqualify;
 use crate::model::{AppSpec, ServiceSpec};
 use crate::wire::market::Slot;
 
@@ -49,6 +50,7 @@ impl Steward {
         let is_made = self.placing().any(makes);
         let wait_ms = match volume_creator(env, &new) {
             _ if is_made => VOLUME_RECHECK_MS,
+            None if is_base_active(env, app, wanted) => self.awaited_ms(env, app, CREATOR_WAIT_MS),
             None => 0,
             Some(first) if first == *app => self.awaited_ms(env, app, CONCURRENT_DEPLOY_MS),
             Some(_) => self.awaited_ms(env, app, CREATOR_WAIT_MS),
@@ -66,6 +68,17 @@ impl Steward {
         let since = *self.awaiting_volume.entry(app.clone()).or_insert(now);
         since.saturating_add(all_ms).saturating_sub(now)
     }
+}
+
+/// Whether a one-off task is based on a service that is about to create their volumes itself.
+fn is_base_active(env: &Env, app: &AppId, task: &ServiceSpec) -> bool {
+    let base = task.container.base_service().and_then(|base| {
+        let document = env.state.documents().get(env.state.app_named(&app.namespace, &base.app)?)?;
+        document.spec.services.get(&base.service)
+    });
+    let mut borrowed = task.container.mounts.names(app).filter(|(name, _)| volumes::holder(env, name).is_none());
+    base.is_some_and(|base| base.replicas > 0 && base.schedule.is_none())
+        && borrowed.any(|(name, _)| !unqualify(&name).1.starts_with(&format!("{}/", app.name)))
 }
 
 /// The app that creates these shared volumes. `None` if all of them are private to one app.
