@@ -35,12 +35,14 @@ use clap::{Args as Group, Parser, Subcommand, ValueEnum};
 use rialto_protocol::compose;
 
 use crate::human;
-pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Until, Wait};
+pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Start, Until, Wait};
 pub use backup::Backup;
 pub use containers::{Attach, Cp, Exec, Port, Stats};
 pub use contexts::{ConnectOptions, Context};
 pub use frameworks::Framework;
 pub use help::parse;
+#[cfg(test)]
+pub use help::parse_words;
 pub use images::Image;
 pub use inspect::{App, Inspect, InspectKind};
 pub use locks::{Elect, Lock, Locks};
@@ -115,6 +117,7 @@ pub enum CliCommand {
     Wait(Wait),
     Restart(Restart),
     Stop(Stop),
+    Start(Start),
     Rm(Rm),
     Down(Down),
     Scale(Scale),
@@ -204,6 +207,7 @@ pub struct Ps {
 Examples:
   rialto logs shop.web.1             # one task
   rialto logs -f shop.web            # follow all tasks of a service
+  rialto logs web                    # a service of the Compose file in the current directory
   rialto logs --tail 20 shop         # the last 20 lines of each task
   rialto logs --since 10m -t shop    # the last ten minutes, with timestamps
   rialto logs --previous shop.web.1  # the attempt before the last restart
@@ -240,10 +244,11 @@ pub struct Logs {
 #[command(after_help = "\
 Examples:
   rialto stop shop              # every service of the app
-  rialto stop shop.web          # one service; rialto scale shop.web=3 starts it again
+  rialto stop shop.web          # one service
   rialto stop run-3f9a2c71d0    # a task started by rialto run
 
-The app stays deployed. The command waits until the tasks have stopped.")]
+The app stays deployed, and `rialto start` undoes the stop. The command waits until the tasks have
+stopped.")]
 pub struct Stop {
     /// Apps or services to stop.
     #[arg(value_name = "APP[.SERVICE]", required = true)]

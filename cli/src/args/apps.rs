@@ -44,6 +44,7 @@ Examples:
   rialto deploy                              # the Compose file in the current directory
   rialto deploy -f shop.yaml --app shop
   rialto deploy -f base.yaml -f more.yaml    # the second file overrides the first
+  rialto deploy web worker                   # only these services
   rialto deploy --profile debug
   generate | rialto deploy -f - --app shop --detach
 
@@ -56,6 +57,9 @@ rolled back. It is 6 on timeout, and 7 if no known machine could ever run the ap
 refused changes nothing."
 )]
 pub struct Deploy {
+    /// Update only these services, and create those that they depend on [default: all].
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
     #[command(flatten)]
     pub files: AppFiles,
     /// Do not ask for confirmation.
@@ -102,6 +106,9 @@ An invalid file gives exit code 4, with the line, column and cause of each error
 stdout then holds `mistakes`, a list of `{file, line, column, key, message, hint}`."
 )]
 pub struct Plan {
+    /// Plan a deploy of only these services [default: all].
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
     #[command(flatten)]
     pub files: AppFiles,
     /// Validate the file without contacting a peer.
@@ -150,6 +157,28 @@ pub struct Restart {
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
     pub name: String,
     /// Do not wait for the new tasks to run.
+    #[arg(short, long)]
+    pub detach: bool,
+    /// Maximum time to wait; the cluster keeps trying afterwards.
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = human::duration)]
+    pub timeout: Duration,
+}
+
+/// Start an app or a service again after `stop`.
+#[derive(Debug, Group)]
+#[command(after_help = "\
+Examples:
+  rialto start shop        # every stopped service of the app
+  rialto start shop.web
+
+Each service gets the replicas that it had before, and its schedule or autoscaling resumes. A service
+that was scaled to 0 before the stop starts only if you name it. The command waits until the tasks
+are ready.")]
+pub struct Start {
+    /// Apps or services to start.
+    #[arg(value_name = "APP[.SERVICE]", required = true)]
+    pub names: Vec<String>,
+    /// Do not wait for the tasks to run.
     #[arg(short, long)]
     pub detach: bool,
     /// Maximum time to wait; the cluster keeps trying afterwards.

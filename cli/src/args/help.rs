@@ -2,15 +2,17 @@
 //!
 //! clap lists all subcommands under one heading, so this module supplies its own help template.
 
+use std::convert::identity;
+use std::ffi::OsString;
 use std::fmt::Write;
 
 use clap::{Arg, Command, CommandFactory, FromArgMatches};
 
-use super::Args;
+use super::{Args, CliCommand, run};
 
 /// The headings of `rialto --help` and the commands under each, in display order.
 pub(super) const HEADINGS: &[(&str, &[&str])] = &[
-    ("Apps", &["deploy", "plan", "app", "inspect", "scale", "restart", "stop", "rm", "down", "wait"]),
+    ("Apps", &["deploy", "plan", "app", "inspect", "scale", "restart", "stop", "start", "rm", "down", "wait"]),
     ("Revisions", &["history", "rollback", "rollout"]),
     ("Tasks", &["run", "job", "framework", "ps", "logs", "exec", "attach", "cp", "port", "stats", "top", "usage"]),
     ("Images and data", &["image", "login", "logout", "volume", "secret"]),
@@ -69,9 +71,26 @@ const LONG_HELP_COLUMNS: usize = 90;
 
 /// Parses the command line of this process. `--version` prints `version`.
 pub fn parse(version: &'static str) -> Result<Args, clap::Error> {
-    let mut command = command().version(version);
-    let mut matches = command.try_get_matches_from_mut(std::env::args_os())?;
-    Args::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+    parse_words(version, &std::env::args_os().collect::<Vec<_>>())
+}
+
+/// Parses a command line. `run` has two grammars, because it takes either an image or `--service`.
+pub fn parse_words(version: &'static str, words: &[OsString]) -> Result<Args, clap::Error> {
+    let parse_with = |adapt: fn(Command) -> Command| {
+        let mut command = adapt(command().version(version));
+        let mut matches = command.try_get_matches_from_mut(words)?;
+        Args::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+    };
+    if !words.iter().any(|word| word == "run") {
+        return parse_with(identity);
+    }
+    let has_service = words.iter().any(|word| word.as_encoded_bytes().starts_with(b"--service"));
+    let of_service = match has_service.then(|| parse_with(run::without_image)) {
+        Some(Ok(args)) if matches!(&args.subcommand, CliCommand::Run(run) if run.service.is_some()) => return Ok(args),
+        other => other.and_then(Result::err).filter(clap::Error::use_stderr),
+    };
+    // The help and the other errors come from the grammar that is documented.
+    parse_with(run::without_service).or_else(|_| of_service.map_or_else(|| parse_with(identity), Err))
 }
 
 /// Returns the grammar with the grouped help page.

@@ -50,12 +50,20 @@ pub struct RolloutStatus {
     pub watch: bool,
 }
 
-/// Run batch and scheduled services on demand.
+/// List schedules, and run batch and scheduled services on demand.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
-Example:
+Examples:
+  rialto job ls
   rialto job dispatch shop.report")]
 pub enum Job {
+    /// List the scheduled services with their last result and next run.
+    #[command(visible_alias = "list", after_help = "Examples:\n  rialto job ls\n  rialto job ls shop -o json")]
+    Ls {
+        /// Show only this app or service.
+        #[arg(value_name = "APP[.SERVICE]")]
+        name: Option<String>,
+    },
     /// Run a batch or scheduled service once, now.
     #[command(after_help = "Example:\n  rialto job dispatch shop.report")]
     Dispatch(Dispatch),

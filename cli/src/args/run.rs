@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgAction, Args as Group};
+use clap::{ArgAction, Args as Group, Command};
 use rialto_protocol::compose;
 use rialto_protocol::model::access::Role;
 use rialto_protocol::model::constraint::Constraint;
@@ -24,10 +24,20 @@ Examples:
   rialto run --memory 512m -e N=5 web:1 work    # an imported image
   rialto run -it --rm -v data:/data web:1 sh    # a shell with a volume
   rialto run -d host sleep 1h                   # print the task's name and return
+  rialto run --service shop.web -- ./migrate    # with a service's image, secrets, volumes and networks
 
 The command prints the task's output and exits with its exit code. Ctrl-C or SIGTERM stops the task
 and waits for it; a second signal exits at once. The task is also stopped when stdout is closed.")]
 pub struct Run {
+    /// Run with the settings of this service instead of an image; the other flags override them.
+    ///
+    /// The task publishes no port and gets none of the service's traffic. It reads standard input, and has a terminal
+    /// if you have one. A slot selects the replica whose volumes it mounts.
+    #[arg(long, value_name = "APP.SERVICE[.SLOT]")]
+    pub service: Option<String>,
+    /// With `--service`, allocate no terminal.
+    #[arg(short = 'T', long, requires = "service", conflicts_with = "tty")]
+    pub no_tty: bool,
     /// Name of the run [default: `run-` and a random suffix].
     #[arg(long)]
     pub name: Option<String>,
@@ -73,11 +83,28 @@ pub struct Run {
     #[arg(short, long)]
     pub detach: bool,
     /// Imported or registry image, or `host` for the machine's own programs, read-only.
-    #[arg(value_parser = image)]
-    pub image: String,
-    /// Command and arguments [default: the image's command].
+    #[arg(value_parser = image, required_unless_present = "service", conflicts_with = "service")]
+    pub image: Option<String>,
+    /// Command and arguments [default: the image's or the service's command].
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "CMD")]
     pub command: Vec<String>,
+}
+
+/// Adapts the grammar to `--service`: the first positional argument begins the command.
+pub(super) fn without_image(grammar: Command) -> Command {
+    grammar.mut_subcommand("run", |run| {
+        run.mut_arg("image", |image| image.long("image").hide(true))
+            .mut_arg("command", |command| command.allow_hyphen_values(false))
+    })
+}
+
+/// Adapts the grammar to an image. After it, the flags for a service are arguments of the command, so this gives them
+/// names that nobody types.
+pub(super) fn without_service(grammar: Command) -> Command {
+    grammar.mut_subcommand("run", |run| {
+        run.mut_arg("service", |flag| flag.long("service ").hide(true))
+            .mut_arg("no_tty", |flag| flag.short(None::<char>).long("no-tty ").hide(true))
+    })
 }
 
 // The options that configure the container. A doc comment here would replace the description of the command.

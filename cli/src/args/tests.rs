@@ -4,7 +4,7 @@ use super::*;
 use clap::CommandFactory;
 
 fn read(line: &str) -> Result<Args, clap::Error> {
-    Args::try_parse_from(std::iter::once("rialto").chain(line.split_whitespace()))
+    parse_words("1", &std::iter::once("rialto").chain(line.split_whitespace()).map(Into::into).collect::<Vec<_>>())
 }
 
 #[test]
@@ -18,13 +18,35 @@ fn arguments_after_the_image_are_the_command() {
         ("run host true", "host", vec!["true"]),
         ("run host -- true", "host", vec!["true"]),
         ("run host sh -c x -o json --memory", "host", vec!["sh", "-c", "x", "-o", "json", "--memory"]),
+        ("run host --service x -T", "host", vec!["--service", "x", "-T"]),
+        ("run host -e A=1 -T", "host", vec!["-T"]),
         ("run host -- --help", "host", vec!["--help"]),
         ("run host echo -- a", "host", vec!["echo", "--", "a"]),
         ("-o json run -d --retries 2 web:1", "web:1", vec![]),
     ] {
         let CliCommand::Run(run) = read(line).unwrap().subcommand else { panic!("{line}") };
-        assert_eq!((run.image.as_str(), run.command), (image, command.iter().map(ToString::to_string).collect()));
+        assert_eq!(
+            (run.image.as_deref(), run.command),
+            (Some(image), command.iter().map(ToString::to_string).collect())
+        );
     }
+}
+
+#[test]
+fn all_arguments_after_a_service_are_the_command() {
+    for (line, command) in [
+        ("run --service shop.web", ""),
+        ("run --service shop.web -- /bin/sh -c x", "/bin/sh -c x"),
+        ("run -T --service=shop.web -e A=1 ls -d -e", "ls -d -e"),
+    ] {
+        let CliCommand::Run(run) = read(line).unwrap().subcommand else { panic!("{line}") };
+        assert_eq!((run.service.as_deref(), &run.image), (Some("shop.web"), &None), "{line}");
+        assert_eq!((run.command.join(" ").as_str(), run.detach), (command, false), "{line}");
+    }
+    for line in ["run --service", "run --service a.b --bogus ls", "run -T host", "run -tT --service a.b"] {
+        assert!(read(line).is_err_and(|error| error.use_stderr()), "{line}");
+    }
+    assert!(read("run --service a.b --help").unwrap_err().to_string().contains("--no-tty"));
 }
 
 #[test]

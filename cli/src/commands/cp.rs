@@ -49,7 +49,7 @@ pub async fn cp(client: &Client, cp: Cp) -> Result<(), Failure> {
 }
 
 /// Splits `TASK:PATH`. A local path that contains a colon must start with `./`.
-fn remote(text: &str) -> Option<(&str, &str)> {
+pub fn remote(text: &str) -> Option<(&str, &str)> {
     let (task, path) = text.split_once(':')?;
     (!task.is_empty() && !task.contains('/')).then_some((task, path))
 }

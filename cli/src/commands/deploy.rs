@@ -2,7 +2,8 @@
 //!
 //! `file` loads the Compose files, `paths` transfers the local paths that they mount, `build` builds their images, and
 //! `secrets` stores their secrets. `admission` finds a refusal before anything is changed, and `origin` detects
-//! another project of the same name. `older_peer` omits what an older peer would refuse.
+//! another project of the same name. `older_peer` omits what an older peer would refuse. `selection` limits
+//! the deploy to some services.
 //!
 //! While the command waits, `rollout` detects a
 //! failed rollout, `readiness` decides when tasks are ready, and `progress` and `tree` report progress. `verdict`
@@ -19,6 +20,7 @@ pub mod progress;
 mod readiness;
 pub mod rollout;
 pub mod secrets;
+pub mod selection;
 mod tree;
 mod verdict;
 
@@ -51,12 +53,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REPORTED_AFTER: Duration = Duration::from_secs(3);
 
 pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Deadline) -> Result<(), Failure> {
-    let mut loaded = deadline.excluding(|| file::read(&deploy.files))?;
+    let mut loaded = deadline.excluding(|| selection::read(&deploy.files, &deploy.services))?;
     file::warn(&loaded.warnings);
     origin::check(client, &loaded).await?;
     older_peer::adapt(client, &mut loaded.spec).await?;
+    let mut selected = selection::Selection::of(client, &mut loaded, &deploy.services).await?;
     let secrets = secrets::load(&loaded.secrets, &loaded.app)?;
-    let mut paths = LocalPaths::compare(client, &mut loaded, Some(deadline)).await?;
+    let mut paths = LocalPaths::compare_selected(client, &mut loaded, &selected, Some(deadline)).await?;
     let selection = match (deploy.build, deploy.no_build) {
         (true, _) => Selection::All,
         (_, true) => Selection::None,
@@ -64,10 +67,11 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     };
     let mut built = build::run(client, &mut loaded, selection, deadline).await?;
     let file::LoadedApp { app, mut spec, origin, .. } = loaded;
-    let mut plan = plan::compare(client, &app, &mut spec, &secrets, deploy.resolve).await?;
-    plan.notes.splice(0..0, paths.notes.drain(..).chain(built.notes.drain(..)));
+    let mut plan = plan::compare(client, &app, &mut spec, &secrets, &selected, deploy.resolve).await?;
+    plan.notes.splice(0..0, selected.notes.drain(..).chain(paths.notes.drain(..)).chain(built.notes.drain(..)));
     show(&plan, deploy.show_secrets);
-    let check = admission::describe(&spec, &secrets, &paths, built.users(&spec));
+    let mut check = admission::describe(&spec, &secrets, &paths, built.users(&spec));
+    check.services.clone_from(&selected.services);
     // The peer checks the images of every deploy, but only after the transfers.
     let has_transfers =
         !secrets.is_empty() || !check.built.is_empty() || spec.services.values().any(paths::needs_transfer);
@@ -81,12 +85,12 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     }
     built.import(client, deadline).await?;
     let created = paths.transfer(client, &app, &spec, deadline).await?;
-    let readiness = match deploy.detach {
-        true => None,
-        false => Some(track_readiness(client, &app, &spec).await?),
-    };
+    let mut awaited = Vec::new();
+    for (name, part) in selected.awaited(&app, &spec).into_iter().filter(|_| !deploy.detach) {
+        awaited.push((name, track_readiness(client, &app, &part).await?, part));
+    }
     let before = rollout::latest_rollouts(client, &app).await;
-    let changed = match secrets::deploy(client, &app, &spec, &secrets, origin.new_change()).await {
+    let changed = match secrets::deploy(client, &app, &spec, &secrets, &selected.services, origin.new_change()).await {
         Ok(changed) => changed,
         Err(error) => {
             // After any other error, the deploy may still take effect.
@@ -101,14 +105,17 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
         (true, 1) => report(format!("{app} accepted; stored only on this peer so far")),
         (true, copies) => report(format!("{app} accepted; stored on {copies} peers")),
     }
-    if let Some(readiness) = readiness {
-        // If nothing changed, report the state of the previous change.
-        let before = if changed.changed { before } else { BTreeMap::new() };
-        let name = Name::of(&app);
-        let mut tracker = RolloutTracker::of(client, name, before).await?;
+    // If nothing changed, report the state of the previous change.
+    let before = if changed.changed { before } else { BTreeMap::new() };
+    let mut trackers = Vec::new();
+    for (name, ..) in &awaited {
+        trackers.push(RolloutTracker::of(client, Name::of(name), before.clone()).await?);
+    }
+    for ((name, readiness, part), mut tracker) in awaited.into_iter().zip(trackers) {
         tracker.awaits_retry = !changed.changed;
-        wait_until_ready(client, name, &spec, readiness, Some(&tracker), deadline).await?;
-    } else if let Some(reason) = unplaceable {
+        wait_until_ready(client, Name::of(&name), &part, readiness, Some(&tracker), deadline).await?;
+    }
+    if let Some(reason) = unplaceable {
         report(format!("warning: {}", one_line(&reason)));
     }
     out.data(&changed, String::new)

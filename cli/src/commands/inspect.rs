@@ -35,6 +35,13 @@ pub async fn inspect(client: &Client, out: Output, inspect: Inspect) -> Result<(
                 break;
             }
         }
+        // A service of the local project comes last, because an image or a volume often has the same name.
+        if found.len() == before
+            && kinds.contains(&InspectKind::App)
+            && let Some(whole) = super::project::Project::default().complete(client, name).await?
+        {
+            found.extend(app_or_part(client, Name::of(&whole), is_masked).await?);
+        }
         if found.len() == before {
             missing.push(name.as_str());
         }

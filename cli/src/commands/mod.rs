@@ -6,7 +6,7 @@
 //! `lock_session` and `lock_program` hold a lease and supervise a child for `lock` and `elect`. `watch` implements
 //! `--watch`, and `wait` also has the retry helpers that other commands use. `in_use` warns before a removal.
 //! `ids` serves `invite` and `token`.
-//! `resume` continues a followed stream at another peer.
+//! `resume` continues a followed stream at another peer. `project` completes service names from the local Compose file.
 
 mod app;
 mod backup;
@@ -38,6 +38,7 @@ mod machine;
 mod namespace;
 mod plan;
 mod port;
+mod project;
 mod ps;
 mod rebalance;
 mod reminder;
@@ -49,7 +50,9 @@ mod rollback;
 mod rollout;
 mod run;
 mod scale;
+mod schedules;
 mod secret;
+mod start;
 mod stats;
 mod status;
 mod stop;
@@ -102,7 +105,8 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
     if may_wait { disk_watch::during(&client, command).await } else { command.await }
 }
 
-async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Exit, Failure> {
+async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Result<Exit, Failure> {
+    project::complete_names(&client, &mut command).await?;
     match command {
         CliCommand::Run(run) => return run::run(&client, out, *run).await,
         CliCommand::Deploy(deploy) => {
@@ -136,6 +140,9 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Top(top) => top::top(&client, out, top).await?,
         CliCommand::Stop(stop) => {
             Deadline::enforce(stop.timeout, async |deadline| stop::stop(&client, out, stop, deadline).await).await?
+        }
+        CliCommand::Start(start) => {
+            Deadline::enforce(start.timeout, async |deadline| start::start(&client, out, start, deadline).await).await?
         }
         CliCommand::Rm(rm) => rm::rm(&client, out, rm).await?,
         CliCommand::Scale(scale) => scale::scale(&client, out, scale).await?,

@@ -11,6 +11,7 @@ use serde_json::json;
 use super::deploy::file::{self, LoadedApp};
 use super::deploy::paths::LocalPaths;
 use super::deploy::secrets::{self, Secrets};
+use super::deploy::selection::{self, Selection};
 use super::deploy::{admission, build, deployed_spec, older_peer, origin};
 use crate::args;
 use crate::exit::Failure;
@@ -19,25 +20,28 @@ use crate::output::{Output, one_line};
 
 /// Compares the Compose files with the deployed app. It fails after the plan if a deploy would be refused.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
-    let mut loaded = file::read(&plan.files)?;
+    let mut loaded = selection::read(&plan.files, &plan.services)?;
     let other_project = origin::check(client, &loaded).await.err();
     older_peer::adapt(client, &mut loaded.spec).await?;
-    let mut paths = LocalPaths::compare(client, &mut loaded, None).await?;
-    let mut notes = std::mem::take(&mut paths.notes);
+    let mut selected = Selection::of(client, &mut loaded, &plan.services).await?;
+    let mut paths = LocalPaths::compare_selected(client, &mut loaded, &selected, None).await?;
+    let mut notes = std::mem::take(&mut selected.notes);
+    notes.append(&mut paths.notes);
     if !loaded.builds.is_empty() {
         let deployed = deployed_spec(client, &loaded.app).await?;
         notes.extend(build::describe(&mut loaded, deployed.as_ref()));
     }
     let LoadedApp { app, mut spec, secrets, warnings, builds, .. } = loaded;
     let (secrets, unread) = secrets::load_available(&secrets, &app);
-    let mut found = compare(client, &app, &mut spec, &secrets, plan.resolve).await?;
+    let mut found = compare(client, &app, &mut spec, &secrets, &selected, plan.resolve).await?;
     found.notes.splice(0..0, notes);
     found.notes.extend(unread);
     // Other services may name the image of one that is built.
     let is_built =
         |image: &String| builds.keys().any(|name| spec.services.get(name).is_some_and(|one| one.image == *image));
     let built = spec.services.iter().filter(|(_, service)| is_built(&service.image)).map(|(name, _)| name.clone());
-    let check = admission::describe(&spec, &secrets, &paths, built.collect());
+    let mut check = admission::describe(&spec, &secrets, &paths, built.collect());
+    check.services = selected.services;
     // A missing image is only a note, because it is often pushed between the plan and the deploy.
     if check.built.is_empty()
         && spec.services.values().any(|service| service.image != "host")
@@ -55,8 +59,11 @@ pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(),
 
 /// Validates the Compose files without a peer.
 pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
-    let mut loaded = file::read(&plan.files)?;
+    let mut loaded = selection::read(&plan.files, &plan.services)?;
+    let selected = Selection::new(&mut loaded, &plan.services, None)?;
     let mut notes = LocalPaths::offline(&mut loaded)?.notes;
+    selected.keep_others(&mut loaded.spec);
+    notes.extend(selected.notes);
     notes.extend(build::describe(&mut loaded, None));
     let LoadedApp { app, spec, warnings, conditions, .. } = loaded;
     let mut found = plan::plan(&app, None, &spec);
@@ -74,15 +81,19 @@ pub async fn compare(
     app: &str,
     spec: &mut AppSpec,
     secrets: &Secrets,
+    selected: &Selection,
     resolve: bool,
 ) -> Result<Plan, Failure> {
+    selected.keep_others(spec);
     let remarks = name_images(client, app, spec, resolve).await?;
+    // The peer has also resolved the images of the others.
+    selected.keep_others(spec);
     let mut found = match client.app(app).await {
         Ok(answer) => {
             spec.keep_sizes(Some(&answer.data.spec));
             let mut found = plan::plan(app, Some(&answer.data.spec), spec);
             found.notes.extend(conflict_remark(app, answer.data.conflicts.len()));
-            secrets::add_to_plan(client, &mut found, (&answer.data.spec, spec), secrets).await?;
+            secrets::add_to_plan(client, &mut found, (&answer.data.spec, &selected.part_of(spec)), secrets).await?;
             found
         }
         Err(error) if error.code() == Some(ErrorCode::NotFound) => plan::plan(app, None, spec),

@@ -15,12 +15,11 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Whether silence means that a command waits. Others stream, or run a program, for as long as the user wants.
 pub fn applies_to(command: &CliCommand) -> bool {
     use CliCommand::{
-        Backup, Deploy, Down, Image, Job, Machine, Plan, Restart, Rm, Rollback, Scale, Stop, Volume, Wait,
+        Backup, Deploy, Down, Image, Job, Machine, Plan, Restart, Rm, Rollback, Scale, Start, Stop, Volume, Wait,
     };
     match command {
-        Deploy(_) | Down(_) | Job(_) | Plan(_) | Restart(_) | Rm(_) | Rollback(_) | Scale(_) | Stop(_) | Wait(_) => {
-            true
-        }
+        Deploy(_) | Down(_) | Job(_) | Plan(_) | Restart(_) | Rm(_) | Rollback(_) | Scale(_) | Start(_) | Stop(_)
+        | Wait(_) => true,
         CliCommand::Rollout(rollout) => !matches!(rollout, Rollout::Status(_)),
         CliCommand::Foresee(_) | CliCommand::Rebalance(_) | CliCommand::Secret(_) => true,
         // On a terminal, these draw progress bars or let another program prompt.

@@ -3,7 +3,7 @@
 use rialto_client::{Client, new_change};
 use rialto_protocol::api::RolloutRow;
 
-use super::watch;
+use super::{schedules, watch};
 use crate::args::{Job, Rollout, RolloutStatus};
 use crate::exit::Failure;
 use crate::output::{Output, report};
@@ -29,7 +29,10 @@ pub async fn rollout(client: &Client, out: Output, rollout: Rollout) -> Result<(
 }
 
 pub async fn job(client: &Client, out: Output, job: Job) -> Result<(), Failure> {
-    let Job::Dispatch(dispatch) = job;
+    let dispatch = match job {
+        Job::Dispatch(dispatch) => dispatch,
+        Job::Ls { name } => return schedules::list(client, out, name.as_deref()).await,
+    };
     let (app, Some(service)) = parts(&dispatch.name) else {
         return Err(Failure::usage(format!("'{}' is not a service", dispatch.name)).hint("expected APP.SERVICE"));
     };

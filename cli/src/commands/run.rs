@@ -1,12 +1,14 @@
 //! `rialto run`: starts a one-off task and follows it until it ends.
 //!
-//! `spec` builds the app, `local_paths` uploads its files and `input` feeds the task. `signals` and `stopping` stop it
+//! `service` reads the settings for `--service`, and `spec` builds the app.
+//! `local_paths` uploads its files and `input` feeds the task. `signals` and `stopping` stop it
 //! early, `cursor` resumes its output after a reconnect, and `outcome` chooses the exit code.
 
 pub(super) mod cursor;
 mod input;
 mod local_paths;
 mod outcome;
+mod service;
 mod signals;
 mod spec;
 mod stopping;
@@ -38,17 +40,18 @@ use stopping::Stopping;
 /// The name of a run's only service.
 const SERVICE: &str = "run";
 
-pub async fn run(client: &Client, out: Output, run: Run) -> Result<Exit, Failure> {
+pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Failure> {
     let change = new_change();
     let app = match &run.name {
         Some(name) => crate::args::app(name).map_err(|why| Failure::usage(format!("--name {name}: {why}")))?,
         None => name_of(change),
     };
     let task = format!("{app}.{SERVICE}.1");
+    let base = service::settings(client, out, &mut run).await?;
     let (timeout, detach, remove) = (run.timeout, run.detach, run.rm);
     let (interactive, tty) = (run.container.interactive, run.container.tty);
     super::exec::check_terminal(interactive && tty && !detach)?;
-    let spec = local_paths::transfer(client, &app, spec::spec(run)?).await?;
+    let spec = local_paths::transfer(client, &app, spec::spec(run, base)?).await?;
     let body = RunBody { change: change.hex(), app: app.clone(), spec };
     if detach {
         client.start(&body).await?;

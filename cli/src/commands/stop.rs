@@ -1,6 +1,7 @@
 //! `rialto stop`: scales apps or services to zero replicas.
 
 use rialto_client::{Client, Wait, new_change};
+use rialto_protocol::api::ErrorCode;
 
 use super::deadline::Deadline;
 use super::scale;
@@ -20,7 +21,13 @@ pub async fn stop(client: &Client, out: Output, stop: Stop, deadline: &Deadline)
     }
     let mut changes = Vec::new();
     for (_, app, service) in &targets {
-        changes.push(client.scale(app, service.as_deref(), 0, new_change()).await?.data);
+        let (service, change) = (service.as_deref(), new_change());
+        let stopped = match client.stop_app(app, service, change).await {
+            // A peer of protocol 3 lacks the route.
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => client.scale(app, service, 0, change).await,
+            stopped => stopped,
+        };
+        changes.push(stopped?.data);
     }
     for (name, app, service) in targets.into_iter().filter(|_| !stop.detach) {
         let whole = service.map_or_else(|| app.clone(), |service| format!("{app}.{service}"));

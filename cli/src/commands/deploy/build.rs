@@ -65,6 +65,14 @@ pub fn describe(loaded: &mut LoadedApp, deployed: Option<&AppSpec>) -> Vec<Strin
     notes
 }
 
+/// Drops the builds of all but these services. A service that only names such an image keeps the `deployed` build.
+pub fn keep_only(loaded: &mut LoadedApp, deployed: Option<&AppSpec>, services: &[String]) {
+    for other in loaded.builds.keys().filter(|name| !services.contains(name)).cloned().collect::<Vec<_>>() {
+        earlier_build(loaded, deployed, &other).into_iter().for_each(|image| use_image(loaded, &other, &image));
+    }
+    loaded.builds.retain(|name, _| services.contains(name));
+}
+
 /// Builds the selected images and puts their names into the spec. It changes nothing in the cluster.
 pub async fn run(
     client: &Client,

@@ -80,6 +80,11 @@ pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
     Ok(LoadedApp { app, spec, dir, origin, builds, secrets, warnings, conditions })
 }
 
+/// Whether [`read`] would find files without `--file`. Standard input does not count.
+pub fn is_here() -> bool {
+    unnamed(&Options::default()).is_ok_and(|paths| paths.iter().all(|path| path.is_file()))
+}
+
 /// Prints warnings on stderr.
 pub fn warn(warnings: &[Problem]) {
     grouped(warnings).iter().for_each(|group| report(format!("warning: {group}")));

@@ -1,9 +1,10 @@
 //! Turns the mounted paths beside the Compose file into shipped content and volumes.
 //!
 //! [`LocalPaths`] reads the paths and changes nothing, so an error leaves the app untouched. `ship` packs and uploads
-//! content, `seed` fills new volumes, and `walk` reads directories for both.
+//! content, `seed` fills new volumes, and `walk` reads directories for both. `selected` leaves out other services' paths.
 
 pub mod seed;
+mod selected;
 mod ship;
 mod walk;
 

@@ -72,18 +72,20 @@ pub async fn add_to_plan(
     Ok(())
 }
 
-/// Stores the secrets and the spec. The deploy restarts the services whose secrets have changed.
+/// Stores the secrets and the spec. The deploy restarts the services whose secrets have changed. Unless
+/// `services` is empty, it updates only those.
 pub async fn deploy(
     client: &Client,
     app: &str,
     spec: &AppSpec,
     secrets: &Secrets,
+    services: &[String],
     change: ChangeId,
 ) -> Result<Changed, Error> {
     let mut body = SecretDeployBody::default();
-    (body.change, body.spec) = (change.hex(), spec.clone());
+    (body.change, body.spec, body.services) = (change.hex(), spec.clone(), services.to_vec());
     body.secrets = secrets.iter().map(|(name, value)| (name.clone(), SecretBody::of(value))).collect();
-    if !secrets.is_empty() && fits(client, &body).await? {
+    if !(secrets.is_empty() && services.is_empty()) && fits(client, &body).await? {
         match client.deploy_with_secrets(app, &body).await {
             // A peer of protocol 3 lacks the route.
             Err(error) if error.code() == Some(ErrorCode::NotFound) => {}

@@ -6,8 +6,8 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use rialto_protocol::compose::{self, FILE_BYTES_MAX, NoInputs, Options, Source};
-use rialto_protocol::model::resources::{CPU_MILLIS, GPUS, MEMORY_BYTES};
-use rialto_protocol::model::{AppSpec, Container, OnLost, Resources, Restart, ServiceSpec};
+use rialto_protocol::model::resources::{CPU_MILLIS, GPU_SHARE, GPUS, MEMORY_BYTES};
+use rialto_protocol::model::{AppSpec, Container, NetworkMode, OnLost, Restart, ServiceSpec};
 use serde_json::json;
 
 use super::SERVICE;
@@ -15,53 +15,59 @@ use crate::args::{self, Gpus, Run, Variable};
 use crate::exit::{Exit, Failure};
 use crate::output::report;
 
-pub fn spec(run: Run) -> Result<AppSpec, Failure> {
+/// Applies the flags to the settings from `--service`, or else to the defaults.
+pub fn spec(run: Run, base: Option<ServiceSpec>) -> Result<AppSpec, Failure> {
     let options = run.container;
-    let mut limits = Resources::default();
+    let mut service = base.unwrap_or_else(|| ServiceSpec { replicas: 1, restart: Restart::No, ..Default::default() });
+    service.image = run.image.unwrap_or(service.image);
+    // As in Docker, a new entrypoint does not get the old one's arguments.
+    if !run.command.is_empty() || options.entrypoint.is_some() {
+        service.command = run.command;
+    }
     for (name, amount) in [(CPU_MILLIS, run.cpus), (MEMORY_BYTES, run.memory)] {
         if let Some(amount) = amount {
-            limits.set(name, amount);
+            service.limits.set(name, amount);
+            service.reservations.set(name, amount);
         }
     }
-    let mut reservations = limits.clone();
-    let mut container = Container {
-        entrypoint: options.entrypoint.map(|program| if program.is_empty() { Vec::new() } else { vec![program] }),
-        working_dir: options.workdir,
-        user: options.user,
-        tty: options.tty,
-        stdin_open: options.interactive,
-        stdin_once: options.interactive && !run.detach,
-        ..with_mounts(&options.volume)?
-    };
-    match options.gpus {
-        Some(Gpus::Count(count)) => reservations.set(GPUS, count),
-        Some(Gpus::Selected(selection)) => container.gpus = Some(selection),
-        None => {}
+    let container = &mut service.container;
+    container.mount_over(with_mounts(&options.volume)?);
+    let entrypoint = options.entrypoint.map(|program| if program.is_empty() { Vec::new() } else { vec![program] });
+    container.entrypoint = entrypoint.or(container.entrypoint.take());
+    container.working_dir = options.workdir.or(container.working_dir.take());
+    container.user = options.user.or(container.user.take());
+    (container.tty, container.stdin_open) = (options.tty, options.interactive);
+    container.stdin_once = options.interactive && !run.detach;
+    if let Some(gpus) = options.gpus {
+        service.reservations.0.retain(|name, _| name != GPUS && name != GPU_SHARE);
+        container.gpus = None;
+        match gpus {
+            Gpus::Count(count) => service.reservations.set(GPUS, count),
+            Gpus::Selected(selection) => container.gpus = Some(selection),
+        }
     }
-    let mut variables = Vec::from_iter(options.tty.then(|| Variable { name: "TERM".into(), value: None }));
+    if let Some(mode) = run.network {
+        let network = &mut container.network;
+        (network.disabled, network.shared_with) = (false, None);
+        network.internal &= mode != NetworkMode::Host;
+        service.network_mode = mode;
+    }
+    let needs_term = options.tty && !service.environment.contains_key("TERM");
+    let mut variables = Vec::from_iter(needs_term.then(|| Variable { name: "TERM".into(), value: None }));
     for path in &options.env_file {
         variables.extend(env_file(path)?);
     }
-    let environment = variables.into_iter().chain(run.env).filter_map(|Variable { name, value }| {
+    service.environment.extend(variables.into_iter().chain(run.env).filter_map(|Variable { name, value }| {
         let value = value.or_else(|| std::env::var(&name).ok())?;
         Some((name, value))
-    });
-    let service = ServiceSpec {
-        image: run.image,
-        command: run.command,
-        environment: environment.collect(),
-        replicas: 1,
-        restart: Restart::No,
-        ports: run.publish,
-        network_mode: run.network.unwrap_or_default(),
-        reservations,
-        limits,
-        constraints: options.constraint,
-        container,
-        on_lost: OnLost::Retry(run.retries),
-        api: run.api_role,
-        ..ServiceSpec::default()
-    };
+    }));
+    if !options.constraint.is_empty() {
+        service.constraints = options.constraint;
+    }
+    // `--timeout` promises the default grace period.
+    service.stop_grace_ms = service.stop_grace_ms.filter(|_| run.timeout.is_none());
+    (service.ports, service.on_lost) = (run.publish, OnLost::Retry(run.retries));
+    service.api = run.api_role.or(service.api);
     Ok(AppSpec { services: BTreeMap::from([(SERVICE.into(), service)]), single_run: true })
 }
 
@@ -112,16 +118,42 @@ fn variables(bytes: &[u8]) -> Result<Vec<Variable>, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
     use rialto_protocol::model::volume::Named;
 
     use super::*;
-    use crate::args::{Args, CliCommand};
+    use crate::args::{CliCommand, parse_words};
 
     fn service(line: &str) -> Result<ServiceSpec, Failure> {
-        let words = ["rialto", "run"].into_iter().chain(line.split_whitespace());
-        let CliCommand::Run(run) = Args::try_parse_from(words).unwrap().subcommand else { panic!("{line}") };
-        Ok(spec(*run)?.services.remove(SERVICE).unwrap())
+        based_on(None, line)
+    }
+
+    fn based_on(base: Option<ServiceSpec>, line: &str) -> Result<ServiceSpec, Failure> {
+        let words: Vec<_> = ["rialto", "run"].into_iter().chain(line.split_whitespace()).map(Into::into).collect();
+        let CliCommand::Run(run) = parse_words("1", &words).unwrap().subcommand else { panic!("{line}") };
+        Ok(spec(*run, base)?.services.remove(SERVICE).unwrap())
+    }
+
+    #[test]
+    fn flags_override_the_settings_of_a_service() {
+        let text = "services:
+  web: {image: web, command: [serve], user: '5', working_dir: /srv, environment: {A: a, B: b}, tty: true, mem_limit: 1g,
+        volumes: ['data:/data', 'logs:/logs']}
+volumes: {data: {}, logs: {}}
+";
+        let base = compose::parse(text, "compose.yaml").unwrap().spec.one_off("shop", "web", "1", false);
+        let with = |flags: &str| based_on(base.clone(), &format!("--service shop.web {flags}")).unwrap();
+        let plain = with("");
+        assert_eq!((plain.command.join(" ").as_str(), plain.container.user.as_deref()), ("serve", Some("5")));
+        assert_eq!((plain.limits.get(MEMORY_BYTES), plain.container.tty), (1 << 30, false));
+        assert!(with("--entrypoint sh").command.is_empty());
+
+        let run = with("-u 7 -e B=c --memory 64m -v other:/logs/ migrate");
+        assert_eq!((run.image.as_str(), run.command.join(" ").as_str()), ("web", "migrate"));
+        assert_eq!((run.container.user.as_deref(), run.container.working_dir.as_deref()), (Some("7"), Some("/srv")));
+        assert_eq!((run.environment["A"].as_str(), run.environment["B"].as_str()), ("a", "c"));
+        assert_eq!((run.limits.get(MEMORY_BYTES), run.need().get(MEMORY_BYTES)), (64 << 20, 64 << 20));
+        let volumes = run.container.mounts.volumes.iter().map(|volume| volume.name.as_ref().unwrap().of("run-1"));
+        assert_eq!(volumes.collect::<Vec<_>>(), ["shop/data", "other"]);
     }
 
     #[test]

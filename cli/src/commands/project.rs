@@ -1,0 +1,190 @@
+//! Completes the names of services from the Compose file in the current directory: `web` becomes `shop.web`.
+//!
+//! An app or a framework of that name wins. The file is loaded only if neither exists, so a command that names an app
+//! does not depend on the file.
+
+use std::time::Duration;
+
+use rialto_client::{Client, Error};
+use rialto_protocol::api::ErrorCode;
+use rialto_protocol::model::names::is_service_name;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::deadline::Deadline;
+use super::deploy::file::{self, LoadedApp};
+use super::deploy::{origin, selection};
+use crate::args::{AppFiles, CliCommand, Job, Rollout};
+use crate::exit::{Exit, Failure};
+use crate::name::Name;
+use crate::output::{one_line, report};
+
+/// How long the search for the files and their loading may take. A `.env` may be a pipe that nobody writes to.
+const SEARCH_MAX: Duration = Duration::from_secs(2);
+const LOAD_MAX: Duration = Duration::from_secs(20);
+
+/// Completes the service names among a command's arguments.
+pub async fn complete_names(client: &Client, command: &mut CliCommand) -> Result<(), Failure> {
+    let limit = match command {
+        CliCommand::Restart(restart) => Some(restart.timeout),
+        CliCommand::Run(run) => run.timeout,
+        CliCommand::Start(start) => Some(start.timeout),
+        CliCommand::Stop(stop) => Some(stop.timeout),
+        CliCommand::Wait(wait) => Some(wait.timeout),
+        _ => None,
+    };
+    let needs_task = matches!(command, CliCommand::Exec(_));
+    let work = async {
+        let mut project = Project::default();
+        for (word, end) in names(command) {
+            let Some(mut whole) = project.complete(client, &word[..end]).await? else { continue };
+            if needs_task && Name::of(&whole).slot.is_none() {
+                whole = first_running(client, &whole).await?.unwrap_or(whole);
+            }
+            word.replace_range(..end, &whole);
+        }
+        Ok(())
+    };
+    match limit {
+        Some(limit) => Deadline::enforce(limit, async |_| work.await).await,
+        None => work.await,
+    }
+}
+
+/// The arguments that begin with the name of an app, a service or a task, each with the length of that name.
+fn names(command: &mut CliCommand) -> Vec<(&mut String, usize)> {
+    let words: Vec<&mut String> = match command {
+        CliCommand::Cp(cp) => {
+            let remote = |word: &String| super::cp::remote(word).map(|(task, _)| task.len());
+            let sides = [&mut cp.from, &mut cp.to].into_iter();
+            return sides.filter_map(|word| remote(word).map(|end| (word, end))).collect();
+        }
+        CliCommand::Scale(scale) => {
+            // In `APP SERVICE N`, the first word is always an app.
+            let is_pair = scale.words.len() == 2;
+            let words = scale.words.iter_mut().enumerate();
+            let name_end = |at: usize, word: &String| word.find('=').or((is_pair && at == 0).then_some(word.len()));
+            return words.filter_map(|(at, word)| name_end(at, word).map(|end| (word, end))).collect();
+        }
+        CliCommand::Attach(attach) => vec![&mut attach.task],
+        CliCommand::Events(events) => events.name.iter_mut().collect(),
+        CliCommand::Exec(exec) => vec![&mut exec.task],
+        CliCommand::Explain(explain) => vec![&mut explain.name],
+        CliCommand::Job(Job::Dispatch(dispatch)) => vec![&mut dispatch.name],
+        CliCommand::Job(Job::Ls { name }) => name.iter_mut().collect(),
+        CliCommand::Logs(logs) => vec![&mut logs.name],
+        CliCommand::Port(port) => vec![&mut port.name],
+        CliCommand::Ps(ps) => ps.name.iter_mut().collect(),
+        CliCommand::Restart(restart) => vec![&mut restart.name],
+        CliCommand::Rollout(Rollout::Status(status)) => vec![&mut status.target.name],
+        CliCommand::Rollout(
+            Rollout::Pause(target) | Rollout::Resume(target) | Rollout::Promote(target) | Rollout::Rollback(target),
+        ) => vec![&mut target.name],
+        CliCommand::Run(run) => run.service.iter_mut().collect(),
+        CliCommand::Start(start) => start.names.iter_mut().collect(),
+        CliCommand::Stats(stats) => stats.name.iter_mut().collect(),
+        CliCommand::Stop(stop) => stop.names.iter_mut().collect(),
+        CliCommand::Top(top) => top.name.iter_mut().collect(),
+        CliCommand::Wait(wait) => vec![&mut wait.name],
+        _ => Vec::new(),
+    };
+    let whole = words.into_iter().map(|word| {
+        let end = word.len();
+        (word, end)
+    });
+    whole.collect()
+}
+
+/// The project in the current directory.
+#[derive(Default)]
+pub struct Project {
+    /// Whether there are files to load, once that is known.
+    is_usable: Option<bool>,
+}
+
+impl Project {
+    /// Returns the full name if `name` is a service of the project or one of its tasks.
+    pub async fn complete(&mut self, client: &Client, name: &str) -> Result<Option<String>, Failure> {
+        let first = Name::of(name).app;
+        if !is_service_name(first) {
+            return Ok(None);
+        }
+        if self.is_usable.is_none() {
+            self.is_usable = Some(matches!(timeout(SEARCH_MAX, spawn_blocking(file::is_here)).await, Ok(Ok(true))));
+        }
+        if self.is_usable == Some(false) || is_taken(client, first).await? {
+            return Ok(None);
+        }
+        let loaded = match load(first).await {
+            Ok(loaded) if loaded.spec.services.contains_key(first) => loaded,
+            Ok(_) => return Ok(None),
+            Err(why) => {
+                self.is_usable = Some(false);
+                report(format!("warning: cannot look for a service {first} in the Compose file: {why}"));
+                return Ok(None);
+            }
+        };
+        let hint = format!("name that project's service as {}.{name}", loaded.app);
+        let refused = |failure: Failure| if failure.exit == Exit::Refused { failure.hint(hint) } else { failure };
+        origin::check(client, &loaded).await.map_err(refused)?;
+        Ok(Some(format!("{}.{name}", loaded.app)))
+    }
+}
+
+/// Whether an app or a framework may have this name. The command itself reports any other refusal.
+async fn is_taken(client: &Client, name: &str) -> Result<bool, Error> {
+    let exists = |result: Result<(), Error>| match result {
+        Ok(()) => Ok(true),
+        Err(error @ Error::Refused(_)) => Ok(!matches!(error.code(), Some(ErrorCode::NotFound | ErrorCode::Invalid))),
+        Err(error) => Err(error),
+    };
+    Ok(exists(client.app(name).await.map(drop))? || exists(client.inspect_framework(name).await.map(drop))?)
+}
+
+async fn load(service: &str) -> Result<LoadedApp, String> {
+    let services = [service.to_string()];
+    match timeout(LOAD_MAX, spawn_blocking(move || selection::read(&AppFiles::default(), &services))).await {
+        Ok(Ok(Ok(loaded))) => Ok(loaded),
+        Ok(Ok(Err(failure))) => Err(format!(
+            "{}; see `rialto plan --offline`",
+            one_line(failure.message.lines().next().unwrap_or_default())
+        )),
+        _ => Err("it cannot be read".into()),
+    }
+}
+
+/// The running task with the lowest slot. Compose also enters the first replica.
+async fn first_running(client: &Client, service: &str) -> Result<Option<String>, Error> {
+    let rows = client.tasks(Some(service), false).await?.data.tasks;
+    let running = rows.into_iter().filter(|row| row.state == "running" && !row.lost);
+    Ok(running.min_by_key(|row| (row.slot.len(), row.slot.clone())).map(|row| row.task))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::parse_words;
+
+    #[test]
+    fn only_the_names_among_the_arguments_are_completed() {
+        for (line, expected) in [
+            ("ps", ""),
+            ("rm web", ""),
+            ("run web ls", ""),
+            ("run --service web.2 ls", "web.2"),
+            ("exec db -- web", "db"),
+            ("stop web db", "web db"),
+            ("cp web:/a ./b:c", "web"),
+            ("cp web db.1:/a", "db.1"),
+            ("scale web=2 db=1", "web db"),
+            ("scale web 2", "web"),
+            ("scale shop web 2", ""),
+            ("rollout promote web", "web"),
+        ] {
+            let words: Vec<_> = ["rialto"].into_iter().chain(line.split(' ')).map(Into::into).collect();
+            let mut command = parse_words("1", &words).unwrap().subcommand;
+            let found: Vec<String> = names(&mut command).iter().map(|(word, end)| word[..*end].into()).collect();
+            assert_eq!(found.join(" "), expected, "{line}");
+        }
+    }
+}
