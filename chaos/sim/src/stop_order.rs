@@ -1,16 +1,19 @@
 //! The phase of ordered stops: an app with dependencies and a sidecar is stopped, removed or emptied by a deploy,
-//! sometimes just as a machine dies. No task may be signalled while one that must end before it still exists.
+//! sometimes just as a machine dies. No task may be signalled while one that must end before it still exists. A
+//! start must then restore the replica counts of a stopped app.
 //!
 //! Some seeds of the random workload end with this phase. [`run`] performs it alone on a new cluster.
 
 use std::collections::BTreeSet;
 
 use rialto_protocol::base::ids::{ChangeId, ClaimId};
-use rialto_protocol::event::Request;
+use rialto_protocol::event::{ClientRequest, Request, ServiceAction};
+use rialto_protocol::model::access::Scope;
 use rialto_protocol::model::{AppSpec, Condition, ServiceSpec};
 
 use crate::executor::{Container, Phase as ContainerPhase};
 use crate::injected_bug::InjectedBug;
+use crate::invariants::settles::look;
 use crate::invariants::{STOP_ORDER, Violation};
 use crate::phase::{Phase, app_of, run_alone};
 use crate::rng::SimRng;
@@ -26,6 +29,8 @@ const TASKS: usize = 7;
 const WITHIN_MS: u64 = 90_000;
 /// The interval between checks, in ms.
 const CHECK_MS: u64 = 20;
+/// The ticket of the requests whose replies nobody reads.
+const TICKET: u64 = u64::MAX - 2;
 
 /// Runs the phase on a new cluster of 3 to 5 machines. Returns the violations.
 pub fn run(seed: u64, plant: Option<InjectedBug>, trace: bool) -> Vec<Violation> {
@@ -68,7 +73,7 @@ impl World {
             1 if phase.world.forget_after_ms >= WITHIN_MS => Request::Remove { change, author, app },
             _ => Request::Deploy { change, author, app, spec: app_of(service(0, 10)) },
         };
-        let tasks = running(phase.world);
+        let (tasks, is_stop) = (running(phase.world), matches!(request, Request::Scale { .. }));
         phase.send(at, request);
         let until_ms = phase.world.now_ms() + WITHIN_MS;
         while phase.world.promises.is_kept() && containers(phase.world).next().is_some() {
@@ -78,8 +83,29 @@ impl World {
                 phase.world.promises.broken(STOP_ORDER, phase.world.now_ms(), text);
             }
         }
+        if is_stop && phase.world.promises.is_kept() {
+            for (action, tasks) in
+                [(ServiceAction::Start { service: None }, TASKS), (ServiceAction::Stop { service: None }, 0)]
+            {
+                let (scope, change) = (Scope::administrator("trial"), ChangeId(phase.rng.bytes()));
+                phase.world.submit(at, TICKET, ClientRequest::Services { scope, change, app: APP.into(), action });
+                let is_done = |world: &World| {
+                    desired(world, at) == Some(tasks) && (tasks > 0 || containers(world).next().is_none())
+                };
+                if !phase.wait(WITHIN_MS, |phase| is_done(phase.world)) {
+                    let text = format!("{APP} does not have {tasks} tasks after a start or a stop");
+                    phase.world.promises.broken(STOP_ORDER, phase.world.now_ms(), text);
+                }
+                phase.pass(2_000);
+            }
+        }
         true
     }
+}
+
+/// The number of tasks that the app should have, as one machine sees it.
+fn desired(world: &World, at: usize) -> Option<usize> {
+    Some(look(world, at)?.app_spec(APP)?.services.values().map(|service| service.replicas as usize).sum())
 }
 
 fn containers(world: &World) -> impl Iterator<Item = (&ClaimId, &Container)> {

@@ -13,6 +13,7 @@ mod lab_bootstrap;
 mod lab_clients;
 mod lab_clones;
 mod lab_commands;
+mod lab_compose_habits;
 mod lab_compose_options;
 mod lab_container_access;
 mod lab_corruption;
