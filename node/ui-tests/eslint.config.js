@@ -6,6 +6,7 @@ const { configs } = createRequire(`${process.env.RIALTO_UI_TOOLS}/`)("@eslint/js
 const MARKUP = "/^(innerHTML|outerHTML|insertAdjacentHTML|srcdoc|cookie)$/";
 
 export default [
+  { ignores: ["**/vendor/"] },
   configs.recommended,
   {
     rules: {
