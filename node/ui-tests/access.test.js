@@ -38,6 +38,26 @@ test("a user signs in with a token, and is signed out when it is revoked", async
   assert.equal(await page.evaluate(() => sessionStorage.length + localStorage.length), 0);
 });
 
+test("the root URL leads to the sign-in, which takes a connect string", async (t) => {
+  const create = ["token", "create", "--user", "joan", "--role", "viewer", "--connect-string"];
+  const text = await until(() => rialto(create));
+  const page = await newPage(t);
+  await page.goto(lab.machines.m1.url);
+  await page.getByLabel("connect string").fill(text.slice(0, -20));
+  await page.keyboard.press("Enter");
+  await page.getByRole("alert").getByText("truncated").waitFor();
+  await page.getByLabel("connect string").fill(text);
+  await page.keyboard.press("Enter");
+  await page.getByText("joan").waitFor();
+
+  // Links from earlier versions.
+  await page.goto(`${lab.machines.m1.url}/ui/?color=tenant`);
+  await page.getByRole("button", { name: "By namespace", pressed: true }).waitFor();
+  await page.goto(`${lab.machines.m1.url}/ui/tenants?namespace=default`);
+  await page.getByRole("heading", { name: "Namespaces" }).waitFor();
+  assert.equal(page.url(), `${lab.machines.m1.url}/ui/namespaces?namespace=default`);
+});
+
 test("rialto ui signs in one browser through the Unix socket", async (t) => {
   const child = spawn(lab.cli, ["--socket", lab.machines.m2.socket, "ui", "--no-open"], {
     stdio: ["ignore", "pipe", "ignore"],
@@ -50,6 +70,7 @@ test("rialto ui signs in one browser through the Unix socket", async (t) => {
   assert.ok(!page.url().includes("code"), page.url());
 
   const { origin, hash } = new URL(link);
+  assert.equal((await fetch(origin)).url, `${origin}/ui/`);
   const again = await fetch(`${origin}/ui/session`, {
     method: "POST",
     body: JSON.stringify({ code: hash.split("=")[1] }),

@@ -79,6 +79,8 @@ test("a deployer fixes an error, deploys a directory, promotes an update and rol
 
   await page.locator("input[webkitdirectory]").setInputFiles(`${lab.directory}/project`);
   await until(async () => (await editor.inputValue()) === COMPOSE);
+  await page.getByLabel("File", { exact: true }).selectOption("web.env");
+  assert.equal(await editor.inputValue(), FILES["web.env"]);
   await press(page, "Review the plan");
   await page.getByText("./bin ships with the app").waitFor();
   await page.getByText("2 tasks start").waitFor();
@@ -96,8 +98,7 @@ test("a deployer fixes an error, deploys a directory, promotes an update and rol
   await runs(1);
 
   await follow(page, "Update");
-  await page.getByLabel("File", { exact: true }).selectOption("web.env");
-  await editor.fill("VERSION=2\n");
+  await editor.fill((await editor.inputValue()).replace('VERSION: "1"', 'VERSION: "2"'));
   await page.keyboard.press("Control+Enter");
   await page.locator("ins", { hasText: 'environment.VERSION: "2"' }).waitFor();
   await page.getByText("Unchanged: db, report").waitFor();
@@ -161,7 +162,8 @@ test("a viewer opens every view at phone width, without a control or an error", 
   const errors = [];
   page.on("console", (message) => message.type() === "error" && errors.push(message.location().url));
   await page.setViewportSize({ width: 375, height: 700 });
-  const controls = /^(Restart|Remove|Scale|Run|Roll back|Promote|Replace|Break|Stop|Close|Edit|New|Pull|Review)\b/;
+  const controls =
+    /^(Restart|Remove|Scale|Run|Roll back|Promote|Replace|Break|Stop|Start|Move|Connect|Close|Edit|New|Pull|Review)\b/;
   for (const [path, text] of Object.entries({
     "/apps": "3/3",
     "/apps/shop": "0 3 1 1 *",
@@ -173,13 +175,14 @@ test("a viewer opens every view at phone width, without a control or an error", 
     "/tasks?state=pending": "huge",
     "/tasks/shop.web.1": "version 1",
     "/tasks/shop.web.9": "This task does not exist",
+    "/tasks/shop.web.1/terminal": "Your role cannot enter a task",
     "/frameworks": "1 pending",
     "/frameworks/etl": "needs 64 cores",
     "/volumes": "shop/dir-data",
     "/images": `in ${NAMESPACE}`,
     "/secrets": "shop/password",
     "/locks": HOSTILE,
-    "/tenants": "Borrowed",
+    "/namespaces": "Borrowed",
     "/deploy": "Your role cannot deploy",
   })) {
     await page.evaluate((url) => {
@@ -192,7 +195,13 @@ test("a viewer opens every view at phone width, without a control or an error", 
     assert.equal(await page.locator("#hostile").count(), 0, path);
   }
   assert.deepEqual(errors, []);
-  for (const route of ["compose/plan", "compose/deploy", "apps/shop/scale", "tasks/shop.db.1/command"]) {
+  for (const route of [
+    "compose/plan",
+    "compose/deploy",
+    "apps/shop/scale",
+    "tasks/shop.db.1/command",
+    "tasks/shop.db.1/terminal",
+  ]) {
     await assert.rejects(call("POST", `/v1/${route}`, {}, token), /^Error: 403/, route);
   }
 });
@@ -205,12 +214,12 @@ test("an administrator scales, sets a quota, issues a token and removes things",
   await page.keyboard.press("Enter");
   await page.getByText("4 of 4 tasks ready").waitFor();
 
-  await section("Tenants");
-  const tenant = page.getByRole("region", { name: NAMESPACE });
-  await tenant.getByRole("button", { name: "Edit quota" }).click();
+  await section("Namespaces");
+  const quota = page.getByRole("region", { name: NAMESPACE });
+  await quota.getByRole("button", { name: "Edit quota" }).click();
   await page.getByLabel("CPU guarantee").fill("0.1");
   await confirm(page, "Save");
-  await tenant.getByText(/Guaranteed\s*0.1 cores.*Borrowed\s*0.3 cores/).waitFor();
+  await quota.getByText(/Guaranteed\s*0.1 cores.*Borrowed\s*0.3 cores/).waitFor();
 
   await section("Tokens");
   await press(page, "New token");

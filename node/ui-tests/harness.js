@@ -122,10 +122,10 @@ export async function newPage(t) {
 /**
  * Opens a view, signed in.
  * @param {TestContext} t
- * @param {{role?: Api.Role | "cluster", namespace?: string, at?: MachineName, path?: string}} [options]
+ * @param {{role?: Api.Role | "cluster", namespace?: string, token?: string, at?: MachineName, path?: string}} [options]
  */
-export async function open(t, { role = "cluster", namespace, at = "m1", path = "/" } = {}) {
-  const [page, token] = await Promise.all([newPage(t), tokenFor(role, namespace, at)]);
+export async function open(t, { role = "cluster", namespace, token: given, at = "m1", path = "/" } = {}) {
+  const [page, token] = await Promise.all([newPage(t), given ?? tokenFor(role, namespace, at)]);
   await page.addInitScript((value) => sessionStorage.setItem("rialto.token", value), token);
   await page.goto(`${lab.machines[at].url}/ui${path}`);
   return { page, token, rialto, lab };

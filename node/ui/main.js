@@ -2,7 +2,7 @@
 
 import { ApiError, api } from "./core/api.js";
 import { h } from "./core/dom.js";
-import { href, match, startRouter } from "./core/router.js";
+import { currentPath, href, match, startRouter } from "./core/router.js";
 import { forgetToken, homeNamespace, session, storeToken, token } from "./core/session.js";
 import { empty, errorState } from "./core/states.js";
 import { routes } from "./routes.js";
@@ -101,6 +101,9 @@ async function start() {
   }
 }
 
+// Links from earlier versions have this path.
+if (/^\/tenants\/?$/.test(currentPath()))
+  history.replaceState(null, "", `/ui/namespaces${location.search}${location.hash}`);
 // The view's code loads while the user is identified. `render` reports a failure.
 match(routes)
   ?.route.load()

@@ -57,6 +57,11 @@ export const routes = [
   },
   { path: "/tasks/:task", title: "Task", load: async () => (await import("./views/task.js")).task },
   {
+    path: "/tasks/:task/terminal",
+    title: "Terminal",
+    load: async () => (await import("./views/terminal.js")).terminal,
+  },
+  {
     path: "/deploy",
     title: "Deploy",
     icon: "upload",
@@ -98,12 +103,12 @@ export const routes = [
     load: async () => (await import("./views/locks.js")).locks,
   },
   {
-    path: "/tenants",
-    title: "Tenants",
-    icon: "tenant",
+    path: "/namespaces",
+    title: "Namespaces",
+    icon: "namespace",
     group: "Access",
     key: "n",
-    load: async () => (await import("./views/tenants.js")).tenants,
+    load: async () => (await import("./views/namespaces.js")).namespaces,
   },
   {
     path: "/tokens",

@@ -11,14 +11,14 @@ use crate::scripted_faults::run_with_faults;
 
 /// The machine that acts as the user's computer.
 const LAPTOP: usize = 3;
-const LIMIT: Duration = Duration::from_secs(540);
+const LIMIT: Duration = Duration::from_secs(840);
 
 #[test]
 fn the_dashboard_passes_its_browser_tests() {
     let Some(node) = rialto_test_support::browser_script("run.js") else { return };
     let Some(_permit) = permit() else { return };
     let mut lab = Lab::new(4).unwrap();
-    lab.set_flags(&["--api", "0.0.0.0:7401", "--cpus", "4"]);
+    lab.set_flags(&["--api", "0.0.0.0:7401", "--api-tls", "0.0.0.0:7443", "--cpus", "4"]);
     lab.found_with(LAPTOP).unwrap();
 
     let faults = lab.folder().join("faults.sock");

@@ -10,11 +10,15 @@ import { can } from "../core/session.js";
 import { action } from "../core/widgets.js";
 import { confirmRemoval } from "../workloads/remove.js";
 
-/** @param {string} app */
-export function appActions(app) {
+/** @param {Api.App} deployed */
+export function appActions({ app, spec }) {
+  const sizes = Object.values(spec.services ?? {}).map((service) => service.replicas ?? 0);
+  const isActive = sizes.some((replicas) => replicas > 0);
   return (
     can("deployer") && [
-      action("Restart", () => restart(app), { icon: "restart" }),
+      sizes.includes(0) && action("Start", () => start(app), { icon: "start" }),
+      isActive && action("Stop", () => stop(app), { icon: "stop" }),
+      isActive && action("Restart", () => restart(app), { icon: "restart" }),
       action("Remove", () => remove(app), { icon: "trash", kind: "danger" }),
       h("a", { class: "button primary", href: href("/deploy", { app }) }, icon("upload"), "Update"),
     ]
@@ -29,7 +33,10 @@ export function serviceActions(app, service, spec) {
       action("Scale", () => scale(app, service, spec), { small: true }),
       isJob
         ? action("Run now", () => dispatch(app, service), { small: true })
-        : action("Restart", () => restart(app, service), { small: true }),
+        : action("Restart", () => restart(app, service), { small: true, disabled: !spec.replicas }),
+      spec.replicas
+        ? action("Stop", () => stop(app, service), { small: true })
+        : action("Start", () => start(app, service), { small: true }),
     ]
   );
 }
@@ -64,6 +71,33 @@ function restart(app, service) {
       return `Restarting ${name}`;
     },
   });
+}
+
+/** @param {string} app @param {string} [service] */
+function stop(app, service) {
+  const [name, change] = [service ? `${app}.${service}` : app, changeId()];
+  return formDialog({
+    title: `Stop ${name}?`,
+    body: h(
+      "p",
+      null,
+      "Its tasks stop, and no schedule runs. Its named volumes stay, and Start restores its replicas.",
+    ),
+    confirm: "Stop",
+    danger: true,
+    submit: async () => {
+      await api.post(path`/v1/apps/${app}/stop`, undefined, { query: { change, service } });
+      return `Stopping ${name}`;
+    },
+  });
+}
+
+/** @param {string} app @param {string} [service] */
+async function start(app, service) {
+  const name = service ? `${app}.${service}` : app;
+  /** @type {Api.Changed} */
+  const done = await api.post(path`/v1/apps/${app}/start`, undefined, { query: { change: changeId(), service } });
+  return done.changed ? `Starting ${name}` : `${name} has nothing to start`;
 }
 
 /** @param {string} app @param {string} service */

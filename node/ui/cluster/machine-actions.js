@@ -4,8 +4,8 @@ import { api, path } from "../core/api.js";
 import { field, formDialog } from "../core/dialog.js";
 import { h } from "../core/dom.js";
 import { can } from "../core/session.js";
-import { notice, prose } from "../core/states.js";
 import { action, button } from "../core/widgets.js";
+import { drainDialog } from "./drain.js";
 
 /** A machine's labels as `NAME=VALUE`. @param {Api.MachineRow} machine */
 export function labelsOf(machine) {
@@ -24,26 +24,8 @@ export function machineActions(machine, options) {
     button("Labels", () => editLabels(machine), options),
     machine.state === "draining"
       ? action("End drain", undrain, options)
-      : action("Drain", () => drain(machine), options),
+      : action("Drain", () => drainDialog(machine), options),
   ];
-}
-
-/** @param {Api.MachineRow} machine */
-async function drain({ id, name }) {
-  /** @type {Api.DrainReport} */
-  const { moving, warnings, obstacles } = await api.get(path`/v1/machines/${id}/drain`);
-  const handover = moving ? `, and hands over ${moving} of its tasks to other machines` : "";
-  await formDialog({
-    title: `Drain ${name}`,
-    body: [
-      h("p", null, `The machine stops accepting tasks${handover}. You can end the drain at any time.`),
-      warnings.map((warning) => notice("warn", "Warning:", prose(warning))),
-      obstacles.map((obstacle) => notice("warn", "The drain cannot end:", prose(obstacle))),
-    ],
-    danger: warnings.length + obstacles.length > 0,
-    confirm: "Drain",
-    submit: () => api.post(path`/v1/machines/${id}/drain`),
-  });
 }
 
 /** @param {Api.MachineRow} machine */

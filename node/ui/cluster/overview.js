@@ -13,7 +13,7 @@ const SILENCE_MS = 12_000;
  * @property {string} id Its name, after `NAMESPACE/` outside the default namespace.
  * @property {string} name
  * @property {string} app The app's name, with the namespace as in `id`.
- * @property {string} tenant
+ * @property {string} namespace
  * @property {string} state
  */
 /**
@@ -32,13 +32,13 @@ const SILENCE_MS = 12_000;
 /** @param {string} id @param {string} state @returns {Task} */
 export function task(id, state) {
   const slash = id.indexOf("/");
-  const tenant = slash < 0 ? "default" : id.slice(0, slash);
-  return { id, name: id.slice(slash + 1), app: id.slice(0, id.indexOf(".")), tenant, state };
+  const namespace = slash < 0 ? "default" : id.slice(0, slash);
+  return { id, name: id.slice(slash + 1), app: id.slice(0, id.indexOf(".")), namespace, state };
 }
 
 /** @param {Task} task */
-export function taskUrl({ name, tenant }) {
-  return href(path`/tasks/${name}`, { namespace: tenant });
+export function taskUrl({ name, namespace }) {
+  return href(path`/tasks/${name}`, { namespace });
 }
 
 /**

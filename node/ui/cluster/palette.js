@@ -1,4 +1,4 @@
-// Assigns colours to the apps or tenants with the most tasks. A colour stays with its owner while others come and go.
+// Assigns colours to the apps or namespaces with the most tasks. A colour stays with its owner while others come and go.
 
 import { COLORS, seriesColor } from "../core/chart.js";
 import { byName } from "../core/format.js";

@@ -31,9 +31,10 @@ const SOLID = ["running", "moved"];
  */
 export function picture(title, select) {
   const query = new URLSearchParams(location.search);
-  /** @type {"app" | "tenant"} */
-  let by = query.get("color") === "tenant" ? "tenant" : "app";
-  const palettes = { app: new Palette(), tenant: new Palette() };
+  // Links from earlier versions have `tenant`.
+  /** @type {"app" | "namespace"} */
+  let by = ["namespace", "tenant"].includes(query.get("color") ?? "") ? "namespace" : "app";
+  const palettes = { app: new Palette(), namespace: new Palette() };
   const root = keep(h("div"));
   const grid = keep(h("div", { role: "group", "aria-label": "Machines", onkeydown: moveFocus }));
   const search = (/** @type {string} */ text) => {
@@ -41,7 +42,7 @@ export function picture(title, select) {
     setQuery({ q: text });
     draw();
   };
-  const label = "Find a machine, app or tenant";
+  const label = "Find a machine, app or namespace";
   const find = keep(h("input", { type: "search", placeholder: label, "aria-label": label, value: query.get("q") }));
   find.oninput = () => search(find.value);
   /** @type {Machine[]} */
@@ -99,7 +100,7 @@ export function picture(title, select) {
         "Color by",
         [
           ["app", "By app"],
-          ["tenant", "By tenant"],
+          ["namespace", "By namespace"],
         ],
         by,
         choose,

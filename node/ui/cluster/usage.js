@@ -1,7 +1,7 @@
 // The charts of capacity, allocation and use over the last hour.
 
 import { api } from "../core/api.js";
-import { chart, seriesColor } from "../core/chart.js";
+import { chart, seriesColor, withGaps } from "../core/chart.js";
 import { h } from "../core/dom.js";
 import { bytes, cores, listed } from "../core/format.js";
 import { live } from "../core/live.js";
@@ -47,11 +47,10 @@ export function usageCharts(signal) {
   /** @param {string} title @param {string} resource @param {(value: number) => string} format */
   const draw = (title, resource, format) => {
     const values = (/** @type {"capacity" | "allocated" | "used"} */ field) =>
-      points.flatMap((point, index) => {
-        /** @type {Array<[number, number | null]>} */
-        const gap = point.at - (points[index - 1]?.at ?? point.at) > GAP_MS ? [[point.at - 1, null]] : [];
-        return gap.concat([[point.at, point[field][resource] ?? 0]]);
-      });
+      withGaps(
+        points.map((point) => [point.at, point[field][resource] ?? 0]),
+        GAP_MS,
+      );
     /** @type {import("../core/chart.js").Series[]} */
     const series = [
       { name: "Capacity", points: values("capacity"), color: "var(--muted)", style: "dashed" },

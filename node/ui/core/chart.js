@@ -98,6 +98,15 @@ export function chart({ label, series, format, from, to, max = 0 }) {
   );
 }
 
+/** Adds a gap between points that are more than `gapMs` apart. @param {Series["points"]} points @param {number} gapMs */
+export function withGaps(points, gapMs) {
+  return points.flatMap(([at, value], index) => {
+    /** @type {Series["points"]} */
+    const gap = at - (points[index - 1]?.[0] ?? at) > gapMs ? [[at - 1, null]] : [];
+    return gap.concat([[at, value]]);
+  });
+}
+
 /** Splits points at their gaps. @param {Series["points"]} points */
 function unbroken(points) {
   /** @type {[number, number][][]} */

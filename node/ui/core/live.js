@@ -1,7 +1,7 @@
 // Keeps a part of the page current.
 
 import { ApiError } from "./api.js";
-import { h, update } from "./dom.js";
+import { h, keep, update } from "./dom.js";
 import { errorState, loading, notice } from "./states.js";
 
 /** The pause after a failed request. */
@@ -100,4 +100,23 @@ export function live(root, signal, load, render, { everyMs = 1000 } = {}) {
   };
   void run();
   return { redraw };
+}
+
+/**
+ * Holds a live part inside another one. The result returns the part's element, and creates it anew when `key` changes.
+ * Without a key, the part ends.
+ * @param {AbortSignal} signal
+ * @returns {(key: string | false, create: (signal: AbortSignal) => HTMLElement) => HTMLElement | undefined}
+ */
+export function part(signal) {
+  /** @type {{key: string, element: HTMLElement, ending: AbortController} | undefined} */
+  let held;
+  return (key, create) => {
+    if (held?.key !== key) {
+      held?.ending.abort();
+      const ending = new AbortController();
+      held = key ? { key, element: keep(create(AbortSignal.any([signal, ending.signal]))), ending } : undefined;
+    }
+    return held?.element;
+  };
 }

@@ -24,6 +24,8 @@ export class Draft {
   directory;
   options = { app: "", composeFiles: "", profiles: "", variables: "" };
   resolve = false;
+  /** @type {{app: string, text: string} | undefined} The definition of a deployed app that the files started from. */
+  base;
 
   /** Returns the draft of an app, or the one for a new app. @param {string} app @returns {Draft} */
   static of(app) {
@@ -34,11 +36,20 @@ export class Draft {
     return draft;
   }
 
-  /** Makes this the draft that the next update of `app` starts from. @param {string} app */
-  keepFor(app) {
+  /** Drops the draft, so that the next one starts empty or from the deployed app. */
+  discard() {
     const own = ownDrafts();
     for (const [key, draft] of own) if (draft === this) own.delete(key);
-    own.set(`${session.namespace}/${app}`, this);
+  }
+
+  /** Replaces the files with the definition of a deployed app. @param {string} app @param {string} text */
+  startFrom(app, text) {
+    Object.assign(this, { base: { app, text }, files: [{ path: MAIN, text }], open: MAIN, directory: undefined });
+  }
+
+  /** Whether the files hold work of the user. */
+  get isEdited() {
+    return this.base ? this.files.length > 1 || this.files[0]?.text !== this.base.text : !this.isEmpty;
   }
 
   get current() {
@@ -49,12 +60,14 @@ export class Draft {
     return this.files.every((file) => !file.base64 && !file.text?.trim());
   }
 
-  /** Adds or replaces files. A project's directory replaces all. @param {{directory?: string, files: UploadedFile[]}} added */
+  /** Adds or replaces files. A project's directory replaces all, and its Compose file a definition. @param {{directory?: string, files: UploadedFile[]}} added */
   add({ directory, files }) {
     if (!files.length) return;
     const paths = new Set(files.map((file) => file.path));
     const main = files.find((file) => /^[^/]*compose\.ya?ml$/.test(file.path)) ?? files.find(isYaml);
-    const isReplaced = directory || (main && this.isEmpty);
+    const replacesBase = this.base && files.some((file) => /^(docker-)?compose\.ya?ml$/.test(file.path));
+    const isReplaced = directory || replacesBase || (main && this.isEmpty);
+    if (isReplaced) this.base = undefined;
     const kept = isReplaced ? [] : this.files.filter((file) => !paths.has(file.path));
     const depth = (/** @type {UploadedFile} */ file) => file.path.split("/").length - Number(isYaml(file)) / 2;
     this.files = [...kept, ...files].sort((a, b) => depth(a) - depth(b) || a.path.localeCompare(b.path));
@@ -81,6 +94,7 @@ export class Draft {
       profiles: list(profiles),
       variables: Object.fromEntries(pairs),
       resolve: this.resolve,
+      base: this.base?.app === app.trim() ? this.base.text : null,
     };
   }
 }

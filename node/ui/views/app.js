@@ -79,7 +79,7 @@ export function app({ root, params, query, signal }) {
         parent,
         status: badge(summary.state, summary.tone),
         subtitle: subtitle.filter(Boolean).join(" · "),
-        actions: appActions(name),
+        actions: appActions(app),
       }),
       !!app.conflicts?.length &&
         tab !== "History" &&

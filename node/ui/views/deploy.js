@@ -1,4 +1,4 @@
-// Deploys pasted or uploaded Compose files: check while typing, review the plan, deploy.
+// Deploys pasted or uploaded Compose files, or edits a deployed app: check while typing, review the plan, deploy.
 
 import { api, changeId, path } from "../core/api.js";
 import { h, update } from "../core/dom.js";
@@ -30,17 +30,31 @@ services:
 `;
 
 /** @type {import("../core/router.js").View} */
-export function deploy({ root, query, signal }) {
+export async function deploy({ root, query, signal }) {
   const target = query.get("app") ?? "";
   const subtitle = `To the namespace ${session.namespace}. Nothing changes until you confirm the plan.`;
   const parent = /** @type {[string, string]} */ (target ? [target, path`/apps/${target}`] : ["Apps", "/apps"]);
-  root.append(pageHeader(target ? `Update ${target}` : "Deploy an app", { parent, subtitle }));
+  const header = h("div", { class: "row" });
+  root.append(pageHeader(target ? `Update ${target}` : "Deploy an app", { parent, subtitle, actions: header }));
   if (!can("deployer")) {
     const next = "Ask an admin of the namespace for a token with the role `deployer`.";
     return root.append(card(null, empty("Your role cannot deploy", next)));
   }
 
   const draft = Draft.of(target);
+  /** @type {unknown} Why the editor lacks the app's definition. */
+  let unread = null;
+  if (target && !draft.isEdited) {
+    const waiting = root.appendChild(loading());
+    try {
+      draft.startFrom(target, (await api.get(path`/v1/apps/${target}/definition`, { signal })).text);
+    } catch (error) {
+      if (signal.aborted) return;
+      draft.startFrom(target, "");
+      [draft.base, unread] = [undefined, error];
+    }
+    waiting.remove();
+  }
   /** @type {Result | null} */
   let result = null;
   /** @type {unknown} */
@@ -108,11 +122,14 @@ export function deploy({ root, query, signal }) {
     /** @type {Api.Changed} */
     const done = await api.post("/v1/compose/deploy", { change, upload: draft.upload() });
     done.remarks?.forEach((remark) => toast(new Error(remark)));
-    if (!signal.aborted) {
-      draft.keepFor(done.app);
-      navigate(href(path`/apps/${done.app}`));
-    }
+    draft.discard();
+    if (!signal.aborted) navigate(href(path`/apps/${done.app}`));
     return done.changed ? `Deployed ${done.app}; stored on ${count(done.copies, "peer")}` : `${done.app} is up to date`;
+  }
+
+  function startOver() {
+    draft.discard();
+    navigate(location.pathname + location.search);
   }
 
   function useExample() {
@@ -125,7 +142,7 @@ export function deploy({ root, query, signal }) {
     const review = button("Review the plan", () => ask(true), { kind: "primary", disabled: draft.isEmpty });
     if (failure) return [errorNotice(failure), review];
     if (draft.isEmpty && target) {
-      return empty(`Add the Compose file of ${target}`, "The cluster stores the resulting app, not the file.");
+      return [unread ? errorNotice(unread) : null, empty(`Add the Compose file of ${target}`, "Paste or upload it.")];
     }
     if (draft.isEmpty) {
       const help = "Paste or upload it, with the files that it refers to.";
@@ -166,6 +183,7 @@ export function deploy({ root, query, signal }) {
     text.mark(all.filter((problem) => problem.file === draft.open));
     update(tabs, fileTabs(draft, new Set(result?.errors.map((error) => error.file)), open));
     update(problems, all.length > 0 && h("ul", { class: "problems", "aria-label": "Problems" }, all.map(item)));
+    update(header, target && draft.isEdited && button("Discard edits", startOver, { icon: "restart" }));
     update(outcome, next());
   }
 

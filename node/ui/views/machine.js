@@ -1,12 +1,14 @@
-// One machine: its resources, its labels and its tasks.
+// One machine: its resources and their use, its labels and its tasks.
 
+import { drainEffects } from "../cluster/drain.js";
 import { labelsOf, machineActions } from "../cluster/machine-actions.js";
+import { machineCharts } from "../cluster/machine-usage.js";
 import { followCluster, taskUrl } from "../cluster/overview.js";
 import { ApiError, api } from "../core/api.js";
-import { h, keep } from "../core/dom.js";
+import { h } from "../core/dom.js";
 import { byName, bytes, cores, duration, number, partOf, sentence } from "../core/format.js";
 import { icon } from "../core/icons.js";
-import { live } from "../core/live.js";
+import { live, part } from "../core/live.js";
 import { href } from "../core/router.js";
 import { can } from "../core/session.js";
 import { empty, notice } from "../core/states.js";
@@ -27,11 +29,10 @@ export function machine({ root, params, signal }) {
     if (found) return found;
     throw new ApiError(404, { message: `The machine ${wanted} does not exist`, hint: "Choose one under Machines." });
   };
-  /** @type {Map<string, HTMLElement>} */
-  const taskLists = new Map();
+  const [drain, charts, taskList] = [part(signal), part(signal), part(signal)];
   const render = (/** @type {Api.MachineRow} */ row) => {
-    if (!taskLists.has(row.id)) taskLists.set(row.id, keep(tasks(row.id, signal)));
-    const canLose = can("cluster") && row.state !== "down" && row.state !== "left";
+    const isUp = row.state !== "down" && row.state !== "left";
+    const canLose = can("cluster") && isUp;
     const whatIf =
       canLose &&
       h("a", { class: "button", href: href("/what-if", { lose: wanted }) }, icon("whatif"), "What if it fails");
@@ -42,8 +43,10 @@ export function machine({ root, params, signal }) {
         actions: [whatIf, machineActions(row)],
       }),
       row.reason && notice("warn", "This machine cannot run tasks.", sentence(row.reason)),
+      drain(can("cluster") && row.state === "draining" && row.id, (own) => card("Drain", drainEffects(row, own))),
       h("div", { class: "columns" }, card("Details", details(row)), card("Allocation", allocation(row))),
-      taskLists.get(row.id),
+      charts(isUp && `${row.id} ${row.cpu_millis} ${row.memory_bytes}`, (own) => machineCharts(row, own)),
+      taskList(row.id, (own) => tasks(row.id, own)),
     ];
   };
   live(root, signal, load, render, { everyMs: 2000 });
@@ -85,7 +88,7 @@ function tasks(id, signal) {
     search: (task) => `${task.id} ${task.state}`,
     columns: [
       { title: "Task", sort: (task) => task.name, cell: (task) => h("a", { href: taskUrl(task) }, task.name) },
-      { title: "Namespace", sort: (task) => task.tenant, cell: (task) => task.tenant },
+      { title: "Namespace", sort: (task) => task.namespace, cell: (task) => task.namespace },
       { title: "State", sort: (task) => task.state, cell: (task) => badge(task.state) },
     ],
   });

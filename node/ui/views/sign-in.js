@@ -5,6 +5,21 @@ import { h, update } from "../core/dom.js";
 import { icon } from "../core/icons.js";
 import { errorNotice, notice, prose } from "../core/states.js";
 
+const CONNECT_PREFIX = "rialto-connect1.";
+
+/** Returns the token in a connect string, or else the text itself. @param {string} text */
+function tokenIn(text) {
+  if (!text.startsWith(CONNECT_PREFIX)) return text;
+  try {
+    const encoded = text.slice(CONNECT_PREFIX.length).replaceAll("-", "+").replaceAll("_", "/");
+    const { token } = JSON.parse(atob(encoded));
+    if (typeof token === "string" && /^[!-~]+$/.test(token)) return token;
+  } catch {
+    // The parser's message would quote the token.
+  }
+  throw new Error("The connect string is truncated or corrupt.");
+}
+
 /**
  * @param {(token: string, remember: boolean) => Promise<void>} submit
  * @param {unknown} [reason] Why the last session ended.
@@ -15,20 +30,24 @@ export function signIn(submit, reason) {
     required: true,
     autocomplete: "off",
     pattern: "\\s*[!-~]+\\s*",
-    title: "A token has no spaces",
+    title: "A token or a connect string has no spaces",
   });
   const remember = h("input", { type: "checkbox" });
   const problem = h("div", null, reason ? errorNotice(reason) : null);
-  const onsubmit = (/** @type {Event} */ event) => {
+  const onsubmit = async (/** @type {Event} */ event) => {
     event.preventDefault();
-    submit(token.value.trim(), remember.checked).catch((error) => update(problem, errorNotice(error)));
+    try {
+      await submit(tokenIn(token.value.trim()), remember.checked);
+    } catch (error) {
+      update(problem, errorNotice(error));
+    }
   };
   const form = h(
     "form",
     { class: "card", onsubmit },
     h("h1", null, "Sign in"),
     problem,
-    field("Token", token, "An administrator creates one with `rialto token create`."),
+    field("Token or connect string", token, "An administrator creates one with `rialto token create`."),
     field("Stay signed in on this device", remember),
     !isSecureContext &&
       notice(

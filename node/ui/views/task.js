@@ -1,10 +1,12 @@
-// One task: its state, why it waits, its resource use, its log and its attempts.
+// One task: its state, why it waits, its setup, its resource use, its log and its attempts.
 
 import { api, path } from "../core/api.js";
 import { formDialog } from "../core/dialog.js";
 import { h } from "../core/dom.js";
 import { duration, sentence } from "../core/format.js";
-import { live } from "../core/live.js";
+import { icon } from "../core/icons.js";
+import { live, part } from "../core/live.js";
+import { href } from "../core/router.js";
 import { can } from "../core/session.js";
 import { empty, notice } from "../core/states.js";
 import { table } from "../core/table.js";
@@ -12,6 +14,7 @@ import { action, button, card, link, pageHeader, time } from "../core/widgets.js
 import { commandDialog } from "../workloads/command.js";
 import { explain, explanationCard } from "../workloads/explain.js";
 import { logCard } from "../workloads/logs.js";
+import { setupCards } from "../workloads/setup.js";
 import { current, isLive, machineLink, portChips, stateOf, taskBadge } from "../workloads/tasks.js";
 import { usageCharts } from "../workloads/usage.js";
 
@@ -72,6 +75,7 @@ export function task({ root, params, query, signal }) {
   bottom.hidden = true;
   root.append(top, output, bottom);
 
+  const setup = part(signal);
   const load = async () => {
     /** @type {Api.Tasks} */
     const { tasks } = await api.get("/v1/tasks", { query: { app, service, slot: slot.join("."), all: true }, signal });
@@ -94,7 +98,8 @@ export function task({ root, params, query, signal }) {
     }
     const disabled = row.state !== "running" || !isLive(row);
     const actions = can("deployer") && [
-      button("Run a command", () => commandDialog(name), { icon: "terminal", disabled }),
+      !disabled && h("a", { class: "button", href: href(path`/tasks/${name}/terminal`) }, icon("terminal"), "Terminal"),
+      button("Run a command", () => commandDialog(name), { icon: "start", disabled }),
       action("Restart", () => restart(name), { icon: "restart", disabled }),
     ];
     const reasons = explanationCard(explanation);
@@ -103,6 +108,7 @@ export function task({ root, params, query, signal }) {
       row.reason && !reasons && notice(stateOf(row)[1] === "bad" ? "bad" : "warn", sentence(row.reason)),
       reasons,
       row.state !== "pending" && summary(row),
+      setup(`${row.claim} ${row.outdated}`, (own) => setupCards(row, own)),
     ];
   });
 }

@@ -1,4 +1,4 @@
-// The volumes of a namespace.
+// The volumes of a namespace, and their moves.
 
 import { api, path } from "../core/api.js";
 import { dialog, formDialog } from "../core/dialog.js";
@@ -9,6 +9,7 @@ import { can, session } from "../core/session.js";
 import { empty } from "../core/states.js";
 import { table } from "../core/table.js";
 import { action, badge, card, facts, pageHeader, time } from "../core/widgets.js";
+import { isActive, loadMoves, moveButton, moveTable } from "../workloads/moves.js";
 import { confirmRemoval } from "../workloads/remove.js";
 import { machineLink } from "../workloads/tasks.js";
 import { serviceLinks } from "../workloads/users.js";
@@ -66,10 +67,13 @@ function remove({ name, id, machine }) {
 
 /** @type {import("../core/router.js").View} */
 export function volumes({ root, signal }) {
+  /** @type {Set<string>} */
+  let moving = new Set();
   const actions = (/** @type {Api.VolumeRow} */ row) =>
     ["down", "missing", "awaited"].includes(row.state)
       ? can("deployer") && action("Release", () => release(row), { small: true })
       : row.state !== "gone" && [
+          can("deployer") && row.state === "here" && !moving.has(row.name) && moveButton(row),
           action("Measure", () => inspect(row), { small: true }),
           can("deployer") && action("", () => remove(row), { small: true, icon: "trash", title: `Remove ${row.name}` }),
         ];
@@ -90,12 +94,17 @@ export function volumes({ root, signal }) {
       { title: "", class: "actions", cell: actions },
     ],
   });
-  /** @type {() => Promise<Api.Volumes>} */
-  const load = () => api.get("/v1/volumes", { signal });
-  live(root, signal, load, ({ volumes: rows }) => [
-    pageHeader("Volumes", {
-      subtitle: `${count(rows.length, "volume")} in ${session.namespace}. Each is on one machine.`,
-    }),
-    card(null, list(rows)),
-  ]);
+  root.classList.add("volumes");
+  const moveList = moveTable();
+  /** @type {() => Promise<[Api.Volumes, Api.VolumeMoveRow[]]>} */
+  const load = () => Promise.all([api.get("/v1/volumes", { signal }), loadMoves(session.namespace, signal)]);
+  live(root, signal, load, ([{ volumes: rows }, moves]) => {
+    moving = new Set(moves.filter(isActive).flatMap((move) => move.volumes));
+    const subtitle = `${count(rows.length, "volume")} in ${session.namespace}. Each is on one machine.`;
+    return [
+      pageHeader("Volumes", { subtitle }),
+      card(null, list(rows)),
+      moves.length > 0 && card("Moves", moveList(moves)),
+    ];
+  });
 }

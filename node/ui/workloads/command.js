@@ -14,7 +14,7 @@ const DRAW_MS = 50;
 const SHELL = ["sh", "-c", `trap 'trap - HUP; kill -HUP 0' HUP; sh -c "$0" & wait $!`];
 
 /** Splits a command at spaces outside quotes. @param {string} text */
-function words(text) {
+export function words(text) {
   const found = text.match(/(?:"[^"]*"|'[^']*'|\S)+/g) ?? [];
   return found.map((word) => word.replace(/"([^"]*)"|'([^']*)'/g, "$1$2"));
 }
@@ -69,7 +69,7 @@ export function commandDialog(task) {
     "form",
     { class: "stack", onsubmit },
     h("div", { class: "command-line" }, input, h("button", { class: "button primary" }, "Run")),
-    field("Run it with sh", useShell, "The command gets no input. For a terminal, use `rialto exec -it`."),
+    field("Run it with sh", useShell, "The command gets no input. For that, open the terminal."),
   );
   const node = dialog(`Run a command in ${task}`, [form, output, result], { wide: true });
   node.addEventListener("close", () => running.abort());

@@ -177,9 +177,9 @@ export function machineLink(name) {
   return name ? link(path`/machines/${name}`, name) : h("span", { class: "muted" }, "–");
 }
 
-/** @param {import("../core/dom.js").Child} empty @returns {(rows: Api.TaskRow[]) => HTMLElement} */
+/** Running tasks come first, and ended ones last. @param {import("../core/dom.js").Child} empty @returns {(rows: Api.TaskRow[]) => HTMLElement} */
 export function taskTable(empty) {
-  return table({
+  const list = table({
     key: (/** @type {Api.TaskRow} */ row) => `${row.task} ${row.claim}`,
     empty,
     search: (row) => [row.task, row.state, stateOf(row)[0], row.machine, row.address, row.reason].join(" "),
@@ -201,6 +201,8 @@ export function taskTable(empty) {
       { title: "Started", class: "wide", sort: (row) => row.started_at ?? "", cell: (row) => time(row.started_at) },
     ],
   });
+  const rank = (/** @type {Api.TaskRow} */ row) => (isLive(row) ? Number(row.state !== "running") : 2);
+  return (rows) => list(rows.toSorted((a, b) => rank(a) - rank(b)));
 }
 
 /** A second line in a table's cell. @param {import("../core/dom.js").Child} text */

@@ -17,7 +17,7 @@ const FIELDS = [
 ];
 const QUOTAS = /** @type {const} */ (["guaranteed", "limit"]);
 
-/** One resource of a tenant, on the scale of the cluster's capacity. @param {Api.UsageRow} row @param {string} resource @param {number} capacity */
+/** One resource of a namespace, on the scale of the cluster's capacity. @param {Api.UsageRow} row @param {string} resource @param {number} capacity */
 function quotaBar(row, resource, capacity) {
   const [held, guaranteed, limit] = [row.allocated[resource] ?? 0, row.guaranteed[resource] ?? 0, row.limit[resource]];
   const [used, borrowed] = [row.used[resource], Math.max(0, held - guaranteed)];
@@ -106,7 +106,7 @@ function remove(name) {
 }
 
 /** @param {Api.UsageRow} row @param {Record<string, number>} capacity */
-function tenantCard(row, capacity) {
+function namespaceCard(row, capacity) {
   const { namespace } = row;
   const named = Object.keys({ ...row.guaranteed, ...row.limit, ...row.allocated, ...row.used });
   const resources = new Set(["cpu_millis", "memory_bytes", ...named]);
@@ -144,7 +144,7 @@ function tenantCard(row, capacity) {
 }
 
 /** @type {import("../core/router.js").View} */
-export function tenants({ root, signal }) {
+export function namespaces({ root, signal }) {
   const legend = () =>
     Object.entries({
       guaranteed: "Guaranteed",
@@ -156,14 +156,14 @@ export function tenants({ root, signal }) {
   /** @type {() => Promise<Api.ClusterUsage>} */
   const load = () => api.get("/v1/usage", { query: { namespace: null }, signal });
   const render = (/** @type {Api.ClusterUsage} */ { namespaces, capacity, unanswered }) => [
-    pageHeader("Tenants", {
+    pageHeader("Namespaces", {
       subtitle: `${count(namespaces.length, "namespace")} and their part of the cluster`,
       actions: can("cluster") && action("New namespace", () => editQuota(), { kind: "primary", icon: "plus" }),
     }),
     !!unanswered?.length &&
       notice("warn", "The measured use is incomplete.", `No response from ${listed(unanswered)}.`),
     h("div", { class: "legend quota-legend" }, legend()),
-    namespaces.map((row) => tenantCard(row, capacity)),
+    namespaces.map((row) => namespaceCard(row, capacity)),
   ];
   live(root, signal, load, render, { everyMs: 2000 });
 }
