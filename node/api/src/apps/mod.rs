@@ -271,8 +271,16 @@ pub async fn wait(
 /// Returns the reason why no known machine could ever run the app, if there is one.
 pub fn placement_error(view: View<'_>, spec: &AppSpec) -> Option<Problem> {
     if let Some(short) = view.unplaceable(spec) {
-        let problem = Problem::new(ErrorCode::Unplaceable, format!("no machine can ever run this app: {short}"));
-        return Some(problem.at("spec").hint("lower the requirements, or add a machine that meets them"));
+        let mut message = format!("no machine can ever run this app: {short}");
+        let mut hint = "lower the requirements, or add a machine that meets them";
+        let machines = view.machines();
+        if machines.iter().all(|row| row.reason.is_some())
+            && let Some(row) = machines.iter().find(|row| row.this).or(machines.first())
+        {
+            message += &format!("; on {}, {}", row.name, row.reason.as_deref().unwrap_or_default());
+            hint = "correct that and restart the peer, or add a machine that can run tasks; see `rialto doctor`";
+        }
+        return Some(Problem::new(ErrorCode::Unplaceable, message).at("spec").hint(hint));
     }
     let images = view.images();
     // The machine that runs the task checks whether the registry has the image.

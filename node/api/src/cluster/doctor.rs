@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use axum::Json;
+use rialto_node_base::sys::cgroup::Hierarchies;
+use rialto_node_base::sys::probe::how_to_enable;
 use rialto_node_base::sys::process::mask;
 use rialto_node_dns as dns;
 use rialto_node_network::{Network, RoutingFaults};
@@ -56,7 +58,14 @@ pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
     });
     checks.push(match &down[..] {
         [] => check("peers", Finding::Ok, format!("listening on {listen}; no machine is down")),
-        names => check("peers", Finding::Warning, format!("listening on {listen}; down: {}", names.join(", "))),
+        names => check(
+            "peers",
+            Finding::Warning,
+            format!(
+                "listening on {listen}; down: {}; if such a machine is on, run `rialto doctor` there",
+                names.join(", ")
+            ),
+        ),
     });
     checks.extend(usage.map(subnets));
     checks.extend(api.network.as_ref().map(routing));
@@ -88,7 +97,7 @@ fn privileges() -> Check {
         return check(
             "rights",
             Finding::Failed,
-            "not root: this peer can join and serve the API, but cannot run containers",
+            "not root: this peer can join and serve the API, but cannot run containers; start rialtod as root",
         );
     }
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -102,7 +111,7 @@ fn privileges() -> Check {
     match &missing[..] {
         [] => check("rights", Finding::Ok, "root, with all required capabilities"),
         missing if missing.contains(&"CAP_SYS_ADMIN") => {
-            check("rights", Finding::Failed, format!("root without {}", missing.join(", ")))
+            check("rights", Finding::Failed, format!("root without {}; grant that to rialtod", missing.join(", ")))
         }
         missing => check("rights", Finding::Warning, format!("root without {}", missing.join(", "))),
     }
@@ -118,18 +127,18 @@ fn kernel() -> Check {
 /// Checks for the three cgroup controllers that limit tasks, on cgroup v2 or v1.
 fn cgroups() -> Check {
     let v2 = std::fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").unwrap_or_default();
-    let v1 = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let on_v2 = |name: &str| v2.split_whitespace().any(|controller| controller == name);
-    let on_v1 = |name: &str| {
-        v1.lines().filter_map(|line| line.split(':').nth(1)).any(|list| list.split(',').any(|one| one == name))
-    };
-    let missing: Vec<&str> =
-        ["cpu", "memory", "pids"].into_iter().filter(|name| !on_v2(name) && !on_v1(name)).collect();
+    let hierarchies = Hierarchies::find().ok();
+    let is_missing = |name: &&str| hierarchies.as_ref().and_then(|found| found.of(name)).is_none();
+    let missing: Vec<&str> = ["memory", "cpu", "pids"].into_iter().filter(is_missing).collect();
     let version = if v2.trim().is_empty() { "v1" } else { "v2" };
     if missing.is_empty() {
         check("cgroups", Finding::Ok, format!("cpu, memory and pids controllers on cgroup {version}"))
     } else {
-        check("cgroups", Finding::Failed, format!("missing cgroup controllers: {}", missing.join(", ")))
+        check(
+            "cgroups",
+            Finding::Failed,
+            format!("missing cgroup controllers: {}; {}", missing.join(", "), how_to_enable(missing[0])),
+        )
     }
 }
 
@@ -147,7 +156,7 @@ fn disk(data: &Path) -> Check {
 /// Checks that the clock is plausible and that the kernel reports it as synchronized.
 fn clock(wall: u64) -> Check {
     if wall < CLOCK_EARLIEST {
-        return check("clock", Finding::Failed, "the clock is years behind");
+        return check("clock", Finding::Failed, "the clock is years behind; set it, and run an NTP client");
     }
     // SAFETY: an all-zero `timex` requests no change, and the kernel only fills it in.
     let state = unsafe {
@@ -201,9 +210,10 @@ async fn check_dns(api: &Api) -> Check {
             return check("dns", Finding::Failed, text);
         }
     };
+    const CURE: &str = "let the firewall admit that address, or choose another with --dns";
     match tokio::time::timeout(DNS_TIMEOUT, dns::probe(address)).await {
         Ok(Ok(())) => check("dns", Finding::Ok, format!("responding on {address}")),
-        Ok(Err(error)) => check("dns", Finding::Failed, format!("query to {address} failed: {error}")),
-        Err(_) => check("dns", Finding::Failed, format!("query to {address} timed out")),
+        Ok(Err(error)) => check("dns", Finding::Failed, format!("query to {address} failed: {error}; {CURE}")),
+        Err(_) => check("dns", Finding::Failed, format!("query to {address} timed out; {CURE}")),
     }
 }

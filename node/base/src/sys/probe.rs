@@ -28,7 +28,8 @@ pub fn probe() -> Result<(), String> {
     let hierarchies = Hierarchies::find().map_err(|error| format!("/proc/self/mounts: {error}"))?;
     for controller in ["cpu", "memory", "pids"] {
         let Some(at) = hierarchies.of(controller) else {
-            return Err(format!("no cgroup hierarchy below /sys/fs/cgroup has the {controller} controller"));
+            let cure = how_to_enable(controller);
+            return Err(format!("no cgroup hierarchy below /sys/fs/cgroup has the {controller} controller; {cure}"));
         };
         let writable = nix::unistd::access(at, nix::unistd::AccessFlags::W_OK);
         writable.map_err(|errno| format!("cannot write to {}: {}", at.display(), errno.desc()))?;
@@ -37,6 +38,17 @@ pub fn probe() -> Result<(), String> {
         tracing::warn!("this kernel does not support overlayfs; only the image `host` can run on this machine");
     }
     Ok(())
+}
+
+/// Tells a user how to get a cgroup controller that the machine lacks.
+pub fn how_to_enable(controller: &str) -> String {
+    let elsewhere = format!("remove cgroup_disable={controller} from the kernel's command line");
+    match controller {
+        "memory" => format!(
+            "on Raspberry Pi OS, add cgroup_enable=memory to /boot/firmware/cmdline.txt; elsewhere, {elsewhere}; then reboot"
+        ),
+        _ => format!("{elsewhere} or install a kernel that has the controller, and reboot"),
+    }
 }
 
 /// Checks for overlayfs with `fsopen`, which also loads the kernel module if necessary.
