@@ -13,7 +13,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::rules::PUBLISHED_MARK;
-use super::{nft, ufw};
+use super::{firewalld, ufw};
 
 /// How many seconds to wait for the `iptables` lock.
 const LOCKED_S_MAX: &str = "5";
@@ -34,7 +34,7 @@ pub async fn list() -> Option<String> {
 /// each firewall that still blocks it.
 pub async fn open(bridge: &str, listed: &str) -> Vec<String> {
     let (iptables, firewalld, nftables) =
-        tokio::join!(open_iptables(bridge, listed), check_firewalld(bridge), check_nftables(bridge));
+        tokio::join!(open_iptables(bridge, listed), firewalld::check(bridge), check_nftables(bridge));
     iptables.into_iter().chain(firewalld).chain(nftables).collect()
 }
 
@@ -163,15 +163,6 @@ async fn run(program: &str, arguments: &[&str]) -> io::Result<String> {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     Err(io::Error::other(format!("{program}: {}", String::from_utf8_lossy(&output.stderr).trim())))
-}
-
-/// Warns if `firewalld` does not know the bridge. It rejects traffic from unknown interfaces, and only it may change
-/// its rules.
-async fn check_firewalld(bridge: &str) -> Option<String> {
-    let table = nft::shown("inet", "firewalld").await?;
-    let hint = format!("firewall-cmd --permanent --zone=trusted --add-interface={bridge} && firewall-cmd --reload");
-    (!table.contains(bridge))
-        .then(|| format!("firewalld blocks the traffic of tasks on this machine; to allow it, run: {hint}"))
 }
 
 /// Warns about each chain with a drop policy that does not mention the bridge, such as one from `/etc/nftables.conf`.

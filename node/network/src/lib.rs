@@ -44,6 +44,7 @@ mod departures;
 mod dns_port;
 mod fallback;
 mod firewall;
+mod firewalld;
 mod forwarding;
 mod ingress;
 mod internal;
