@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use rialto_protocol::api::{
     ClusterUsage, DISK_FAULT, Dependents, Doctor, DrainReport, Envelope, InviteBody, Invited, MachineLabels,
-    MachineRow, Machines, ObjectKind, Rebalance, Status, TypedStatus,
+    MachineRow, Machines, ObjectKind, ProbeReport, Rebalance, Status, TypedStatus,
 };
 use rialto_protocol::view::snapshot::Snapshot;
 
@@ -47,6 +47,11 @@ impl Client {
     /// Runs the peer's checks of its own machine (`GET /v1/doctor`).
     pub async fn doctor(&self) -> Result<Envelope<Doctor>, Error> {
         self.call_json(Call::get("/v1/doctor")).await
+    }
+
+    /// Tests the task network with a probe on some machines (`POST /v1/doctor/probe`).
+    pub async fn probe(&self) -> Result<Envelope<ProbeReport>, Error> {
+        self.call_json(Call::bare(Method::POST, "/v1/doctor/probe")).await
     }
 
     /// Lists the machines (`GET /v1/machines`).

@@ -119,6 +119,9 @@ impl Handler {
         }
         // A name that no service can have is looked up as the root, which an internal task cannot forward either.
         let name = task_names::text_of(&question.name).unwrap_or_default();
+        if let Some(service) = self.sources.probe_service(&name) {
+            return Some(TaskLookup::Answered(zone::place(&question.name)?, Lookup::Address(service.into())));
+        }
         match (self.directory.find_for(&task.namespace, address, name).await?, zone::place(&question.name)) {
             (TaskLookup::Answered(..), Some(place @ ZoneName::Reverse(_))) => {
                 Some(TaskLookup::Answered(place.clone(), self.find(from, None, &place).await?))

@@ -108,14 +108,18 @@ pub fn disable() -> io::Result<()> {
 }
 
 /// Warns if `table` is that of a release that enabled `net.ipv4.ip_forward`. Nothing shows who else relies on the setting.
-pub async fn warn_after_upgrade(table: &str) {
+/// Returns whether it has warned.
+pub async fn warn_after_upgrade(table: &str) -> bool {
     let is_older = |rules: String| !rules.contains(&format!("chain {CHAIN} "));
-    if setting(ALL).is_ok_and(|value| value != OFF) && nft::shown("ip", table).await.is_some_and(is_older) {
+    let is_inherited =
+        setting(ALL).is_ok_and(|value| value != OFF) && nft::shown("ip", table).await.is_some_and(is_older);
+    if is_inherited {
         tracing::warn!(
             "this machine routes for its neighbours, possibly because an earlier rialtod enabled that; unless it is a \
              router or runs Docker, libvirt or a VPN, run: sysctl net.ipv4.ip_forward=0"
         );
     }
+    is_inherited
 }
 
 /// Returns the rules for a host that routes only what arrives on the interfaces that `is_routing` selects.

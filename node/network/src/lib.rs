@@ -35,6 +35,8 @@
 //! | `forwarding` | Enables IP forwarding for the traffic of tasks only |
 //! | `dns_port` | Leads the DNS queries of tasks to the peer's port |
 //! | `firewall`, `ufw` | Opens the host's firewall; lets the rules of `ufw` close published ports |
+//! | `firewalld` | Detects a `firewalld` that blocks tasks |
+//! | `probe` | Tests the network for `rialto doctor` |
 
 mod access;
 mod client_address;
@@ -59,6 +61,8 @@ mod packets;
 pub mod path;
 mod ping;
 mod ports;
+#[doc(hidden)]
+pub mod probe;
 mod published_ports;
 mod reconciler;
 mod return_probe;
@@ -130,6 +134,7 @@ struct Inner {
     detaching: tokio::sync::Mutex<()>,
     local_net: watch::Sender<Option<LocalNetwork>>,
     sources: Sources,
+    probes: probe::Registry,
     overflow: Mutex<overflow::Overflow>,
     /// The routes to other machines and the current warnings, for status output.
     seen: Mutex<Status>,
@@ -141,6 +146,8 @@ struct Status {
     faults: RoutingFaults,
     troubles: Vec<String>,
     dns_trouble: Option<String>,
+    /// Whether the peer has taken over from a release that made the machine a router.
+    has_inherited_routing: bool,
 }
 
 /// The names of the machines on this machine's segments whose direct route does not answer probes.
@@ -221,6 +228,7 @@ impl Network {
             spare: Default::default(),
             detaching: Default::default(),
             local_net: watch::Sender::new(None),
+            probes: Default::default(),
             overflow: Mutex::default(),
             seen: Mutex::default(),
         })))

@@ -232,6 +232,12 @@ impl Netlink {
         self.handle.link().set(LinkUnspec::new_with_index(LOOPBACK).up().build()).execute().await.map_err(to_io_error)
     }
 
+    /// Enables an interface and returns its index.
+    pub async fn set_up(&self, name: &str) -> io::Result<u32> {
+        self.handle.link().set(LinkUnspec::new_with_name(name).up().build()).execute().await.map_err(to_io_error)?;
+        self.made(name).await
+    }
+
     /// Creates a task's veth pair from inside its namespace: `eth0` here, and `outer` in the namespace `machine`.
     pub async fn task_link(
         &self,

@@ -113,6 +113,7 @@ impl Reconciler {
     ) -> io::Result<()> {
         let Some((range, (_, subnet))) = machines.ranges().zip(machines.own) else { return Ok(()) };
         self.network.set_ranges(range);
+        let apps = &*self.network.0.probes.add_to(apps);
         if self.local_net.is_none_or(|local_net| local_net.subnet != subnet) {
             self.set_up_bridge(range, subnet).await?;
         }
@@ -155,6 +156,7 @@ impl Reconciler {
         self.show(troubles);
         // Tasks may start from here on. The rules of the previous run stayed in force until now.
         self.network.0.local_net.send_if_modified(|ready| std::mem::replace(ready, self.local_net) != self.local_net);
+        self.network.0.probes.set_loaded(apps, &desired_ports, &held);
         reached
     }
 
@@ -230,8 +232,8 @@ impl Reconciler {
         // Service addresses are translated before a packet leaves, but the host needs a route to send the packet at
         // all.
         inner.netlink.route(Route { to, prefix, via: None, link: Some(bridge), on_link: false, mtu: None }).await?;
-        if left.is_some() {
-            forwarding::warn_after_upgrade(&names.table).await;
+        if left.is_some() && forwarding::warn_after_upgrade(&names.table).await {
+            inner.seen.lock().unwrap_or_else(PoisonError::into_inner).has_inherited_routing = true;
         }
         self.forwarding.read(&inner.netlink).await?;
         self.check_firewall().await;

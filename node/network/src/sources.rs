@@ -49,6 +49,8 @@ struct Table {
     subnet: Option<Subnet>,
     /// `None` while the cluster does not separate namespaces.
     tasks: Option<LocalTasks>,
+    /// The service names of the running probes, with their addresses.
+    probe_names: HashMap<String, Ipv4Addr>,
 }
 
 impl Table {
@@ -96,6 +98,20 @@ impl Sources {
     /// Sets the addresses of the machine's interfaces.
     pub fn set_own(&self, own: BTreeSet<IpAddr>) {
         self.0.send_if_modified(|table| std::mem::replace(&mut table.own, own) != table.own);
+    }
+
+    /// Resolves the service name of a running probe.
+    #[doc(hidden)]
+    pub fn probe_service(&self, name: &str) -> Option<Ipv4Addr> {
+        self.0.borrow().probe_names.get(name).copied()
+    }
+
+    /// Adds or removes the service name of a probe.
+    pub(super) fn set_probe_name(&self, name: String, address: Option<Ipv4Addr>) {
+        self.0.send_modify(|table| match address {
+            Some(address) => _ = table.probe_names.insert(name, address),
+            None => _ = table.probe_names.remove(&name),
+        });
     }
 
     /// Sets the addresses of the task network.

@@ -85,17 +85,7 @@ impl View<'_> {
     pub fn network_machines(&self) -> Machines {
         let readings = self.brain.index();
         let own = readings.machines.get(&self.brain.me()).and_then(|own| own.network);
-        let others = readings.machines.iter().filter_map(|(peer, machine)| {
-            let subnet = machine.network?.subnet?;
-            let is_its_own = readings.owner_of(subnet) == Some(*peer) && *peer != self.brain.me();
-            let is_there = self.brain.members().state(peer) <= State::Suspect;
-            (is_its_own && is_there).then(|| MachineNet {
-                peer: *peer,
-                name: machine.name.clone(),
-                subnet,
-                addresses: machine.addresses.clone(),
-            })
-        });
+        let others = self.subnet_owners().into_iter().map(|(_, machine)| machine);
         let members = readings.listeners.iter().filter(|(peer, _)| !self.has_departed(peer));
         let addresses = members.map(|(peer, listeners)| (*peer, listeners.addresses.clone())).collect();
         let overflow = own.and_then(|own| readings.overflow_in_use(&self.brain.me(), own.range));
@@ -103,9 +93,23 @@ impl View<'_> {
         Machines {
             own: own.and_then(|own| Some((own.range, own.subnet?))),
             overflow,
-            others: others.collect(),
+            others: others.filter(|machine| machine.peer != self.brain.me()).collect(),
             addresses,
         }
+    }
+
+    /// The machines that have a subnet and are not down, each with its task range. They are sorted by id.
+    pub fn subnet_owners(&self) -> Vec<(Range, MachineNet)> {
+        let readings = self.brain.index();
+        let owners = readings.machines.iter().filter_map(|(peer, machine)| {
+            let (range, subnet) = (machine.network?.range, machine.network?.subnet?);
+            let is_its_own = readings.owner_of(subnet) == Some(*peer);
+            let is_there = self.brain.members().state(peer) <= State::Suspect;
+            let net =
+                || MachineNet { peer: *peer, name: machine.name.clone(), subnet, addresses: machine.addresses.clone() };
+            (is_its_own && is_there).then(|| (range, net()))
+        });
+        owners.collect()
     }
 
     /// The network state of the named apps, or of all apps. Apps that do not exist are omitted. The names in `only` and

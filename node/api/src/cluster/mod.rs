@@ -3,7 +3,7 @@
 //! `machines` serves status and membership changes, and `rebalance` moves tasks between machines.
 //! `events` and `doctor` report on this peer, and `disk` checks its disks. `backup` writes backups.
 //! `hardware` confirms a machine's new hardware, and `invitations` manages join tokens.
-//! `tls` serves the root certificate, and `labels` changes a machine's labels.
+//! `tls` serves the root certificate, and `labels` changes a machine's labels. `probe` tests the task network.
 
 pub mod backup;
 mod backup_files;
@@ -14,5 +14,6 @@ pub(crate) mod hardware;
 pub mod invitations;
 pub mod labels;
 pub mod machines;
+pub mod probe;
 pub mod rebalance;
 pub mod tls;

@@ -74,6 +74,8 @@ fn cluster_routes() -> Section {
              of machines and the cluster.",
         ),
         get("/v1/doctor", CLUSTER, cluster::doctor::examine).about("Run the peer's diagnostic checks."),
+        post("/v1/doctor/probe", CLUSTER, cluster::probe::run)
+            .about("Test the task network. See [Testing the network](clusters/network.md#testing-the-network)."),
         get("/v1/rebalance", CLUSTER, cluster::rebalance::plan).about("Plan moves that even out the load."),
         post("/v1/rebalance", CLUSTER, cluster::rebalance::begin).about("Start the planned moves."),
         get("/v1/ledger", CLUSTER, apps::explain::ledger)
@@ -523,6 +525,7 @@ fn peer_routes() -> Section {
         get("/v1/backup/locks", CLUSTER, cluster::backup::locks)
             .for_peers()
             .about("Download this voter's lock store as CBOR."),
+        post("/v1/doctor/steps", CLUSTER, cluster::probe::step).for_peers().about("Perform a step of a network test."),
         post("/v1/usage/measure", CLUSTER, usage::measure)
             .for_peers()
             .about("Sum the use of this machine and the listed ones."),

@@ -43,6 +43,7 @@ pub fn keep(
 }
 
 async fn follow(network: Network, handle: Handle, listeners: Listeners, etcd: Option<u16>) {
+    let mut doctor_probes = network.probe_changes();
     let mut reconciler = Reconciler::new(network);
     let mut probe_results = reconciler.probe_results();
     let mut path_changes = reconciler.path_changes();
@@ -97,6 +98,7 @@ async fn follow(network: Network, handle: Handle, listeners: Listeners, etcd: Op
             }
             Ok(()) = probe_results.changed() => {}
             Ok(()) = path_changes.changed() => {}
+            Ok(()) = doctor_probes.changed() => {}
             () = sleep(RETRY_INTERVAL), if failed.is_some() => {}
         }
         if let Some(turn) = pace.next_turn(Instant::now()) {

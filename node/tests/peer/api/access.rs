@@ -54,6 +54,8 @@ const EXPECTED: &str = "
     POST   /v1/compose/plan                   deployer
     GET    /v1/dependents                     viewer
     GET    /v1/doctor                         cluster
+    POST   /v1/doctor/probe                   cluster
+    POST   /v1/doctor/steps                   cluster  peer
     GET    /v1/events                         viewer
     GET    /v1/explain/{name}                 viewer   peer
     POST   /v1/files/missing                  deployer
