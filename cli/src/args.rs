@@ -377,15 +377,26 @@ pub struct Events {
     pub after: Option<String>,
 }
 
-/// Check the peer's kernel, cgroups, ports, privileges and clock.
+/// Check the peer's machine, and test the cluster's network with probe tasks.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
   rialto doctor
   rialto doctor -o json
+  sudo rialto doctor --fix
 
 The exit code is 1 if a check fails.")]
-pub struct Doctor {}
+pub struct Doctor {
+    /// Show the commands that open this machine's firewall, run them, and test again.
+    #[arg(long)]
+    pub fix: bool,
+    /// Do not ask for confirmation. Without a terminal, `--fix` needs this flag.
+    #[arg(short, long, requires = "fix")]
+    pub yes: bool,
+    /// Check only the peer's machine, and start no probe.
+    #[arg(long, conflicts_with = "fix")]
+    pub no_probe: bool,
+}
 
 /// Print the versions of this program and of the peer.
 #[derive(Debug, Group)]

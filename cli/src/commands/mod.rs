@@ -168,7 +168,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Volume(volume) => volume::volume(&client, out, volume).await?,
         CliCommand::Secret(secret) => secret::secret(&client, out, secret).await?,
         CliCommand::Events(events) => events::events(&client, out, events).await?,
-        CliCommand::Doctor(_) => return doctor::doctor(&client, out).await,
+        CliCommand::Doctor(doctor) => return doctor::doctor(&client, out, doctor).await,
         CliCommand::Ui(ui) => ui::ui(&client, out, ui).await?,
         CliCommand::Version(_) => version::version(&client, out).await?,
         CliCommand::Completion(_) | CliCommand::Man(_) | CliCommand::Context(_) => {}
