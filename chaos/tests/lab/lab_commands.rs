@@ -110,7 +110,7 @@ fn every_read_only_command_works_at_every_peer() {
             machine.json::<Value>(verb).unwrap();
         }
         assert!(machine.done(&["version"]).unwrap().stdout.contains(env!("CARGO_PKG_VERSION")));
-        machine.done(&["doctor"]).unwrap();
+        machine.done(&["doctor", "--no-probe"]).unwrap();
         let names: Vec<String> = machine.machines().unwrap().into_iter().map(|row| row.name).collect();
         assert_eq!(names, ["m1", "m2", "m3"]);
         assert!(machine.machines().unwrap().iter().all(|row| row.state == "alive" && row.cpu_millis > 0));

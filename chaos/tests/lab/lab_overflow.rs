@@ -111,7 +111,7 @@ fn a_machine_beyond_the_task_range_gets_an_overflow_subnet() {
     lab.machine_mut(2).stop(TIMEOUT).unwrap();
     lab.machine_mut(2).start(&[]).unwrap();
     connects(lab.machine(0), "api", &[reply("web", "web", &api)]);
-    let doctor = lab.machine(2).cli(&["doctor"]).unwrap().stdout;
+    let doctor = lab.machine(2).cli(&["doctor", "--no-probe"]).unwrap().stdout;
     let usage = "2 of 2 in 10.208.0.0/20, 1 of 16384 in the overflow range 246.0.0.0/8";
     assert!(doctor.lines().any(|line| line.trim_end().ends_with(usage)), "{doctor}");
 }

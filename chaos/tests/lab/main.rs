@@ -24,6 +24,7 @@ mod lab_disruptions;
 mod lab_dns;
 mod lab_docker_api;
 mod lab_docker_habits;
+mod lab_doctor;
 mod lab_examples;
 mod lab_examples_cassandra;
 mod lab_examples_guestbook;
