@@ -12,6 +12,7 @@ use rialto_protocol::model::disk_use::{DiskMeasurement, DiskTargets, written_fil
 use rialto_protocol::model::volume_scan::anonymous_id;
 
 use crate::anonymous::AnonymousVolumes;
+use crate::caches::Caches;
 use crate::dir::{SHIPPED_PREFIX, TaskDir};
 use crate::volumes::{DATA, VOLUMES};
 
@@ -39,12 +40,16 @@ pub fn measure(data: &Path, namespace: &str, targets: &DiskTargets) -> DiskMeasu
         let bytes = copy.metadata().map_or(0, |found| found.blocks() * 512);
         measured.volumes.insert(written_file_id(&copy.file_name().to_string_lossy()), bytes);
     }
+    for (id, content) in Caches::at(data).contents(namespace) {
+        *measured.volumes.entry(id).or_default() += bytes_in(&content);
+    }
     measured
 }
 
-/// The namespaces for which the machine keeps anonymous volumes. They may have no task and no named volume here.
+/// The namespaces for which the machine keeps anonymous volumes or caches. They may have no task or named volume here.
 pub fn keeping_namespaces(data: &Path) -> BTreeSet<String> {
-    AnonymousVolumes::at(data).tasks().into_iter().map(|task| task.app.namespace).collect()
+    let anonymous = AnonymousVolumes::at(data).tasks().into_iter().map(|task| task.app.namespace);
+    anonymous.chain(Caches::at(data).namespaces()).collect()
 }
 
 /// The free bytes of the file systems that tasks write to. Reading them is cheap, and shows when to measure again.

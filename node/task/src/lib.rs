@@ -11,6 +11,7 @@
 //! | `log_file` | The log format |
 //! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
 //! | `presence`, `anonymous` | Detects missing volumes; keeps the anonymous volumes of replicas |
+//! | `caches` | Keeps and evicts the caches of tasks |
 //! | `disk_use` | Measures the disk space of tasks and volumes |
 //! | `host_image` | The host directories that the image `host` shows |
 //! | `devices`, `cdi` | Device assignment; GPUs and their drivers from CDI specifications |
@@ -18,6 +19,7 @@
 //! | `transfer` | Copies a volume to another machine |
 
 pub mod anonymous;
+pub mod caches;
 pub mod cdi;
 pub mod control;
 pub mod devices;

@@ -296,6 +296,9 @@ impl Container {
         if let Some(message) = self.gpus.as_ref().and_then(GpuSelection::fault) {
             return fault("gpus", message);
         }
+        if let Some(message) = self.options().cache.as_ref().and_then(|cache| cache.fault(self)) {
+            return fault("network.task.cache", message);
+        }
         for tmpfs in &self.tmpfs {
             if let Some(message) = path_fault(&tmpfs.path) {
                 return fault("tmpfs", message);

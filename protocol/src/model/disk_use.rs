@@ -29,7 +29,7 @@ pub struct DiskMeasurement {
     /// The data that is deleted with each task, such as its writable layer.
     pub tasks: BTreeMap<ClaimId, u64>,
     /// The data that outlives tasks: named volumes, the [anonymous](super::volume_scan::anonymous_id) volumes of
-    /// replicas, and [written files](written_file_id).
+    /// replicas, [written files](written_file_id) and [caches](cache_id).
     pub volumes: BTreeMap<VolumeId, u64>,
 }
 
@@ -46,6 +46,12 @@ impl DiskMeasurement {
 pub fn written_file_id(name: &str) -> VolumeId {
     let hash = blake3::hash(name.replace('/', "+").as_bytes());
     VolumeId(std::array::from_fn(|at| hash.as_bytes()[at]))
+}
+
+/// Identifies a namespace's caches that have this [key](super::options::Cache::key), whatever their images are.
+pub fn cache_id(key: &str) -> VolumeId {
+    let hash = blake3::derive_key("rialto cache 1", key.as_bytes());
+    VolumeId(std::array::from_fn(|at| hash[at]))
 }
 
 /// The value of a `disk use` record. Its key is the name of a namespace that has a disk limit.

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::app::ServiceSpec;
-use super::container::Container;
+use super::container::{Container, path_fault};
 use super::one_off::BaseService;
 use crate::base::codec::is_default;
 
@@ -43,10 +43,38 @@ pub struct TaskOptions {
     /// service's app as shared ones named `APP/NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub base_service: Option<BaseService>,
+    /// A directory that outlives the task on its machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache: Option<Cache>,
     /// Lets tests give the options another value than the default.
     #[cfg(test)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) example: bool,
+}
+
+/// The maximum length of a cache's key, in bytes.
+const CACHE_KEY_BYTES_MAX: usize = 128;
+
+/// A writable directory for data that a task can produce again. On each machine, the tasks with the same namespace,
+/// image, user and key share one. It does not affect placement, and the machine may delete it while no task uses it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Cache {
+    /// The absolute path in the container.
+    pub path: String,
+    /// Identifies the content.
+    pub key: String,
+}
+
+impl Cache {
+    /// Returns an error message if the cache of this container is invalid.
+    pub(super) fn fault(&self, container: &Container) -> Option<String> {
+        if !(1..=CACHE_KEY_BYTES_MAX).contains(&self.key.len()) {
+            return Some(format!("the key of a cache must have 1 to {CACHE_KEY_BYTES_MAX} bytes"));
+        }
+        let is_taken = self.path.split('/').all(|part| matches!(part, "" | ".")) || container.mounts_at(&self.path);
+        path_fault(&self.path).or_else(|| is_taken.then(|| format!("something else is mounted at {}", self.path)))
+    }
 }
 
 impl ServiceOptions {
@@ -141,6 +169,23 @@ mod tests {
         let decoded: ServiceSpec = decode(&encode(&changed)).unwrap();
         assert!(decoded.options().volume("/data").example && decoded.container.options().example);
         assert!(!decoded.options().volume("/other").example);
+    }
+
+    #[test]
+    fn a_cache_needs_a_key_and_a_path_of_its_own() {
+        let mut container = Container::default();
+        container.tmpfs.push(crate::model::container::Tmpfs { path: "/tmp".into(), ..Default::default() });
+        for (path, key, is_valid) in [
+            ("/cache", "k", true),
+            ("/cache", "", false),
+            ("cache", "k", false),
+            ("/.", "k", false),
+            ("/tmp/", "k", false),
+        ] {
+            let cache = Some(Cache { path: path.into(), key: key.into() });
+            container.set_options(TaskOptions { cache, ..TaskOptions::default() });
+            assert_eq!(container.fault().is_none(), is_valid, "{path} {key}");
+        }
     }
 
     #[test]

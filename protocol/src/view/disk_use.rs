@@ -26,6 +26,8 @@ pub struct DiskWatch {
     pub limit: Option<u64>,
     /// The bytes that the namespace can still write.
     pub room: u64,
+    /// The bytes that count against the limit apart from this machine's data.
+    pub elsewhere: u64,
 }
 
 impl View<'_> {
@@ -69,8 +71,10 @@ impl View<'_> {
         }
         let watch = |(namespace, targets): (String, DiskTargets)| {
             let limit = index.disk_limit(&namespace);
-            let room = limit.unwrap_or(0).saturating_sub(rules::disk_used(&self.brain.env, &namespace));
-            (namespace, DiskWatch { targets, limit, room })
+            let used = rules::disk_used(&self.brain.env, &namespace);
+            let own = index.disk_uses.get(&namespace, &self.brain.me()).map_or(0, |report| report.bytes);
+            let (room, elsewhere) = (limit.unwrap_or(0).saturating_sub(used), used.saturating_sub(own));
+            (namespace, DiskWatch { targets, limit, room, elsewhere })
         };
         Some(all.into_iter().map(watch).collect())
     }

@@ -8,12 +8,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use rialto_node_driver::handle::Handle;
-use rialto_node_task::disk_use::{free_space, measure};
+use rialto_node_task::disk_use::free_space;
 use rialto_protocol::Input;
 use rialto_protocol::view::DiskWatch;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+
+use super::cache_eviction::measure_within_limit;
 
 /// The interval at which the free space is read: while it changes quickly, while tasks run, and without tasks.
 const POLL_BUSY: Duration = Duration::from_millis(50);
@@ -88,8 +90,9 @@ pub async fn run(data: PathBuf, handle: Handle, inputs: mpsc::Sender<Input>) -> 
         due.sort_by_key(|(_, one)| one.last);
         for (namespace, one) in due.into_iter().take(MEASURING_MAX - measuring.len()) {
             (one.is_measuring, one.is_outdated, one.changed) = (true, false, 0);
-            let (data, namespace, targets) = (data.clone(), namespace.clone(), one.watch.targets.clone());
-            measuring.spawn_blocking(move || (measure(&data, &namespace, &targets), namespace, now.elapsed()));
+            let (data, namespace, watch) = (data.clone(), namespace.clone(), one.watch.clone());
+            measuring
+                .spawn_blocking(move || (measure_within_limit(&data, &namespace, &watch), namespace, now.elapsed()));
         }
         let is_idle = watched.values().all(|one| one.watch.targets.tasks.is_empty() && !one.is_outdated);
         let pause = async {
@@ -99,12 +102,13 @@ pub async fn run(data: PathBuf, handle: Handle, inputs: mpsc::Sender<Input>) -> 
                 let _ = timeout(POLL_IDLE, changes.clone().changed()).await;
             }
         };
-        let (measured, namespace, took) = tokio::select! {
+        let ((measured, must_repeat), namespace, took) = tokio::select! {
             () = pause => continue,
             Some(done) = measuring.join_next() => done.ok()?,
         };
         if let Some(one) = watched.get_mut(&namespace) {
             (one.is_measuring, one.last) = (false, Some((Instant::now(), took)));
+            one.is_outdated |= must_repeat;
         }
         inputs.send(Input::DiskMeasured { namespace, measured }).await.ok()?;
         must_read = true;

@@ -2,6 +2,7 @@
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
 //! - `cpu_monitor` reports the CPU use of autoscaled tasks, and `disk_monitor` the use under disk limits.
+//! - `cache_eviction` deletes the caches of tasks.
 //! - `shipped` keeps three copies of the content that ships with apps, and deletes old versions.
 //! - `image_copies` keeps three copies of imported images, and `image_retention` deletes the images that no app needs.
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
@@ -20,6 +21,7 @@
 //! - `rights` stores the rights under hard limits in the lock group, and `permits` the permits of disruption budgets.
 
 pub mod addresses;
+pub mod cache_eviction;
 pub mod cpu_monitor;
 pub mod disk_monitor;
 mod etcd_clients;

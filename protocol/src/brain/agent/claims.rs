@@ -27,7 +27,7 @@ use crate::model::app::{DEFAULT_CPU_MILLIS, registry_of};
 use crate::model::container::unallowed;
 use crate::model::ports::reserved;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
-use crate::model::{Claim, ClaimState, Container, Guard, OnLost, PortBinding, Resources, TaskSpec};
+use crate::model::{Claim, ClaimState, Guard, OnLost, PortBinding, Resources, TaskSpec};
 use crate::steward::{array, cron};
 use crate::wire::Message;
 use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason, Release, Slot, Solicit};
@@ -365,18 +365,6 @@ impl Agent {
         };
         for_replica(env, award, spec)
     }
-
-    /// A container as it runs on this machine. It keeps the real Docker socket only if both the machine and the
-    /// namespace allow it.
-    pub(in crate::brain) fn permitted_container(&self, env: &Env, app: &AppId, container: &Container) -> Container {
-        let namespace = env.state.index().namespaces.get(&app.namespace);
-        let mut container = container.clone();
-        container.mounts.retain_docker_sockets(|bind| {
-            namespace.is_some_and(|namespace| namespace.policy.allows(&bind.ask()))
-                && unallowed(&[bind.ask()], &self.bidder.allows).is_none()
-        });
-        container
-    }
 }
 
 /// Returns a decline reason if the task's new volumes would exceed this machine's volume limit.
@@ -448,7 +436,7 @@ mod tests {
     use crate::base::ids::ChangeId;
     use crate::brain::test_support::{app, founder};
     use crate::event::{Event, TaskReport};
-    use crate::model::Volume;
+    use crate::model::{Container, Volume};
 
     #[test]
     fn port_variable_comes_from_the_spec_unless_the_task_uses_the_host_network() {

@@ -17,7 +17,7 @@ use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
 use crate::model::ClaimState;
-use crate::model::disk_use::{DiskMeasurement, DiskUse, STOPS_MAX, StoppedService, written_file_id};
+use crate::model::disk_use::{DiskMeasurement, DiskUse, STOPS_MAX, StoppedService, cache_id, written_file_id};
 use crate::model::format::amount;
 use crate::model::resources::DISK_BYTES;
 use crate::model::volume_scan::anonymous_id;
@@ -175,7 +175,8 @@ fn writable_volumes(mine: &LocalClaim) -> BTreeSet<VolumeId> {
     let named = named.filter_map(|name| spec.volumes.get(&name.stored(app)).copied());
     let files =
         mounts.shipped.iter().filter(|file| !file.read_only).map(|file| written_file_id(&file.image(&app.name)));
-    named.chain(files).chain(anonymous_owner(&spec.task).map(|owner| anonymous_id(&owner))).collect()
+    let cache = spec.container.options().cache.as_ref().map(|cache| cache_id(&cache.key));
+    named.chain(files).chain(cache).chain(anonymous_owner(&spec.task).map(|owner| anonymous_id(&owner))).collect()
 }
 
 /// Writes this machine's record if it has changed, and deletes one that is empty.

@@ -13,6 +13,7 @@
 //! - `finished`: keeps finished claims, and drops them in time.
 //! - `bundles`: stores the claims of frameworks, many in one record.
 //! - `frameworks`: carries out the commands of a framework's leader.
+//! - `container`: adapts a container to this machine and to its namespace.
 //! - `cpu`: reports the CPU use of autoscaled tasks.
 //! - `stop`: stops tasks, after a drain period where one is configured.
 //! - `order`: holds back a stop until the task's dependents have ended.
@@ -29,6 +30,7 @@
 mod budget;
 mod bundles;
 mod claims;
+mod container;
 mod cpu;
 mod disk;
 mod finished;
@@ -90,6 +92,8 @@ pub(crate) struct Agent {
     images: BTreeSet<String>,
     /// The disk is full, so new tasks would fail.
     disk_full: bool,
+    /// The bytes that are left on the disk, once they have been measured.
+    disk_free: Option<u64>,
     null: bool,
     /// The executor has reported all tasks left by earlier runs of this peer.
     found: bool,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use rialto_node_images::Lease;
 use rialto_node_network::namespace::Namespace;
+use rialto_node_task::caches::Caches;
 use rialto_node_task::dir::{Image, Lease as TaskLease, Limits, Plan, VERSION};
 use rialto_node_task::fork_request::ForkRequest;
 use rialto_node_task::start_gate::Opener;
@@ -100,6 +101,7 @@ impl Supervisor {
         let mut mounted = mounted?;
         mounts::require_direct_binds(spec, &mounted)?;
         crate::daemon::shipped::mount(&self.images, spec, &dir, &mut mounted)?;
+        mounted.extend(Caches::at(&self.config.data).mount(spec, &image)?);
         let units = self.units_for(claim, spec)?;
         let (files, variables) = devices::files(&self.config.provisions.devices, &units);
         let mut plan = Plan { mounts: mounted, units, step_images, ..self.plan(claim, spec, image) };

@@ -1,0 +1,43 @@
+//! Deletes the caches of tasks when they are old, when the disk is short of space, or to keep a disk limit.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rialto_node_base::host::is_disk_low;
+use rialto_node_task::caches::Caches;
+use rialto_node_task::disk_use::measure;
+use rialto_protocol::model::disk_use::DiskMeasurement;
+use rialto_protocol::view::DiskWatch;
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// Unused caches leave this fraction of a disk limit free, because a task on another machine cannot evict them.
+const FREE_PART: u64 = 10;
+
+/// Sweeps the caches periodically.
+pub async fn run(data: PathBuf) {
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        let caches = Caches::at(&data);
+        if caches.path().exists()
+            && let Ok(Err(error)) =
+                tokio::task::spawn_blocking(move || caches.sweep(|| is_disk_low(caches.path()))).await
+        {
+            tracing::warn!(%error, "cannot evict the caches of tasks");
+        }
+    }
+}
+
+/// Measures a namespace, after evicting the unused caches that bring it near its limit. Also returns whether to repeat
+/// that soon, because a cache was too new to evict. Blocks.
+pub fn measure_within_limit(data: &Path, namespace: &str, watch: &DiskWatch) -> (DiskMeasurement, bool) {
+    let caches = Caches::at(data);
+    loop {
+        let measured = measure(data, namespace, &watch.targets);
+        let used = watch.elsewhere.saturating_add(measured.bytes());
+        let is_near = watch.limit.is_some_and(|limit| used > limit - limit / FREE_PART);
+        let has_new_user = is_near && caches.has_new_user(namespace);
+        if !is_near || !caches.evict_one(namespace) {
+            return (measured, has_new_user);
+        }
+    }
+}
