@@ -47,7 +47,7 @@ fn the_plan_says_what_each_path_becomes() {
         assert!(code == 0 && text.contains(note), "{mount}: {text}");
     }
     let (code, text) = plan(dir.path(), "build: .");
-    assert!(code == 0 && text.contains("a deploy builds web from .") && text.contains("\"shop-web\""), "{text}");
+    assert!(code == 0 && text.contains("a deploy builds web from .") && text.contains("+ image: shop-web"), "{text}");
 }
 
 #[test]

@@ -81,7 +81,7 @@ fn each_blob_is_downloaded_once_and_a_tag_stays_pinned() {
 
     // `--resolve` picks up the new digest.
     let plan = lab.machine(2).done(&["plan", "--resolve", "--app", "shop", "-f", deploy[4]]).unwrap().stdout;
-    assert!(plan.contains("image_digest") && plan.contains("4 tasks restart"), "{plan}");
+    assert!(plan.contains("~ image: ") && plan.contains("(digest ") && plan.contains("4 tasks restart"), "{plan}");
     lab.machine(2).done(&[&deploy[..], &["--resolve"]].concat()).unwrap();
     let is_new = |rows: &[TaskRow]| {
         exactly(rows, "shop", 4) && claims(rows).iter().all(|(slot, claim)| before.get(slot) != Some(claim))

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use rialto_client::Client;
-use rialto_protocol::api::plan::{Change, FieldChange, Plan, ServicePlan, TaskAction};
-use rialto_protocol::api::{ErrorCode, Resolved, conflict_remark, credentials, plan};
+use rialto_protocol::api::plan::{Change, FieldChange, ServicePlan, TaskAction, WordedPlan};
+use rialto_protocol::api::{ErrorCode, Resolved, conflict_remark, plan};
 use rialto_protocol::model::AppSpec;
 use serde_json::json;
 
@@ -16,6 +16,7 @@ use super::deploy::{admission, build, deployed_spec, older_peer, origin};
 use crate::args;
 use crate::exit::Failure;
 use crate::human;
+use crate::namespace::in_suggestions;
 use crate::output::{Output, one_line};
 
 /// Compares the Compose files with the deployed app. It fails after the plan if a deploy would be refused.
@@ -66,7 +67,7 @@ pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
     notes.extend(selected.notes);
     notes.extend(build::describe(&mut loaded, None));
     let LoadedApp { app, spec, warnings, conditions, .. } = loaded;
-    let mut found = plan::plan(&app, None, &spec);
+    let mut found = WordedPlan::new(plan::plan(&app, None, &spec), None, &spec);
     found.notes.splice(0..0, notes);
     found.notes.extend(plan::volume_notes(&app, &spec, None));
     file::warn(&warnings);
@@ -83,7 +84,7 @@ pub async fn compare(
     secrets: &Secrets,
     selected: &Selection,
     resolve: bool,
-) -> Result<Plan, Failure> {
+) -> Result<WordedPlan, Failure> {
     selected.keep_others(spec);
     let remarks = name_images(client, app, spec, resolve).await?;
     // The peer has also resolved the images of the others.
@@ -94,9 +95,11 @@ pub async fn compare(
             let mut found = plan::plan(app, Some(&answer.data.spec), spec);
             found.notes.extend(conflict_remark(app, answer.data.conflicts.len()));
             secrets::add_to_plan(client, &mut found, (&answer.data.spec, &selected.part_of(spec)), secrets).await?;
-            found
+            WordedPlan::new(found, Some(&answer.data.spec), spec)
         }
-        Err(error) if error.code() == Some(ErrorCode::NotFound) => plan::plan(app, None, spec),
+        Err(error) if error.code() == Some(ErrorCode::NotFound) => {
+            WordedPlan::new(plan::plan(app, None, spec), None, spec)
+        }
         Err(error) => return Err(error.into()),
     };
     found.notes.extend(remarks);
@@ -135,12 +138,12 @@ pub async fn name_images(
 }
 
 /// Formats a plan for users. Credentials are masked unless `show_secrets` is set.
-pub fn format(plan: &Plan, whole: bool, show_secrets: bool) -> String {
-    if show_secrets { tree(plan, whole) } else { tree(&credentials::masked(plan), whole) }
+pub fn format(plan: &WordedPlan, whole: bool, show_secrets: bool) -> String {
+    if show_secrets { tree(plan, whole) } else { tree(&plan.masked(), whole) }
 }
 
-/// Formats the services and their changed fields. With `whole`, the fields of new services are included.
-fn tree(plan: &Plan, whole: bool) -> String {
+/// Formats the services and their changed settings. With `whole`, the settings of new services are included.
+fn tree(plan: &WordedPlan, whole: bool) -> String {
     let mut text = match (plan.is_new, plan.is_empty()) {
         (true, _) => format!("{}: new\n", plan.app),
         (false, true) => format!("{}: no changes\n", plan.app),
@@ -150,12 +153,13 @@ fn tree(plan: &Plan, whole: bool) -> String {
     for (at, service) in plan.services.iter().enumerate() {
         let (branch, trunk) = if at == last { ("└─", "  ") } else { ("├─", "│ ") };
         let _ = writeln!(text, "{branch} {} {}", sign(service.change), headline(service));
-        for field in service.fields.iter().filter(|_| whole || service.change != Change::Created) {
+        let settings = plan.settings.get(&service.service).into_iter().flatten();
+        for field in settings.filter(|_| whole || service.change != Change::Created) {
             let _ = writeln!(text, "{trunk}     {}", line(field));
         }
     }
     for note in &plan.notes {
-        let _ = writeln!(text, "note: {note}");
+        let _ = writeln!(text, "note: {}", in_suggestions(note));
     }
     text
 }
@@ -213,6 +217,8 @@ fn line(field: &FieldChange) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rialto_protocol::api::plan::Plan;
+
     use super::*;
 
     #[test]
@@ -253,6 +259,9 @@ mod tests {
             ],
             notes: vec!["db may run twice".into()],
         };
+        let mut worded = WordedPlan::default();
+        worded.settings = plan.services.iter().map(|one| (one.service.clone(), one.fields.clone())).collect();
+        worded.plan = plan;
         let wanted = "\
 shop
 ├─ ~ api: changed; 2 tasks restart, 1 task starts
@@ -267,9 +276,9 @@ shop
 └─ + y: created; no task starts until its scheduled time
 note: db may run twice
 ";
-        assert_eq!(tree(&plan, true), wanted);
-        assert_eq!(tree(&plan, false), wanted.replace("│      + image: \"nginx\"\n", ""));
-        let nothing = Plan { app: "shop".into(), ..Plan::default() };
-        assert_eq!(tree(&nothing, true), "shop: no changes\n");
+        assert_eq!(tree(&worded, true), wanted);
+        assert_eq!(tree(&worded, false), wanted.replace("│      + image: \"nginx\"\n", ""));
+        worded.plan = Plan { app: "shop".into(), ..Plan::default() };
+        assert_eq!(tree(&worded, true), "shop: no changes\n");
     }
 }

@@ -10,14 +10,20 @@ import { badge } from "../core/widgets.js";
  * @typedef {object} ServicePlan
  * @property {string} service
  * @property {"created" | "changed" | "removed" | "unchanged"} change
- * @property {FieldChange[]} fields
  * @property {number} starts
  * @property {number} restarts
  * @property {number} stops
  * @property {"starts" | "restarts" | "ends" | null} [each_machine]
  * @property {boolean} [scheduled]
  */
-/** @typedef {{app: string, is_new: boolean, services: ServicePlan[], notes: string[]}} Plan */
+/**
+ * @typedef {object} Plan
+ * @property {string} app
+ * @property {boolean} is_new
+ * @property {ServicePlan[]} services
+ * @property {Record<string, FieldChange[]>} settings
+ * @property {string[]} notes
+ */
 
 const TONES = /** @type {const} */ ({ created: "ok", changed: "info", removed: "bad", unchanged: "muted" });
 const EACH_MACHINE = {
@@ -31,7 +37,7 @@ export function hasChanges(plan) {
   return plan.services.some((service) => service.change !== "unchanged");
 }
 
-/** The services and their changed fields. @param {Plan} plan @param {{withEffects?: boolean}} [options] */
+/** The services and their changed settings. @param {Plan} plan @param {{withEffects?: boolean}} [options] */
 export function planView(plan, { withEffects = true } = {}) {
   const unchanged = plan.services.filter((service) => service.change === "unchanged").map(({ service }) => service);
   const block = (/** @type {ServicePlan} */ service) =>
@@ -45,7 +51,7 @@ export function planView(plan, { withEffects = true } = {}) {
         badge(service.change, TONES[service.change]),
         withEffects && h("small", null, effects(service)),
       ),
-      service.fields.flatMap(({ field, before, after }) => [
+      (plan.settings[service.service] ?? []).flatMap(({ field, before, after }) => [
         typeof before === "string" && h("del", null, h("b", null, field), `: ${before}`),
         typeof after === "string" && h("ins", null, h("b", null, field), `: ${after}`),
       ]),

@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use super::plan::Plan;
+use super::plan::{FieldChange, Plan, WordedPlan, conflict_changes};
 
 const MASK: &str = "********";
 /// A name that contains one of these names a credential.
@@ -47,24 +47,52 @@ const SHORT_FLAGS: [(&str, &str); 9] = [
 const RANDOM_CHARS_MIN: usize = 20;
 /// The fields that hold only identifiers, which may look random.
 const IDENTIFIER_FIELDS: [&str; 2] = ["image", "image_digest"];
+/// The note of a plan whose text hides something.
+const MASKED_NOTE: &str = "values that look like credentials are masked; --show-secrets shows them";
 
 /// Returns the plan with its credentials masked, and a note if there were any.
 pub fn masked(plan: &Plan) -> Plan {
     let mut shown = plan.clone();
     mask_plan(&mut shown);
     if shown != *plan {
-        shown.notes.push("values that look like credentials are masked; --show-secrets shows them".into());
+        shown.notes.push(MASKED_NOTE.into());
     }
     shown
 }
 
 /// Masks the credentials in a plan.
 pub fn mask_plan(plan: &mut Plan) {
-    for field in plan.services.iter_mut().flat_map(|service| &mut service.fields) {
-        for value in [&mut field.before, &mut field.after].into_iter().flatten() {
-            *value = mask(&field.field, value);
-        }
+    plan.services.iter_mut().flat_map(|service| &mut service.fields).for_each(mask_change);
+}
+
+impl WordedPlan {
+    /// Masks the credentials in the fields and in the settings.
+    pub fn mask(&mut self) {
+        mask_plan(&mut self.plan);
+        self.settings.values_mut().flatten().for_each(mask_change);
     }
+
+    /// Returns the plan with its credentials masked, and a note if its settings had any.
+    #[must_use]
+    pub fn masked(&self) -> Self {
+        let mut shown = self.clone();
+        shown.mask();
+        if shown.settings != self.settings {
+            shown.plan.notes.push(MASKED_NOTE.into());
+        }
+        shown
+    }
+}
+
+fn mask_change(change: &mut FieldChange) {
+    for value in [&mut change.before, &mut change.after].into_iter().flatten() {
+        *value = mask(variable_in(&change.field), value);
+    }
+}
+
+/// Drops the start of a path that leads to a variable.
+fn variable_in(path: &str) -> &str {
+    path.find("environment.").map_or(path, |at| &path[at..])
 }
 
 /// Masks the credentials in a service's spec. `field` is the path of `value` within the spec.
@@ -82,11 +110,23 @@ pub fn masked_json(field: &str, value: Value) -> Value {
     }
 }
 
-/// Masks the values in the description of a conflict, which has the form `FIELD is VALUE, and …`.
+/// Prepares the description of a conflict for display: it gets the terms of an app file, and its values are masked. The
+/// description has the form `FIELD is VALUE, and …`.
 pub fn masked_conflict(conflict: &str) -> String {
-    let Some((path, rest)) = conflict.split_once(" is ") else { return conflict.into() };
-    let field = path.find("environment.").map_or(path, |at| &path[at..]);
-    format!("{path} is {}", mask_text(field, rest))
+    let Some(changes) = conflict_changes(conflict) else {
+        let Some((path, rest)) = conflict.split_once(" is ") else { return conflict.into() };
+        return format!("{path} is {}", mask_text(variable_in(path), rest));
+    };
+    let sentence = |mut change: FieldChange| {
+        mask_change(&mut change);
+        let (key, value) = (change.field, change.after.unwrap_or_else(|| "not set".into()));
+        match change.before {
+            _ if value == MASK => format!("{key} is {MASK}"),
+            Some(other) => format!("{key} is {value}, and a concurrent change set {other}"),
+            None => format!("{key} is {value}, and a concurrent change removed it"),
+        }
+    };
+    changes.into_iter().map(sentence).collect::<Vec<_>>().join("; ")
 }
 
 fn mask(field: &str, value: &str) -> String {
@@ -217,6 +257,27 @@ mod tests {
         let conflict = |name| format!(r#"services.db.environment.{name} is "a", and a concurrent change set "b""#);
         assert_eq!(masked_conflict(&conflict("PASSWORD")), format!("services.db.environment.PASSWORD is {MASK}"));
         assert_eq!(masked_conflict(&conflict("LEVEL")), conflict("LEVEL"));
+    }
+
+    #[test]
+    fn a_conflict_has_the_terms_of_a_file() {
+        for (stored, shown) in [
+            (
+                "limits.memory_bytes is 1048576, and a concurrent change set 2097152",
+                "deploy.resources.limits.memory is 1m, and a concurrent change set 2m",
+            ),
+            (
+                "container.health.interval_ms is 9000, and a concurrent change removed it",
+                "healthcheck.interval is 9s, and a concurrent change removed it",
+            ),
+            (
+                r#"metadata.labels.a.b is not set, and a concurrent change set "c""#,
+                r#"labels.a.b is not set, and a concurrent change set "c""#,
+            ),
+            ("unknown is 1, and a concurrent change set 2", "unknown is 1, and a concurrent change set 2"),
+        ] {
+            assert_eq!(masked_conflict(&format!("services.db.{stored}")), format!("services.db.{shown}"));
+        }
     }
 
     #[test]

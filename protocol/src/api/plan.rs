@@ -6,6 +6,7 @@ mod autoscale;
 mod networks;
 mod projects;
 mod secrets;
+mod wording;
 mod written_files;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,8 @@ use crate::api::{VOLUME_MISSING, VolumeRow};
 use crate::model::{AppSpec, Mode, Sequence, ServiceSpec, template};
 pub use anonymous::image_volume_note;
 pub use projects::{NAME_THE_APP, other_project};
+pub use wording::WordedPlan;
+pub(super) use wording::conflict_changes;
 
 /// Field values are truncated to this many characters.
 const VALUE_CHARS_MAX: usize = 120;
@@ -109,11 +112,7 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
 }
 
 fn service(name: &str, now: Option<&ServiceSpec>, then: Option<&ServiceSpec>) -> ServicePlan {
-    let mut then = match (now, then) {
-        (Some(now), Some(then)) => Some(as_deployed(then, now)),
-        (_, then) => then.cloned(),
-    };
-    then.iter_mut().for_each(|then| then.keep_size(now));
+    let then = then.map(|then| as_stored(then, now));
     let (change, fields) = match (now, &then) {
         (Some(now), Some(then)) => {
             let fields = fields(now, then);
@@ -160,8 +159,10 @@ fn is_everywhere(service: &ServiceSpec) -> bool {
 }
 
 /// The spec as the peer would store it, with the values that it assigned earlier.
-fn as_deployed(then: &ServiceSpec, now: &ServiceSpec) -> ServiceSpec {
+fn as_stored(then: &ServiceSpec, now: Option<&ServiceSpec>) -> ServiceSpec {
     let mut then = then.clone();
+    then.keep_size(now);
+    let Some(now) = now else { return then };
     then.address = now.address;
     then.restarts = now.restarts;
     then.placement.image_architectures.clone_from(&now.placement.image_architectures);
@@ -214,7 +215,8 @@ fn shortened(text: String, chars_max: usize) -> String {
 pub fn summary(verb: &str, now: &AppSpec, then: &AppSpec) -> String {
     // The first deploy lists no changes.
     let services = if now.services.is_empty() { Vec::new() } else { plan("", Some(now), then).services };
-    let changes: Vec<String> = services.into_iter().flat_map(changes).chain(secrets::restarted(now, then)).collect();
+    let changes: Vec<String> =
+        services.iter().flat_map(|one| changes(one, now, then)).chain(secrets::restarted(now, then)).collect();
     let mut text = verb.to_string();
     for (at, change) in changes.iter().enumerate() {
         if at > 0 && text.chars().count() + change.chars().count() > SUMMARY_CHARS_MAX {
@@ -227,30 +229,30 @@ pub fn summary(verb: &str, now: &AppSpec, then: &AppSpec) -> String {
 }
 
 /// The changes of one service, with the image first.
-fn changes(plan: ServicePlan) -> Vec<String> {
-    let ServicePlan { service, change, mut fields, .. } = plan;
+fn changes(plan: &ServicePlan, now: &AppSpec, then: &AppSpec) -> Vec<String> {
+    let ServicePlan { service, change, .. } = plan;
     match change {
         Change::Created => return vec![format!("{service} added")],
         Change::Removed => return vec![format!("{service} removed")],
-        Change::Changed | Change::Unchanged => {}
+        Change::Unchanged => return Vec::new(),
+        Change::Changed => {}
     }
-    // Fields that the peer adds are omitted: the start of a schedule, and the digest of a new image.
-    fields.retain(|field| field.field != "schedule.since");
-    fields.dedup_by(|next, last| next.field == "image_digest" && last.field == "image");
-    fields.sort_by_key(|field| field.field != "image");
+    let fields = wording::changes_of(service, Some(now), then);
     let text = |field: &FieldChange| match safe_value(field) {
         Some(value) => format!("{service}.{} {value}", field.field),
         None => format!("{service}.{}", field.field),
     };
-    fields.iter().map(|field| shortened(text(field), SUMMARY_CHARS_MAX)).collect()
+    let mut texts: Vec<String> = fields.iter().map(|field| shortened(text(field), SUMMARY_CHARS_MAX)).collect();
+    texts.dedup();
+    texts
 }
 
-/// The new value, if it is a number or an image name without its registry. Other strings may be secret.
+/// The new value, if it is an amount or an image name without its registry. Other strings may be secret.
 fn safe_value(change: &FieldChange) -> Option<&str> {
     let value = change.after.as_deref()?;
     match change.field.as_str() {
-        "image" => value.trim_matches('"').split('@').next()?.rsplit('/').next(),
-        _ => value.parse::<i64>().is_ok().then_some(value),
+        "image" => value.split(['@', ' ']).next()?.rsplit('/').next(),
+        _ => value.split(' ').next().filter(|amount| amount.starts_with(|c: char| c.is_ascii_digit() || c == '-')),
     }
 }
 
@@ -404,7 +406,7 @@ mod tests {
         for (now, then, text) in [
             (&AppSpec::default(), &now, "deploy"),
             (&now, &now, "deploy"),
-            (&now, &imaged, "deploy: web.image web:2, web.command, web.replicas 3"),
+            (&now, &imaged, "deploy: web.image web:2, web.command, web.deploy.replicas 3"),
             (&now, &environed, "deploy: web.environment.LEVEL"),
             (&now, &spec(&[("shop", web(1)), ("web", web(2))]), "deploy: db removed, shop added"),
             (&now, &much, "deploy: web.environment.NAME_10, web.environment.NAME_11 and 18 more"),

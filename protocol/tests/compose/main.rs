@@ -15,6 +15,7 @@ mod replicas;
 mod schema;
 mod sidecars;
 mod syntax;
+mod wording;
 
 use std::path::{Path, PathBuf};
 

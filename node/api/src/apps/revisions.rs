@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use rialto_protocol::api::plan::{Plan, plan};
+use rialto_protocol::api::plan::{WordedPlan, plan};
 use rialto_protocol::api::{Envelope, ErrorCode, credentials};
 use rialto_protocol::model::AppSpec;
 use schemars::JsonSchema;
@@ -18,9 +18,9 @@ use crate::http::extract::{NoOptions, Options, Segments};
 #[derive(Serialize, JsonSchema)]
 pub struct RevisionDetail {
     /// The difference from the state that the revision's author saw.
-    changes: Plan,
+    changes: WordedPlan,
     /// The changes that a rollback to this revision would make now.
-    rollback: Plan,
+    rollback: WordedPlan,
     /// The specification of each service at this revision.
     services: BTreeMap<String, Value>,
 }
@@ -41,8 +41,8 @@ pub async fn one(
         let _permits = (permit, history);
         let (before, after) = stored.specs()?;
         let masked = |from: Option<&AppSpec>| {
-            let mut found = plan(&app, from, &after);
-            credentials::mask_plan(&mut found);
+            let mut found = WordedPlan::new(plan(&app, from, &after), from, &after);
+            found.mask();
             found
         };
         let services = after.services.iter();

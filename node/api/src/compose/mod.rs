@@ -19,8 +19,8 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{FromRequest, Request};
 use rialto_node_base::pool::Permit;
-use rialto_protocol::api::plan::{self, Plan};
-use rialto_protocol::api::{CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, conflict_remark, credentials};
+use rialto_protocol::api::plan::{self, WordedPlan};
+use rialto_protocol::api::{CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, conflict_remark};
 use rialto_protocol::compose;
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -84,7 +84,7 @@ pub struct ComposePlan {
     /// The app's name, if the files have no errors.
     app: Option<String>,
     /// The changes that a deploy would make, if there are no errors. Values that look like credentials are masked.
-    plan: Option<Plan>,
+    plan: Option<WordedPlan>,
     /// The first 200 errors.
     errors: Vec<ComposeProblem>,
     /// The first 200 warnings.
@@ -126,7 +126,7 @@ pub async fn plan(
     let mut plan = None;
     if let Some(loaded) = loaded.as_mut().filter(|_| !check) {
         match admit(&api, loaded).await {
-            Ok(()) if loaded.is_unchanged => plan = Some(Plan { app: loaded.app.clone(), ..Plan::default() }),
+            Ok(()) if loaded.is_unchanged => plan.insert(WordedPlan::default()).plan.app.clone_from(&loaded.app),
             Ok(()) => plan = Some(compare(&api, loaded, &mut report).await?),
             Err(problem) if problem.status().is_client_error() => report.errors.push(report.locate(problem)),
             Err(problem) => return Err(problem),
@@ -206,7 +206,7 @@ async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> {
 }
 
 /// Compares the upload with the deployed app.
-async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> Result<Plan, Problem> {
+async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> Result<WordedPlan, Problem> {
     let (name, mut started) = (loaded.app.clone(), loaded.spec.clone());
     started.services.retain(|_, service| service.replicas > 0);
     let found = api.read(move |view| {
@@ -235,6 +235,7 @@ async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> Resul
     }
     found.notes.extend(plan::volume_notes(app, &spec, Some(&volumes)));
     found.notes.extend(api.image_volume_notes(&spec).await);
-    credentials::mask_plan(&mut found);
+    let mut found = WordedPlan::new(found, deployed.as_ref().map(|deployed| &deployed.spec), &spec);
+    found.mask();
     Ok(found)
 }

@@ -161,6 +161,7 @@ async fn plans_and_revisions_show_masked_differences() {
     assert_eq!(api.get(&path(0)).await.1["changes"]["is_new"], true);
     let second = api.get(&path(1)).await.1;
     assert_eq!((fields(&second["changes"]), fields(&second["rollback"])), (change(1, 2), change(3, 2)));
+    assert_eq!(second["rollback"]["settings"]["web"], change(3, 2));
     assert!(!second.to_string().contains("hunter"), "{second}");
     assert_eq!(api.get("/v1/apps/shop/history/00").await.0, 404);
 }
