@@ -42,6 +42,8 @@ pub enum Input {
         namespace: String,
         measured: DiskMeasurement,
     },
+    /// The bytes that are left on the data directory's disk.
+    DiskFree(u64),
 }
 
 /// Any request from a client to a brain. [`Request`] is closed, so a new request is a variant here.

@@ -71,4 +71,13 @@ impl World {
             self.arm(machine);
         }
     }
+
+    /// Tells a running brain how many bytes are left on its machine's disk.
+    pub fn report_free_space(&mut self, machine: usize, bytes: u64) {
+        let now = self.machines[machine].now(self.now_us);
+        let Some(brain) = self.machines[machine].brain.as_mut() else { return };
+        let outputs = brain.step(now, Input::DiskFree(bytes));
+        self.perform(machine, outputs);
+        self.arm(machine);
+    }
 }

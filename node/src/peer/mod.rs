@@ -296,6 +296,7 @@ impl Peer {
             services::overflow::start(network, config.overflow_range, handle.clone(), closing.clone()).await;
         }
         handle.tell(Request::Describe(describe.now())).await;
+        host_monitor::report_free_space(data_dir.path(), &brain_inputs);
         bootstrap::log_changed_hardware(me, &config.name, &handle).await;
         tokio::spawn(bootstrap::warn_on_removal(me, data_dir.path().into(), handle.clone(), warnings.clone()));
         let sources = network.as_ref().map(Network::sources).unwrap_or_default();
@@ -326,6 +327,9 @@ impl Peer {
         if let Some(sessions) = &sessions {
             adapters::containers::sweep_volumes(sessions, handle.clone());
             tokio::spawn(services::disk_monitor::run(data_dir.path().into(), handle.clone(), brain_inputs.clone()));
+            tokio::spawn(
+                closing.clone().run_until_cancelled_owned(services::cache_eviction::run(data_dir.path().into())),
+            );
             tokio::spawn(services::sibling_hosts::run(sessions.clone(), handle.clone()));
             tokio::spawn(services::cpu_monitor::run(sessions.clone(), handle.clone(), brain_events.clone()));
         }
@@ -385,7 +389,7 @@ impl Peer {
         }
         tokio::spawn(secrets.keep(closing.clone()));
         let present = move || images.as_ref().map(names).unwrap_or_default();
-        tokio::spawn(host_monitor::measure(describe, present, count, handle.clone(), brain_events));
+        tokio::spawn(host_monitor::measure(describe, present, count, handle.clone(), (brain_events, brain_inputs)));
 
         let task_net = network.zip(kept).map(|(network, kept)| TaskNetwork { network, kept, is_idle });
         let peer = Self { task_net, me, config, data_dir, handle, mesh, leases, closing, serving, stop, ended };

@@ -73,7 +73,7 @@ function allocation(row) {
   return facts([
     ["CPU", bar(row.cpu_millis, row.cpu_millis_free, cores)],
     ["Memory", bar(row.memory_bytes, row.memory_bytes_free, bytes)],
-    ["Disk", bar(row.disk_bytes ?? 0, row.disk_bytes_free ?? 0, bytes)],
+    ["Disk, reserved or used", bar(row.disk_bytes ?? 0, row.disk_bytes_free ?? 0, bytes)],
     ...others,
   ]);
 }

@@ -42,7 +42,7 @@ pub struct MachineRow {
     /// The size of the disk that tasks write to, or 0 if the machine does not report it.
     #[serde(default)]
     pub disk_bytes: u64,
-    /// The unreserved disk space.
+    /// The disk space that is neither reserved nor in use: the unreserved space, or the disk's free space if that is less.
     #[serde(default)]
     pub disk_bytes_free: u64,
     /// GPUs and other countable resources.

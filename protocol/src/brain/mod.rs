@@ -241,6 +241,10 @@ impl Brain {
                 self.agent.disk_measured(&mut self.env, &namespace, &measured);
                 Event::Woke
             }
+            Input::DiskFree(bytes) => {
+                self.agent.free_space_measured(&mut self.env, bytes);
+                Event::Woke
+            }
             Input::Peer { from, message: PeerMessage::Message(message), verified } => {
                 Event::Received { from, message, verified }
             }

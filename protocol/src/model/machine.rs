@@ -93,6 +93,8 @@ pub struct ClockReport {
 
 /// The entry of [`ClockReport::used`] that marks a full disk.
 const DISK_FULL: &str = "disk_full";
+/// The entry with the disk's free space, in MiB.
+const DISK_FREE: &str = "disk_free";
 
 impl ClockReport {
     pub(crate) fn mark_disk_full(&mut self) {
@@ -101,6 +103,15 @@ impl ClockReport {
 
     pub(crate) fn is_disk_full(&self) -> bool {
         self.used.get(DISK_FULL) > 0
+    }
+
+    pub(crate) fn set_disk_free(&mut self, bytes: u64) {
+        self.used.set(DISK_FREE, bytes >> 20);
+    }
+
+    /// The free bytes of the machine's disk. Peers of protocol 3 do not report them.
+    pub(crate) fn disk_free(&self) -> Option<u64> {
+        self.used.0.get(DISK_FREE).map(|mebibytes| mebibytes.saturating_mul(1 << 20))
     }
 }
 

@@ -1,6 +1,7 @@
-//! Queries about full and stalled disks.
+//! Queries about the free space of disks, and about full and stalled ones.
 
 use super::View;
+use crate::base::ids::PeerId;
 use crate::membership::State;
 
 /// The maximum number of machines that the warning names.
@@ -10,6 +11,14 @@ impl View<'_> {
     /// How long this peer's current write to its ledger has been in progress, in ms. 0 if there is none.
     pub fn write_pending_ms(&self) -> u64 {
         self.brain.commit_began_ms().map_or(0, |began_ms| self.now.ms.saturating_sub(began_ms))
+    }
+
+    /// The bytes that were left on a machine's disk at its last known measurement.
+    pub(super) fn disk_free(&self, peer: &PeerId) -> Option<u64> {
+        match *peer == self.brain.me() {
+            true => self.brain.agent.disk_free(),
+            false => self.brain.index().vitals.get(peer)?.signed.vitals.disk_free(),
+        }
     }
 
     /// A warning about the other live machines that report a full disk. The driver checks this machine's own.

@@ -11,7 +11,7 @@ use crate::model::constraint::ARCHITECTURE;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, GPUS, MEMORY_BYTES};
 use crate::model::{ClaimState, Executor, Machine, Resources};
 use crate::steward::slot::last_machine;
-use crate::view::{Reach, View};
+use crate::view::{FOR_ADMINS, Reach, View};
 
 fn hold_warning(detail: &str) -> String {
     format!("{HOLD_PREFIX}{detail}")
@@ -65,7 +65,7 @@ impl View<'_> {
             ),
         };
         let plural = if held == 1 { "" } else { "s" };
-        Some(format!("{held} replacement{plural} {time}; `rialto machine unfreeze` ends the hold"))
+        Some(format!("{held} replacement{plural} {time}; `rialto machine unfreeze` ends the hold{FOR_ADMINS}"))
     }
 
     /// The monotonic time in ms at which the hold ends. `Some(None)` is a hold without an end, and `None` means no
@@ -142,7 +142,7 @@ impl View<'_> {
             cpu_millis_free: machine.capacity.free(used, CPU_MILLIS),
             memory_bytes_free: machine.capacity.free(used, MEMORY_BYTES),
             disk_bytes: machine.capacity.get(DISK_BYTES),
-            disk_bytes_free: machine.capacity.free(used, DISK_BYTES),
+            disk_bytes_free: machine.capacity.free(used, DISK_BYTES).min(self.disk_free(peer).unwrap_or(u64::MAX)),
             resources: countable(&machine.capacity, used),
             labels: machine.labels.clone().into_iter().filter(|(name, _)| name != ARCHITECTURE).collect(),
             version: machine.version.clone(),

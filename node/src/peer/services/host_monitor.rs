@@ -6,15 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_node_base::host::is_disk_full;
+use rialto_node_base::host::{available_bytes, is_disk_full};
 use rialto_node_base::reserve;
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::platform;
-use rialto_protocol::Event;
 use rialto_protocol::event::{Description, Request};
 use rialto_protocol::model::constraint::ARCHITECTURE;
 use rialto_protocol::model::hardware::Host;
 use rialto_protocol::model::{Executor, Range, Resources};
+use rialto_protocol::{Event, Input};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
@@ -75,7 +75,7 @@ pub async fn measure(
     images: impl Fn() -> Vec<String> + Send + 'static,
     each: impl Fn() + Send + 'static,
     handle: Handle,
-    events: mpsc::Sender<Event>,
+    (events, inputs): (mpsc::Sender<Event>, mpsc::Sender<Input>),
 ) {
     let mut load = Load::default();
     let mut reported = describe.now();
@@ -93,6 +93,7 @@ pub async fn measure(
         reserve::replenish(&describe.config.data);
         disk_full = is_disk_full(&describe.config.data);
         let measured = Event::Measured { load_millis: load.look(), images: images(), disk_full };
+        report_free_space(&describe.config.data, &inputs);
         if events.send(measured).await.is_err() {
             return;
         }
@@ -106,6 +107,14 @@ pub async fn measure(
             tracing::info!(addresses = ?reported.addresses, "machine description changed");
             let _ = handle.request(Request::Describe(description)).await;
         }
+    }
+}
+
+/// Tells the brain how much space the data directory's disk has left.
+pub fn report_free_space(data: &Path, inputs: &mpsc::Sender<Input>) {
+    if let Some(bytes) = available_bytes(data) {
+        // If the brain is busy, it gets the next measurement.
+        let _ = inputs.try_send(Input::DiskFree(bytes));
     }
 }
 

@@ -46,6 +46,17 @@ impl Agent {
         };
     }
 
+    /// Notes the disk's free space for the next clock report. Only the first measurement causes a report.
+    pub(in crate::brain) fn free_space_measured(&mut self, env: &mut Env, bytes: u64) {
+        if self.disk_free.replace(bytes).is_none() {
+            env.signal(Signal::DiskChanged);
+        }
+    }
+
+    pub(crate) fn disk_free(&self) -> Option<u64> {
+        self.disk_free
+    }
+
     pub(in crate::brain) fn measured(&mut self, env: &mut Env, load_millis: u64, images: Vec<String>, disk_full: bool) {
         self.bidder.load_millis = load_millis;
         self.images = images.into_iter().collect();

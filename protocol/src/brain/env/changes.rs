@@ -28,7 +28,7 @@ pub(in crate::brain) enum Signal {
     Witnessed(PeerId),
     /// The agent took over a description of this machine.
     Described,
-    /// This machine's disk filled up, or has room again.
+    /// This machine's disk filled up, has room again, or was measured for the first time.
     DiskChanged,
     /// This machine was removed from the cluster.
     Removed,

@@ -199,6 +199,9 @@ impl Gossip {
         if agent.is_disk_full() {
             vitals.mark_disk_full();
         }
+        if let Some(bytes) = agent.disk_free() {
+            vitals.set_disk_free(bytes);
+        }
         self.vitals.unsigned = Some(vitals.clone());
         env.cx.emit(Effect::SignVitals { vitals });
     }
