@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hyper::Method;
-use rialto_protocol::api::{Envelope, LogLine, Stats, TaskRow, Tasks};
+use rialto_protocol::api::{CountedTasks, Envelope, LogLine, Stats, TaskRow, Tasks};
 
 use super::{Query, escaped};
 use crate::transport::Call;
@@ -36,20 +36,28 @@ pub struct Part {
     pub until: Option<u64>,
 }
 
+fn tasks_call(name: Option<&str>, all: bool) -> Call {
+    let mut query = Query::new("/v1/tasks");
+    for (key, part) in ["app", "service", "slot"].into_iter().zip(name.into_iter().flat_map(|name| name.splitn(3, '.')))
+    {
+        query.add(key, Some(part));
+    }
+    query.add("all", all.then_some("true"));
+    Call::get(query.0)
+}
+
 impl Client {
     /// Lists tasks (`GET /v1/tasks`).
     ///
     /// `name` selects `app`, `app.service` or `app.service.slot`. `all` includes every retained finished task instead
     /// of the last 100.
     pub async fn tasks(&self, name: Option<&str>, all: bool) -> Result<Envelope<Tasks>, Error> {
-        let mut query = Query::new("/v1/tasks");
-        for (key, part) in
-            ["app", "service", "slot"].into_iter().zip(name.into_iter().flat_map(|name| name.splitn(3, '.')))
-        {
-            query.add(key, Some(part));
-        }
-        query.add("all", all.then_some("true"));
-        self.call_json(Call::get(query.0)).await
+        self.call_json(tasks_call(name, all)).await
+    }
+
+    /// Like [`Client::tasks`], and also counts the restarts of each task.
+    pub async fn counted_tasks(&self, name: Option<&str>, all: bool) -> Result<Envelope<CountedTasks>, Error> {
+        self.call_json(tasks_call(name, all)).await
     }
 
     /// Returns the task `app.service.slot` (`GET /v1/tasks/{task}`).

@@ -19,6 +19,26 @@ pub struct Tasks {
     pub remarks: Vec<String>,
 }
 
+/// The response of `GET /v1/tasks`, with the numbers of restarts.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct CountedTasks {
+    /// The rows and the remarks.
+    #[serde(flatten)]
+    pub list: Tasks,
+    /// By task, how often it was started again after it had exited, failed or become unhealthy. Deploys, moves and
+    /// requested restarts do not count. Tasks without a restart are omitted. An older peer omits the field.
+    #[serde(default)]
+    pub restarts: Option<BTreeMap<String, u32>>,
+}
+
+impl CountedTasks {
+    /// Combines a list with its numbers of restarts.
+    pub fn new(list: Tasks, restarts: BTreeMap<String, u32>) -> Self {
+        Self { list, restarts: Some(restarts) }
+    }
+}
+
 /// One row of `rialto ps`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskRow {

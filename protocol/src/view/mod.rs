@@ -40,6 +40,7 @@ mod overview;
 mod reach;
 mod rebalance;
 mod replicas;
+mod restarts;
 mod restores;
 mod rights;
 mod roles;
@@ -85,6 +86,9 @@ use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
 
 pub use crate::ledger::index::token_checker::{TokenChecker, TokenFault};
+
+/// Ends the suggestion of a command that only cluster administrators may run, in a message that any user can see.
+const FOR_ADMINS: &str = " (needs a cluster administrator)";
 
 /// A read-only view of a brain at one moment.
 #[derive(Clone, Copy, Debug)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use rialto_client::{Client, Error};
-use rialto_protocol::api::{Envelope, ErrorCode, MachineRow, Stats, StatsRow, TaskRow, Tasks};
+use rialto_protocol::api::{CountedTasks, Envelope, ErrorCode, MachineRow, Stats, StatsRow, TaskRow};
 use serde::Serialize;
 
 use crate::args::{Top, TopOrder};
@@ -50,7 +50,7 @@ pub struct Task {
     pub namespace: Option<String>,
     #[serde(flatten)]
     pub row: TaskRow,
-    /// The number of attempts before the latest one.
+    /// How often the task was started again after an exit or a failure.
     pub restarts: u32,
     /// `None` unless the container runs and its machine has responded.
     pub stats: Option<StatsRow>,
@@ -80,7 +80,7 @@ impl Snapshot {
 }
 
 /// The responses for one namespace.
-type Responses = (Option<String>, Envelope<Tasks>, Envelope<Stats>);
+type Responses = (Option<String>, Envelope<CountedTasks>, Envelope<Stats>);
 
 /// Takes snapshots, and computes rates from consecutive ones.
 pub struct Sampler<'a> {
@@ -102,19 +102,14 @@ impl<'a> Sampler<'a> {
         for (namespace, tasks, stats) in responses {
             snapshot.warnings.extend(stats.data.remarks);
             current.extend(stats.data.stats.into_iter().map(|row| (row.claim.clone(), row)));
-            // The row of a task that waits for a restart has no attempt, but those of its ended claims do.
-            let mut attempts: BTreeMap<String, u32> = BTreeMap::new();
-            for row in &tasks.data.tasks {
-                let latest = attempts.entry(row.task.clone()).or_default();
-                *latest = row.attempt.max(*latest);
-            }
-            for row in tasks.data.tasks.into_iter().filter(|row| LIVE_STATES.contains(&row.state.as_str())) {
+            let CountedTasks { list, restarts, .. } = tasks.data;
+            let restarts = restarts.unwrap_or_else(|| earlier_attempts(&list.tasks));
+            for row in list.tasks.into_iter().filter(|row| LIVE_STATES.contains(&row.state.as_str())) {
                 let mut stats = row.claim.as_ref().and_then(|claim| current.get(claim)).cloned();
                 let earlier = row.claim.as_ref().and_then(|claim| self.earlier.get(claim));
                 stats.iter_mut().for_each(|stats| rate(stats, earlier));
                 let network_rates = stats.as_ref().zip(earlier).and_then(|(now, earlier)| network_rates(now, earlier));
-                let attempt = if row.claim.is_some() { row.attempt } else { attempts[&row.task] };
-                let restarts = attempt.saturating_sub(1);
+                let restarts = restarts.get(&row.task).copied().unwrap_or(0);
                 snapshot.tasks.push(Task { namespace: namespace.clone(), row, restarts, stats, network_rates });
             }
         }
@@ -145,9 +140,19 @@ impl<'a> Sampler<'a> {
         let client = namespace.iter().fold(self.client.clone(), |client, name| client.with_namespace(name));
         let whole = self.options.name.as_deref();
         let (app, service) = whole.map(Name::of).map_or((None, None), |name| (Some(name.app), name.service));
-        let (tasks, stats) = tokio::try_join!(client.tasks(whole, false), client.stats(app, service))?;
+        let (tasks, stats) = tokio::try_join!(client.counted_tasks(whole, false), client.stats(app, service))?;
         Ok((namespace, tasks, stats))
     }
+}
+
+/// Stands in for the numbers of restarts, which a peer of protocol 3 does not report.
+fn earlier_attempts(rows: &[TaskRow]) -> BTreeMap<String, u32> {
+    let mut counts: BTreeMap<String, u32> = BTreeMap::new();
+    for row in rows {
+        let count = counts.entry(row.task.clone()).or_default();
+        *count = row.attempt.saturating_sub(1).max(*count);
+    }
+    counts
 }
 
 fn network_rates(now: &StatsRow, earlier: &StatsRow) -> Option<(u64, u64)> {

@@ -86,7 +86,7 @@ catalog! {
         TASK_HEALTHY: GAUGE "rialto_task_healthy" [namespace, app, service, task]
             "1 if the task is healthy and 0 if it is unhealthy; absent until a health check has decided";
         TASK_RESTARTS: COUNTER "rialto_task_restarts" [namespace, app, service, task]
-            "Earlier attempts of the task on any machine, including those that an update replaced";
+            "Restarts of the task on any machine after an exit or a failure; deploys and moves do not count";
         TASKS_OMITTED: GAUGE "rialto_omitted_tasks" [namespace]
             "Tasks on this machine that have no series of their own";
     }

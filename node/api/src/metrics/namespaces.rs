@@ -21,12 +21,13 @@ pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>
         let (view, is_meant) = (brain.view(now), |name: &str| only.as_deref().is_none_or(|only| only == name));
         // A task that keeps crashing has no live claim for most of the time.
         let claims = [view.own_live_claims(), view.own_restarting_claims()].concat();
+        let claims: Vec<_> = claims.into_iter().map(|claim| (view.own_restarts(&claim), claim)).collect();
         (view.usage(is_meant).namespaces, view.stewarded_services(is_meant), claims, now.wall)
     });
     let (namespaces, services, claims, wall) = state.await.ok_or_else(Problem::going_down)?;
-    let mut claims_of: BTreeMap<String, Vec<Arc<Claim>>> = BTreeMap::new();
-    for claim in claims {
-        claims_of.entry(claim.task.app.namespace.clone()).or_default().push(claim);
+    let mut claims_of: BTreeMap<String, Vec<(u32, Arc<Claim>)>> = BTreeMap::new();
+    for (restarts, claim) in claims {
+        claims_of.entry(claim.task.app.namespace.clone()).or_default().push((restarts, claim));
     }
     for row in &namespaces {
         collect_quota(scrape, row);

@@ -53,36 +53,37 @@ impl LastMeasurement {
     }
 }
 
-/// Adds the metrics of one namespace's claims. `wall` is the time in ms since the Unix epoch.
-pub fn collect(scrape: &mut Scrape, namespace: &str, claims: &[Arc<Claim>], measured: &Measured, wall: u64) {
+/// Adds the metrics of one namespace's claims, each of which comes with its number of restarts. `wall` is the time in ms
+/// since the Unix epoch.
+pub fn collect(scrape: &mut Scrape, namespace: &str, claims: &[(u32, Arc<Claim>)], measured: &Measured, wall: u64) {
     let mut used = Resources::of(0, 0);
-    let mut tasks: BTreeMap<&TaskId, &Claim> = BTreeMap::new();
-    for claim in claims.iter().map(Arc::as_ref) {
+    let mut tasks: BTreeMap<&TaskId, (u32, &Claim)> = BTreeMap::new();
+    for (restarts, claim) in claims.iter().map(|(restarts, claim)| (*restarts, claim.as_ref())) {
         if let Some((usage, millis)) = measured.get(&claim.id) {
             used.add(&Resources::of(*millis, usage.memory_bytes));
         }
         // During an update, two attempts of a task can share a machine. The newest one that runs represents it.
         let rank = |claim: &Claim| (claim.state == ClaimState::Running, claim.attempt);
-        let chosen = tasks.entry(&claim.task).or_insert(claim);
-        if rank(claim) > rank(chosen) {
-            *chosen = claim;
+        let chosen = tasks.entry(&claim.task).or_insert((restarts, claim));
+        if rank(claim) > rank(chosen.1) {
+            *chosen = (restarts, claim);
         }
     }
     for (resource, amount) in &used.0 {
         scrape.add(&metric::NAMESPACE_USED, &[resource, namespace], *amount as f64);
     }
-    let is_reported = |claim: &&Claim| {
+    let is_reported = |(_, claim): &(u32, &Claim)| {
         !claim.task.app.is_framework() || wall.saturating_sub(claim.accepted_at) >= FRAMEWORK_TASK_AGE_MS
     };
     let mut omitted = tasks.len();
-    for claim in tasks.into_values().filter(is_reported).take(TASKS_MAX) {
-        collect_task(scrape, claim, measured.get(&claim.id).map(|(usage, _)| usage));
+    for (restarts, claim) in tasks.into_values().filter(is_reported).take(TASKS_MAX) {
+        collect_task(scrape, claim, restarts, measured.get(&claim.id).map(|(usage, _)| usage));
         omitted -= 1;
     }
     scrape.add(&metric::TASKS_OMITTED, &[namespace], omitted as f64);
 }
 
-fn collect_task(scrape: &mut Scrape, claim: &Claim, usage: Option<&Usage>) {
+fn collect_task(scrape: &mut Scrape, claim: &Claim, restarts: u32, usage: Option<&Usage>) {
     let (task, name) = (&claim.task, claim.task.to_string());
     let labels = [task.app.namespace.as_str(), task.app.name.as_str(), task.service.as_str(), name.as_str()];
     let is_running = claim.state == ClaimState::Running;
@@ -90,7 +91,7 @@ fn collect_task(scrape: &mut Scrape, claim: &Claim, usage: Option<&Usage>) {
     if is_running && matches!(claim.health, Health::Healthy | Health::Unhealthy) {
         scrape.add_flag(&metric::TASK_HEALTHY, &labels, claim.health == Health::Healthy);
     }
-    scrape.add(&metric::TASK_RESTARTS, &labels, claim.attempt.saturating_sub(1).into());
+    scrape.add(&metric::TASK_RESTARTS, &labels, restarts.into());
     if claim.state.has_ended() {
         return;
     }

@@ -22,7 +22,7 @@ pub mod watch;
 use std::time::Duration;
 
 use axum::Json;
-use rialto_protocol::api::{Envelope, ErrorCode, TaskRow, Tasks};
+use rialto_protocol::api::{CountedTasks, Envelope, ErrorCode, TaskRow, Tasks};
 use rialto_protocol::view::TaskFilter;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -61,7 +61,10 @@ pub struct ListOptions {
     all: bool,
 }
 
-pub async fn list(api: Shared, Options(options): Options<ListOptions>) -> Result<Json<Envelope<Tasks>>, Problem> {
+pub async fn list(
+    api: Shared,
+    Options(options): Options<ListOptions>,
+) -> Result<Json<Envelope<CountedTasks>>, Problem> {
     let ListOptions { app, service, slot, all } = options;
     if service.is_some() && app.is_none() || slot.is_some() && service.is_none() {
         return Err(Problem::invalid("`service` requires `app`, and `slot` requires `service`").at("query"));
@@ -69,7 +72,8 @@ pub async fn list(api: Shared, Options(options): Options<ListOptions>) -> Result
     api.answer(move |view| {
         let mut remarks = view.remarks();
         remarks.extend(view.conflicts(app.as_deref()));
-        Ok(Tasks { tasks: view.tasks(&TaskFilter { app, service, slot, all }), remarks })
+        let filter = TaskFilter { app, service, slot, all };
+        Ok(CountedTasks::new(Tasks { tasks: view.tasks(&filter), remarks }, view.restarts(&filter)))
     })
     .await
 }

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use super::finished::CLEANUP_MS;
 use super::machine::drains;
 use super::{Agent, GANG_HOLD_MS};
-use crate::base::codec::{decode, encode};
+use crate::base::codec::decode;
 use crate::base::ids::ClaimId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
+use crate::brain::rules;
 use crate::effect::Effect;
 use crate::event::TaskReport;
 use crate::ledger::index::ClaimEntry;
@@ -50,7 +51,8 @@ impl Agent {
             return self.write_bundled_claim(env, claim, urgency);
         }
         env.apply_own_claim(claim.id, Some(Arc::new(claim.clone())));
-        env.cx.write(Kind::CLAIM, &claim.id.hex(), Some(encode(claim)), urgency);
+        let value = rules::encode_claim(env, claim);
+        env.cx.write(Kind::CLAIM, &claim.id.hex(), Some(value), urgency);
     }
 
     /// Applies the executor's report about a task.

@@ -7,6 +7,7 @@
 //! - `terms`: the contents of solicitations and awards.
 //! - `stop_order`: which services must end before which.
 //! - `images`: the images that a service needs, and whether a machine can provide them.
+//! - `restarts`: which attempts of a task count as restarts.
 //! - `budgets`: which tasks a disruption budget protects.
 //! - `preemption`: which tasks must give way under quotas, and why a quota holds a task back.
 
@@ -17,6 +18,7 @@ mod filter;
 mod images;
 mod policy;
 mod preemption;
+mod restarts;
 mod slots;
 pub(super) mod stop_order;
 mod terms;
@@ -30,6 +32,7 @@ pub(super) use filter::{home_app, running_on, unfit_for_shared_network};
 pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable, stranded_image};
 pub(super) use policy::unfit_for_namespace;
 pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption};
+pub(crate) use restarts::{encode_claim, restarts};
 pub(super) use slots::{NO_SLOTS, machine_slots, may_host_replica, replica_home, task_of, volumes_of, wanted_slots};
 pub(super) use terms::{HOST_IMAGE, award, digest_to_run, held_digest, revision_of_any, solicit_for};
 pub(crate) use terms::{apart_from, revision_of};
