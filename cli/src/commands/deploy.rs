@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rialto_client::{Client, Error, Wait};
-use rialto_protocol::api::plan::Plan;
+use rialto_protocol::api::plan::WordedPlan;
 use rialto_protocol::api::{ErrorCode, PullRow, TaskRow};
 use rialto_protocol::model::AppSpec;
 use tokio::time::{Instant, sleep};
@@ -131,7 +131,7 @@ pub async fn deployed_spec(client: &Client, app: &str) -> Result<Option<AppSpec>
 }
 
 /// Prints the whole plan on a terminal, and only its notes otherwise.
-fn show(plan: &Plan, show_secrets: bool) {
+fn show(plan: &WordedPlan, show_secrets: bool) {
     if prompt::is_interactive() {
         report(plan::format(plan, false, show_secrets).trim_end());
     } else {
@@ -215,8 +215,9 @@ pub async fn wait_until_ready(
                 if left > POLL_INTERVAL {
                     continue;
                 }
-                let message =
-                    format!("{whole} is not running after {} s: {}", deadline.timeout().as_secs(), progress.summary());
+                let is_rollout = tasks.tasks.iter().any(|row| row.outdated && progress::serves(row));
+                let (goal, seconds) = (if is_rollout { "updated" } else { "running" }, deadline.timeout().as_secs());
+                let message = format!("{whole} is not {goal} after {seconds} s: {}", progress.summary());
                 let failure = Failure::new(Exit::TimedOut, message);
                 return Err(failure
                     .hint(format!("the app stays deployed and the cluster keeps trying; see `rialto ps {whole}`")));

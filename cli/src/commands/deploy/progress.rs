@@ -35,10 +35,24 @@ struct DesiredService {
 pub struct ServiceProgress<'a> {
     pub name: &'a str,
     pub image: &'a str,
+    /// The slots whose task of the current revision is ready.
     pub running: usize,
+    /// The further slots in which a task of an earlier revision still serves.
+    pub outdated: usize,
     pub wanted: usize,
     /// The tasks that are not ready.
     pub waiting: Vec<&'a TaskRow>,
+}
+
+impl ServiceProgress<'_> {
+    /// Formats the tasks that serve: `web 2/3`, or `web 3/3 (1 updated)` during a rollout.
+    pub fn counts(&self) -> String {
+        let Self { name, running, outdated, wanted, .. } = self;
+        match outdated {
+            0 => format!("{name} {running}/{wanted}"),
+            _ => format!("{name} {}/{wanted} ({running} updated)", running + outdated),
+        }
+    }
 }
 
 impl Progress {
@@ -96,17 +110,22 @@ impl Progress {
             let own = present.values().copied().filter(is_own);
             let (up, mut waiting): (Vec<&TaskRow>, Vec<&TaskRow>) = own.partition(|row| is_up(row));
             let wanted = service.replicas.map_or(up.len() + waiting.len(), |replicas| replicas as usize);
+            let old = rows.iter().filter(is_own).filter(|row| row.outdated && serves(row));
+            let mut old: BTreeSet<&String> = old.map(|row| &row.task).collect();
+            for row in &up {
+                old.remove(&row.task);
+            }
             // Tasks of the old revision are counted but not listed. The rollout replaces them later.
             waiting.retain(|row| !row.outdated);
             waiting.sort_by_key(|row| (row.slot.parse().unwrap_or(u32::MAX), &row.slot));
-            ServiceProgress { name, image: &service.image, running: up.len(), wanted, waiting }
+            ServiceProgress { name, image: &service.image, running: up.len(), outdated: old.len(), wanted, waiting }
         };
         self.services.iter().map(of).collect()
     }
 
     fn changes(&mut self, rows: &[TaskRow], remarks: &[String]) -> Changes {
         let counts = self.services_progress(rows).into_iter();
-        let counts = counts.map(|service| format!("{} {}/{}", service.name, service.running, service.wanted));
+        let counts = counts.map(|service| service.counts());
         let summary = counts.collect::<Vec<_>>().join(", ");
         // Stopped and superseded tasks ended on purpose.
         let is_notable = |row: &&TaskRow| match row.state.as_str() {
@@ -138,10 +157,14 @@ impl Progress {
 
 /// Returns whether a task of the current revision is running and healthy, or has succeeded.
 pub fn is_up(row: &TaskRow) -> bool {
+    !row.outdated && (serves(row) || row.state == "exited" && row.exit_code == Some(0))
+}
+
+/// Returns whether a task of any revision is running and healthy.
+pub fn serves(row: &TaskRow) -> bool {
     let is_fit = row.health.as_deref().is_none_or(|health| health == "healthy");
     // A running task has a reason only if its machine is not responding.
-    let runs = row.state == "running" && is_fit && row.reason.is_none();
-    !row.outdated && (runs || row.state == "exited" && row.exit_code == Some(0))
+    row.state == "running" && is_fit && row.reason.is_none()
 }
 
 struct Changes {
@@ -187,6 +210,12 @@ mod tests {
         assert_eq!(first.reasons, ["shop.db.1 is pending: no machine has 64 GiB free", "holding back"]);
         let again = progress.changes(&rows, &["holding back".into()]);
         assert!(again.summary.is_none() && again.reasons.is_empty());
+
+        let old = |slot| TaskRow { outdated: true, ..row("web", slot, "running", None) };
+        for (new, counts) in [("starting", "db 0/1, web 2/2 (0 updated)"), ("running", "db 0/1, web 2/2 (1 updated)")] {
+            let rows = [row("web", "1", new, None), old("1"), old("2")];
+            assert_eq!(progress.changes(&rows, &[]).summary.as_deref(), Some(counts));
+        }
 
         let each = ServiceSpec { mode: Mode::Global, ..service(1) };
         let nightly = ServiceSpec { schedule: Some(Schedule::default()), ..service(1) };

@@ -5,6 +5,7 @@ use rialto_protocol::api::{PullRow, TaskRow};
 use super::progress::ServiceProgress;
 use crate::commands::ps::state;
 use crate::human;
+use crate::namespace::in_suggestions;
 use crate::output::one_line;
 
 /// The maximum number of notes below the tree.
@@ -19,14 +20,14 @@ pub fn tree(
     height: usize,
 ) -> Vec<String> {
     let remarks: Vec<String> =
-        remarks.iter().take(REMARKS_MAX).map(|remark| format!("note: {}", one_line(remark))).collect();
+        remarks.iter().take(REMARKS_MAX).map(|remark| format!("note: {}", in_suggestions(&one_line(remark)))).collect();
     let free_lines = height.saturating_sub(1 + services.len() + remarks.len());
     let most = tasks_each(services, free_lines);
     let last = services.len().saturating_sub(1);
     let mut lines = vec![app.to_string()];
     for (at, service) in services.iter().enumerate() {
         let (branch, trunk) = if at == last { ("└─", "  ") } else { ("├─", "│ ") };
-        lines.push(format!("{branch} {} {}/{}", service.name, service.running, service.wanted));
+        lines.push(format!("{branch} {}", service.counts()));
         let count = service.waiting.len();
         // "and 1 more" would take as much space as the task itself.
         let listed = if most > 0 && count == most + 1 { count } else { most.min(count) };
@@ -59,7 +60,7 @@ fn task(app: &str, row: &TaskRow, image: &str, pulls: &[PullRow]) -> String {
         Some(pull) => pulling(pull),
         None => state(row),
     };
-    let reason = row.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    let reason = row.reason.as_ref().map(|reason| format!(": {}", in_suggestions(reason))).unwrap_or_default();
     one_line(&format!("{name}{place}: {stands}{reason}"))
 }
 
@@ -92,7 +93,8 @@ mod tests {
             row("3", "pending", None, Some("no machine has 64 GiB free")),
             row("4", "starting", Some("m3"), None),
         ];
-        let of = |name, running, waiting| ServiceProgress { name, image: "nginx", running, wanted: 4, waiting };
+        let of =
+            |name, running, waiting| ServiceProgress { name, image: "nginx", running, outdated: 0, wanted: 4, waiting };
         let services = [of("db", 4, vec![]), of("web", 1, rows.iter().collect())];
         let pull = PullRow { machine: "m2".into(), image: "nginx".into(), bytes: 12 << 20, bytes_total: 48 << 20 };
         let remarks = ["holding back 1 replacement".to_string()];
