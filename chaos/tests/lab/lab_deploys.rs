@@ -47,6 +47,10 @@ fn a_refused_command_changes_nothing() {
         expect(&run(&lab, "shop", &clash, &[command]), 4, "port 8000/tcp of web is already published");
         expect(&run(&lab, "shop", &web("volumes: ['/srv/in:/in:ro']"), &[command]), 7, "allows no bind mounts");
     }
+    let images = "services: {a: {image: one}, b: {image: two}, c: {image: one}}";
+    expect(&run(&lab, "shop", images, &["deploy"]), 7, "no machine has the images one, two;");
+    let binds = "services: {a: {image: host, command: [a], volumes: ['/a:/a']}, b: {image: host, command: [b], volumes: ['/b:/b']}}";
+    expect(&run(&lab, "shop", binds, &["deploy"]), 7, "bind mounts of a (/a), b (/b)");
     expect(&run(&lab, "shop", &web("mem_limit: 9000g"), &["deploy"]), 7, "nothing was changed");
     machine.done(&["namespace", "create", "team", "--limit", "disk=1m", "--allow", "image=host"]).unwrap();
     fs::write(shop.join("large"), vec![1; 2 << 20]).unwrap();

@@ -72,7 +72,9 @@ impl RolloutTracker {
                 return Ok(RolloutState::Failed(failure));
             }
         }
-        if let Some(failure) = rows.iter().find_map(|row| self.stopped(row).or_else(|| self.unprepared(row))) {
+        let mut failures = rows.iter().filter_map(|row| self.stopped(row).or_else(|| self.unprepared(row)));
+        if let Some(mut failure) = failures.next() {
+            failure.message.extend(failures.map(|other| format!("\n  {}", other.message)));
             return Ok(RolloutState::Failed(failure));
         }
         rows.iter().filter_map(|row| self.note(row)).for_each(report);

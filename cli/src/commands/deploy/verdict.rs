@@ -31,7 +31,17 @@ pub fn check_crashes(readiness: &Readiness, rows: &[TaskRow]) -> Result<(), Fail
             )
         }
     };
-    Err(Failure::new(Exit::Failed, crash.to_string()).hint(hint))
+    Err(Failure::new(Exit::Failed, format!("{crash}{}", other_failed_starts(readiness, rows, &crash.task))).hint(hint))
+}
+
+/// Describes the other services that have no running task and could not start one, as a missing image causes.
+fn other_failed_starts(readiness: &Readiness, rows: &[TaskRow], task: &str) -> String {
+    let is_covered = |row: &&TaskRow| row.task == task || (row.state == "running" && !row.outdated);
+    let mut covered: BTreeSet<&String> = rows.iter().filter(is_covered).map(|row| &row.service).collect();
+    let failed = rows.iter().filter(|row| row.state == "failed" && !readiness.is_old_failure(row));
+    let failed = failed.filter_map(|row| Some((row, row.reason.as_ref()?)));
+    let first = failed.filter(|(row, _)| covered.insert(&row.service));
+    first.map(|(row, reason)| format!("\n  {} has failed too: {}", row.task, one_line(reason))).collect()
 }
 
 /// Describes services whose wait has ended, as the predicate of a sentence. Fails if all are jobs that failed earlier.
@@ -72,4 +82,26 @@ fn failed_job(row: &TaskRow, predicate: &str) -> Failure {
         "see `rialto logs {task}`; the app stays deployed, and the job runs again when it changes, or after `rialto \
          restart {app}.{service}`"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crash_names_every_service_that_cannot_start() {
+        let row = |service: &str, state: &str| -> TaskRow {
+            let row = serde_json::json!({
+                "task": format!("shop.{service}.1"), "app": "shop", "service": service, "slot": "1", "state": state,
+                "ports": [], "attempt": 1, "reason": format!("no image {service}"),
+            });
+            serde_json::from_value(row).unwrap()
+        };
+        let services = ["a", "b", "c"].map(|name| (name.to_string(), ServiceSpec::default())).into();
+        let readiness = Readiness::new(&AppSpec { services, single_run: false });
+        let mut rows = ["a", "a", "a", "b", "b", "c"].map(|service| row(service, "failed")).to_vec();
+        rows.push(row("c", "running"));
+        let message = check_crashes(&readiness, &rows).unwrap_err().message;
+        assert!(message.ends_with("no image a\n  shop.b.1 has failed too: no image b"), "{message}");
+    }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use rialto_node_images::LookupError;
-use rialto_protocol::api::ErrorCode;
+use rialto_protocol::api::{ErrorCode, listed};
 use rialto_protocol::model::app::registry_of;
 use rialto_protocol::model::{AppSpec, PullPolicy};
 use rialto_protocol::view::View;
@@ -38,16 +38,17 @@ impl Shared {
         let unknown = names.filter(|name| !known.contains_key(name)).collect();
         known.extend(self.query_registries(unknown, TIMEOUT).await);
         // The image may have been imported in the meantime.
+        let (mut first, mut faults) = (None, Vec::new());
         for (service, image) in replaced().await? {
             if let Some(Err(LookupError::NotFound(reason))) = at_registry(&image).and_then(|name| known.get(&name)) {
-                let message =
-                    format!("the image {image} of {app}.{service} does not exist ({reason}); nothing was changed");
-                return Err(Problem::new(ErrorCode::Unplaceable, message)
-                    .at(format!("spec.services.{service}.image"))
-                    .hint("check the name and the tag, or push or import the image first"));
+                faults.push(format!("the image {image} of {app}.{service} does not exist ({reason})"));
+                first.get_or_insert(service);
             }
         }
-        Ok(())
+        let Some(service) = first else { return Ok(()) };
+        Err(Problem::new(ErrorCode::Unplaceable, format!("{}; nothing was changed", listed(faults)))
+            .at(format!("spec.services.{service}.image"))
+            .hint("check the name and the tag, or push or import the image first"))
     }
 
     /// Checks the registry images of the revision whose ID starts with `to`, if no machine has them. The brain checks
@@ -77,6 +78,7 @@ impl Shared {
             });
             pinned.collect()
         });
+        let mut faults = Vec::new();
         for (image, result) in self.query_registries(absent.await?, TIMEOUT).await {
             let reason = match result {
                 Err(LookupError::NotFound(reason)) => reason,
@@ -84,11 +86,13 @@ impl Shared {
                 Err(LookupError::Unreachable(reason)) if registry_of(&image) == Some("localhost") => reason,
                 _ => continue,
             };
-            let message =
-                format!("cannot roll back: the image {image} no longer exists ({reason}); nothing was changed");
-            return Err(Problem::invalid(message).at("to").hint("push or import it again, or choose another revision"));
+            faults.push(format!("the image {image} no longer exists ({reason})"));
         }
-        Ok(())
+        if faults.is_empty() {
+            return Ok(());
+        }
+        let message = format!("cannot roll back: {}; nothing was changed", listed(faults));
+        Err(Problem::invalid(message).at("to").hint("push or import it again, or choose another revision"))
     }
 }
 

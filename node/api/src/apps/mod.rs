@@ -290,14 +290,16 @@ pub fn placement_error(view: View<'_>, spec: &AppSpec) -> Option<Problem> {
             || (pulls && registry_of(image).is_some())
             || images.iter().any(|row| tag_of(&row.name) == tag_of(image))
     };
-    let missing = spec.services.iter().find(|(_, service)| !is_there(service));
-    missing.map(|(name, service)| {
-        Problem::new(ErrorCode::Unplaceable, format!("no machine has the image {}", service.image))
+    let missing: Vec<_> = spec.services.iter().filter(|(_, service)| !is_there(service)).collect();
+    let names: BTreeSet<String> = missing.iter().map(|(_, service)| service.image.clone()).collect();
+    let (noun, pronoun) = if names.len() == 1 { ("image", "it") } else { ("images", "each") };
+    missing.first().map(|(name, _)| {
+        Problem::new(ErrorCode::Unplaceable, format!("no machine has the {noun} {}", listed(names)))
             .at(format!("spec.services.{name}.image"))
-            .hint(
-                "add it with `rialto image import` or `rialto image pull`, or include its registry in the name \
-                 (HOST/NAME)",
-            )
+            .hint(format!(
+                "add {pronoun} with `rialto image import` or `rialto image pull`, or include its registry in the name \
+                 (HOST/NAME)"
+            ))
     })
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::api::listed;
 use crate::base::codec::encode;
 use crate::base::ids::AppId;
 use crate::brain::context::Urgency;
@@ -152,13 +153,34 @@ pub(crate) fn import_notes(env: &Env, namespace: &str, app: &str, spec: &AppSpec
     notes
 }
 
-/// Refuses a rollback to a service whose image no reachable machine has and no registry can provide.
-pub(super) fn check_rollback(
+/// Refuses a rollback to services whose images no reachable machine has and no registry can provide.
+pub(super) fn check_rollback<'a>(
     env: &Env,
     namespace: &str,
     app: &str,
-    (name, service): (&str, &ServiceSpec),
+    services: impl IntoIterator<Item = (&'a String, &'a ServiceSpec)>,
 ) -> Result<(), RequestError> {
+    let (mut names, mut images) = (Vec::new(), BTreeSet::new());
+    for (name, service) in services {
+        let gone = gone_images(env, namespace, app, (name, service));
+        names.extend((!gone.is_empty()).then(|| name.clone()));
+        images.extend(gone);
+    }
+    let noun = match images.len() {
+        0 => return Ok(()),
+        1 => "image",
+        _ => "images",
+    };
+    Err(RequestError::Invalid(format!(
+        "cannot roll {} back: no reachable machine has the {noun} {}; nothing was changed; import the {noun} again, or \
+         choose another revision",
+        listed(names),
+        listed(images)
+    )))
+}
+
+/// Describes the images that a rollback of one service lacks.
+fn gone_images(env: &Env, namespace: &str, app: &str, (name, service): (&str, &ServiceSpec)) -> Vec<String> {
     let (index, app) = (env.state.index(), env.state.app_named(namespace, app));
     let current = app.and_then(|app| env.state.documents().get(app)?.spec.services.get(name));
     let current = current.filter(|current| current.replicas > 0);
@@ -179,16 +201,9 @@ pub(super) fn check_rollback(
         has_no_registry && !holders.any(|copy| rules::is_reachable(env, &copy.peer))
     };
     let images = NamedImage::all_of(service, service.image_digest.clone());
-    let Some(gone) = images.iter().find(|image| service.replicas > 0 && !unchanged.contains(image) && is_gone(image))
-    else {
-        return Ok(());
-    };
-    let build = gone.digest.as_deref().map(|digest| format!(" (build {})", short(digest))).unwrap_or_default();
-    Err(RequestError::Invalid(format!(
-        "cannot roll {name} back: no reachable machine has the image {}{build}; nothing was changed; import the image \
-         again, or choose another revision",
-        gone.name
-    )))
+    let gone = images.iter().filter(|image| service.replicas > 0 && !unchanged.contains(image) && is_gone(image));
+    let build = |digest: &str| format!(" (build {})", short(digest));
+    gone.map(|image| format!("{}{}", image.name, image.digest.as_deref().map(build).unwrap_or_default())).collect()
 }
 
 /// Records that this machine has an image, or no longer has it. `is_brought` means that a user imported it just now.

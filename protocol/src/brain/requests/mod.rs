@@ -215,9 +215,7 @@ impl Requests {
         to: &str,
     ) -> Result<(), RequestError> {
         let spec = spec_after(env, &origin.by.namespace, name, to)?;
-        for (service, then) in &spec.services {
-            images::check_rollback(env, &origin.by.namespace, name, (service, then))?;
-        }
+        images::check_rollback(env, &origin.by.namespace, name, &spec.services)?;
         let Some(app) = env.state.app_named(&origin.by.namespace, name).cloned() else {
             // A deleted generation stays deleted. The next generation starts from the old spec.
             return self.deploy(env, origin, name, spec, true);

@@ -109,7 +109,7 @@ impl Requests {
         };
         let from = from.ok_or_else(unknown)?;
         let spec = Box::new(steward::service_for_rollback(env, &app, &service, from).ok_or_else(unknown)?);
-        super::images::check_rollback(env, &app.namespace, &app.name, (&service, &spec))?;
+        super::images::check_rollback(env, &app.namespace, &app.name, [(&service, &*spec)])?;
         let order = RolloutRequest { revision: from, word };
         self.change(env, origin, app, &Edit::Back { service, spec, order }, "rolled back")
     }

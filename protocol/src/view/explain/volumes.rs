@@ -47,7 +47,7 @@ impl NoVolume {
     /// A suggested next step.
     pub fn way_out(&self) -> &'static str {
         match self {
-            NoVolume::Missing(_) => "list volumes with 'rialto volume ls'",
+            NoVolume::Missing(_) => "list volumes with `rialto volume ls`",
             NoVolume::GivenUp { .. } => "select its machine with --machine, or use the volume's id",
             NoVolume::Several { .. } => "use the volume's id",
         }
@@ -103,8 +103,8 @@ impl View<'_> {
         None
     }
 
-    /// The first service whose bind mounts no machine allows, with an error message. `None` if there is no such service
-    /// or no machine runs containers.
+    /// The first service whose bind mounts no machine allows, with an error message about all such services. `None` if
+    /// there is none or no machine runs containers.
     pub fn unallowed_folder(&self, spec: &AppSpec) -> Option<(String, String)> {
         const MACHINES_MAX: usize = 8;
         let departed = &self.brain.index().departed;
@@ -121,11 +121,11 @@ impl View<'_> {
         if machines.is_empty() {
             return None;
         }
-        spec.services.iter().find_map(|(name, service)| {
-            let asks: Vec<String> = service.container.mounts.asks().collect();
-            if machines.iter().any(|machine| unallowed(&asks, &machine.allows).is_none()) {
-                return None;
-            }
+        let asks = spec.services.iter().map(|(name, service)| (name, Vec::from_iter(service.container.mounts.asks())));
+        let refused: Vec<(&String, Vec<String>)> = asks
+            .filter(|(_, asks)| machines.iter().all(|machine| unallowed(asks, &machine.allows).is_some()))
+            .collect();
+        refused.first().map(|(first, _)| {
             let says = |machine: &&Machine| {
                 let shown: Vec<&str> = machine.allows.iter().filter_map(|allow| allow.strip_prefix("bind=")).collect();
                 let shown = if shown.is_empty() { "no bind mounts".into() } else { shown.join(", ") };
@@ -136,9 +136,11 @@ impl View<'_> {
             let more = said.len().saturating_sub(MACHINES_MAX);
             said.truncate(MACHINES_MAX);
             said.extend((more > 0).then(|| format!("and {more} more machines")));
-            let folders: Vec<&str> = asks.iter().filter_map(|ask| ask.strip_prefix("bind=")).collect();
-            let wants = folders.join(", ");
-            Some((name.clone(), format!("no machine allows the bind mounts of {name} ({wants}): {}", said.join("; "))))
+            let wants = crate::api::listed(refused.iter().map(|(name, asks)| {
+                let folders: Vec<&str> = asks.iter().filter_map(|ask| ask.strip_prefix("bind=")).collect();
+                format!("{name} ({})", folders.join(", "))
+            }));
+            (first.to_string(), format!("no machine allows the bind mounts of {wants}: {}", said.join("; ")))
         })
     }
 
