@@ -35,6 +35,7 @@ mod quotas;
 mod rebalance;
 mod replacements;
 mod replicas;
+mod reports;
 mod restores;
 mod rollouts;
 mod schedules;

@@ -167,6 +167,11 @@ impl View<'_> {
     }
 }
 
+/// Whether these machines could run the task if others gave way.
+pub(super) fn is_contended(reason: &MachineReason) -> bool {
+    matches!(reason.code.as_str(), "full" | "reserved" | "queued")
+}
+
 /// Converts a machine's decline reason. Resource shortages get their amounts later.
 fn declined(reason: DeclineReason) -> Why {
     let say = |code, text: String| Why::Declined { code, text };

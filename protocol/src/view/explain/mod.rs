@@ -11,7 +11,7 @@ mod rights;
 mod tasks;
 mod volumes;
 
-use crate::api::{Explanation, ServiceExplained};
+use crate::api::{Explanation, ServiceExplained, WaitingTask};
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::steward;
 use crate::ledger::Document;
@@ -131,10 +131,16 @@ impl View<'_> {
         told.steward.extend(self.explain_health(app, name, spec, slot));
         told.steward.extend(self.explain_autoscale(app, name).filter(|_| slot.is_none()));
         if placeless > 0 {
-            if attempts.quota.is_none() {
+            told.machines = self.explain_machines(app, spec, &attempts);
+            let has_own_wait = |task: &WaitingTask| {
+                let slot = Subject::of(&task.task).slot.unwrap_or_default();
+                self.waits_for_own_volume(app, name, spec, &slot).is_some()
+            };
+            let waits_for_volume = self.waits_for_volume(app, spec).is_some()
+                || (!told.tasks.is_empty() && told.tasks.iter().all(has_own_wait));
+            if attempts.quota.is_none() && !waits_for_volume && told.machines.iter().any(machines::is_contended) {
                 told.steward.extend(self.explain_share(&app.namespace, spec));
             }
-            told.machines = self.explain_machines(app, spec, &attempts);
         }
         told
     }
