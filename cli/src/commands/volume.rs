@@ -102,12 +102,17 @@ pub(super) async fn awaited(client: &Client, name: &str) -> Result<Option<Volume
     Ok(rows.find(|row| row.state == VOLUME_AWAITED && (row.name == name || row.id == name)))
 }
 
+/// The API's state `here` refers to the volume's machine, which readers would take for their own.
+fn state(row: &VolumeRow) -> &str {
+    if row.state == "here" { "available" } else { &row.state }
+}
+
 fn rows(volumes: &[VolumeRow]) -> String {
     if volumes.is_empty() {
         return String::new();
     }
     let cells =
-        |row: &VolumeRow| vec![row.name.clone(), row.machine.clone(), row.state.clone(), row.services.join(", ")];
+        |row: &VolumeRow| vec![row.name.clone(), row.machine.clone(), state(row).into(), row.services.join(", ")];
     table::table(&["NAME", "MACHINE", "STATE", "SERVICES"], &[], &volumes.iter().map(cells).collect::<Vec<_>>())
 }
 
@@ -116,7 +121,7 @@ fn inspected(row: &VolumeRow) -> String {
         format!("name      {}", row.name),
         format!("id        {}", row.id),
         format!("machine   {}", row.machine),
-        format!("state     {}", row.state),
+        format!("state     {}", state(row)),
         format!("created   {}", row.made_at),
         format!("services  {}", if row.services.is_empty() { "none".into() } else { row.services.join(", ") }),
     ];
