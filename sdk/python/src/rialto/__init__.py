@@ -28,6 +28,8 @@ from .logs import Output
 from .specs import ServiceOptions, service
 from .tasks import Run, Task, TaskStatus
 
+__version__ = "0.1.2"
+
 __all__ = [
     "ApiError",
     "App",

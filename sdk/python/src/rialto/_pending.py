@@ -42,5 +42,6 @@ def explain(transport: Transport, name: str) -> Obstacles:
         services = []
     machines = [row for service in services for row in service["machines"]]
     texts = [row["text"] for row in machines] or [row["why"] for service in services for row in service["tasks"]]
-    text = "; ".join(dict.fromkeys(texts)) or f"see `rialto ps {name}`"
+    cli = f"rialto --namespace {transport.namespace}" if transport.namespace else "rialto"
+    text = "; ".join(dict.fromkeys(texts)) or f"see `{cli} ps {name}`"
     return Obstacles(frozenset(row["code"] for row in machines), text)

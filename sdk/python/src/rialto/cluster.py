@@ -149,6 +149,8 @@ class Cluster:
         retries: int = 3,
         python: str = "python3",
         modules: Sequence[ModuleType | str] = (),
+        pip: Sequence[str] = (),
+        pip_timeout: float = 600.0,
         initializer: Callable[..., object] | None = None,
         initargs: Sequence[Any] = (),
         name: str | None = None,
@@ -160,8 +162,13 @@ class Cluster:
         `python` is the interpreter in the image, which must have the minor version of this one. The source of
         `modules` is sent to the workers. A worker ends after `idle_timeout` seconds without a call. A call whose worker
         is lost runs again, up to `retries` times.
+
+        `pip` has the arguments of a `pip install` that each worker needs, such as `["numpy==2.1"]`. Each machine caches
+        the result. A worker fails if it does not have the packages after `pip_timeout` seconds.
         """
-        settings = Settings(max_workers, min_workers, idle_timeout, retries, python, modules, initializer, initargs)
+        settings = Settings(
+            max_workers, min_workers, idle_timeout, retries, python, modules, initializer, initargs, pip, pip_timeout
+        )
         return Executor(self._transport, specs.service(image, **options), settings, name, priority)
 
     def request(self, method: str, path: str, body: object = None, **query: object) -> dict[str, Any]:

@@ -7,6 +7,8 @@
 | `_link` | The connection to one worker |
 | `_starvation` | The wait for a first worker |
 | `_shipping` | The source code that is sent to each worker |
+| `_requirements` | The packages that the workers need, and the key of their cache |
+| `_install` | The program that installs those packages in the container |
 | `_worker` | The program that runs the calls in the container |
 
 Each worker's container only sleeps. The pool starts `_worker` in it through an exec session and talks to it over its

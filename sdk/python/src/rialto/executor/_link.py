@@ -44,10 +44,16 @@ class Shared:
     # The pickled function and arguments of the initializer.
     initializer: tuple[bytes, bytes] | None
     count_workers: Callable[[], int]
+    # The pickled call that installs packages.
+    install: tuple[bytes, bytes] | None
 
 
 class _Crashed(Exception):
     """The worker's process has ended."""
+
+
+class _NotInstalled(Exception):
+    """The worker cannot install its packages."""
 
 
 class Link:
@@ -67,7 +73,7 @@ class Link:
         self.is_ready = False
         """Whether the worker's process has ever accepted calls."""
         self.failure: str | None = None
-        """The last error, if the link gave up on a task that still runs."""
+        """The error, if the link gave up on a task that still runs."""
         self.idle_since: float | None = None
         self.thread = threading.Thread(target=self._run, name=f"rialto-{task}", daemon=True)
 
@@ -108,7 +114,7 @@ class Link:
         # The task's events end this loop if its machine is lost. The deadline covers a machine that stays a member.
         deadline = Deadline(self._shared.transport.timeout)
         while not self._is_retired and deadline.left():
-            has_started = False
+            has_started = is_crash = False
             try:
                 command = [self._shared.python, "-u", "-c", _shipping.BOOTSTRAP]
                 with closing(Session(self._shared.transport, self._task, command, has_input=True)) as session:
@@ -117,6 +123,9 @@ class Link:
                     return self._serve(session)
             except errors.BrokenPool:
                 raise
+            except _NotInstalled as error:
+                self.failure = f"cannot install the packages in {self._task}: {error}"
+                return
             except (errors.Denied, errors.Invalid) as error:
                 raise errors.BrokenPool(f"cannot start a worker in {self._task}: {error}") from None
             except (errors.RialtoError, _Crashed) as error:
@@ -136,7 +145,9 @@ class Link:
                 backoff, deadline = Backoff(), Deadline(self._shared.transport.timeout)
             elif not self._is_retired:
                 backoff.pause()
-        self.failure = None if self._is_retired else cause
+                # An installation may have taken longer than the deadline. The number of crashes has its own limit.
+                deadline = Deadline(self._shared.transport.timeout) if is_crash else deadline
+        self.failure = None if self._is_retired else f"cannot reach a worker: {cause}"
 
     def _start(self, session: Session) -> None:
         with self._lock:
@@ -159,12 +170,18 @@ class Link:
                 "version, or name its interpreter with `python=`"
             )
         session.write(self._shared.startup)
-        # The first call also shows that the worker has started.
-        first = Call(*self._shared.initializer or (pickle.dumps(int), pickle.dumps(((), {}))), Future())
-        self._send(session, [first])
-        first.complete(self._reply(session)[0][0], self._task)
-        if error := first.future.exception():
+        if self._shared.install and (error := self._prepare(session, self._shared.install)):
+            raise _NotInstalled(error)
+        # This call also shows that the worker has started.
+        if error := self._prepare(session, self._shared.initializer or (pickle.dumps(int), pickle.dumps(((), {})))):
             raise errors.BrokenPool(f"the initializer failed in {self._task}: {error!r}") from error
+
+    def _prepare(self, session: Session, pickled: tuple[bytes, bytes]) -> BaseException | None:
+        """Runs a call of the pool's own, and returns its exception."""
+        call = Call(*pickled, Future())
+        self._send(session, [call])
+        call.complete(self._reply(session)[0][0], self._task)
+        return call.future.exception()
 
     def _serve(self, session: Session) -> None:
         calls, most = self._shared.calls, 1

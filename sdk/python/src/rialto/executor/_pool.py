@@ -20,7 +20,7 @@ import cloudpickle
 from .. import errors, specs
 from .._transport import Deadline, Transport
 from ..framework import Event, Framework
-from . import _shipping
+from . import _requirements, _shipping
 from ._calls import Call, CallQueue
 from ._link import Link, Shared
 from ._starvation import Starvation
@@ -38,6 +38,8 @@ _TICK_SECONDS = 0.1
 _JOIN_SECONDS = 2.0
 # The pool breaks after this many containers in a row have ended by themselves without ever serving.
 _FAILED_STARTS_MAX = 3
+# A pool that has workers does not grow for this long after it has given up on one.
+_HOLD_SECONDS = 30.0
 
 
 @dataclass(frozen=True)
@@ -52,12 +54,16 @@ class Settings:
     modules: Sequence[ModuleType | str]
     initializer: Callable[..., object] | None
     initargs: Sequence[Any]
+    pip: Sequence[str] = ()
+    pip_timeout: float = 600.0
 
     def __post_init__(self) -> None:
         if self.max_workers < 1 or not 0 <= self.min_workers <= self.max_workers:
             raise ValueError("max_workers must be at least 1, and min_workers must be from 0 to max_workers")
         if self.retries < 0 or self.idle_timeout < 0:
             raise ValueError("retries and idle_timeout cannot be negative")
+        if not self.pip_timeout > 0:
+            raise ValueError("pip_timeout must be positive")
 
 
 @dataclass(frozen=True)
@@ -85,8 +91,12 @@ class Executor(concurrent.futures.Executor):
         self._least = min(settings.min_workers, self._most)
         self._calls = CallQueue(settings.retries)
         initializer = settings.initializer and (_dumps(settings.initializer), _dumps((tuple(settings.initargs), {})))
-        startup = _shipping.startup(settings.modules)
-        self._shared = Shared(transport, self._calls, settings.python, startup, initializer, lambda: self._active)
+        requirements = _requirements.read(settings.pip, template.get("environment") or {})
+        install = requirements.call(settings.pip_timeout) if requirements else None
+        startup = _shipping.startup(settings.modules, _requirements.sources() if requirements else None)
+        self._shared = Shared(
+            transport, self._calls, settings.python, startup, initializer, lambda: self._active, install
+        )
         self._lock = threading.Lock()
         self._wake = threading.Event()
         self._links: dict[str, Link] = {}
@@ -98,6 +108,7 @@ class Executor(concurrent.futures.Executor):
         self._has_lost_worker = False
         self._is_stopping = False
         self._failed_starts = 0
+        self._grows_from = 0.0
         self._size = self._least
         self._framework = Framework(transport, self.name, failover=_FAILOVER_SECONDS, priority=priority, epoch=None)
         # The image's entrypoint would take the interpreter for an argument.
@@ -106,7 +117,7 @@ class Executor(concurrent.futures.Executor):
             # A successor under the same name replaces the workers of its predecessor, whose template may differ.
             inherited = [task.id for task in self._framework.state().tasks if not task.finished] if name else []
             self._removed.update(inherited)
-            self._framework.scale(_GROUP, self._size, specs.merge(template, keeper), remove=inherited)
+            self._create_group(specs.merge(template, keeper), requirements, inherited)
         except BaseException:
             self._close_framework()
             raise
@@ -114,6 +125,18 @@ class Executor(concurrent.futures.Executor):
         self._controller.start()
         threading.Thread(target=self._follow, name=f"rialto-{self.name}-events", daemon=True).start()
         atexit.register(self.shutdown)
+
+    def _create_group(
+        self, template: Mapping[str, Any], requirements: _requirements.Requirements | None, remove: list[str]
+    ) -> None:
+        if requirements:
+            try:
+                self._framework.scale(_GROUP, self._size, specs.merge(template, requirements.template()), remove=remove)
+                return
+            except errors.Invalid as error:
+                # An older peer has no caches. Any other fault of the template is raised below.
+                _log.info("each worker of %s installs its own packages: %s", self.name, error)
+        self._framework.scale(_GROUP, self._size, template, remove=remove)
 
     @property
     def workers(self) -> int:
@@ -196,9 +219,14 @@ class Executor(concurrent.futures.Executor):
             remove = [id for id, link in self._links.items() if id not in self._removed and not link.thread.is_alive()]
             failure = next(filter(None, (self._links[id].failure for id in remove)), None)
             if failure and not any(link.is_ready for link in self._links.values()):
-                raise errors.BrokenPool(f"cannot reach a worker: {failure}")
+                raise errors.BrokenPool(failure)
+            if failure:
+                _log.warning("the pool %s continues with its other workers; %s", self.name, failure)
+                self._grows_from = time.monotonic() + _HOLD_SECONDS
             self._removed.update(remove)
             size = max(self._least, self._active, min(self._most, len(self._calls)))
+            if self._active and time.monotonic() < self._grows_from:
+                size = self._active
             has_lost_worker, self._has_lost_worker = self._has_lost_worker, False
         if remove or has_lost_worker or size != self._size:
             self._size = size

@@ -41,11 +41,11 @@ GREETING = b"\nrialto-worker "
 VERSION = f"{sys.implementation.name} {sys.version_info.major}.{sys.version_info.minor}"
 
 
-def startup(modules: Iterable[ModuleType | str]) -> bytes:
-    """Returns what a worker reads first: its program, and the sources of cloudpickle and of `modules`."""
+def startup(modules: Iterable[ModuleType | str], further: _worker.Sources | None = None) -> bytes:
+    """Returns what a worker reads first: its program, and the sources of cloudpickle and `modules`, and `further`."""
     if isinstance(modules, str):
         raise TypeError(f"expected a list of modules, not the string {modules!r}")
-    sources: _worker.Sources = {}
+    sources = dict(further or {})
     for module in ["cloudpickle", *modules]:
         name = module if isinstance(module, str) else module.__name__
         if name == "__main__":
