@@ -1,4 +1,4 @@
-//! Selects the namespace that a command acts on.
+//! Selects the namespace that a command acts on, and repeats the selection in suggested commands.
 
 use std::env;
 use std::sync::OnceLock;
@@ -12,6 +12,8 @@ const VARIABLE: &str = "RIALTO_NAMESPACE";
 
 /// The value of `--namespace`.
 static FLAG: OnceLock<String> = OnceLock::new();
+/// The value of `--context`.
+static CONTEXT_FLAG: OnceLock<String> = OnceLock::new();
 
 /// Directs `client` to the namespace from `--namespace`, or else from `RIALTO_NAMESPACE`.
 ///
@@ -35,22 +37,30 @@ pub fn select(client: Client, flag: Option<String>) -> Result<Client, Failure> {
     Ok(client.with_namespace(name))
 }
 
-/// Repeats `--namespace` in the commands that a message suggests. Without it, they would act on another namespace.
-pub fn in_suggestions(message: &str) -> String {
-    FLAG.get().map_or_else(|| message.into(), |namespace| with_flag(message, namespace))
+/// Notes the value of `--context`, for [`in_suggestions`].
+pub fn remember_context(name: &str) {
+    CONTEXT_FLAG.get_or_init(|| name.into());
 }
 
-fn with_flag(message: &str, namespace: &str) -> String {
-    const START: &str = "`rialto ";
-    let mut parts = message.split(START);
-    let first = parts.next().unwrap_or_default().to_string();
-    parts.fold(first, |text, rest| {
-        let names_one = |command: &str| command.contains("--namespace") || command.starts_with("namespace ");
-        match rest.split('`').next().is_some_and(names_one) {
-            true => format!("{text}{START}{rest}"),
-            false => format!("{text}{START}--namespace {namespace} {rest}"),
+/// Repeats `--context` and `--namespace` in the commands that a message suggests. Without them, those would act on
+/// another cluster or namespace.
+pub fn in_suggestions(message: &str) -> String {
+    let flags = [("namespace", &FLAG), ("context", &CONTEXT_FLAG)].into_iter();
+    let given = flags.filter_map(|(flag, value)| Some((flag, value.get()?)));
+    given.fold(message.into(), |text, (flag, value)| with_flag(&text, flag, value))
+}
+
+/// Adds a flag to each command in backquotes, unless the command has the flag or manages what the flag selects.
+fn with_flag(message: &str, flag: &str, value: &str) -> String {
+    let command = |command: &str| match command.strip_prefix("rialto ") {
+        Some(rest) if !rest.contains(&format!("--{flag} ")) && !rest.starts_with(&format!("{flag} ")) => {
+            format!("rialto --{flag} {value} {rest}")
         }
-    })
+        _ => command.into(),
+    };
+    let mut parts = message.split('`');
+    let first = parts.next().unwrap_or_default().to_string();
+    parts.fold(first, |text, part| format!("{text}`{}", part.split(" | ").map(command).collect::<Vec<_>>().join(" | ")))
 }
 
 #[cfg(test)]
@@ -59,10 +69,20 @@ mod tests {
 
     #[test]
     fn a_suggested_command_keeps_the_namespace() {
+        let in_team = |message| with_flag(message, "namespace", "team");
         assert_eq!(
-            with_flag("run `rialto rm shop` or `rialto --namespace a ps`; `rialtod` is up", "team"),
+            in_team("run `rialto rm shop` or `rialto --namespace a ps`; `rialtod` is up"),
             "run `rialto --namespace team rm shop` or `rialto --namespace a ps`; `rialtod` is up"
         );
-        assert_eq!(with_flag("see `rialto namespace ls`", "team"), "see `rialto namespace ls`");
+        assert_eq!(in_team("see `rialto namespace ls`"), "see `rialto namespace ls`");
+        assert_eq!(in_team("`cat a | rialto image import -`"), "`cat a | rialto --namespace team image import -`");
+    }
+
+    #[test]
+    fn a_suggested_command_keeps_the_context() {
+        assert_eq!(
+            with_flag("`rialto namespace ls` or `rialto context ls`", "context", "prod"),
+            "`rialto --context prod namespace ls` or `rialto context ls`"
+        );
     }
 }

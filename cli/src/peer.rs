@@ -26,7 +26,9 @@ pub fn variable(name: &str) -> Option<OsString> {
 pub async fn client(endpoint: &EndpointArgs) -> Result<Client, Failure> {
     let token = variable("RIALTO_API_TOKEN").and_then(|token| token.into_string().ok());
     if let Some(name) = selected_context(endpoint)? {
-        return of_context(&name, token).await;
+        let client = of_context(&name, token).await?;
+        endpoint.context.iter().for_each(|name| crate::namespace::remember_context(name));
+        return Ok(client);
     }
     let endpoints = if let Some(socket) = &endpoint.socket {
         vec![Endpoint::Socket(socket.clone())]

@@ -2,6 +2,9 @@
 
 use comfy_table::{ContentArrangement, Table, presets};
 
+use crate::namespace::in_suggestions;
+use crate::output::one_line;
+
 /// Formats rows under a header. A column listed in `optional` is omitted if all its cells are empty.
 pub fn table(header: &[&str], optional: &[&str], rows: &[Vec<String>]) -> String {
     let shown: Vec<usize> = (0..header.len())
@@ -10,7 +13,7 @@ pub fn table(header: &[&str], optional: &[&str], rows: &[Vec<String>]) -> String
         })
         .collect();
     let pick = |row: &[String]| -> Vec<String> {
-        shown.iter().map(|at| row.get(*at).map(|cell| crate::output::one_line(cell)).unwrap_or_default()).collect()
+        shown.iter().map(|at| row.get(*at).map(|cell| in_suggestions(&one_line(cell))).unwrap_or_default()).collect()
     };
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -27,7 +30,7 @@ pub fn table(header: &[&str], optional: &[&str], rows: &[Vec<String>]) -> String
 /// Formats one name and value per line, with the values aligned.
 pub fn pairs(pairs: &[(&str, String)]) -> String {
     let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + 2;
-    pairs.iter().map(|(name, value)| format!("{name:width$}{}\n", crate::output::one_line(value))).collect()
+    pairs.iter().map(|(name, value)| format!("{name:width$}{}\n", one_line(value))).collect()
 }
 
 #[cfg(test)]

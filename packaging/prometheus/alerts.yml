@@ -56,19 +56,19 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.app }}.{{ $labels.service }} has tasks without a machine. See `rialto explain`."
+          summary: "{{ $labels.app }}.{{ $labels.service }} has tasks without a machine. See `rialto --namespace {{ $labels.namespace }} explain {{ $labels.app }}.{{ $labels.service }}`."
       - alert: RialtoScheduleFailing
         expr: max by (job, namespace, app, service) (rialto_schedule_last_run_failed) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The last scheduled run of {{ $labels.app }}.{{ $labels.service }} failed. See `rialto status`."
+          summary: "The last scheduled run of {{ $labels.app }}.{{ $labels.service }} failed. See `rialto --namespace {{ $labels.namespace }} status`."
       - alert: RialtoTaskUnhealthy
         expr: max by (job, namespace, app, service, task) (rialto_task_healthy) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.task }} fails its health check. See `rialto ps`."
+          summary: "{{ $labels.task }} fails its health check. See `rialto --namespace {{ $labels.namespace }} ps`."
       - alert: RialtoTaskRestarting
         # A task that restarts on another machine continues in another series, which increase() would miss.
         expr: |
@@ -76,7 +76,7 @@ groups:
             - min by (job, namespace, app, service, task) (min_over_time(rialto_task_restarts_total[15m])) >= 5
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.task }} restarted {{ $value }} times in 15 minutes. See `rialto logs --previous`."
+          summary: "{{ $labels.task }} restarted {{ $value }} times in 15 minutes. See `rialto --namespace {{ $labels.namespace }} logs --previous {{ $labels.task }}`."
       - alert: RialtoTaskNearMemoryLimit
         expr: rialto_task_memory_bytes / rialto_task_memory_limit_bytes > 0.95
         for: 10m

@@ -109,7 +109,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: rialto, namespace: team, app: shop, service: web, severity: warning}
             exp_annotations:
-              summary: "shop.web has tasks without a machine. See `rialto explain`."
+              summary: "shop.web has tasks without a machine. See `rialto --namespace team explain shop.web`."
 
   - name: a task becomes unhealthy and runs out of memory
     interval: 1m
@@ -127,7 +127,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: rialto, namespace: team, app: shop, service: web, task: shop.web.1, severity: warning}
             exp_annotations:
-              summary: "shop.web.1 fails its health check. See `rialto ps`."
+              summary: "shop.web.1 fails its health check. See `rialto --namespace team ps`."
       - {alertname: RialtoTaskNearMemoryLimit, eval_time: 21m}
       - alertname: RialtoTaskNearMemoryLimit
         eval_time: 22m
@@ -150,7 +150,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: rialto, namespace: team, app: shop, service: web, task: shop.web.1, severity: warning}
             exp_annotations:
-              summary: "shop.web.1 restarted 5 times in 15 minutes. See `rialto logs --previous`."
+              summary: "shop.web.1 restarted 5 times in 15 minutes. See `rialto --namespace team logs --previous shop.web.1`."
 
   - name: every peer reports a namespace near its limit
     interval: 1m
@@ -275,7 +275,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: rialto, namespace: team, app: shop, service: dump, severity: warning}
             exp_annotations:
-              summary: "The last scheduled run of shop.dump failed. See `rialto status`."
+              summary: "The last scheduled run of shop.dump failed. See `rialto --namespace team status`."
 
   - name: clients' mistakes are not errors
     interval: 1m

@@ -5,6 +5,7 @@ use rialto_protocol::api::{Explanation, ServiceExplained};
 
 use crate::args::Explain;
 use crate::exit::Failure;
+use crate::namespace::in_suggestions;
 use crate::output::{Output, one_line, report};
 use crate::table;
 
@@ -38,7 +39,11 @@ pub fn service(app: &str, explained: &ServiceExplained) -> String {
     let counts = if counts.is_empty() { String::new() } else { format!(": {}", counts.join(", ")) };
     let mut text = format!("\n{app}.{}: {} desired{counts}\n", explained.service, explained.wanted);
     text.extend(
-        explained.volumes.iter().chain(&explained.steward).map(|sentence| format!("  {}\n", one_line(sentence))),
+        explained
+            .volumes
+            .iter()
+            .chain(&explained.steward)
+            .map(|sentence| format!("  {}\n", in_suggestions(&one_line(sentence)))),
     );
     let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
     for task in &explained.tasks {

@@ -19,10 +19,7 @@ pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Fai
         Image::Ls => {
             let images = client.images().await?.data.images;
             if images.is_empty() {
-                report(
-                    "no images yet; add one with `rialto image pull NAME` or `rialto image import DIR`, or use the \
-                     image `host`",
-                );
+                report("no images yet; add one with `rialto image pull NAME` or `rialto image import DIR`");
             }
             out.data(&images, || rows(&images))
         }

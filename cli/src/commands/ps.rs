@@ -61,7 +61,7 @@ async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
     watch::clear(out, ps.watch)?;
     if answer.data.tasks.is_empty() {
         match ps.name.as_deref().map(Name::of) {
-            None => report("no tasks yet; start one with `rialto run host true` or `rialto deploy`"),
+            None => report("no tasks yet; start one with `rialto run IMAGE` or `rialto deploy`"),
             // Report a missing app or service rather than an empty list.
             Some(name) => {
                 framework::check_name(client, name).await?;

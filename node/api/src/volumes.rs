@@ -167,7 +167,7 @@ pub async fn release(
         let message = format!("volume {name} on {} was already released", at.machine);
         return Err(Problem::new(ErrorCode::NotFound, message)
             .at("volume")
-            .hint("list volumes with 'rialto volume ls'"));
+            .hint("list volumes with `rialto volume ls`"));
     }
     api.request(event::Request::VolumeRelease { name: unqualify(&at.volume.name).1.into() }).await?;
     row_of(&api, &at.volume.id).await

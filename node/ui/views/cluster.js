@@ -41,7 +41,7 @@ export function cluster({ root, signal }) {
 
 function firstStep() {
   const next = can("deployer")
-    ? "Deploy a Compose file, or try `rialto run host uname -a`."
+    ? "Deploy a Compose file, or try `rialto run IMAGE`."
     : "Tasks appear here when a deployer starts them.";
   return notice("info", "No tasks are running.", prose(next));
 }

@@ -62,7 +62,7 @@ impl View<'_> {
         });
         let mut shown: Vec<String> = warnings.by_ref().take(WARNINGS_MAX).collect();
         if let more @ 1.. = warnings.count() {
-            shown.push(format!("further jobs that have failed: {more}; see `rialto ps --all`"));
+            shown.push(format!("further jobs that have failed: {more}; see `rialto ps -A --all`"));
         }
         shown
     }

@@ -1,6 +1,6 @@
 //! Warnings about machines whose hardware has changed.
 
-use super::View;
+use super::{FOR_ADMINS, View};
 use crate::base::ids::PeerId;
 
 impl View<'_> {
@@ -18,7 +18,7 @@ impl View<'_> {
             let (changed, name) = (self.unconfirmed_hardware(peer)?, self.name_of(peer));
             Some(format!(
                 "the {changed} of {name} changed, so it may be a clone and starts no task with a volume; if it \
-                 replaces the original machine, run `rialto machine confirm {name}`"
+                 replaces the original machine, run `rialto machine confirm {name}`{FOR_ADMINS}"
             ))
         };
         members.filter_map(warning).collect()

@@ -34,7 +34,7 @@ impl View<'_> {
         });
         let mut shown: Vec<String> = warnings.by_ref().take(WARNINGS_MAX).collect();
         if let more @ 1.. = warnings.count() {
-            shown.push(format!("further services with unhealthy tasks: {more}; see `rialto ps`"));
+            shown.push(format!("further services with unhealthy tasks: {more}; see `rialto ps -A`"));
         }
         shown
     }

@@ -10,7 +10,7 @@ use crate::model::namespace::unqualify;
 use crate::model::volume_move::{ArrivalState, MovePhase, VolumeMove, copy_id};
 use crate::model::{ClaimState, Mode, ServiceSpec};
 use crate::steward::array;
-use crate::view::View;
+use crate::view::{FOR_ADMINS, View};
 
 /// How long after the hand-over a move is shown as starting its tasks, in ms.
 const STARTING_MS: u64 = 60_000;
@@ -123,5 +123,5 @@ impl View<'_> {
 
 /// The end of a message about a target that is down after the hand-over.
 fn down_target(target: &str) -> String {
-    format!("which is down; `rialto machine rm {target}` returns to the data from before the move")
+    format!("which is down; `rialto machine rm {target}` returns to the data from before the move{FOR_ADMINS}")
 }

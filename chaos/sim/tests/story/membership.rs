@@ -120,7 +120,7 @@ fn replacements_held_after_a_mass_failure_are_reported() {
     let count: usize = lost.iter().map(|(_, count)| count).sum();
     let reported =
         |cluster: &TestCluster| (cluster.view(0).status().holding_back as usize, cluster.view(0).remarks().join("; "));
-    let way_out = "`rialto machine unfreeze` ends the hold";
+    let way_out = "`rialto machine unfreeze` ends the hold (needs a cluster administrator)";
     let sentence = format!("holding back {count} replacements until no machine has failed for 10 s; {way_out}");
     let typed = cluster.view(0).typed_status();
     let hold = typed.hold.expect("replacements are held back");

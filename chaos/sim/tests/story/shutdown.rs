@@ -51,7 +51,7 @@ fn the_first_machine_to_return_does_not_get_all_tasks() {
 fn machines_that_stay_off_are_awaited_for_a_minute_with_a_remark() {
     let mut cluster = first_is_back(1);
     let text = "holding back 4 replacements for 45 s: their machines were shut down with this one and may be \
-                starting; `rialto machine unfreeze` ends the hold";
+                starting; `rialto machine unfreeze` ends the hold (needs a cluster administrator)";
     assert_eq!(cluster.view(0).remarks(), [text]);
     let status = cluster.view(0).status();
     assert_eq!((status.holding_back, status.holding_back_ms), (4, Some(45_000)));

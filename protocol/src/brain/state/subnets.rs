@@ -42,7 +42,7 @@ impl State {
                 self.machine_names(&others)
             ),
             OverflowFault::Disabled => {
-                "--overflow-range is none; set it on every peer, or free a subnet with `rialto machine rm`".into()
+                "--overflow-range is none; set it on every peer, or have an administrator free a subnet with `rialto machine rm`".into()
             }
             OverflowFault::Overlap(range) => {
                 format!("the overflow range {range} overlaps the task range; {choose_another}")
@@ -53,7 +53,7 @@ impl State {
             ),
             OverflowFault::Full(range) => format!(
                 "the overflow range {range} is full; set a larger --overflow-range that contains it on every peer, or \
-                 free a subnet with `rialto machine rm`"
+                 have an administrator free a subnet with `rialto machine rm`"
             ),
         })
     }
