@@ -4,6 +4,7 @@
 mod anonymous;
 mod autoscale;
 mod networks;
+mod port_variable;
 mod projects;
 mod secrets;
 mod wording;
@@ -106,6 +107,7 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
         .chain(anonymous::notes(then))
         .chain(written_files::notes(now, then))
         .chain(autoscale::notes(then))
+        .chain(port_variable::notes(then))
         .chain(networks::notes(app, now, then))
         .collect();
     Plan { app: app.into(), is_new: now.is_none(), services: services.collect(), notes }

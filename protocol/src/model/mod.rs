@@ -46,6 +46,7 @@ pub mod options;
 pub mod placement;
 pub mod policy;
 pub mod pool;
+pub mod port_variable;
 pub mod ports;
 pub mod rank;
 pub(crate) mod replica;

@@ -25,6 +25,7 @@ use crate::ledger::store_op::Local;
 use crate::market::bidder::{BidResponse, Images, LocalClaim, NetworkAllocation, Reservation, Waiting};
 use crate::model::app::{DEFAULT_CPU_MILLIS, registry_of};
 use crate::model::container::unallowed;
+use crate::model::port_variable;
 use crate::model::ports::reserved;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
 use crate::model::{Claim, ClaimState, Guard, OnLost, PortBinding, Resources, TaskSpec};
@@ -299,10 +300,6 @@ impl Agent {
         };
         // A task with its own address listens on the container port. Any other task listens on the assigned host port.
         let listens = |port: &PortBinding| if claim.address.is_some() { port.container } else { port.host };
-        let sets_port = claim.address.is_none() || !award.environment.contains_key("PORT");
-        if let Some(first) = claim.ports.first().filter(|_| sets_port) {
-            set("PORT".into(), listens(first).to_string());
-        }
         for port in claim.ports.iter().filter(|port| port.container > 0) {
             set(format!("RIALTO_PORT_{}", port.container), listens(port).to_string());
         }
@@ -335,7 +332,7 @@ impl Agent {
         }
         // A program opens the ports of a large range on demand, so readiness does not wait for them.
         let tcp = claim.ports.iter().filter(|port| port.protocol == "tcp" && port.following == 0);
-        let spec = TaskSpec {
+        let mut spec = TaskSpec {
             task: claim.task.clone(),
             attempt: claim.attempt,
             image: award.image.clone(),
@@ -363,6 +360,9 @@ impl Agent {
             deadline_ms: award.deadline_ms,
             guard: award.guard,
         };
+        if let Some(first) = claim.ports.first() {
+            port_variable::assign(&mut spec, award.network_mode, &award.ports, listens(first));
+        }
         for_replica(env, award, spec)
     }
 }
@@ -439,7 +439,7 @@ mod tests {
     use crate::model::{Container, Volume};
 
     #[test]
-    fn port_variable_comes_from_the_spec_unless_the_task_uses_the_host_network() {
+    fn port_variable_comes_from_the_spec_unless_the_task_must_listen_on_a_picked_port() {
         let brain = founder();
         let port = PortBinding { container: 80, host: 20_001, ..PortBinding::default() };
         for (own, address, expected) in [
@@ -448,7 +448,8 @@ mod tests {
             ("", None, "20001"),
             ("3000", None, "20001"),
         ] {
-            let mut award = Award::default();
+            let entry = crate::model::PortSpec { container: 80, ..Default::default() };
+            let mut award = Award { ports: vec![entry], ..Award::default() };
             if !own.is_empty() {
                 award.environment.insert("PORT".into(), own.into());
             }

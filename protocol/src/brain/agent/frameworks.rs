@@ -11,6 +11,7 @@ use crate::brain::env::Env;
 use crate::effect::BadInput;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
+use crate::model::port_variable;
 use crate::model::{ClaimState, TaskSpec};
 use crate::wire::StopReason;
 use crate::wire::framework::Launch;
@@ -26,6 +27,9 @@ pub(super) fn with_launch(mut spec: TaskSpec, launch: &Launch) -> TaskSpec {
     // An id may look like the slot of a job array or of a scheduled run.
     for name in ["RIALTO_TASK_INDEX", "RIALTO_TASK_COUNT", "RIALTO_RUN_ID", "RIALTO_SCHEDULED_AT"] {
         spec.environment.remove(name);
+    }
+    if launch.environment.contains_key(port_variable::PORT) {
+        spec.environment.remove(port_variable::IMAGE_PORTS);
     }
     // The executor relies on the variables that the machine has set.
     for (name, value) in &launch.environment {

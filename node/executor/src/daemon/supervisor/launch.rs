@@ -17,7 +17,7 @@ use rialto_node_task::start_gate::Opener;
 use rialto_node_task::{devices, mounts, userns};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
-use rialto_protocol::model::{Guard, Subnet, TaskSpec};
+use rialto_protocol::model::{Guard, Subnet, TaskSpec, port_variable};
 use tokio::time::Instant;
 
 use super::{SECCOMP_CACHE, SecretFiles, Supervisor, TaskImages};
@@ -105,6 +105,8 @@ impl Supervisor {
         let units = self.units_for(claim, spec)?;
         let (files, variables) = devices::files(&self.config.provisions.devices, &units);
         let mut plan = Plan { mounts: mounted, units, step_images, ..self.plan(claim, spec, image) };
+        let of_image: &[String] = if let Image::Layers(image) = &plan.image { &image.environment } else { &[] };
+        port_variable::prefer_image(spec, of_image, &mut plan.environment, &mut plan.listens);
         plan.container.devices.extend(files);
         plan.environment.extend(variables);
         self.config.provisions.gpus.add_to(&mut plan, &spec.takes, dir.path())?;
