@@ -12,6 +12,7 @@
 pub mod admission;
 pub mod build;
 pub mod file;
+mod local_files;
 pub mod older_peer;
 pub mod origin;
 pub mod paths;

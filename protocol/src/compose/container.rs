@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::extension::duration;
+use super::local_paths::components;
 use super::parse::{Reader, join};
 use super::quantity::{memory, shown};
 use super::tree::{Entry, Node, Value};
@@ -12,6 +13,7 @@ use crate::model::container::{
     CAPABILITIES, Container, DeviceFile, OPTIONS_MAX, Tmpfs, ULIMITS, Ulimit, path_fault, sysctl_fault,
 };
 use crate::model::filesystem::is_tmpfs_option;
+use crate::model::volume::{Bind, Content};
 
 /// Removes the container keys from a service's entries and stores their values in `service`.
 pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str, service: &mut ServiceSpec) {
@@ -27,11 +29,10 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
         container.working_dir = reader.value(&node, &path, absolute);
     }
     if let Some((node, path)) = take("user") {
-        let read = |text: &str| match text.is_empty() || text.starts_with(':') {
-            true => Err("invalid user; use NAME, UID or USER:GROUP".to_string()),
-            false => Ok(text.to_string()),
-        };
-        container.user = reader.value(&node, &path, read);
+        container.user = reader.text(&node, &path);
+        if container.user.as_ref().is_some_and(|user| user.starts_with(':')) {
+            reader.warn(node.place, &path, "the user before the colon is empty, so the tasks run as root");
+        }
     }
     if let Some((node, path)) = take("group_add") {
         container.group_add = reader.words(node, &path, OPTIONS_MAX);
@@ -88,7 +89,15 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
     }
     for kind in [secrets::Kind::Config, secrets::Kind::Secret] {
         if let Some((node, path)) = take(if kind == secrets::Kind::Config { "configs" } else { "secrets" }) {
-            container.mounts.files.extend(secrets::of_service(reader, node, &path, kind));
+            for file in secrets::of_service(reader, node, &path, kind) {
+                match file.content {
+                    // As in Compose, such a config is a bind mount, with the owner and mode of its file.
+                    Content::File(host) => {
+                        container.mounts.binds.push(Bind { host, path: file.path, read_only: true, create: false });
+                    }
+                    _ => container.mounts.files.push(file),
+                }
+            }
         }
     }
     if let Some((node, path)) = take("stop_signal") {
@@ -125,8 +134,16 @@ pub fn switch(text: &str) -> Result<bool, String> {
     }
 }
 
-fn absolute(text: &str) -> Result<String, String> {
-    path_fault(text).map_or_else(|| Ok(text.to_string()), Err)
+/// Parses an absolute path. Like Compose, it resolves `..` lexically.
+pub fn absolute(text: &str) -> Result<String, String> {
+    let path = match text.starts_with('/') && text.split('/').any(|part| part == "..") {
+        true => {
+            let parts: Vec<&str> = components(text).into_iter().filter(|part| *part != "..").collect();
+            format!("/{}", parts.join("/"))
+        }
+        false => text.to_string(),
+    };
+    path_fault(&path).map_or(Ok(path), Err)
 }
 
 /// Parses `ALL` or a capability name, in any case and with or without `CAP_`.
@@ -225,7 +242,9 @@ fn sysctls(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Stri
     match node.value {
         Value::Map(_) => {
             for entry in reader.map(node, path).unwrap_or_default() {
-                if let Some(value) = reader.text(&entry.value, path) {
+                if !matches!(entry.value.value, Value::Null)
+                    && let Some(value) = reader.text(&entry.value, path)
+                {
                     add(reader, entry.at, &entry.key, value);
                 }
             }

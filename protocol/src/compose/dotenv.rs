@@ -65,8 +65,14 @@ pub fn parse(
         };
         let end = written.find(['=', ':']).filter(|_| !raw).or_else(|| written.find('=')).unwrap_or(written.len());
         let name = written[..end].trim_end();
-        if name.is_empty() || name.contains(|c: char| c.is_whitespace() || c == '\0' || "'\"$".contains(c)) {
+        if name.contains(|c: char| c.is_whitespace() || c == '\0' || "'\"$".contains(c)) {
             return Err(wrong("expected NAME=VALUE"));
+        }
+        // Compose accepts a line without a name, such as a rule of equals signs.
+        if name.is_empty() {
+            rest = below;
+            line += 1;
+            continue;
         }
         let Some(value) = written.get(end + 1..) else {
             variables.extend(lookup(name).map(|value| (name.to_string(), value)));
@@ -124,6 +130,12 @@ pub fn parse(
         rest = after;
     }
     Ok(unset)
+}
+
+/// The first line, other than a comment, in which invalid UTF-8 was replaced.
+pub fn garbled_line(text: &str) -> Option<u32> {
+    let is_garbled = |line: &str| !line.trim_start().starts_with('#') && uncommented(line).contains('\u{fffd}');
+    (1..).zip(text.lines()).find(|(_, line)| is_garbled(line)).map(|(number, _)| number)
 }
 
 /// Finds the closing quote. A backslash escapes the next character.
@@ -246,7 +258,7 @@ mod tests {
     #[test]
     fn errors_name_their_line() {
         for (text, line) in [
-            ("A=1\n\n=2\n", 3),
+            ("A=1\n====\n'B'=2\n", 3),
             ("A='1\n2", 1),
             ("A=\"1\n2\"\nB=\"x\" y z\n", 3),
             ("A B=1", 1),

@@ -10,7 +10,7 @@ use super::tree::{Entry, Node, Position, Value};
 use super::{keys, load};
 
 /// The maximum number of `env_file` entries per service.
-const FILES_MAX: usize = 32;
+const FILES_MAX: usize = 1_000;
 
 /// Returns a service's variables. `environment` overrides the files of `env_file`, and those files can refer to it.
 pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str) -> BTreeMap<String, String> {
@@ -49,6 +49,12 @@ fn declared(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Opt
         Value::Map(entries) => {
             for entry in entries {
                 let value = match entry.value.value {
+                    // Clearing a variable is deliberate, so it needs no warning.
+                    Value::Cleared => {
+                        let value = reader.scope_of(entry.at).variable(&entry.key);
+                        own.insert(entry.key, value);
+                        continue;
+                    }
                     Value::Null => None,
                     _ => match reader.text(&entry.value, &join(path, &entry.key)) {
                         Some(value) => Some(value),
@@ -100,7 +106,7 @@ fn files(
     let mut variables = BTreeMap::new();
     for item in items {
         let Some(Named { at, file, required, raw }) = named(reader, item, path) else { continue };
-        let source = match reader.scope.read(reader.base(at), &file) {
+        let source = match reader.scope.read_variables(reader.base(at), &file) {
             Ok(source) => source,
             Err(ReadError::Missing) if !required => continue,
             Err(error) => {

@@ -9,7 +9,7 @@ use super::tree::{Entry, Node, Value};
 use super::{keys, load, merge, suggest};
 
 /// The maximum length of an `extends` chain.
-const DEPTH_MAX: usize = 16;
+const DEPTH_MAX: usize = 64;
 
 /// Resolves `extends` for every service of a file. Reports an error and returns `None` if that fails.
 pub fn extend(reader: &mut Reader, root: &mut Node, file: u16) -> Option<()> {
@@ -123,7 +123,8 @@ fn meant(reader: &mut Reader, extends: &Entry, path: &str) -> Option<(String, Op
         return Some((reader.text(&extends.value, path)?, None));
     }
     let mut level = reader.level(extends.value.clone(), path, &keys::EXTENDS)?;
-    let file = level.remove("file").and_then(|entry| reader.text(&entry.value, &join(path, "file")));
+    let file = level.remove("file").filter(|entry| !matches!(entry.value.value, Value::Null));
+    let file = file.and_then(|entry| reader.text(&entry.value, &join(path, "file")));
     let Some(service) = level.remove("service") else {
         reader.error(extends.at, &join(path, "service"), "the name of the service to extend is required");
         return None;

@@ -21,8 +21,13 @@ pub fn read(reader: &mut Reader, node: Node, path: &str) -> Option<HealthCheck> 
         check.test = Some(HealthTest::Nothing);
     }
     if let Some(entry) = level.remove("retries") {
-        let read = |text: &str| text.parse::<u32>().map_err(|_| format!("invalid number of retries '{}'", shown(text)));
-        check.retries = reader.value(&entry.value, &join(path, "retries"), read);
+        let read = |text: &str| text.parse::<u64>().map_err(|_| format!("invalid number of retries '{}'", shown(text)));
+        let (path, most) = (join(path, "retries"), HealthCheck::RETRIES_MAX);
+        let given = reader.value(&entry.value, &path, read);
+        if given.is_some_and(|retries| retries > u64::from(most)) {
+            reader.warn(entry.at, &path, format!("reduced to the limit of {most}"));
+        }
+        check.retries = given.map(|retries| u32::try_from(retries).unwrap_or(most).min(most));
     }
     for (key, field) in [
         ("interval", &mut check.interval_ms),
@@ -31,7 +36,11 @@ pub fn read(reader: &mut Reader, node: Node, path: &str) -> Option<HealthCheck> 
         ("start_interval", &mut check.start_interval_ms),
     ] {
         if let Some(entry) = level.remove(key) {
-            *field = reader.value(&entry.value, &join(path, key), duration);
+            let given = reader.value(&entry.value, &join(path, key), duration);
+            if given.is_some_and(|ms| ms > HealthCheck::TIME_MS_MAX) {
+                reader.warn(entry.at, &join(path, key), "reduced to the limit of one day");
+            }
+            *field = given.map(|ms| ms.min(HealthCheck::TIME_MS_MAX));
         }
     }
     if let Some(message) = check.fault() {

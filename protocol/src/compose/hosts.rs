@@ -84,11 +84,17 @@ fn extra_hosts(reader: &mut Reader, node: Node, path: &str) -> Vec<ExtraHost> {
         }
     } else {
         let split = |text: &str| match text.split_once('=').or_else(|| text.split_once(':')) {
-            Some((name, addresses)) => addresses.split(',').map(|address| extra_host(name, address)).collect(),
-            None => Err(format!("invalid host '{}'; expected NAME=ADDRESS", shown(text))),
+            Some((names, addresses)) if !names.trim().is_empty() => {
+                // Docker copies the text into `/etc/hosts`, where a space separates several names.
+                let of_name = |name| addresses.split(',').map(move |address| extra_host(name, address));
+                names.split_whitespace().flat_map(of_name).take(NAMES_MAX + 1).collect()
+            }
+            _ => Err(format!("invalid host '{}'; expected NAME=ADDRESS", shown(text))),
         };
         for item in reader.items(node, path, NAMES_MAX) {
-            hosts.extend(reader.value::<Vec<ExtraHost>>(&item, path, split).unwrap_or_default());
+            if hosts.len() <= NAMES_MAX {
+                hosts.extend(reader.value::<Vec<ExtraHost>>(&item, path, split).unwrap_or_default());
+            }
         }
     }
     if hosts.len() > NAMES_MAX {

@@ -29,6 +29,20 @@ pub trait Inputs {
     /// Fails if the file is missing or unreadable.
     fn read(&self, from: &str, path: &str) -> Result<Source, ReadError>;
 
+    /// Like [`Inputs::read`], for an env file. Compose replaces invalid UTF-8 in such a file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is missing or unreadable.
+    fn read_variables(&self, from: &str, path: &str) -> Result<Source, ReadError> {
+        self.read(from, path)
+    }
+
+    /// Whether the `.env` of the current directory applies too, and overrides the one next to the first app file.
+    fn has_outer_variables(&self) -> bool {
+        false
+    }
+
     /// Returns an environment variable of the user.
     fn variable(&self, name: &str) -> Option<String>;
 
@@ -79,9 +93,11 @@ impl<'a> Scope<'a> {
         if self.expansion.is_exceeded() {
             return None;
         }
-        match self.inputs.variable(name) {
+        // An empty project name gives way to the default.
+        let counts = |value: &str| !value.is_empty() || name != "COMPOSE_PROJECT_NAME";
+        match self.inputs.variable(name).filter(|value| counts(value)) {
             Some(value) => self.expansion.charge(value.len()).then_some(value),
-            None => self.expansion.copy(self.sets.iter().find_map(|set| set.get(name))?),
+            None => self.expansion.copy(self.sets.iter().find_map(|set| set.get(name).filter(|value| counts(value)))?),
         }
     }
 
@@ -90,12 +106,26 @@ impl<'a> Scope<'a> {
         self.inputs.directory_name(file)
     }
 
+    /// See [`Inputs::has_outer_variables`].
+    pub fn has_outer_variables(&self) -> bool {
+        self.inputs.has_outer_variables()
+    }
+
     /// Like [`Inputs::read`], within the app's expansion limit.
     pub fn read(&self, from: &str, path: &str) -> Result<Source, ReadError> {
-        if !self.expansion.charge(from.len() + path.len()) {
+        self.charged(from.len() + path.len(), || self.inputs.read(from, path))
+    }
+
+    /// Like [`Inputs::read_variables`], within the app's expansion limit.
+    pub fn read_variables(&self, from: &str, path: &str) -> Result<Source, ReadError> {
+        self.charged(from.len() + path.len(), || self.inputs.read_variables(from, path))
+    }
+
+    fn charged(&self, bytes: usize, read: impl FnOnce() -> Result<Source, ReadError>) -> Result<Source, ReadError> {
+        if !self.expansion.charge(bytes) {
             return Err(ReadError::Failed(Expansion::message()));
         }
-        self.inputs.read(from, path).inspect(|source| _ = self.expansion.charge(source.text.len()))
+        read().inspect(|source| _ = self.expansion.charge(source.text.len()))
     }
 }
 
@@ -104,7 +134,8 @@ impl<'a> Scope<'a> {
 pub struct Options {
     /// The active profiles. If empty, `COMPOSE_PROFILES` is used.
     pub profiles: Vec<String>,
-    /// Environment files that replace the `.env` next to the first file. Later files take precedence.
+    /// Environment files that replace the `.env` next to the first file. Later files take precedence. If empty,
+    /// `COMPOSE_ENV_FILES` is used.
     pub env_files: Vec<String>,
     /// Treat warnings as errors.
     pub strict: bool,

@@ -5,7 +5,7 @@ use super::quantity::shown;
 use super::tree::{Node, Value};
 
 /// The maximum nesting depth of defaults.
-const DEPTH_MAX: u32 = 8;
+const DEPTH_MAX: u32 = 32;
 /// The maximum number of unset variables that are reported for one value.
 const UNSET_MAX: usize = 256;
 
@@ -120,7 +120,7 @@ fn name_length(text: &str) -> usize {
     text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len())
 }
 
-/// Finds the matching closing brace. Nested braces, as in JSON, are balanced.
+/// Finds the matching closing brace. Nested braces, as in JSON, are balanced. If they are not, the last one closes.
 fn closing(text: &str) -> Option<usize> {
     let mut open = 0;
     for (at, c) in text.char_indices() {
@@ -131,7 +131,7 @@ fn closing(text: &str) -> Option<usize> {
             _ => {}
         }
     }
-    None
+    text.rfind('}')
 }
 
 /// A warning or error from interpolating a tree.
@@ -152,7 +152,7 @@ pub fn tree(
     report: &mut dyn FnMut(&Node, &str, Diagnostic<'_>),
 ) {
     match &mut node.value {
-        Value::Null | Value::Reset => {}
+        Value::Null | Value::Reset | Value::Cleared => {}
         Value::Scalar(text) => {
             let mut unset = Vec::new();
             let filled = match text.contains('$') {
@@ -219,6 +219,7 @@ mod tests {
             ("${NONE:-${A}/x}y", "a/xy"),
             ("${NONE:-a b:c}", "a b:c"),
             ("${NONE:-$$}", "$"),
+            ("${NONE:-{}", "{"),
             ("${A:-${NONE:?not looked at}}", "a"),
             ("größe ${NONE:-größe}", "größe größe"),
             (r#"${A:-{"x":1}} ${NONE:-{"x":{}}}"#, r#"a {"x":{}}"#),
@@ -237,7 +238,7 @@ mod tests {
             |name: &str, message: &str| InterpolationError::Required { name: name.into(), message: message.into() };
         assert_eq!(filled("${NONE:?set it, $A}"), Err(required("NONE", "set it, a")));
         assert_eq!(filled("${EMPTY:?}"), Err(required("EMPTY", "")));
-        let deep = format!("{}x{}", "${N:-".repeat(20), "}".repeat(20));
+        let deep = format!("{}x{}", "${N:-".repeat(40), "}".repeat(40));
         assert_eq!(filled(&deep), Err(InterpolationError::TooDeep));
     }
 

@@ -7,19 +7,18 @@ use super::interpolate::{self, Diagnostic, InterpolationError};
 use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{self, Entry, Node, Position, Value};
-use super::{FILE_BYTES_MAX, dotenv, extends, keys, merge, normalize, numbers, volumes_from};
+use super::{FILE_BYTES_MAX, dotenv, extends, keys, merge, normalize, numbers, unused, volumes_from};
 
 /// The maximum number of files of one app, including included and extended files.
-pub const FILES_MAX: usize = 64;
+pub const FILES_MAX: usize = 2_048;
 /// The maximum nesting depth of `include`.
-const DEPTH_MAX: usize = 8;
+const DEPTH_MAX: usize = 32;
 /// The maximum length of `project_directory`, which is that of a path in Linux.
 const DIRECTORY_BYTES_MAX: usize = 4_096;
 
 /// Merges files into one tree, with later files taking precedence. Reports an error and returns `None` on failure.
 pub fn load(reader: &mut Reader, sources: Vec<Source>) -> Option<Node> {
-    let env_files = reader.env_files();
-    variables(reader, &sources.first()?.name, &env_files);
+    project_variables(reader, &sources.first()?.name);
     let outer = reader.scope.clone();
     let name = project_name(reader, &sources);
     reader.scope = outer.within(name.map(|name| ("COMPOSE_PROJECT_NAME".into(), name)).into_iter().collect());
@@ -27,6 +26,11 @@ pub fn load(reader: &mut Reader, sources: Vec<Source>) -> Option<Node> {
     let root = project(reader, sources, &base, 0);
     reader.scope = outer;
     let mut root = root?;
+    if matches!(&root.value, Value::Map(entries) if entries.is_empty()) {
+        let hint = "a minimal file:\n    services:\n      web:\n        image: NAME";
+        reader.error_with_hint(root.place, "", "the file is empty", Some(hint.into()));
+        return None;
+    }
     leave_out(reader, &mut root)?;
     merge::settle(&mut root);
     // The steps below take quadratic time in the number of services.
@@ -39,17 +43,17 @@ pub fn load(reader: &mut Reader, sources: Vec<Source>) -> Option<Node> {
     normalize::deduplicate(&mut root);
     normalize::remove_unset(&mut root);
     volumes_from::resolve(reader, &mut root);
+    unused::remove(reader, &mut root);
     Some(root)
 }
 
 /// The value that Compose gives `COMPOSE_PROJECT_NAME` if the user does not set it: the last `name` of the files, or
 /// else the name of the first file's directory.
 fn project_name(reader: &Reader, sources: &[Source]) -> Option<String> {
+    let mut reparsed = 0;
     let named = |source: &Source| {
-        // Most files have no name, and need not be parsed twice.
-        let may_have_one =
-            source.text.len() <= FILE_BYTES_MAX && source.text.lines().any(|line| line.starts_with("name"));
-        let (documents, _) = may_have_one.then(|| tree::read(&source.text, 0).ok())??;
+        let may_have_one = source.text.len() <= FILE_BYTES_MAX && source.text.contains("name");
+        let (documents, _) = may_have_one.then(|| tree::read(&source.text, 0, &mut reparsed).ok())??;
         let name = documents.iter().rev().find_map(|root| root.get("name")?.scalar())?;
         let name = interpolate::fill(name, &|name| reader.scope.variable(name), &mut Vec::new()).ok();
         name.filter(|name| !name.is_empty())
@@ -66,10 +70,9 @@ fn project(reader: &mut Reader, sources: Vec<Source>, base: &str, depth: usize) 
     let mut whole: Option<Node> = None;
     for (file, text) in files {
         let mut root = read(reader, &text, file)?;
-        let extended = extends::extend(reader, &mut root, file);
-        let included = include(reader, &mut root, depth);
-        extended?;
-        included?;
+        // A service may extend an included one.
+        include(reader, &mut root, depth)?;
+        extends::extend(reader, &mut root, file)?;
         whole = Some(match whole {
             Some(base) => merge::merge(base, root, &mut Vec::new()),
             None => root,
@@ -85,7 +88,7 @@ pub fn read(reader: &mut Reader, text: &str, file: u16) -> Option<Node> {
         reader.error(start, "", format!("the file is larger than {} KiB", FILE_BYTES_MAX >> 10));
         return None;
     }
-    let (documents, unquoted) = match tree::read(text, file) {
+    let (documents, unquoted) = match tree::read(text, file, &mut reader.reparsed) {
         Ok(read) => read,
         Err(broken) => {
             reader.error(broken.place, "", broken.message);
@@ -100,6 +103,7 @@ pub fn read(reader: &mut Reader, text: &str, file: u16) -> Option<Node> {
         };
         reader.nodes = left;
         numbers::check(reader, &root, &unquoted);
+        numbers::convert(&mut root, &unquoted);
         let Value::Map(entries) = &mut root.value else {
             reader.error(root.place, "", format!("expected a mapping, found {}", root.value.kind()));
             return None;
@@ -117,11 +121,8 @@ pub fn read(reader: &mut Reader, text: &str, file: u16) -> Option<Node> {
             None => root,
         });
     }
-    if whole.is_none() {
-        let hint = "a minimal file:\n    services:\n      web:\n        image: NAME";
-        reader.error_with_hint(start, "", "the file is empty", Some(hint.into()));
-    }
-    whole
+    // A file of comments changes nothing.
+    whole.or(Some(Node::mapping(start, [])))
 }
 
 /// Reports duplicate keys, which would make merging ambiguous.
@@ -174,16 +175,33 @@ fn unset(name: &str) -> String {
     format!("the variable {} is not set; using an empty string", shown(name))
 }
 
-/// Loads `.env`, or the files that replace it, for the app files that are read next.
-pub fn variables(reader: &mut Reader, base: &str, files: &[String]) {
+/// Loads the variables of the app whose first file is `first`: the named env files, or else `.env`.
+pub fn project_variables(reader: &mut Reader, first: &str) {
+    let mut named = reader.env_files();
+    if named.is_empty() {
+        let listed = reader.scope.variable("COMPOSE_ENV_FILES").unwrap_or_default();
+        named.extend(listed.split(',').filter(|path| !path.is_empty()).map(String::from));
+    }
+    let is_true = |value: String| ["1", "t", "true"].contains(&value.to_ascii_lowercase().as_str());
+    if !named.is_empty() {
+        variables(reader, "", &named);
+    } else if !reader.scope.variable("COMPOSE_DISABLE_ENV_FILE").is_some_and(is_true) {
+        if reader.scope.has_outer_variables() {
+            variables(reader, "", &[]);
+        }
+        variables(reader, first, &[]);
+    }
+}
+
+/// Loads the `.env` next to the file `base`, or the files that replace it, for the app files that are read next.
+fn variables(reader: &mut Reader, base: &str, files: &[String]) {
     let named: Vec<(&str, bool)> = match files {
         [] => vec![(".env", false)],
         files => files.iter().map(|file| (file.as_str(), true)).collect(),
     };
     let mut found = Vec::new();
     for (path, is_named) in named {
-        let from = if is_named { "" } else { base };
-        match reader.scope.read(from, path) {
+        match reader.scope.read_variables(base, path) {
             Ok(source) => found.push(source),
             Err(ReadError::Missing) if !is_named => {}
             Err(error) => {
@@ -219,10 +237,15 @@ pub fn env_file(
         }),
         false => dotenv::parse(&source.text, raw, lookup, &reader.scope.expansion, variables),
     };
-    if matches!(&read, Ok(names) if names.is_empty()) {
+    let garbled = dotenv::garbled_line(&source.text);
+    if garbled.is_none() && matches!(&read, Ok(names) if names.is_empty()) {
         return;
     }
     let file = reader.add_file(source.name.clone(), source.name);
+    if let Some(line) = garbled {
+        let message = "invalid UTF-8 is replaced with U+FFFD, as in Docker Compose; save the file as UTF-8";
+        reader.warn(Position { file, line, column: 1 }, "", message);
+    }
     match read {
         Ok(names) => {
             for (line, name) in names {
@@ -243,8 +266,11 @@ pub fn describe_read_error(error: &ReadError) -> String {
 /// Loads the files of `include` and merges them into `root`.
 fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
     let Some(Entry { at, value, .. }) = root.take("include") else { return Some(()) };
+    if matches!(value.value, Value::Null) {
+        return Some(());
+    }
     if depth == DEPTH_MAX {
-        reader.error(at, "include", "includes are nested too deeply");
+        reader.error(at, "include", "includes form a cycle or are nested too deeply");
         return None;
     }
     let items = reader.items(value, "include", FILES_MAX);
@@ -292,20 +318,31 @@ fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
         if env_files.is_empty() {
             variables(reader, &base, &[]);
         } else {
-            let found = env_files.iter().filter_map(|path| reader.read_relative(place, path, "include")).collect();
+            let mut found = Vec::new();
+            for path in &env_files {
+                match reader.scope.read_variables(reader.base(place), path) {
+                    Ok(source) => found.push(source),
+                    Err(error) => {
+                        reader.error(place, "include", format!("{}: {}", shown(path), describe_read_error(&error)));
+                    }
+                }
+            }
             set(reader, found);
         }
         let included = project(reader, sources, &base, depth + 1);
         reader.scope = outer;
-        add(reader, root, included?, place, &mut under);
+        // Merging takes time in proportion to the definitions so far.
+        let included = included?;
+        reader.scope.expansion.charge(root.value.weight()).then_some(())?;
+        add(reader, root, included, place, &mut under);
     }
     Some(())
 }
 
-/// Merges an included file into `root`, definition by definition. The including file takes precedence. `under` records
-/// the origin of each included definition that it overrides.
+/// Merges an included file into `root`, definition by definition. The including file takes precedence, and
+/// then the file that was included first. `under` records the origin of each included definition that is overridden.
 fn add(
-    reader: &mut Reader,
+    reader: &Reader,
     root: &mut Node,
     included: Node,
     place: Position,
@@ -341,13 +378,6 @@ fn add(
             let held = under.get(&name).copied().unwrap_or(known.at);
             // A file may be included more than once.
             if reader.is_same(held, part.at) {
-                continue;
-            }
-            // Every file may declare the app's own network.
-            if held.file != place.file && key != "networks" {
-                let message = "another included file defines the same name";
-                let hint = "rename one of them".into();
-                reader.error_with_hint(place, &join(&key, &part.key), message, Some(hint));
                 continue;
             }
             under.insert(name, part.at);

@@ -79,7 +79,7 @@ impl Origin {
 }
 
 /// Splits a path and resolves `.` and `..` lexically, as Compose does.
-fn components(path: &str) -> Vec<&str> {
+pub(super) fn components(path: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
         if part == ".." && parts.last().is_some_and(|last| *last != "..") {

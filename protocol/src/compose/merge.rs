@@ -8,7 +8,14 @@ use super::tree::{Entry, Node, Value};
 /// The merge rule for a path.
 enum Rule {
     Usual,
+    /// The later value replaces the earlier one, and a null removes it.
     Replace,
+    /// An entry of a [`Rule::Dict`]. A null replaces the earlier value with this one.
+    Entry(Value),
+    /// A mapping, or a scalar that stands for its `context`.
+    Build,
+    /// A list of `NAME=ADDRESS`, or a mapping from names to addresses.
+    Hosts,
     /// A list of `NAME=VALUE` or a mapping, merged by name.
     Dict,
     /// A list of names or a mapping, merged by name. The function gives the value of a bare name.
@@ -25,11 +32,23 @@ enum Rule {
 pub fn merge(base: Node, over: Node, path: &mut Vec<String>) -> Node {
     let place = over.place;
     let keys: Vec<&str> = path.iter().map(String::as_str).collect();
-    match (base.value, over.value, rule(&keys)) {
+    let earlier = match base.value {
+        Value::Override(value) => *value,
+        value => value,
+    };
+    match (earlier, over.value, rule(&keys)) {
         (_, Value::Override(value), _) => Node { place, value: *value },
+        (_, Value::Null, Rule::Replace) => Node { place, value: Value::Reset },
+        (_, Value::Null, Rule::Entry(value)) => Node { place, value },
+        // Compose keeps the earlier value of any other key.
         (base_value, Value::Null, _) => Node { place: base.place, value: base_value },
         (Value::Null, value, _) | (_, value, Rule::Replace) => Node { place, value },
         (one, other, Rule::Dict) => join_maps(base.place, place, dict(one), dict(other), path),
+        (one @ (Value::Scalar(_) | Value::Map(_)), other, Rule::Build) => {
+            join_maps(base.place, place, build(base.place, one), build(place, other), path)
+        }
+        (Value::List(one), Value::Map(other), Rule::Hosts) => joined_lists(place, one, hosts(other)),
+        (Value::Map(one), Value::List(other), Rule::Hosts) => joined_lists(place, hosts(one), other),
         (one, other, Rule::Names(alone)) => join_maps(base.place, place, names(one, alone), names(other, alone), path),
         (Value::List(one), Value::List(other), Rule::Unique(identity)) => {
             let gone: BTreeSet<String> = other.iter().filter_map(identity).collect();
@@ -63,7 +82,7 @@ pub fn merge(base: Node, over: Node, path: &mut Vec<String>) -> Node {
 /// Resolves the `!reset` and `!override` tags that remain after the last merge.
 pub fn settle(node: &mut Node) {
     match &mut node.value {
-        Value::Null | Value::Scalar(_) => {}
+        Value::Null | Value::Cleared | Value::Scalar(_) => {}
         Value::Reset => node.value = Value::Null,
         Value::Override(value) => {
             node.value = std::mem::replace(value, Value::Null);
@@ -82,7 +101,13 @@ fn rule(path: &[&str]) -> Rule {
         ["services", _, rest @ ..] => match rest {
             ["command" | "entrypoint" | "extends" | "provider"] | ["healthcheck", "test"] => Rule::Replace,
             ["environment" | "labels" | "annotations" | "sysctls" | "storage_opt"] => Rule::Dict,
+            ["environment", _] => Rule::Entry(Value::Cleared),
+            ["labels" | "annotations" | "sysctls", _]
+            | ["deploy", "labels", _]
+            | ["build", "args" | "labels" | "additional_contexts", _] => Rule::Entry(Value::Null),
             ["ulimits", _] => Rule::Replace,
+            ["build"] => Rule::Build,
+            ["extra_hosts"] | ["build", "extra_hosts"] => Rule::Hosts,
             ["deploy", "labels"] | ["build", "args" | "labels" | "additional_contexts"] => Rule::Dict,
             ["depends_on"] => Rule::Names(started),
             ["networks" | "models"] => Rule::Names(|_| Value::Null),
@@ -174,6 +199,25 @@ fn dict(value: Value) -> Value {
     Value::Map(entries.collect())
 }
 
+/// Converts the short syntax of `build` to the long one.
+fn build(place: super::tree::Position, value: Value) -> Value {
+    match value {
+        Value::Scalar(context) => Node::mapping(place, [("context", Node::text(place, context))]).value,
+        other => other,
+    }
+}
+
+/// Converts the mapping of `extra_hosts` to a list.
+fn hosts(entries: Vec<Entry>) -> Vec<Node> {
+    let of_name = |Entry { key, value, .. }: Entry| {
+        sequence(value.place, value.value).into_iter().map(move |item| match item.scalar() {
+            Some(address) => Node::text(item.place, format!("{key}={address}")),
+            None => item,
+        })
+    };
+    entries.into_iter().flat_map(of_name).collect()
+}
+
 /// Converts a list of names to a mapping. Other values are unchanged.
 fn names(value: Value, alone: fn(&Node) -> Value) -> Value {
     let Value::List(items) = value else { return value };
@@ -244,7 +288,7 @@ mod tests {
 
     fn shown(node: &Node) -> String {
         match &node.value {
-            Value::Null => "~".into(),
+            Value::Null | Value::Cleared => "~".into(),
             Value::Scalar(text) => text.clone(),
             Value::List(items) => format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(", ")),
             Value::Map(entries) => {
@@ -256,7 +300,7 @@ mod tests {
     }
 
     fn service(base: &str, over: &str) -> String {
-        let read = |body: &str| tree::read(&format!("services: {{web: {body}}}"), 0).unwrap().0.remove(0);
+        let read = |body: &str| tree::read(&format!("services: {{web: {body}}}"), 0, &mut 0).unwrap().0.remove(0);
         let mut merged = merge(read(base), read(over), &mut Vec::new());
         settle(&mut merged);
         shown(merged.get("services").unwrap().get("web").unwrap())
@@ -300,6 +344,16 @@ mod tests {
                 "{deploy: {replicas: 2, resources: {limits: {cpus: 1}}}}",
             ),
             ("{user: a}", "{user: }", "{user: a}"),
+            ("{command: a, entrypoint: b}", "{command: , entrypoint: }", "{}"),
+            (
+                "{environment: {A: 1}, labels: [a=1]}",
+                "{environment: [A], labels: {a: }}",
+                "{environment: {A: ~}, labels: {a: ~}}",
+            ),
+            ("{build: a}", "{build: {target: b}}", "{build: {context: a, target: b}}"),
+            ("{build: {context: a, target: b}}", "{build: c}", "{build: {context: c, target: b}}"),
+            ("{extra_hosts: [a=1]}", "{extra_hosts: {b: [2, 3]}}", "{extra_hosts: [a=1, b=2, b=3]}"),
+            ("{cap_add: !override [A]}", "{cap_add: [B]}", "{cap_add: [A, B]}"),
             ("{ports: ['80:80'], user: a}", "{ports: !reset null, user: !reset x}", "{}"),
             ("{ports: ['80:80']}", "{ports: !reset []}", "{}"),
             (
@@ -315,7 +369,8 @@ mod tests {
 
     #[test]
     fn tags_also_work_in_a_single_file() {
-        let mut node = tree::read("a: !reset 1\nb: !override [x]\nc: {d: !reset {e: 1}}\n", 0).unwrap().0.remove(0);
+        let mut node =
+            tree::read("a: !reset 1\nb: !override [x]\nc: {d: !reset {e: 1}}\n", 0, &mut 0).unwrap().0.remove(0);
         settle(&mut node);
         assert_eq!(shown(&node), "{b: [x], c: {}}");
     }

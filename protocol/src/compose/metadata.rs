@@ -18,7 +18,7 @@ pub fn container_labels(
     if let Some(entry) = level.remove("label_file") {
         let (at, path) = (entry.value.place, join(path, "label_file"));
         for file in reader.one_or_more(entry.value, &path) {
-            match reader.scope.read(reader.base(at), &file) {
+            match reader.scope.read_variables(reader.base(at), &file) {
                 Ok(source) => {
                     let scope = reader.scope_of(at).clone();
                     load::env_file(reader, source, false, &|name| scope.variable(name), &mut all);

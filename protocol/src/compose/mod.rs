@@ -2,8 +2,10 @@
 //!
 //! Loading has three steps:
 //!
-//! 1. `tree` parses YAML into nodes that carry their line and column.
-//! 2. `load` builds one tree with `interpolate`, `dotenv`, `extends`, `merge`, `normalize` and `volumes_from`.
+//! 1. `tree` parses YAML into nodes that carry their line and column. `dialect` adapts the syntax that only Compose
+//!    accepts.
+//! 2. `load` builds one tree with `interpolate`, `dotenv`, `extends`, `merge`, `normalize`, `volumes_from` and
+//!    `unused`.
 //! 3. `parse` and `service` walk the tree, with one module per group of keys.
 //!
 //! The table in `keys` gives the support status of every key, and [`describe`] generates the reference from it. The
@@ -16,6 +18,7 @@ mod container;
 mod depends;
 pub mod describe;
 mod devices;
+mod dialect;
 mod docker_socket;
 mod dotenv;
 mod environment;
@@ -50,8 +53,10 @@ mod secrets;
 mod service;
 mod shell_words;
 mod sidecar;
+mod static_addresses;
 mod suggest;
 mod tree;
+mod unused;
 mod volumes;
 mod volumes_from;
 mod workload;
@@ -74,7 +79,7 @@ pub const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compos
 pub const OVERRIDE_NAMES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 /// The maximum size of a file, in bytes.
-pub const FILE_BYTES_MAX: usize = 256 << 10;
+pub const FILE_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of entries in `devices` and in `generic_resources`.
 pub const RESOURCES_MAX: usize = 32;
 /// The maximum number of errors, and of warnings, that are reported. If there are more, the last one says how many.

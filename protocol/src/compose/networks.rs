@@ -12,7 +12,7 @@ use crate::model::names::is_network_name;
 use crate::model::{AppSpec, Condition, NetworkMode, PortSpec, ServiceSpec};
 
 /// The maximum number of networks of an app.
-pub const NETWORKS_MAX: usize = 32;
+pub const NETWORKS_MAX: usize = 1_000;
 
 /// An entry of the top-level `networks`.
 #[derive(Clone, Debug, Default)]
@@ -157,7 +157,7 @@ fn listed(reader: &mut Reader, node: Node, path: &str) -> Vec<Joined> {
         }
         other => reader.error(node.place, path, format!("expected a list of networks, found {}", other.kind())),
     }
-    let known = reader.networks.clone();
+    let known = std::mem::take(&mut reader.networks);
     let find = |key: &str| match known.get(key) {
         Some(network) => Ok((key.to_string(), network.clone())),
         None if key == DEFAULT_NETWORK => Ok((key.to_string(), Network::default())),
@@ -167,6 +167,7 @@ fn listed(reader: &mut Reader, node: Node, path: &str) -> Vec<Joined> {
     for (item, aliases) in named {
         joined.extend(reader.value(&item, path, find).map(|(key, network)| Joined { key, network, aliases }));
     }
+    reader.networks = known;
     joined
 }
 

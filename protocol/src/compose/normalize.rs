@@ -1,6 +1,6 @@
 //! Rewrites a tree as Compose does before it interprets the keys: later duplicates win, and empty values are unset.
 //!
-//! Paths are relative to the top of the file, and `*` stands for any key.
+//! Paths are relative to the top of the file, `*` stands for any key, and `[]` for any item of a list.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,13 @@ use super::tree::{Node, Value};
 /// Lists in which an entry replaces an earlier one with the same text before `=`.
 const BY_NAME: &str = "environment labels annotations sysctls deploy.labels build.args build.labels build.tags \
     build.additional_contexts cap_add cap_drop dns dns_opt dns_search expose links profiles networks.*.aliases \
-    networks.*.link_local_ips";
+    networks.*.link_local_ips label_file";
 /// Service keys for which an empty string, as from `${NAME:-}`, means that the key is not set.
 const EMPTY_IS_UNSET: &str = "image user working_dir platform restart network_mode stop_signal cpuset hostname \
     domainname mac_address ipc pid uts userns_mode runtime isolation cgroup_parent dns dns_search tmpfs logging.driver \
     healthcheck.test deploy.mode deploy.endpoint_mode deploy.restart_policy.condition deploy.update_config.order \
-    deploy.update_config.failure_action deploy.rollback_config.order deploy.rollback_config.failure_action";
+    deploy.update_config.failure_action deploy.rollback_config.order deploy.rollback_config.failure_action \
+    ports.[].mode env_file.[].format volumes.[].source secrets.[].uid secrets.[].gid configs.[].uid configs.[].gid";
 /// Lists of a service in which an empty entry has no effect.
 const EMPTY_ENTRIES: &str = "environment labels devices cap_add cap_drop security_opt group_add expose tmpfs sysctls \
     dns dns_opt dns_search deploy.labels deploy.placement.constraints";
@@ -30,10 +31,14 @@ pub fn each(node: &mut Node, path: &str, visit: &mut dyn FnMut(&mut Node)) {
         return visit(node);
     }
     let (first, rest) = path.split_once('.').unwrap_or((path, ""));
-    if let Value::Map(entries) = &mut node.value {
-        for entry in entries.iter_mut().filter(|entry| first == "*" || entry.key == first) {
-            each(&mut entry.value, rest, visit);
+    match &mut node.value {
+        Value::Map(entries) => {
+            for entry in entries.iter_mut().filter(|entry| first == "*" || entry.key == first) {
+                each(&mut entry.value, rest, visit);
+            }
         }
+        Value::List(items) if first == "[]" => items.iter_mut().for_each(|item| each(item, rest, visit)),
+        _ => {}
     }
 }
 

@@ -1,10 +1,11 @@
-//! Warns about unquoted numbers that Compose reads differently.
+//! Converts unquoted amounts, and warns about other unquoted numbers that Compose reads differently.
 //!
-//! Rialto keeps a number's spelling and reads file modes as octal. Compose converts a number first, so that `1.10`
+//! Rialto keeps the spelling of a variable's number and reads file modes as octal. Compose converts a number first, so that `1.10`
 //! becomes `1.1`, `022` becomes `18`, and `mode: 440` is decimal.
 
 use std::collections::BTreeSet;
 
+use super::normalize::each;
 use super::parse::Reader;
 use super::quantity::shown;
 use super::tree::{Node, Position, Value};
@@ -34,6 +35,25 @@ pub fn converted(text: &str) -> Option<String> {
     let scientific = format!("{float:e}");
     let (mantissa, exponent) = scientific.split_once('e')?;
     Some(format!("{mantissa}e{:+03}", exponent.parse::<i32>().ok()?))
+}
+
+/// The keys of a service whose values are counts or sizes.
+const AMOUNTS: &str = "scale cpus cpu_quota cpu_period mem_limit mem_reservation shm_size pids_limit ulimits.* ulimits.*.* \
+    healthcheck.retries deploy.replicas deploy.resources.*.* deploy.*.parallelism deploy.restart_policy.max_attempts \
+    deploy.placement.max_replicas_per_node ports.[].target ports.[].published volumes.[].tmpfs.size";
+
+/// Writes unquoted amounts such as `1e9`, `1_000` and `0x10` in plain digits.
+pub fn convert(root: &mut Node, unquoted: &Unquoted) {
+    each(root, "services.*", &mut |service| {
+        for path in AMOUNTS.split_whitespace() {
+            each(service, path, &mut |node| {
+                let written = node.scalar().filter(|text| unquoted.contains(&(node.place, text.to_string())));
+                if let Some(plain) = written.and_then(converted) {
+                    node.value = Value::Scalar(plain);
+                }
+            });
+        }
+    });
 }
 
 /// Checks the services of one file, before its variables are interpolated.

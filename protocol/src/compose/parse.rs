@@ -10,6 +10,7 @@ use super::mount_options::Backing;
 use super::problems::Problems;
 use super::quantity::shown;
 use super::secrets::ToSet;
+use super::static_addresses::StaticAddresses;
 use super::tree::{Entry, Node, Position, Value};
 use super::{AppFile, Problem, depends, load, names, networks, secrets, service, sidecar, volumes};
 use crate::base::codec::encode;
@@ -62,14 +63,14 @@ pub fn load_files(files: Vec<Source>, options: &Options, inputs: &dyn Inputs) ->
     }
 }
 
-/// The app files that `COMPOSE_FILE` lists, in the shell or in the `.env` of the current directory.
+/// The app files that `COMPOSE_FILE` lists, in the shell, in the named env files or in the `.env` of the current
+/// directory.
 pub fn named_files(options: &Options, inputs: &dyn Inputs) -> Vec<String> {
     let mut reader = Reader::new(inputs, options);
-    if options.env_files.is_empty() {
-        load::variables(&mut reader, "", &[]);
-    }
+    load::project_variables(&mut reader, "");
     let named = reader.scope.variable("COMPOSE_FILE").unwrap_or_default();
-    named.split(':').filter(|name| !name.is_empty()).map(Into::into).collect()
+    let separator = reader.scope.variable("COMPOSE_PATH_SEPARATOR").filter(|separator| !separator.is_empty());
+    named.split(separator.as_deref().unwrap_or(":")).filter(|name| !name.is_empty()).map(Into::into).collect()
 }
 
 /// A loaded file: its name, the file that its paths are relative to, and its variables.
@@ -96,6 +97,8 @@ pub struct Reader<'a> {
     pub nodes: usize,
     /// The remaining node budget for `extends`.
     pub copies: usize,
+    /// The amount of text that was parsed again to repair its syntax, in bytes.
+    pub reparsed: usize,
     /// The declared networks.
     pub networks: BTreeMap<String, networks::Network>,
     /// The declared volumes, configs and secrets.
@@ -131,6 +134,7 @@ impl<'a> Reader<'a> {
             budget: VALUE_BYTES_MAX,
             nodes: NODES_MAX,
             copies: COPIES_MAX,
+            reparsed: 0,
             networks: BTreeMap::new(),
             volumes: Rc::default(),
             configs: Rc::default(),
@@ -227,13 +231,14 @@ impl<'a> Reader<'a> {
         self.options.env_files.clone()
     }
 
-    /// The active profiles.
+    /// The active profiles. If none is named, the profile with the empty name is active, as in Compose.
     pub fn profiles(&self) -> Vec<String> {
         if !self.options.profiles.is_empty() {
             return self.options.profiles.clone();
         }
         let named = self.scope.variable("COMPOSE_PROFILES").unwrap_or_default();
-        named.split(',').map(str::trim).filter(|name| !name.is_empty()).map(Into::into).collect()
+        let distinct: BTreeSet<&str> = named.split(',').map(str::trim).collect();
+        distinct.into_iter().map(Into::into).collect()
     }
 
     fn app(&mut self, root: Node) -> Option<AppFile> {
@@ -293,15 +298,18 @@ impl<'a> Reader<'a> {
         self.check_service_count(place, entries.len());
         let renamed = names::services(self, &mut entries);
         let sidecars = sidecar::places(&entries);
+        let addresses = StaticAddresses::of(&entries);
         let mut services: BTreeMap<String, ServiceSpec> = BTreeMap::new();
         for Entry { key: name, at, value } in entries {
             let path = format!("services.{name}");
+            let written = addresses.exist().then(|| value.clone());
             if name.len() <= READ_NAME_BYTES_MAX
                 && !self.scope.expansion.is_exceeded()
                 && let Some(service) = service::read(self, value, at, &path)
             {
                 // A service holds copies of the top-level definitions that it uses.
                 self.scope.expansion.charge(encode(&service).len());
+                written.iter().for_each(|written| addresses.check(self, written, &service, &path));
                 services.insert(name, service);
             }
         }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use super::keys;
-use super::parse::{Reader, join};
+use super::parse::{Reader, join, label_like};
 use super::quantity::shown;
 use super::tree::{Entry, Node, Value};
 use crate::model::app::is_dns_label;
@@ -87,9 +87,6 @@ fn is_continued_by(last: &PortSpec, next: &PortSpec) -> bool {
 }
 
 fn clash(one: &PortSpec, other: &PortSpec) -> Option<String> {
-    if one.name.is_some() && one.name == other.name {
-        return Some(format!("two ports are named {}", one.name.as_deref().unwrap_or_default()));
-    }
     let (one, other) = (one.host_ports()?, other.host_ports()?);
     one.overlaps(&other).then(|| format!("duplicate host port {}", one.first.max(other.first)))
 }
@@ -175,7 +172,7 @@ fn long(reader: &mut Reader, node: Node, path: &str) -> Option<Parsed> {
         container,
         host: hosts.as_ref().map(|hosts| *hosts.start()),
         protocol: part(reader, &level, path, "protocol", protocol).unwrap_or_else(|| "tcp".into()),
-        name: part(reader, &level, path, "name", name),
+        name: part(reader, &level, path, "name", |text| Ok(name(text))).flatten(),
         mode: part(reader, &level, path, "mode", mode).unwrap_or_default(),
         host_ip: part(reader, &level, path, "host_ip", address).flatten(),
         following: 0,
@@ -205,10 +202,11 @@ fn mode(text: &str) -> Result<PortMode, String> {
     }
 }
 
-/// Parses a port name. It becomes part of an SRV name, which allows 15 characters (RFC 6335).
-fn name(text: &str) -> Result<String, String> {
-    if is_dns_label(text) && text.len() <= 15 {
-        return Ok(text.to_string());
-    }
-    Err(format!("invalid port name '{}'; use 1 to 15 lower-case letters, digits and hyphens", shown(text)))
+/// Converts a port's name, which is free text, to the label of an SRV name.
+fn name(text: &str) -> Option<String> {
+    /// The label also has a leading underscore.
+    const BYTES_MAX: usize = 62;
+    let mut label = if is_dns_label(text) { text.to_string() } else { label_like(text) };
+    label.truncate(BYTES_MAX);
+    Some(label.trim_end_matches('-').to_string()).filter(|label| !label.is_empty())
 }

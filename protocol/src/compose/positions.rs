@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::load::FILES_MAX;
 use super::tree::{self, Node, Position, Value};
 use super::{FILE_BYTES_MAX, Problem, Source};
 
+/// The maximum number of files whose keys are recorded.
+const FILES_MAX: usize = 64;
 /// The depth of the keys that are recorded, which is that of `services.NAME.KEY`.
 const DEPTH_MAX: usize = 3;
 /// The maximum length of a key that is recorded.
@@ -18,6 +19,7 @@ const KEYS_MAX: usize = 20_000;
 pub struct Positions {
     files: Vec<String>,
     keys: BTreeMap<String, Position>,
+    reparsed: usize,
 }
 
 impl Positions {
@@ -28,7 +30,7 @@ impl Positions {
         self.files.push(source.name.clone());
         if self.files.len() <= FILES_MAX
             && source.text.len() <= FILE_BYTES_MAX
-            && let Ok((documents, _)) = tree::read(&source.text, file)
+            && let Ok((documents, _)) = tree::read(&source.text, file, &mut self.reparsed)
         {
             documents.iter().rev().for_each(|root| self.walk(root, "", 0));
         }

@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::expansion::Expansion;
+use super::inputs::ReadError;
+use super::local_paths::Origin;
 use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{Entry, Node, Position, Value};
-use super::{keys, volumes};
+use super::{keys, load, volumes};
 use crate::model::AppSpec;
-use crate::model::container::{OPTIONS_MAX, path_fault};
-use crate::model::volume::{CONFIG_BYTES_MAX, Content, FileMount, Named, name_fault};
+use crate::model::container::path_fault;
+use crate::model::volume::{CONFIG_BYTES_MAX, Content, FileMount, MOUNTS_MAX, Named, name_fault};
 
 /// The default directory of secrets, as in Compose.
 const SECRETS: &str = "/run/secrets/";
@@ -77,8 +79,8 @@ pub fn top(reader: &mut Reader, node: Node, kind: Kind) -> BTreeMap<String, Cont
                 reader.error(at, &path, "a source is required; set file, environment or external: true");
             }
             (Kind::Config, Some((content, place, path)), _) => {
-                if let Some(text) = read(reader, content, place, &path) {
-                    known.insert(key, Content::Text(text));
+                if let Some(content) = read(reader, content, place, &path) {
+                    known.insert(key, content);
                 }
             }
             (_, source, _) => {
@@ -93,10 +95,23 @@ pub fn top(reader: &mut Reader, node: Node, kind: Kind) -> BTreeMap<String, Cont
     known
 }
 
-/// Reads the content of a config. Records an error if that fails.
-fn read(reader: &mut Reader, content: Content, place: Position, path: &str) -> Option<String> {
+/// Reads the content of a config. Records an error if that fails. A directory, or a large or binary file, stays a local
+/// path.
+fn read(reader: &mut Reader, content: Content, place: Position, path: &str) -> Option<Content> {
     let text = match content {
-        Content::File(file) => reader.read_relative(place, &file, path)?.text,
+        Content::File(file) => {
+            let local =
+                Origin::at(reader, place).locate(&file).ok().filter(|_| !file.is_empty() && !file.starts_with('/'));
+            match (reader.scope.read(reader.base(place), &file), local) {
+                (Ok(source), Some(local)) if source.text.len() > CONFIG_BYTES_MAX => return Some(Content::File(local)),
+                (Ok(source), _) => source.text,
+                (Err(ReadError::Failed(_)), Some(local)) => return Some(Content::File(local)),
+                (Err(error), _) => {
+                    reader.error(place, path, format!("{}: {}", shown(&file), load::describe_read_error(&error)));
+                    return None;
+                }
+            }
+        }
         Content::Variable(name) => match reader.scope_of(place).variable(&name) {
             Some(value) => value,
             None => {
@@ -111,7 +126,7 @@ fn read(reader: &mut Reader, content: Content, place: Position, path: &str) -> O
         reader.error(place, path, format!("a config may have at most {} KiB", CONFIG_BYTES_MAX >> 10));
         return None;
     }
-    Some(text)
+    Some(Content::Text(text))
 }
 
 /// Resolves a secret's source for the client: a path no longer depends on the file that names it, and a variable
@@ -119,7 +134,11 @@ fn read(reader: &mut Reader, content: Content, place: Position, path: &str) -> O
 fn from_here(reader: &Reader, content: Content, place: Position) -> Content {
     match content {
         Content::File(file) => match reader.base(place).rsplit_once('/') {
-            Some((directory, _)) if !file.starts_with('/') && reader.scope.expansion.charge(directory.len()) => {
+            Some((directory, _))
+                if !file.starts_with('/')
+                    && !file.starts_with("~/")
+                    && reader.scope.expansion.charge(directory.len()) =>
+            {
                 Content::File(format!("{directory}/{file}"))
             }
             _ => Content::File(file),
@@ -136,14 +155,14 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str, kind: Kind) -> Ve
     let known = Rc::clone(if kind == Kind::Config { &reader.configs } else { &reader.secrets });
     let expansion = reader.scope.expansion.clone();
     let mut files = Vec::new();
-    let items = reader.items(node, path, OPTIONS_MAX);
+    let items = reader.items(node, path, MOUNTS_MAX);
     reader.each_once(&items, path);
     for item in items {
         let place = item.place;
         let find = |name: &str| {
             let missing = || format!("'{}' is not defined in the top-level {}", shown(name), kind.key());
             match known.get(name).ok_or_else(missing)? {
-                Content::Text(text) if !expansion.charge(text.len()) => Err(Expansion::message()),
+                Content::Text(text) | Content::File(text) if !expansion.charge(text.len()) => Err(Expansion::message()),
                 content => Ok((name.to_string(), content.clone())),
             }
         };

@@ -54,9 +54,15 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
         let items = reader.items(entry.value, &path, PORTS_MAX);
         reader.each_once(&items, &path);
         for item in &items {
-            reader.value(item, &path, ports::range);
+            let Some(text) = reader.text(item, &path) else { continue };
+            // Compose accepts any text here.
+            match ports::range(&text) {
+                Ok(_) => service.metadata.expose.push(text),
+                Err(_) => {
+                    reader.warn(item.place, &path, format!("ignored: '{}' is not a port or a range", shown(&text)))
+                }
+            }
         }
-        service.metadata.expose = items.iter().filter_map(Node::scalar).map(Into::into).collect();
     }
     service.metadata.labels = super::metadata::container_labels(reader, &mut level, path);
     if let Some(entry) = level.remove("command") {

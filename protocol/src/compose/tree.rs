@@ -11,10 +11,13 @@ use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 use serde_saphyr::{Spanned, Tagged};
 
+use super::dialect;
 use super::numbers::{self, Unquoted};
 
 /// The maximum number of nodes in a file, counting each use of an alias with all that it expands to.
 const NODES_MAX: usize = 100_000;
+/// The maximum total size of a file's scalars, counting each use of an alias, in bytes.
+const SCALAR_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of YAML documents in a file.
 const DOCUMENTS_MAX: usize = 64;
 /// The maximum length of a key, in characters. YAML itself has this limit for a key without `?`.
@@ -50,6 +53,8 @@ pub enum Value {
     Reset,
     /// `!override` replaces the value from earlier files. It is resolved after merging.
     Override(Box<Value>),
+    /// A null that replaced the earlier value of a variable in `environment`.
+    Cleared,
 }
 
 /// One entry of a mapping.
@@ -64,7 +69,7 @@ impl Value {
     /// The value's type, for messages.
     pub fn kind(&self) -> &'static str {
         match self {
-            Value::Null => "nothing",
+            Value::Null | Value::Cleared => "nothing",
             Value::Scalar(_) => "a single value",
             Value::List(_) => "a list",
             Value::Map(_) => "a mapping",
@@ -76,7 +81,7 @@ impl Value {
     /// The number of nodes in the value. Long text counts as several nodes.
     pub fn weight(&self) -> usize {
         match self {
-            Value::Null | Value::Reset => 1,
+            Value::Null | Value::Reset | Value::Cleared => 1,
             Value::Scalar(text) => 1 + text.len() / NODE_BYTES,
             Value::List(items) => items.iter().map(|item| item.value.weight()).sum::<usize>() + 1,
             Value::Map(entries) => {
@@ -139,9 +144,17 @@ pub struct SyntaxError {
 }
 
 /// Parses the non-empty YAML documents of the file with this index. Depth and expanded size are limited.
-pub fn read(text: &str, file: u16) -> Result<(Vec<Node>, Unquoted), SyntaxError> {
+/// `reparsed` counts the work for [`dialect`], over all files of the app.
+pub fn read(text: &str, file: u16, reparsed: &mut usize) -> Result<(Vec<Node>, Unquoted), SyntaxError> {
     // The library's offsets would not count the byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    read_strictly(text, file).or_else(|error| match dialect::repaired(text, reparsed) {
+        Some(repaired) => read_strictly(&repaired, file),
+        None => Err(error),
+    })
+}
+
+fn read_strictly(text: &str, file: u16) -> Result<(Vec<Node>, Unquoted), SyntaxError> {
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: 24,
@@ -152,7 +165,7 @@ pub fn read(text: &str, file: u16) -> Result<(Vec<Node>, Unquoted), SyntaxError>
             max_anchors: NODES_MAX,
             // The other limits bound the expansion, so one anchor may have any number of aliases.
             enforce_alias_anchor_ratio: false,
-            max_total_scalar_bytes: 16 * super::FILE_BYTES_MAX,
+            max_total_scalar_bytes: SCALAR_BYTES_MAX,
         },
         duplicate_keys: DuplicateKeyPolicy::PassThrough,
         strict_booleans: true,
@@ -207,7 +220,7 @@ enum Raw {
     Null,
     Plain(String),
     Text(String),
-    List(Vec<Spanned<Raw>>),
+    List(Vec<Tagged<Spanned<Raw>>>),
     Map(Vec<(Spanned<String>, Tagged<Spanned<Raw>>)>),
 }
 
@@ -239,16 +252,28 @@ fn node(raw: Spanned<Raw>, source: &Source) -> Node {
         Raw::Null => Value::Null,
         Raw::Plain(value) => Value::Scalar(written.map_or(value, str::to_string)),
         Raw::Text(text) => Value::Scalar(text),
-        Raw::List(items) => Value::List(items.into_iter().map(|item| node(item, source)).collect()),
+        Raw::List(items) => {
+            let kept = items.into_iter().filter(|Tagged(_, tag)| tag.as_deref() != Some("!reset"));
+            Value::List(kept.map(|Tagged(item, tag)| tagged(item, tag.as_deref(), source)).collect())
+        }
         Raw::Map(entries) => Value::Map(entries.into_iter().map(|(key, value)| entry(key, value, source)).collect()),
     };
     Node { place: place(raw.referenced, source.file), value }
 }
 
-/// Converts a mapping entry. Only the tags `!reset` and `!override` have a meaning.
+/// Converts a node that may have a tag. `!!int "3"` is the number, not its spelling with the quotes.
+fn tagged(mut raw: Spanned<Raw>, tag: Option<&str>, source: &Source) -> Node {
+    let is_typed = tag.is_some_and(|tag| ["int", "float", "bool"].iter().any(|name| tag.ends_with(name)));
+    if is_typed && let Raw::Plain(value) = &mut raw.value {
+        raw.value = Raw::Text(std::mem::take(value));
+    }
+    node(raw, source)
+}
+
+/// Converts a mapping entry, with the tags `!reset` and `!override`.
 fn entry(key: Spanned<String>, Tagged(value, tag): Tagged<Spanned<Raw>>, source: &Source) -> Entry {
     let written = source.written(&value).filter(|_| tag.is_none());
-    let mut value = node(value, source);
+    let mut value = tagged(value, tag.as_deref(), source);
     if let Value::Scalar(text) = &mut value.value
         && written == Some(text.as_str())
     {

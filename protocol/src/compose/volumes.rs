@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::container::switch;
+use super::container::{absolute, switch};
 use super::keys::{self, Level};
 use super::local_paths::Origin;
 use super::mount_options;
@@ -13,9 +13,9 @@ use super::replicas;
 use super::secrets::mode;
 use super::tree::{Entry, Node, Value};
 use crate::model::Container;
-use crate::model::container::{OPTIONS_MAX, Tmpfs, path_fault};
+use crate::model::container::Tmpfs;
 use crate::model::replica::volume_name_fault;
-use crate::model::volume::{Bind, Named, SIZE_BYTES_MAX, VolumeMount, name_fault};
+use crate::model::volume::{Bind, MOUNTS_MAX, Named, SIZE_BYTES_MAX, VolumeMount, name_fault};
 
 /// Parses the top-level `volumes`, and maps each name in the file to its namespace-wide name.
 pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
@@ -101,7 +101,7 @@ fn checked_name(
 
 /// Parses the mounts of a service.
 pub fn of_service(reader: &mut Reader, node: Node, path: &str, container: &mut Container) {
-    let items = reader.items(node, path, OPTIONS_MAX);
+    let items = reader.items(node, path, MOUNTS_MAX);
     reader.each_once(&items, path);
     for item in items {
         let Some(item) = mount_options::apply(reader, item, path, container) else { continue };
@@ -133,10 +133,6 @@ impl Mount {
             Mount::Tmpfs(tmpfs) => container.tmpfs.push(tmpfs),
         }
     }
-}
-
-fn absolute(text: &str) -> Result<String, String> {
-    path_fault(text).map_or_else(|| Ok(text.to_string()), Err)
 }
 
 /// Parses the source of a bind mount. The client resolves a source that is not absolute.

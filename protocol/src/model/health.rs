@@ -89,9 +89,9 @@ pub enum HealthTest {
 
 impl HealthCheck {
     /// The maximum for each duration of a check: one day, in ms.
-    const TIME_MS_MAX: u64 = 86_400_000;
+    pub(crate) const TIME_MS_MAX: u64 = 86_400_000;
     /// The maximum for `retries`.
-    const RETRIES_MAX: u32 = 1_000;
+    pub(crate) const RETRIES_MAX: u32 = 1_000;
 
     /// Returns an error message if the check is invalid.
     pub fn fault(&self) -> Option<String> {

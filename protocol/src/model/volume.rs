@@ -20,6 +20,8 @@ use crate::base::ids::{AppId, PeerId, VolumeId};
 pub const NAME_BYTES_MAX: usize = 63;
 /// The maximum size of a config, in bytes. A config is stored inside its service's specification.
 pub const CONFIG_BYTES_MAX: usize = 64 << 10;
+/// The maximum number of mounts of one kind in a container.
+pub(crate) const MOUNTS_MAX: usize = 256;
 /// The maximum size of a secret, in bytes.
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
 
@@ -189,7 +191,7 @@ impl Mounts {
 
     /// Validates the file systems, subpaths, sizes and tmpfs options.
     fn options_fault(&self) -> Option<String> {
-        let lengths = [self.filesystems.len(), self.subpaths.len(), self.tmpfs_options.len(), self.sizes.len()];
+        let lengths = [self.filesystems.len(), self.tmpfs_options.len(), self.sizes.len()];
         if lengths.into_iter().chain(self.tmpfs_options.values().map(Vec::len)).any(|length| length > OPTIONS_MAX) {
             return Some(format!("a list cannot have more than {OPTIONS_MAX} entries"));
         }
@@ -206,11 +208,9 @@ impl Mounts {
     /// Validates the mounts. Returns the invalid field and an error message.
     pub fn fault(&self) -> Option<(String, String)> {
         let fault = |field: &str, message: String| Some((field.to_string(), message));
-        if [self.volumes.len(), self.binds.len(), self.files.len(), self.shipped.len()]
-            .into_iter()
-            .any(|length| length > OPTIONS_MAX)
-        {
-            return fault("volumes", format!("a list cannot have more than {OPTIONS_MAX} entries"));
+        let lengths = [self.volumes.len(), self.binds.len(), self.files.len(), self.shipped.len(), self.subpaths.len()];
+        if lengths.into_iter().any(|length| length > MOUNTS_MAX) {
+            return fault("volumes", format!("a list cannot have more than {MOUNTS_MAX} entries"));
         }
         let volumes = self.volumes.iter().map(|volume| ("volumes", &volume.path));
         let binds = self.binds.iter().flat_map(|bind| [("volumes", &bind.host), ("volumes", &bind.path)]);

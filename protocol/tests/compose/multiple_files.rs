@@ -187,10 +187,7 @@ fn included_files_are_apps_of_their_own() {
         ],
         &[],
     );
-    assert!(
-        messages(&load(&["c.yaml"], &both, &Options::default()).unwrap_err())
-            .contains("another included file defines the same name")
-    );
+    assert_eq!(read(&both).spec.services["db"].image, "b", "the first definition takes precedence");
     let circle = self::directory(&[("c.yaml", "include: [c.yaml]\nservices: {web: {image: a}}\n")], &[]);
     assert!(messages(&load(&["c.yaml"], &circle, &Options::default()).unwrap_err()).contains("too deeply"));
 }

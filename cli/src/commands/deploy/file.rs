@@ -1,19 +1,18 @@
 //! Finds and loads an app's Compose files and the files that they refer to.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
+use std::{env, iter};
 
 use rialto_protocol::compose::build::Build;
-use rialto_protocol::compose::{
-    self, AppFile, FILE_BYTES_MAX, FILE_NAMES, Inputs, OVERRIDE_NAMES, Options, Problem, ReadError, Source, ToSet,
-};
+use rialto_protocol::compose::{self, AppFile, FILE_NAMES, OVERRIDE_NAMES, Options, Problem, Source, ToSet};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::container::{SECCOMP_BYTES_MAX, Seccomp};
 use serde_json::json;
 
+use super::local_files::{LocalFiles, text};
 use super::origin::Origin;
 use super::problems::grouped;
 use crate::args::AppFiles;
@@ -54,18 +53,23 @@ pub fn read_one(path: &Path) -> Result<(String, AppSpec), Failure> {
 /// Loads the files. The app's name comes from `--app`, then from the files or their variables, then from the first
 /// file's directory.
 pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
-    let mut options = Options {
+    let options = Options {
         profiles: files.profile.clone(),
         env_files: files.env_file.iter().map(|path| path.display().to_string()).collect(),
         strict: files.strict,
     };
-    let paths = if files.file.is_empty() { unnamed(&mut options)? } else { files.file.clone() };
+    let paths = if files.file.is_empty() { unnamed(&options)? } else { files.file.clone() };
     let mut sources = Vec::new();
     for path in &paths {
-        sources.push(Source { name: shown(path), text: text(path).map_err(|error| unreadable(path, &error))? });
+        sources.push(Source { name: shown(path), text: text(path, true).map_err(|error| unreadable(path, &error))? });
     }
     let first = paths[0].clone();
-    let inputs = LocalFiles { app: files.app.as_deref() };
+    let is_elsewhere = directory_of(&first)? != directory_of(Path::new(""))?;
+    let inputs = LocalFiles {
+        app: files.app.as_deref(),
+        has_outer_variables: files.file.is_empty() && is_elsewhere,
+        has_relative_names: first.is_relative(),
+    };
     let read =
         compose::load_files(sources, &options, &inputs).map_err(|problems| refused(&shown(&first), &problems))?;
     let AppFile { name, mut spec, secrets, builds, warnings, conditions } = read;
@@ -121,33 +125,6 @@ fn shown(path: &Path) -> String {
     if path == Path::new("-") { STDIN.into() } else { path.display().to_string() }
 }
 
-/// Gives the Compose loader access to the local file system and environment.
-struct LocalFiles<'a> {
-    /// The value of `--app`, which is also the value of `COMPOSE_PROJECT_NAME`.
-    app: Option<&'a str>,
-}
-
-impl Inputs for LocalFiles<'_> {
-    fn read(&self, from: &str, path: &str) -> Result<Source, ReadError> {
-        let dir = Path::new(from).parent().unwrap_or(Path::new(""));
-        let path = direct(&dir.join(path));
-        match text(&path) {
-            Ok(text) => Ok(Source { name: path.display().to_string(), text }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(ReadError::Missing),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(ReadError::Failed(error.to_string())),
-            Err(error) => Err(ReadError::Failed(error.to_string())),
-        }
-    }
-
-    fn variable(&self, name: &str) -> Option<String> {
-        self.app.filter(|_| name == "COMPOSE_PROJECT_NAME").map(Into::into).or_else(|| env::var(name).ok())
-    }
-
-    fn directory_name(&self, file: &str) -> Option<String> {
-        Some(directory_of(Path::new(file)).ok()?.file_name()?.to_string_lossy().into_owned())
-    }
-}
-
 /// Normalizes a path lexically, as Compose does, so that each file has one name: `a/../b` is `b`.
 pub(super) fn direct(path: &Path) -> PathBuf {
     let mut direct = PathBuf::new();
@@ -181,69 +158,26 @@ fn embed_seccomp_profiles(spec: &mut AppSpec, file: &Path) -> Result<(), Failure
     Ok(())
 }
 
-/// Returns the files in `COMPOSE_FILE`, or else the default files of the current directory.
-fn unnamed(options: &mut Options) -> Result<Vec<PathBuf>, Failure> {
-    let named = compose::named_files(options, &LocalFiles { app: None });
-    let Some(first) = named.first() else { return found(Path::new("")) };
-    if options.env_files.is_empty() {
-        // The `.env` of the current directory also applies to files elsewhere, and overrides the `.env` next to them.
-        let (beside, here) = (Path::new(first).with_file_name(".env"), PathBuf::from(".env"));
-        let is_one = beside.canonicalize().ok() == here.canonicalize().ok();
-        let both = [Some(beside).filter(|_| !is_one), Some(here)].into_iter().flatten().filter(|path| path.is_file());
-        options.env_files = both.map(|path| path.display().to_string()).collect();
+/// Returns the files in `COMPOSE_FILE`, or else the default files of the nearest directory that has one.
+fn unnamed(options: &Options) -> Result<Vec<PathBuf>, Failure> {
+    let named = compose::named_files(options, &LocalFiles::default());
+    if !named.is_empty() {
+        return Ok(named.into_iter().map(PathBuf::from).collect());
     }
-    Ok(named.into_iter().map(PathBuf::from).collect())
+    let levels = env::current_dir().map_or(1, |here| here.ancestors().count());
+    (0..levels).find_map(|up| found(&iter::repeat_n("..", up).collect::<PathBuf>())).ok_or_else(|| {
+        let failure = Failure::new(Exit::NotFound, "no Compose file in the current directory or above it");
+        failure.hint(format!("specify one with -f FILE; looked for {}", FILE_NAMES.join(", ")))
+    })
 }
 
 /// Returns the directory's default file and its override file, if any.
-fn found(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+fn found(dir: &Path) -> Option<Vec<PathBuf>> {
     let first = |names: [&str; 4]| names.into_iter().map(|name| dir.join(name)).find(|path| path.is_file());
-    let Some(file) = first(FILE_NAMES) else {
-        let failure = Failure::new(Exit::NotFound, "no Compose file in the current directory");
-        return Err(failure.hint(format!("specify one with -f FILE; looked for {}", FILE_NAMES.join(", "))));
-    };
-    Ok([file].into_iter().chain(first(OVERRIDE_NAMES)).collect())
+    Some([first(FILE_NAMES)?].into_iter().chain(first(OVERRIDE_NAMES)).collect())
 }
 
-fn text(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    // Read one byte past the limit to detect an oversized file.
-    let most = FILE_BYTES_MAX as u64 + 1;
-    match path == Path::new("-") {
-        true => io::stdin().lock().take(most).read_to_end(&mut bytes)?,
-        false => File::open(path)?.take(most).read_to_end(&mut bytes)?,
-    };
-    let is_yaml = path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml");
-    if let Some(text) = from_utf16(&bytes) {
-        let refusal = || io::Error::new(io::ErrorKind::InvalidData, "1:1: the file is UTF-16; save it as UTF-8");
-        return if is_yaml && bytes.len() <= FILE_BYTES_MAX { Ok(text) } else { Err(refusal()) };
-    }
-    match String::from_utf8(bytes) {
-        Ok(text) => Ok(text),
-        // The cut may have split a character. Let the loader reject the file for its size.
-        Err(error) if error.as_bytes().len() > FILE_BYTES_MAX => {
-            Ok(String::from_utf8_lossy(error.as_bytes()).into_owned())
-        }
-        Err(error) => {
-            let sound = String::from_utf8_lossy(&error.as_bytes()[..error.utf8_error().valid_up_to()]).into_owned();
-            let (line, column) =
-                (sound.matches('\n').count() + 1, sound.rsplit('\n').next().map_or(0, |last| last.chars().count()) + 1);
-            Err(io::Error::new(io::ErrorKind::InvalidData, format!("{line}:{column}: invalid UTF-8")))
-        }
-    }
-}
-
-/// Decodes text with a UTF-16 byte order mark, as Windows PowerShell writes it. Compose accepts that for YAML only.
-fn from_utf16(bytes: &[u8]) -> Option<String> {
-    let decode: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return None,
-    };
-    String::from_utf16(&bytes[2..].chunks_exact(2).map(|pair| decode([pair[0], pair[1]])).collect::<Vec<_>>()).ok()
-}
-
-fn directory_of(path: &Path) -> io::Result<PathBuf> {
+pub(super) fn directory_of(path: &Path) -> io::Result<PathBuf> {
     let dir = match path.parent() {
         Some(parent) if path != Path::new("-") && !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -321,7 +255,7 @@ mod tests {
     #[test]
     fn any_override_file_applies_to_the_default_file() {
         let root = tempfile::tempdir().unwrap();
-        assert_eq!(found(root.path()).unwrap_err().exit, Exit::NotFound);
+        assert_eq!(found(root.path()), None);
         let both = ["docker-compose.yml", "compose.override.yaml"].map(|name| root.path().join(name));
         both.iter().for_each(|path| std::fs::write(path, FILE).unwrap());
         assert_eq!(found(root.path()).unwrap(), both);

@@ -11,6 +11,7 @@ use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::volume::Content;
 use rialto_protocol::wire::PROTOCOL_POOL;
 
+use super::local_files::beside;
 use crate::commands::secret;
 use crate::exit::{Exit, Failure};
 use crate::output::report;
@@ -117,6 +118,7 @@ async fn fits(client: &Client, body: &SecretDeployBody) -> Result<bool, Error> {
 /// Reads the value of a secret.
 pub fn source(content: &Content) -> Result<Vec<u8>, Failure> {
     match content {
+        Content::File(name) if name.starts_with("~/") => secret::read(&beside("", name)),
         Content::File(name) => secret::read(Path::new(name)),
         Content::Text(text) => Ok(text.clone().into_bytes()),
         Content::Variable(name) => {

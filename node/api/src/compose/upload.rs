@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rialto_protocol::compose::{FILE_BYTES_MAX, Inputs, ReadError, Source};
+use rialto_protocol::compose::{Inputs, ReadError, Source};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -15,6 +15,8 @@ use crate::http::error::Problem;
 /// The maximum total size of the files.
 const BYTES_MAX: usize = 8 << 20;
 const FILES_MAX: usize = 2_000;
+/// The maximum size of a file that a peer parses, in bytes. The CLI accepts larger ones.
+const FILE_BYTES_MAX: usize = 256 << 10;
 const PATH_BYTES_MAX: usize = 512;
 /// The maximum number of components in a path.
 const DEPTH_MAX: usize = 32;
@@ -138,16 +140,29 @@ impl Files {
     }
 }
 
-impl Inputs for Files {
-    fn read(&self, from: &str, path: &str) -> Result<Source, ReadError> {
+impl Files {
+    /// The normalized path and the content of a file that the parser reads.
+    fn to_parse(&self, from: &str, path: &str) -> Result<(String, &[u8]), ReadError> {
         let name = join(from, path).ok_or_else(|| ReadError::Failed(OUTSIDE.into()))?;
         let file = self.get(&name).ok_or(ReadError::Missing)?;
         if file.bytes.len() > FILE_BYTES_MAX {
             return Err(ReadError::Failed(format!("the file is larger than {} KiB", FILE_BYTES_MAX >> 10)));
         }
-        let text = std::str::from_utf8(&file.bytes).map_err(|_| ReadError::Failed("the file is not UTF-8".into()))?;
+        Ok((name, &file.bytes[..]))
+    }
+}
+
+impl Inputs for Files {
+    fn read(&self, from: &str, path: &str) -> Result<Source, ReadError> {
+        let (name, bytes) = self.to_parse(from, path)?;
+        let text = std::str::from_utf8(bytes).map_err(|_| ReadError::Failed("the file is not UTF-8".into()))?;
         self.parsed.borrow_mut().insert(name.clone());
         Ok(Source { name, text: text.into() })
+    }
+
+    fn read_variables(&self, from: &str, path: &str) -> Result<Source, ReadError> {
+        let (name, bytes) = self.to_parse(from, path)?;
+        Ok(Source { name, text: String::from_utf8_lossy(bytes).into_owned() })
     }
 
     fn variable(&self, name: &str) -> Option<String> {

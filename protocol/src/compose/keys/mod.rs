@@ -146,6 +146,7 @@ pub fn admit(reader: &mut Reader, level: &Level, entry: &Entry, path: &str) -> b
             check(reader, &entry.value, &path, key.shape);
             reader.warn(entry.at, &path, format!("ignored: {}", key.note));
         }
+        Support::Rejected if matches!(&entry.value.value, Value::List(items) if items.is_empty()) => {}
         Support::Rejected => reader.error_with_hint(entry.at, &path, "Rialto does not support this Compose key", hint),
     }
     false

@@ -52,7 +52,11 @@ pub const CONFIG: Level = Level {
     name: "a config",
     path: "configs.NAME",
     keys: &[
-        supported("file", Text, "relative to the app file; text of at most 64 KiB"),
+        supported(
+            "file",
+            Text,
+            "relative to the app file; anything but text of at most 64 KiB ships like a read-only local path",
+        ),
         supported("environment", Text, "a variable from the shell or `.env`"),
         supported("content", Text, ""),
         supported("external", Either(&[Switch, Map(&CONFIG_EXTERNAL)]), "`true`: set with `rialto secret set`"),

@@ -217,7 +217,7 @@ pub const PORT: Level = Level {
         supported("target", Text, ""),
         supported("published", Text, ""),
         supported("protocol", Text, "`tcp` or `udp`"),
-        supported("name", Text, "also used in SRV records"),
+        supported("name", Text, "used in SRV records, in lower case and with hyphens for other characters"),
         supported("mode", Text, "`ingress` (on every machine) or `host` (only on the task's machine)"),
         supported("host_ip", Text, "the only address at which machines listen, such as `127.0.0.1`"),
         ignored("app_protocol", Text, "the application protocol is not inspected"),

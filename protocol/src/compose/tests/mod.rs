@@ -331,7 +331,10 @@ fn networks_are_shared_by_their_names_in_the_cluster() {
     let api = &app.spec.services["api"];
     assert_eq!((api.network_mode, api.drain_ms), (NetworkMode::Host, Some(5_000)));
     for (bad, key) in [
-        ("networks: {near: {driver: macvlan}}\nservices: {web: {image: a}}\n", "networks.near.driver"),
+        (
+            "networks: {near: {driver: macvlan}}\nservices: {web: {image: a, networks: [near]}}\n",
+            "networks.near.driver",
+        ),
         ("services: {web: {image: a, networks: [near]}}\n", "services.web.networks"),
         ("services: {web: {image: a, network_mode: nat}}\n", "services.web.network_mode"),
     ] {
@@ -496,7 +499,7 @@ fn invalid_mounts_are_rejected_with_the_reason() {
         };
         assert!(text.contains(reason), "{mount}: {text}");
     }
-    let driver = refused("services:\n  a:\n    image: host\nvolumes:\n  x: {driver: nfs}\n");
+    let driver = refused("services:\n  a:\n    image: host\n    volumes: [x:/x]\nvolumes:\n  x: {driver: nfs}\n");
     assert!(driver.contains("volumes are local to a machine"), "{driver}");
 }
 
