@@ -13,6 +13,7 @@ pub mod admission;
 pub mod build;
 pub mod file;
 mod local_files;
+pub mod offline;
 pub mod older_peer;
 pub mod origin;
 pub mod paths;

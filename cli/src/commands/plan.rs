@@ -66,6 +66,7 @@ pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
     selected.keep_others(&mut loaded.spec);
     notes.extend(selected.notes);
     notes.extend(build::describe(&mut loaded, None));
+    notes.extend(super::deploy::offline::check(&loaded)?);
     let LoadedApp { app, spec, warnings, conditions, .. } = loaded;
     let mut found = WordedPlan::new(plan::plan(&app, None, &spec), None, &spec);
     found.notes.splice(0..0, notes);

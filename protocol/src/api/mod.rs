@@ -22,6 +22,7 @@ mod probe;
 mod rights;
 mod schedules;
 pub mod session;
+pub mod spec_check;
 mod tasks;
 mod tls;
 mod tokens;

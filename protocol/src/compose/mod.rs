@@ -40,6 +40,7 @@ mod names;
 mod networks;
 mod normalize;
 mod numbers;
+mod offline;
 mod parse;
 mod placement;
 mod ports;
@@ -67,6 +68,7 @@ use crate::model::AppSpec;
 
 pub use inputs::{Inputs, NoInputs, Options, ReadError, Source};
 pub use networks::mode as network_mode;
+pub use offline::check_offline;
 pub use parse::{label_like, load_files, named_files, parse};
 pub use ports::port;
 pub use positions::Positions;

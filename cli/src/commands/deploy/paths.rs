@@ -63,6 +63,9 @@ impl LocalPaths {
     pub fn offline(loaded: &mut LoadedApp) -> Result<Self, Failure> {
         let (mut paths, directories) = Self::resolve(loaded, &[], None)?;
         for Directory { source, path, volume } in directories {
+            if path.exists() {
+                check_seed(&source, &path, &volume, Seed::read(&path))?;
+            }
             let content = if path.exists() { "filled once from the local directory" } else { "empty at first" };
             paths.note(format!("{source} becomes the volume {volume}, {content}"));
         }
@@ -159,14 +162,7 @@ impl LocalPaths {
         };
         let read = || untimed(deadline, || Seed::read(&path));
         if is_new && path.exists() {
-            let seed = read().map_err(|error| refused(&source, &error))?;
-            if let Some(link) = &seed.escaping_link {
-                let hint = format!(
-                    "mount the link's target instead, or keep the link as it is with `rialto volume restore {volume} {}`",
-                    quoted(&path)
-                );
-                return Err(refused(&source, &walk::escapes(link)).hint(hint));
-            }
+            let seed = check_seed(&source, &path, &volume, read())?;
             self.note(format!("{source} becomes the volume {volume}, filled once with {}", seed.size()));
             self.seeds.insert(volume, seed);
             return Ok(());
@@ -315,6 +311,17 @@ fn check(source: &str, path: &Path, may_create: bool) -> Result<(), Failure> {
         Err(error) if error.kind() == io::ErrorKind::NotFound && may_create && !path.is_symlink() => Ok(()),
         Err(error) => Err(refused(source, &error)),
     }
+}
+
+/// Accepts a directory that can be copied into a volume.
+fn check_seed(source: &str, path: &Path, volume: &str, read: io::Result<Seed>) -> Result<Seed, Failure> {
+    let seed = read.map_err(|error| refused(source, &error))?;
+    let Some(link) = &seed.escaping_link else { return Ok(seed) };
+    let hint = format!(
+        "mount the link's target instead, or keep the link as it is with `rialto volume restore {volume} {}`",
+        quoted(path)
+    );
+    Err(refused(source, &walk::escapes(link)).hint(hint))
 }
 
 fn refused(source: &str, error: &io::Error) -> Failure {

@@ -1,16 +1,26 @@
 //! Makes the checks of a deploy without changing anything.
 
-use super::{Admitted, Origin, Requests, check_change};
-use crate::base::ids::ChangeId;
+use super::{Admitted, Origin, Requests, check_change, fits_record};
+use crate::base::ids::{AppId, ChangeId, PeerId};
 use crate::brain::env::Env;
 use crate::brain::resources;
 use crate::effect::RequestError;
-use crate::ledger::Edit;
+use crate::ledger::document::EditorId;
+use crate::ledger::{Document, Edit};
 use crate::model::AppSpec;
 use crate::model::access::Scope;
 
 /// The size of the nonce and the tag that sealing adds to a secret, in bytes.
 const SEAL_BYTES: usize = 40;
+
+/// Returns the error with which every cluster would refuse a first deploy of a valid spec.
+pub(crate) fn check_alone(name: &str, spec: &AppSpec) -> Result<(), RequestError> {
+    if let Some(clash) = resources::own_port_clash(spec) {
+        return Err(RequestError::Invalid(clash));
+    }
+    let app = AppId { name: name.into(), generation: 1, ..AppId::default() };
+    fits_record(&Edit::Spec(spec.clone()), EditorId::new(&PeerId([0; 32]), 0), || Document::new(app))
+}
 
 /// Returns the error with which a deploy would be refused once its shipped content is stored. `secrets` are those that
 /// it sets first, each with its stored name and the size of its value.

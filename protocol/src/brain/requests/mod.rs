@@ -45,7 +45,7 @@ use crate::ledger::{Document, Edit};
 use crate::model::access::Scope;
 use crate::model::{AppSpec, ServiceSpec};
 use crate::wire::Message;
-pub(crate) use dry_run::check_deploy;
+pub(crate) use dry_run::{check_alone, check_deploy};
 pub(super) use images::record_image;
 pub(crate) use images::{import_notes, names_to_resolve, with_resolved};
 pub(super) use isolation::check_write_share;
@@ -423,6 +423,13 @@ fn fits(env: &Env, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
             HELD_BYTES_MAX >> 20
         )));
     }
+    let known = || env.state.documents().get(app).map(|document| Document::clone(document));
+    let document = || known().unwrap_or_else(|| Document::new(app.clone()));
+    fits_record(edit, EditorId::new(&env.cx.me(), env.cx.config().seed), document)
+}
+
+/// Checks that a change to `document` fits in one record.
+fn fits_record(edit: &Edit, editor: EditorId, document: impl FnOnce() -> Document) -> Result<(), RequestError> {
     let (Edit::Spec(spec) | Edit::Again(spec)) = edit else { return Ok(()) };
     if encode(spec).len() < VALUE_BYTES_MAX / 2 {
         return Ok(());
@@ -434,9 +441,7 @@ fn fits(env: &Env, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
             "service {name} is too large; put large files in an image or a volume"
         )));
     }
-    let known = env.state.documents().get(app).map(|document| Document::clone(document));
-    let mut trial = known.unwrap_or_else(|| Document::new(app.clone()));
-    let bytes = trial.edit(EditorId::new(&env.cx.me(), env.cx.config().seed), edit).map_or(0, |change| change.len());
+    let bytes = document().edit(editor, edit).map_or(0, |change| change.len());
     if bytes + CHANGE_BYTES <= VALUE_BYTES_MAX {
         return Ok(());
     }

@@ -26,7 +26,7 @@ pub(super) use restores::volume_restored;
 pub(crate) use secrets::duty;
 pub(super) use secrets::{check_secret_room, seal_put, secret_put, secrets_tick};
 pub(crate) use subnets::shared_ports;
-pub(super) use subnets::{port_clash, with_addresses};
+pub(super) use subnets::{own_port_clash, port_clash, with_addresses};
 pub(super) use volumes::{volume_make, volume_release, volume_remove, volumes_tick};
 
 /// What the driver has reported about this machine. The resources themselves are records in the ledger.

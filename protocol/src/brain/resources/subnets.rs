@@ -140,12 +140,8 @@ pub(in crate::brain) fn port_clash(env: &Env, app: &AppId, spec: &AppSpec) -> Op
         // Fast path: most apps publish no port, and there may be thousands of apps.
         return None;
     }
-    let mut seen = Holders::default();
-    for (name, (port, _)) in mine.iter().filter(|(_, (_, everywhere))| *everywhere) {
-        if let Some(other) = seen.of(port) {
-            return Some(format!("port {port} is published by both {other} and {name}; change one of them"));
-        }
-        seen.add(port.clone(), name);
+    if let Some(clash) = own_port_clash(spec) {
+        return Some(clash);
     }
     let tunnel = mine.iter().find(|(_, (port, _))| port.overlaps(&HostPorts::one(TUNNEL_PORT, "udp")));
     if let Some((name, _)) = tunnel.filter(|_| app.namespace != crate::model::app::NAMESPACE) {
@@ -241,6 +237,19 @@ const PROBES_MAX: u64 = 4_096;
 /// A service's fixed host ports, each with whether it is published on every machine.
 fn ports(service: &crate::model::ServiceSpec) -> impl Iterator<Item = (HostPorts, bool)> {
     service.ports.iter().filter_map(move |port| Some((port.host_ports()?, !service.takes(port))))
+}
+
+/// Describes a port that two services of the app both publish on every machine.
+pub(in crate::brain) fn own_port_clash(spec: &AppSpec) -> Option<String> {
+    let mine: Vec<_> = spec.services.iter().flat_map(|(name, one)| ports(one).map(move |port| (name, port))).collect();
+    let mut seen = Holders::default();
+    for (name, (port, _)) in mine.iter().filter(|(_, (_, everywhere))| *everywhere) {
+        if let Some(other) = seen.of(port) {
+            return Some(format!("port {port} is published by both {other} and {name}; change one of them"));
+        }
+        seen.add(port.clone(), name);
+    }
+    None
 }
 
 fn overlap(one: &RangeInclusive<u32>, other: &RangeInclusive<u32>) -> bool {
