@@ -39,6 +39,7 @@ fn the_plan_says_what_each_path_becomes() {
         ("'~/conf/app.conf:/c:ro'", "~/conf/app.conf ships with the app"),
         ("'./conf/app.conf:/c'", "tasks write to a copy in the volume shop/file-conf--app.conf"),
         ("'./conf:/c'", "./conf becomes the volume shop/dir-conf, filled once"),
+        ("'./conf:/c'", "pinned to one machine, and later edits of the directory are ignored (add :ro"),
         ("'./state:/s'", "./state becomes the volume shop/dir-state, empty at first"),
         ("'./state:/s:ro'", "./state does not exist, so tasks see an empty directory"),
         ("'./state:/s', './state/db:/d'", "./state/db is db in the volume shop/dir-state"),

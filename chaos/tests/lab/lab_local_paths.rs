@@ -127,6 +127,7 @@ fn writable_paths_become_volumes_that_are_filled_once() {
     let exec = |task, script, expected| prints(lab.machine(1), "default", task, script, expected);
     let plan = || project.run(machine, &["plan"]).ok().unwrap().stdout;
     assert!(plan().contains("./data becomes the volume shop/dir-data, filled once with 1 file"), "{}", plan());
+    assert!(plan().contains("later edits of the directory are ignored (add :ro"), "{}", plan());
     // An interrupted copy leaves an empty volume.
     machine.done(&["volume", "create", "shop/dir-data", "--machine", third]).unwrap();
     until("the volume", TIMEOUT, || {

@@ -12,6 +12,10 @@ use crate::model::shipped::{ShippedMount, WritableCopy, slug};
 use crate::model::volume::{Bind, Named, VolumeMount};
 use crate::model::{AppSpec, Mode, Mounts, ServiceSpec};
 
+/// Completes the note on a directory that is a volume.
+pub const VOLUME_EFFECT: &str = "all replicas that mount it are pinned to one machine, and later edits of the directory are \
+                                 ignored (add :ro if no task writes to it)";
+
 /// What a local path becomes. Volume names lack the app's prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

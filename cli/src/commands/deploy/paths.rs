@@ -15,7 +15,7 @@ use std::{env, fs, io};
 use indicatif::{ProgressBar, ProgressStyle};
 use rialto_client::Client;
 use rialto_protocol::api::{ErrorCode, VOLUME_AWAITED, VOLUME_MISSING, VolumeRow};
-use rialto_protocol::compose::local_paths::{self, Role, is_local};
+use rialto_protocol::compose::local_paths::{self, Role, VOLUME_EFFECT, is_local};
 use rialto_protocol::model::{AppSpec, ServiceSpec};
 
 use super::file::{LoadedApp, direct};
@@ -67,7 +67,7 @@ impl LocalPaths {
                 check_seed(&source, &path, &volume, Seed::read(&path))?;
             }
             let content = if path.exists() { "filled once from the local directory" } else { "empty at first" };
-            paths.note(format!("{source} becomes the volume {volume}, {content}"));
+            paths.note(format!("{source} becomes the volume {volume}, {content}; {VOLUME_EFFECT}"));
         }
         Ok(paths)
     }
@@ -163,12 +163,15 @@ impl LocalPaths {
         let read = || untimed(deadline, || Seed::read(&path));
         if is_new && path.exists() {
             let seed = check_seed(&source, &path, &volume, read())?;
-            self.note(format!("{source} becomes the volume {volume}, filled once with {}", seed.size()));
+            self.note(format!(
+                "{source} becomes the volume {volume}, filled once with {}; {VOLUME_EFFECT}",
+                seed.size()
+            ));
             self.seeds.insert(volume, seed);
             return Ok(());
         }
         let Some(row) = row.filter(|_| !is_new) else {
-            self.note(format!("{source} does not exist and becomes the empty volume {volume}"));
+            self.note(format!("{source} does not exist and becomes the empty volume {volume}; {VOLUME_EFFECT}"));
             return Ok(());
         };
         let state = match row.state == "here" && path.exists() {
@@ -177,13 +180,13 @@ impl LocalPaths {
         };
         let dir = quoted(&path);
         self.note(match state {
-            Ok(false) => format!("{source} is the volume {volume}, which a deploy never overwrites"),
+            Ok(false) => format!("{source} is the volume {volume}, which a deploy never overwrites; {VOLUME_EFFECT}"),
             Ok(true) => format!(
-                "{source} has changed locally, and a deploy never overwrites its volume {volume}. To copy it in, stop \
-                 the volume's services and run `rialto volume restore {volume} {dir}`. To copy the volume out, run \
-                 `rialto volume backup {volume} | tar -x -C {dir}`"
+                "{source} has changed locally, and a deploy never overwrites its volume {volume}; {VOLUME_EFFECT}. \
+                 To copy it in, stop the volume's services and run `rialto volume restore {volume} {dir}`. To copy the \
+                 volume out, run `rialto volume backup {volume} | tar -x -C {dir}`"
             ),
-            Err(reason) => format!("{source} is the volume {volume}; cannot compare them: {reason}"),
+            Err(reason) => format!("{source} is the volume {volume}; {VOLUME_EFFECT}. Cannot compare them: {reason}"),
         });
         Ok(())
     }

@@ -85,6 +85,7 @@ pub fn resolve(
                     (false, true) => format!("{source} becomes the volume {volume}, filled once from the upload"),
                     (false, false) => format!("{source} becomes the empty volume {volume}"),
                 };
+                let note = format!("{note}; {}", local_paths::VOLUME_EFFECT);
                 match may_be_empty && files.exists(&path) {
                     true => pack(files, &path, ".", &[]).map(|archive| {
                         let size = archive.len();
