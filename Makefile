@@ -116,6 +116,7 @@ soak: upgrade package-test guest faults model
 	$(MAKE) fuzz FUZZ_SECONDS=600
 	$(call release,yardstick sim locks-sim)
 	RIALTO_MUTATIONS=1000000 cargo test --workspace --test compose -- mutations --nocapture
+	RIALTO_COMPOSE_SEEDS=1..5000 cargo test --workspace --test compose_oracle generated
 	$(TARGET)/yardstick --machines 1000 --hour --only hour --ours
 	$(TARGET)/sim --seeds $(SEEDS) --peers $(PEERS)
 	$(TARGET)/locks-sim --seeds $(SEEDS)

@@ -73,3 +73,47 @@ fn a_path_that_cannot_ship_is_refused_with_the_cause() {
     let (code, text) = plan(project().path(), required);
     assert!(code == 4 && text.contains("cannot mount ./x: No such file"), "{text}");
 }
+
+#[test]
+fn a_binary_config_ships_like_a_local_path() {
+    let dir = project();
+    fs::write(dir.path().join("logo.png"), [0x89, 0xff]).unwrap();
+    fs::write(dir.path().join("compose.override.yaml"), "configs: {logo: {file: logo.png}}").unwrap();
+    let (code, text) = plan(dir.path(), "image: host, configs: [logo]");
+    assert!(code == 0 && text.contains("./logo.png ships with the app"), "{text}");
+}
+
+#[test]
+fn what_every_cluster_would_refuse_is_refused() {
+    let dir = project();
+    fs::write(dir.path().join("empty"), "").unwrap();
+    symlink("../empty", dir.path().join("conf/link")).unwrap();
+    let secrets = "secrets: {empty: {file: empty}, absent: {file: absent}}";
+    fs::write(dir.path().join("compose.override.yaml"), secrets).unwrap();
+    for (keys, cause) in [
+        (format!("environment: [A={}]", "x".repeat(210_000)).as_str(), "exceeds the limit of 204800"),
+        ("ports: ['80:80']}, other: {image: host, ports: ['80:81']", "is published by both other and web"),
+        ("stop_grace_period: 25h", "exceeds the limit of one day"),
+        ("volumes: ['/srv:/']", "cannot mount over the container's root directory"),
+        ("volumes: ['./conf:/c']", "points to ../empty"),
+        ("secrets: [empty]", "the secret is empty"),
+    ] {
+        let (code, text) = plan(dir.path(), &format!("image: host, {keys}"));
+        assert!(code == 4 && text.contains(cause), "{cause}: {text}");
+    }
+    let (code, text) = plan(dir.path(), "image: host, secrets: [absent]");
+    assert!(code == 0 && text.contains("a deploy would be refused without secret shop/absent"), "{text}");
+}
+
+#[test]
+fn the_plan_notes_a_port_variable_that_is_replaced() {
+    for (keys, is_replaced) in [
+        ("network_mode: host, ports: ['3000']", true),
+        ("network_mode: host, ports: ['3000:3000']", false),
+        ("network_mode: host", false),
+        ("ports: ['3000']", false),
+    ] {
+        let (code, text) = plan(project().path(), &format!("image: host, environment: [PORT=3100], {keys}"));
+        assert_eq!((code, text.contains("replaces the PORT of web")), (0, is_replaced), "{text}");
+    }
+}

@@ -1,11 +1,15 @@
-//! The small files in `shared/cases/compose` give the plan that their first line describes.
+//! The small files in `shared/cases/compose` and `shared/cases/compose-open` give the plan that their first line describes.
+
+use std::path::Path;
 
 use serde_json::{Value, json};
 
 use crate::{items, plan, projects, shared};
 
-/// For each case: a JSON pointer into its services, the value there, and a text of each expected warning.
-fn expectations() -> Vec<(&'static str, &'static str, Value, Vec<&'static str>)> {
+/// A case, a JSON pointer into its services, the value there, and a text of each expected warning.
+type Expectation = (&'static str, &'static str, Value, Vec<&'static str>);
+
+fn expectations() -> Vec<Expectation> {
     let mounts = "/app/container/mounts";
     vec![
         ("build-only", "/app/replicas", json!(1), vec![]),
@@ -38,14 +42,38 @@ fn expectations() -> Vec<(&'static str, &'static str, Value, Vec<&'static str>)>
 #[test]
 fn each_case_gives_its_stated_result() {
     let Some(dir) = shared("cases/compose") else { return };
-    let mut failures = Vec::new();
     for case in projects(&dir) {
-        if let Err(error) = plan(&case) {
-            failures.push(format!("{}: {error}", case.display()));
-        }
+        plan(&case).unwrap_or_else(|error| panic!("{}: {error}", case.display()));
     }
-    for (name, pointer, expected, texts) in expectations() {
-        let Ok(plan) = plan(&dir.join(name)) else { continue };
+    assert_results(&dir, expectations());
+}
+
+#[test]
+fn each_later_case_gives_its_stated_result() {
+    let Some(dir) = shared("cases/compose-open") else { return };
+    let relying = vec!["ipv4_address", "ipam", "services.app.environment.DB_HOST"];
+    let expectations = vec![
+        ("dotenv-is-directory", "/web/image", json!("web"), vec![]),
+        ("many-includes", "/s70/image", json!("web"), vec![]),
+        ("override-null-value", "/web/command", json!([]), vec![]),
+        ("override-null-value", "/web/environment", json!({}), vec![]),
+        ("override-only-comments", "/web/image", json!("web"), vec![]),
+        ("port-name-long", "/web/ports/0/name", json!("internal-report-service"), vec![]),
+        ("quoted-line-not-indented", "/web/command", json!(["sh", "-c", "prepare && serve"]), vec![]),
+        ("static-address-in-value", "/app/environment/DB_HOST", json!("172.30.9.5"), relying),
+        ("tagged-quoted-number", "/web/environment/LEVEL", json!("3"), vec![]),
+        ("unused-driver", "/scanner", Value::Null, vec![]),
+        ("user-only-colon", "/web/container/user", json!(":"), vec!["UID", "GID", "run as root"]),
+    ];
+    assert_results(&dir, expectations);
+    let refusal = plan(&dir.join("offline-misses-size-limit")).unwrap_err();
+    assert!(refusal.contains("exceeds the limit of 204800"), "{refusal}");
+}
+
+fn assert_results(dir: &Path, expectations: Vec<Expectation>) {
+    let mut failures = Vec::new();
+    for (name, pointer, expected, texts) in expectations {
+        let plan = plan(&dir.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
         let actual = plan["app"]["services"].pointer(pointer).unwrap_or(&Value::Null);
         let warnings = &plan["warnings"];
         let warns =

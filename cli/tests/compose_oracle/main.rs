@@ -5,7 +5,10 @@
 
 mod cases;
 mod compose_facts;
+mod generated;
+mod random;
 mod rialto_facts;
+mod spelling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -43,19 +46,42 @@ fn projects(dir: &Path) -> Vec<PathBuf> {
     entries.filter(|path| path.is_dir()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Runs a program in a project with a fixed environment. Returns its JSON output, or its error messages.
-fn run(program: &Path, arguments: &[&str], project: &Path) -> Result<Value, String> {
-    let mut command = Command::new(program);
-    command.env_clear().env("HOME", "/nonexistent").env("PWD", project).env("RIALTO_SOCKET", "/nowhere");
-    let output = command.args(arguments).current_dir(project).stdin(Stdio::null()).output().unwrap();
-    match output.status.success() {
-        true => Ok(serde_json::from_slice(&output.stdout).unwrap()),
-        false => Err(format!("{}{}", String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout))),
+/// How both programs are started.
+#[derive(Debug, Default)]
+struct Invocation {
+    project: PathBuf,
+    /// The working directory, relative to the project.
+    directory: &'static str,
+    variables: Vec<(&'static str, String)>,
+    /// Options that both programs have.
+    options: Vec<String>,
+}
+
+impl Invocation {
+    fn of(project: &Path) -> Self {
+        Self { project: project.into(), ..Self::default() }
+    }
+
+    /// Runs a program with a fixed environment. Returns its JSON output, or its error messages.
+    fn run(&self, program: &Path, before: &[&str], after: &[&str]) -> Result<Value, String> {
+        let directory: PathBuf = self.project.join(self.directory).components().collect();
+        let mut command = Command::new(program);
+        command.env_clear().env("HOME", "/nonexistent").env("PWD", &directory).env("RIALTO_SOCKET", "/nowhere");
+        command.envs(self.variables.clone()).args(before).args(&self.options).args(after);
+        let output = command.current_dir(directory).stdin(Stdio::null()).output().unwrap();
+        match output.status.success() {
+            true => Ok(serde_json::from_slice(&output.stdout).unwrap()),
+            false => Err(String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned()),
+        }
+    }
+
+    fn plan(&self) -> Result<Value, String> {
+        self.run(Path::new(RIALTO), &["-o", "json", "plan", "--offline"], &[])
     }
 }
 
 fn plan(project: &Path) -> Result<Value, String> {
-    run(Path::new(RIALTO), &["-o", "json", "plan", "--offline"], project)
+    Invocation::of(project).plan()
 }
 
 fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -71,13 +97,14 @@ fn text(value: &Value) -> &str {
 }
 
 /// Describes each difference between the two programs' readings of a project.
-fn differences(oracle: &Path, project: &Path) -> Vec<String> {
-    let config = match run(oracle, &["config", "--format", "json"], project) {
+fn differences(oracle: &Path, invocation: &Invocation) -> Vec<String> {
+    let project = &invocation.project;
+    let config = match invocation.run(oracle, &[], &["config", "--format", "json"]) {
         // Compose escapes dollar signs, so that its output is a valid input.
         Ok(config) => serde_json::from_str::<Value>(&config.to_string().replace("$$", "$")).unwrap(),
         Err(error) => return vec![format!("Docker Compose rejects it: {error}")],
     };
-    let plan = match plan(project) {
+    let plan = match invocation.plan() {
         Ok(plan) => plan,
         Err(error) => return vec![format!("Rialto rejects it: {error}")],
     };
@@ -112,7 +139,9 @@ fn assert_same(projects: &[PathBuf]) {
     let Some(oracle) = docker_compose() else { return };
     let of_project = |project: &PathBuf| {
         let name = project.file_name().unwrap().to_string_lossy().into_owned();
-        differences(&oracle, project).into_iter().map(move |difference| format!("{name}: {difference}"))
+        differences(&oracle, &Invocation::of(project))
+            .into_iter()
+            .map(move |difference| format!("{name}: {difference}"))
     };
     let all: Vec<String> = projects.iter().flat_map(of_project).collect();
     assert!(all.is_empty(), "{} differences:\n{}", all.len(), all.join("\n"));

@@ -291,3 +291,33 @@ fn config_and_secret_paths_are_relative_to_their_file() {
     assert!(messages.contains("configs.here.file: a.conf: file not found"), "{messages}");
     assert!(messages.contains("configs.said.environment: the variable SAID is not set"), "{messages}");
 }
+
+#[test]
+fn a_null_clears_a_value_without_a_warning_and_comments_change_nothing() {
+    let directory = directory(
+        &[
+            ("c.yaml", "services: {web: {image: a, command: x, environment: {A: 1, B: 1, C: 1}}}"),
+            ("none.yaml", "# Put local changes here.\n"),
+            ("over.yaml", "services: {web: {command: , environment: [A, B]}}"),
+        ],
+        &[("B", "shell")],
+    );
+    let strict = Options { strict: true, ..Options::default() };
+    let web = &load(&["c.yaml", "none.yaml", "over.yaml"], &directory, &strict).unwrap().spec.services["web"];
+    let set: Vec<(&str, &str)> = web.environment.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
+    assert_eq!((web.command.len(), set), (0, vec![("B", "shell"), ("C", "1")]));
+}
+
+#[test]
+fn hundreds_of_files_may_be_included_and_extended() {
+    let mut directory = directory(&[("base.yaml", "services: {base: {image: a}}")], &[]);
+    let mut main = String::from("services: {copy: {extends: s0}}\ninclude:\n");
+    for n in 0..300 {
+        main += &format!("- {n}.yaml\n");
+        let service = format!("s{n}: {{extends: {{file: base.yaml, service: base}}, networks: [n{n}]}}");
+        let part = format!("services: {{{service}}}\nnetworks: {{n{n}: }}");
+        directory.files.insert(format!("{n}.yaml").leak(), part.leak());
+    }
+    directory.files.insert("c.yaml", main.leak());
+    assert_eq!(read(&directory).spec.services.len(), 301);
+}

@@ -142,3 +142,75 @@ fn the_project_name_is_a_variable_and_an_unused_secret_is_not_set() {
     assert_eq!(app.spec.services["web"].environment["PROJECT"], "shop");
     assert!(app.secrets.is_empty() && app.warnings.is_empty());
 }
+
+#[test]
+fn syntax_that_only_compose_accepts_is_read() {
+    for (written, words) in [
+        ("\"a\nb\n\tc\"", &["a", "b", "c"][..]),
+        ("'a\n    b'#comment", &["a", "b"]),
+        ("[a, -,\n\tb]#comment", &["a", "-", "b"]),
+        (r#"["it\'s", "\\'"]"#, &["it's", r"\'"]),
+        (r#"[!!int "3", !!bool 'True', !reset gone]"#, &["3", "true"]),
+    ] {
+        let app = read(&format!("services:\n  web:\n    image: web\n    command: {written}\n"));
+        assert_eq!(app.spec.services["web"].command, words, "{written}");
+    }
+    assert!(error("services:\n  web:\n    command: 'a\nb'\n    imgae: web\n").starts_with("f:5:5: "));
+}
+
+#[test]
+fn the_work_for_such_syntax_is_bounded() {
+    let text = format!("#{}\nservices:\n  web:\n    image: '{}'\n", "x".repeat(900_000), "a\n".repeat(50_000));
+    assert!(error(&text).starts_with("f:5:1: invalid indentation"));
+}
+
+#[test]
+fn other_spellings_give_the_same_service() {
+    for (keys, plain) in [
+        (
+            "mem_limit: 1e9, scale: 0x2, ulimits: {nofile: 1_024}",
+            "mem_limit: 1000000000, scale: 2, ulimits: {nofile: 1024}",
+        ),
+        ("volumes: ['/srv/a/../b:/x/../y'], working_dir: /../z", "volumes: ['/srv/b:/y'], working_dir: /z"),
+        ("ports: [{target: 80, name: Web UI, mode: ''}]", "ports: [{target: 80, name: web-ui}]"),
+        ("extra_hosts: ['a b:10.0.0.1']", "extra_hosts: [a=10.0.0.1, b=10.0.0.1]"),
+        ("healthcheck: {retries: 99999, interval: 48h}", "healthcheck: {retries: 1000, interval: 24h}"),
+        ("expose: ['80:80'], post_start: [], profiles: ['']", ""),
+    ] {
+        assert_eq!(web(keys), web(plain), "{keys}");
+    }
+}
+
+#[test]
+fn only_a_definition_in_use_must_be_supported() {
+    for (keys, definition) in [
+        ("networks: [a]", "networks: {a: {driver: macvlan}}"),
+        ("volumes: ['a:/a']", "volumes: {a: {driver: plugin, driver_opts: {remote: b}}}"),
+        ("configs: [a]", "configs: {a: {file: missing}}"),
+        ("secrets: [a]", "secrets: {a: {driver: vault, external: true}}"),
+        ("models: [a]", "models: {a: {model: b}}"),
+    ] {
+        let inactive = format!("{}  other: {{image: a, profiles: [x], {keys}}}\n{definition}", with_keys(""));
+        assert_eq!(read(&inactive).warnings, [], "{definition}");
+        error(&format!("{}{definition}", with_keys(keys)));
+    }
+}
+
+#[test]
+fn each_value_with_a_static_address_is_named() {
+    let app = read(
+        "services:
+  db: {image: a, networks: {default: {ipv4_address: 10.0.0.5, ipv6_address: 'fd00::5'}}}
+  web:
+    image: a
+    command: [serve, '--db=[fd00:0::5]:5432']
+    environment: [URL=pg://u:secret@10.0.0.5:5432/a, OTHER=10.0.0.50, LONGER=110.0.0.5]
+    extra_hosts: [db=10.0.0.5]
+    configs: [site]
+configs: {site: {content: 'proxy_pass 10.0.0.5;'}}",
+    );
+    let relying = app.warnings.iter().filter(|warning| warning.message.contains("use the name db"));
+    let keys: Vec<&str> = relying.map(|warning| warning.key.strip_prefix("services.web.").unwrap()).collect();
+    assert_eq!(keys, ["command", "environment.URL", "extra_hosts", "configs./site"]);
+    assert!(app.warnings.iter().all(|warning| !warning.message.contains("secret")));
+}

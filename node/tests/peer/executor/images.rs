@@ -75,7 +75,7 @@ async fn an_image_runs_with_its_configuration() {
     [1, 3].into_iter().for_each(|at| layers.insert(at, Layer::new().done()));
     let layout = Layout::new().image(
         &layers,
-        json!({"Entrypoint": ["/bin/sh", "-c"], "Cmd": ["echo default $WHO; pwd; id"], "Env": ["WHO=image", "PATH=/bin"],
+        json!({"Entrypoint": ["/bin/sh", "-c"], "Cmd": ["echo default $WHO; pwd; id"], "Env": ["WHO=image", "PATH=/bin", "PORT=3000"],
                "WorkingDir": "/srv/data/new", "User": "web"}),
     );
     let info = peer.images().import_folder(Naming::As("busy/box:1"), layout.path()).unwrap();
@@ -85,6 +85,13 @@ async fn an_image_runs_with_its_configuration() {
         (code, printed.as_str()),
         (0, "default image\n/srv/data/new\nuid=1000(web) gid=1001(web) groups=1002(logs)\n")
     );
+
+    // The image's `PORT` replaces the brain's default if it is the target of an entry in `ports`.
+    for (targets, expected) in [("4000,3000", "3000\n"), ("4000", "4000\n")] {
+        let mut spec = of_image("busy/box:1", &["echo $PORT$RIALTO_IMAGE_PORTS"]);
+        spec.environment.extend([("PORT".into(), "4000".into()), ("RIALTO_IMAGE_PORTS".into(), targets.into())]);
+        assert_eq!(peer.run(spec).await.1, expected);
+    }
 
     let mut spec = of_image(
         "busy/box:1",
