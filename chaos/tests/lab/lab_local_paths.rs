@@ -170,7 +170,7 @@ fn writable_paths_become_volumes_that_are_filled_once() {
 fn a_service_is_built_and_a_failed_build_changes_nothing() {
     let Some((_permit, lab)) = cluster_of(1, 1) else { return };
     let file = "services:
-  web: {build: {context: app, args: {WORD: built}}, stop_grace_period: 0s}
+  web: {build: {context: app, args: {WORD: built}, cache_from: ['web:1', type=gha]}, stop_grace_period: 0s}
   worker: {image: shop-web, stop_grace_period: 0s}
 ";
     let dockerfile =
@@ -204,5 +204,12 @@ fn a_service_is_built_and_a_failed_build_changes_nothing() {
     runs("built 2\n");
     machine.done(&["image", "gc"]).unwrap();
     machine.done(&["rollback", "shop"]).unwrap();
+    runs("built 1\n");
+
+    // The builder's cache holds the same steps for this machine's architecture.
+    project.write("compose.yaml", "services: {web: {build: {context: app, platforms: [linux/s390x]}}}");
+    let foreign = deploy();
+    let causes = ["the image is built for s390x", "no machine is s390x"];
+    assert!(foreign.code != 0 && causes.iter().all(|cause| foreign.stderr.contains(cause)), "{foreign:?}");
     runs("built 1\n");
 }

@@ -4,12 +4,16 @@ use super::container::switch;
 use super::keys::{self, Support};
 use super::local_paths::Origin;
 use super::parse::{Reader, join};
-use super::quantity::shown;
+use super::placement;
+use super::quantity::{self, shown};
 use super::tree::{Entry, Node, Value};
+use crate::model::constraint::oci_architecture;
 use crate::model::volume::Content;
 
 /// The image of a service that names none, until the client has named the one that it builds.
 pub const UNNAMED: &str = "unbuilt";
+/// Docker's variable for the platform of a service that names none.
+const DEFAULT_PLATFORM: &str = "DOCKER_DEFAULT_PLATFORM";
 
 /// The instructions for building a service's image. Relative paths start at the first app file's directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +25,8 @@ pub struct Build {
     pub dockerfile: Option<String>,
     /// The Dockerfile's text.
     pub inline: Option<String>,
-    /// Options that docker, podman and buildah all accept, each as `--NAME` or `--NAME=VALUE`.
+    /// Options in Docker's syntax, each as `--NAME` or `--NAME=VALUE`. podman and buildah accept all of them, except
+    /// some values of `--cache-from`.
     pub options: Vec<String>,
     /// The secrets of the build, by ID.
     pub secrets: Vec<(String, Content)>,
@@ -29,6 +34,32 @@ pub struct Build {
     pub image: Option<String>,
     /// Whether `pull_policy` is `build`.
     pub is_forced: bool,
+    /// The platforms that the file permits, each as `linux/ARCHITECTURE[/VARIANT]`. An empty list permits all.
+    platforms: Vec<String>,
+}
+
+impl Build {
+    /// The platform to build for, or `None` for the builder's own. `machine` is the architecture of the machine that
+    /// stores the image, and `builder` is that of the builder.
+    pub fn platform(&self, machine: Option<&str>, builder: &str) -> Option<String> {
+        let wanted = oci_architecture(machine.unwrap_or(builder));
+        match self.platforms.first() {
+            Some(first) => Some(self.platforms.iter().find(|one| architecture(one) == wanted).unwrap_or(first).clone()),
+            None => (wanted != oci_architecture(builder)).then(|| format!("linux/{wanted}")),
+        }
+    }
+}
+
+/// The architecture in a result of [`Build::platform`].
+pub fn architecture(platform: &str) -> &str {
+    platform.split('/').nth(1).unwrap_or(platform)
+}
+
+/// Spells a platform as all builders accept it. Returns `None` unless it names an architecture of Linux.
+fn full_platform(text: &str) -> Option<String> {
+    let architecture = placement::platform(text).ok()??;
+    let variant = text.split('/').nth(2).filter(|variant| !variant.is_empty());
+    Some(format!("linux/{architecture}{}", variant.map(|one| format!("/{}", one.to_lowercase())).unwrap_or_default()))
 }
 
 /// Whether a build context is a URL or an image instead of a directory.
@@ -36,8 +67,13 @@ pub fn is_remote(context: &str) -> bool {
     context.contains("://") || context.starts_with("git@") || context.starts_with("github.com/")
 }
 
-/// Parses a service's `build`. `image` and `pull_policy` are the values of those keys.
-pub(super) fn read(reader: &mut Reader, node: &Node, path: &str, image: Option<&str>, pull: Option<&str>) -> Build {
+/// Parses a service's `build`. `service` returns the text of another key of that service.
+pub(super) fn read<'a>(
+    reader: &mut Reader,
+    node: &Node,
+    path: &str,
+    service: impl Fn(&str) -> Option<&'a str>,
+) -> Build {
     keys::check(reader, node, path, keys::BUILD_SHAPE);
     let context = if node.scalar().is_some() { Some(node) } else { node.get("context") };
     let text = |key: &str| node.get(key).and_then(Node::scalar).filter(|text| !text.is_empty()).map(String::from);
@@ -45,8 +81,8 @@ pub(super) fn read(reader: &mut Reader, node: &Node, path: &str, image: Option<&
         context: locate(reader, context.unwrap_or(node), context.and_then(Node::scalar).unwrap_or("."), path),
         dockerfile: text("dockerfile"),
         inline: text("dockerfile_inline"),
-        image: image.map(String::from),
-        is_forced: pull == Some("build"),
+        image: service("image").map(String::from),
+        is_forced: service("pull_policy") == Some("build"),
         ..Build::default()
     };
     if build.dockerfile.is_some() && build.inline.is_some() {
@@ -54,6 +90,13 @@ pub(super) fn read(reader: &mut Reader, node: &Node, path: &str, image: Option<&
     }
     if let Value::Map(entries) = &node.value {
         entries.iter().for_each(|entry| option(reader, entry, &join(path, &entry.key), &mut build));
+    }
+    let is_listed = |platform: &String| {
+        build.platforms.is_empty() || build.platforms.iter().any(|one| architecture(one) == architecture(platform))
+    };
+    let default = || full_platform(&reader.scope_of(node.place).variable(DEFAULT_PLATFORM)?).filter(is_listed);
+    if let Some(platform) = service("platform").and_then(full_platform).or_else(default) {
+        build.platforms = vec![platform];
     }
     build
 }
@@ -82,13 +125,29 @@ fn option(reader: &mut Reader, entry: &Entry, path: &str, build: &mut Build) {
             }
             ("build-context", contexts)
         }
-        "extra_hosts" => ("add-host", pairs(node).into_iter().map(|one| pair(one, ':')).collect()),
+        // podman and buildah reject the brackets of an IPv6 address.
+        "extra_hosts" => {
+            ("add-host", pairs(node).into_iter().map(|one| pair(one, ':').replace(['[', ']'], "")).collect())
+        }
         "labels" => ("label", joined()),
         "ssh" => ("ssh", joined()),
         "cache_from" => ("cache-from", joined()),
         "target" => ("target", joined()),
-        "network" => ("network", joined()),
-        "shm_size" => ("shm-size", joined()),
+        // To podman and buildah, `default` is the name of a network.
+        "network" => ("network", joined().into_iter().filter(|name| name != "default").collect()),
+        // They also pass a size to the kernel as it is written, and the kernel rejects `2gb`.
+        "shm_size" => {
+            let bytes = |size: String| quantity::memory(&size).map_or(size, |bytes| bytes.to_string());
+            ("shm-size", joined().into_iter().map(bytes).collect())
+        }
+        "platforms" => {
+            let listed = joined();
+            build.platforms = listed.iter().filter_map(|one| full_platform(one)).collect();
+            if build.platforms.is_empty() && !listed.is_empty() {
+                reader.warn(entry.at, path, "ignored: no entry is a Linux platform, such as linux/amd64");
+            }
+            return;
+        }
         "no_cache" | "pull" => {
             if reader.value(node, path, switch) == Some(true) {
                 build.options.push(format!("--{}", entry.key.replace('_', "-")));

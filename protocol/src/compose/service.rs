@@ -27,7 +27,7 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     let build = level.remove("build");
     if let Some(build) = &build {
         let text = |key: &str| level.get(key).and_then(|entry| entry.value.scalar());
-        let read = super::build::read(reader, &build.value, &join(path, "build"), text("image"), text("pull_policy"));
+        let read = super::build::read(reader, &build.value, &join(path, "build"), text);
         reader.builds.insert(path.into(), read);
     }
     match (level.remove("image"), build) {

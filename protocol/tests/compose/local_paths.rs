@@ -112,3 +112,44 @@ secrets: {s: {environment: SET}}",
     let misspelt = compose::parse("services: {web: {build: {contxt: .}}}", "f").unwrap_err();
     assert!(misspelt[0].to_string().contains("did you mean 'context'?"), "{misspelt:?}");
 }
+
+#[test]
+fn build_options_are_spelled_for_every_builder() {
+    let app = load("services: {web: {build: {network: default, shm_size: 2gb, extra_hosts: ['h=[::1]']}}}", "");
+    assert_eq!(app.builds["web"].options, ["--shm-size=2147483648", "--add-host=h:::1"]);
+}
+
+/// A shell that sets `DOCKER_DEFAULT_PLATFORM`.
+struct DefaultPlatform(&'static str);
+
+impl Inputs for DefaultPlatform {
+    fn read(&self, _: &str, _: &str) -> Result<Source, ReadError> {
+        Err(ReadError::Missing)
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        (name == "DOCKER_DEFAULT_PLATFORM").then(|| self.0.into())
+    }
+}
+
+#[test]
+fn a_build_is_for_the_platform_that_the_file_or_the_machine_needs() {
+    let both = "build: {platforms: [windows/amd64, linux/arm/v7, linux/amd64]}";
+    // The builder is arm64.
+    for (keys, default, machine, expected) in [
+        ("build: .", "", Some("aarch64"), None),
+        ("build: .", "", None, None),
+        ("build: ., platform: linux", "", Some("amd64"), Some("linux/amd64")),
+        ("build: .", "linux/riscv64", Some("amd64"), Some("linux/riscv64")),
+        ("build: ., platform: Linux/AArch64/V8", "linux/riscv64", Some("amd64"), Some("linux/arm64/v8")),
+        (both, "", Some("amd64"), Some("linux/amd64")),
+        (both, "", Some("s390x"), Some("linux/arm/v7")),
+        (both, "linux/arm/v7", Some("amd64"), Some("linux/arm/v7")),
+        (both, "linux/riscv64", Some("amd64"), Some("linux/amd64")),
+    ] {
+        let source = Source { name: "/shop/compose.yaml".into(), text: format!("services: {{web: {{{keys}}}}}") };
+        let app = compose::load_files(vec![source], &Options::default(), &DefaultPlatform(default)).unwrap();
+        assert_eq!(app.builds["web"].platform(machine, "arm64").as_deref(), expected, "{keys} {default} {machine:?}");
+        assert_eq!(app.warnings, []);
+    }
+}

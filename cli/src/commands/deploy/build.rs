@@ -1,15 +1,18 @@
 //! Builds the images of services that have `build`, and imports them.
 //!
 //! A built image is named `REPOSITORY:build-ID`. Changed sources therefore give a new revision, and a rollback still
-//! finds the earlier image. `builder` runs docker, podman or buildah.
+//! finds the earlier image. `builder` runs docker, podman or buildah, and `dialect` knows how they differ.
 
 mod builder;
+mod dialect;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use rialto_client::Client;
+use rialto_protocol::api::MachineRow;
 use rialto_protocol::compose::build::{Build, is_remote};
+use rialto_protocol::model::constraint::ARCHITECTURE;
 use rialto_protocol::model::images::{BUILD_ID_DIGITS, BUILD_TAG};
 use rialto_protocol::model::{AppSpec, PullPolicy};
 
@@ -20,7 +23,7 @@ use crate::commands::image::import::import;
 use crate::commands::image::stored_on;
 use crate::exit::{Exit, Failure};
 use crate::output::{one_line, report};
-use builder::Builder;
+use builder::{Builder, LocalImage};
 
 /// Which services a deploy builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +38,9 @@ pub enum Selection {
 #[derive(Default)]
 pub struct Built {
     builder: Option<Builder>,
-    /// The builder's ID of each image, by its name in the cluster.
-    images: BTreeMap<String, String>,
+    /// The builder's images, by their names in the cluster.
+    images: BTreeMap<String, LocalImage>,
+    machines: Vec<MachineRow>,
     pub notes: Vec<String>,
 }
 
@@ -85,7 +89,10 @@ pub async fn run(
         return Ok(built);
     }
     let deployed = super::deployed_spec(client, &loaded.app).await?;
-    let mut done: Vec<(Build, String)> = Vec::new();
+    built.machines = client.machines().await?.data.machines;
+    // The image goes to this peer, which stores only images that it can run.
+    let peer = built.machines.iter().find(|row| row.this).and_then(architecture_of).map(String::from);
+    let mut done: Vec<(Build, LocalImage)> = Vec::new();
     for (service, build) in loaded.builds.clone() {
         let earlier = earlier_build(loaded, deployed.as_ref(), &service);
         if which == Selection::None {
@@ -105,7 +112,7 @@ pub async fn run(
             continue;
         }
         let builder = match built.builder.take().map_or_else(|| deadline.excluding(Builder::find), Ok) {
-            Ok(builder) => &*built.builder.insert(builder),
+            Ok(builder) => built.builder.insert(builder),
             // The image may still be pulled or imported later.
             Err(failure) if is_fallback => {
                 built.notes.push(format!("{service} is not built: {}", failure.message));
@@ -116,15 +123,15 @@ pub async fn run(
             }
         };
         let Some(named) = loaded.spec.services.get(&service).map(|service| service.image.clone()) else { continue };
-        let id = match done.iter().find(|(other, _)| *other == build) {
-            Some((_, id)) => id.clone(),
-            None => deadline.excluding(|| builder.build(&service, &build, &loaded.dir, &named))?,
+        let local = match done.iter().find(|(other, _)| *other == build) {
+            Some((_, local)) => local.clone(),
+            None => deadline.excluding(|| builder.build(&service, &build, &loaded.dir, &named, peer.as_deref()))?,
         };
-        let image =
-            format!("{}{BUILD_TAG}{}", repository(&named), id.chars().take(BUILD_ID_DIGITS).collect::<String>());
+        let id: String = local.id.chars().take(BUILD_ID_DIGITS).collect();
+        let image = format!("{}{BUILD_TAG}{id}", repository(&named));
         use_image(loaded, &service, &image);
-        built.images.insert(image, id.clone());
-        done.push((build, id));
+        built.images.insert(image, local.clone());
+        done.push((build, local));
     }
     Ok(built)
 }
@@ -140,15 +147,36 @@ impl Built {
     pub async fn import(self, client: &Client, deadline: &Deadline) -> Result<(), Failure> {
         let Some(builder) = self.builder else { return Ok(()) };
         let held = client.images().await?.data.images;
-        for (name, id) in self.images.iter().filter(|(name, _)| held.iter().all(|row| row.name != **name)) {
+        for (name, local) in self.images.iter().filter(|(name, _)| held.iter().all(|row| row.name != **name)) {
             let dir = tempfile::tempdir()?;
             let archive = dir.path().join("image.tar");
-            deadline.excluding(|| builder.export(id, &archive))?;
-            let image = import(client, &archive, Some(name.clone())).await?;
+            deadline.excluding(|| builder.export(local, &archive))?;
+            let image =
+                import(client, &archive, Some(name.clone())).await.map_err(|failure| {
+                    match other_peer_hint(&self.machines, &local.architecture) {
+                        Some(hint) => failure.hint(hint),
+                        None => failure,
+                    }
+                })?;
             report(format!("imported {name}; {}", stored_on(&image)));
         }
         Ok(())
     }
+}
+
+fn architecture_of(machine: &MachineRow) -> Option<&str> {
+    machine.labels.get(ARCHITECTURE).map(String::as_str)
+}
+
+/// The next step after a failed import, if the responding peer has another architecture than the image.
+fn other_peer_hint(machines: &[MachineRow], built: &str) -> Option<String> {
+    let own = machines.iter().find(|row| row.this).and_then(architecture_of).filter(|own| *own != built)?;
+    Some(one_line(&match machines.iter().find(|row| row.state == "alive" && architecture_of(row) == Some(built)) {
+        Some(row) => {
+            format!("a peer stores only images that it can run; deploy through {}, which is {built}", row.name)
+        }
+        None => format!("no machine is {built}; set the service's platform to linux/{own}"),
+    }))
 }
 
 fn is_required(build: &Build) -> bool {

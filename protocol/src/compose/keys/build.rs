@@ -18,7 +18,7 @@ pub const BUILD: Level = Level {
         supported("args", Dict, "an argument without a value takes it from the shell or `.env`"),
         supported("ssh", Dict, ""),
         supported("labels", Dict, ""),
-        supported("cache_from", List(&Text), ""),
+        supported("cache_from", List(&Text), "a source that the builder cannot use is skipped"),
         ignored("cache_to", List(&Text), "the builder keeps its cache locally"),
         supported("no_cache", Text, ""),
         supported("additional_contexts", Dict, "directories, URLs and images, but not `service:NAME`"),
@@ -34,7 +34,7 @@ pub const BUILD: Level = Level {
         supported("secrets", List(&Either(&[Text, Map(&BUILD_SECRET)])), "top-level secrets from a file or a variable"),
         ignored("tags", List(&Text), "Rialto tags the image with its ID"),
         ignored("ulimits", Named(&Either(&[Text, Map(&ULIMIT)])), "the builder uses its own limits"),
-        ignored("platforms", List(&Text), "the image is built for the builder's platform"),
+        supported("platforms", List(&Text), "one is built: that of the peer if it is listed, or else the first"),
     ],
 };
 
