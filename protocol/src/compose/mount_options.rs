@@ -9,7 +9,7 @@ use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{Node, Value};
 use crate::model::Container;
-use crate::model::filesystem::{Filesystem, subpath_fault};
+use crate::model::filesystem::{Filesystem, split_options, subpath_fault};
 
 /// Options of the short syntax that Rialto applies, or that have no effect on Linux without SELinux labels.
 const PLAIN_OPTIONS: [&str; 10] =
@@ -78,7 +78,8 @@ pub fn backing(reader: &mut Reader, node: Node, path: &str) -> Option<Backing> {
     };
     let (kind, options, device) = (text("type"), text("o"), text("device"));
     let (kind, options) = (kind.map(|(text, _)| text), options.map(|(text, _)| text).unwrap_or_default());
-    let mut options: Vec<&str> = options.split(',').map(str::trim).filter(|option| !option.is_empty()).collect();
+    let options = split_options(kind.as_deref().unwrap_or_default(), &options);
+    let mut options: Vec<&str> = options.into_iter().map(str::trim).filter(|option| !option.is_empty()).collect();
     if kind.as_deref() == Some("tmpfs") {
         let message = "ignored: the volume is stored on disk and keeps its content; use the tmpfs key of a service";
         reader.warn(place, path, message);

@@ -68,6 +68,11 @@ impl Filesystem {
         Some(server.trim_matches(['[', ']'])).filter(|server| !server.is_empty())
     }
 
+    /// Whether an option has a comma. Only an SMB password may, and there it is doubled.
+    pub(crate) fn has_comma(&self) -> bool {
+        self.options.iter().any(|option| option.contains(','))
+    }
+
     /// Returns an error message if the file system is invalid. The message never contains an option's value.
     pub fn fault(&self) -> Option<String> {
         if !TYPES.contains(&self.kind.as_str()) {
@@ -85,7 +90,8 @@ impl Filesystem {
         if !is_complete {
             return Some(format!("invalid device for the type {}; use {example}", self.kind));
         }
-        if self.options.len() > OPTIONS_MAX || self.options.iter().any(|one| is_invalid(one) || one.contains(',')) {
+        let is_several = |option: &String| split_options(&self.kind, option).len() > 1;
+        if self.options.len() > OPTIONS_MAX || self.options.iter().any(|one| is_invalid(one) || is_several(one)) {
             return Some("there are too many mount options, or one is invalid".into());
         }
         if self.options.iter().any(|option| option.ends_with("errors=panic")) {
@@ -100,6 +106,25 @@ impl Filesystem {
             None => path_fault(&self.path),
         }
     }
+}
+
+/// Splits a list of mount options at its commas. In an SMB password, the kernel reads a doubled comma as one character,
+/// so that stays as it is.
+pub(crate) fn split_options<'a>(kind: &str, list: &'a str) -> Vec<&'a str> {
+    let (mut options, mut start, mut at) = (Vec::new(), 0, 0);
+    while let Some(found) = list[at..].find(',') {
+        let comma = at + found;
+        let is_password =
+            ["pass=", "password=", "password2="].iter().any(|name| list[start..].trim_start().starts_with(name));
+        if ["cifs", "smb3"].contains(&kind) && is_password && list[comma..].starts_with(",,") {
+            at = comma + 2;
+        } else {
+            options.push(&list[start..comma]);
+            (start, at) = (comma + 1, comma + 1);
+        }
+    }
+    options.push(&list[start..]);
+    options
 }
 
 /// Returns an error message unless `subpath` is a relative path that stays inside its volume.
@@ -148,6 +173,9 @@ mod tests {
             ("ext4", "/dev/vdb", "errors=panic"),
             ("nfs", ":/films", "soft"),
             ("cifs", "//nas/films", "unc=//other/share"),
+            ("cifs", "//nas/films", "password=a,,,ip=192.0.2.1"),
+            ("cifs", "//nas/films", "guest,,ip=192.0.2.1"),
+            ("nfs", "nas:/films", "password=a,,addr=192.0.2.1"),
             ("ext4", "/srv/disk", "ro"),
             ("overlay", "overlay", "lowerdir=/etc"),
         ] {

@@ -58,6 +58,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_SAFETY, Flag("support for separate networks and host names", has_networks), Some(ONE_NETWORK)),
         (PROTOCOL_POOL, Flag("rialto run --service", |one| one.container.base_service().is_some()), None),
         (PROTOCOL_POOL, Flag("a cache", |one| one.container.options().cache.is_some()), None),
+        (PROTOCOL_POOL, Flag("a comma in an SMB password", has_comma_in_password), None),
     ]
 };
 
@@ -105,6 +106,10 @@ fn has_docker_api(service: &ServiceSpec) -> bool {
 
 fn has_extended_port(service: &ServiceSpec) -> bool {
     service.ports.iter().any(|port| !port.is_plain())
+}
+
+fn has_comma_in_password(service: &ServiceSpec) -> bool {
+    service.container.mounts.filesystems.iter().any(|filesystem| filesystem.has_comma())
 }
 
 fn has_networks(service: &ServiceSpec) -> bool {

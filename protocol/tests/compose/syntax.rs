@@ -112,6 +112,17 @@ fn a_volume_with_driver_options_is_a_file_system_or_a_bind_mount() {
 }
 
 #[test]
+fn a_doubled_comma_is_part_of_an_smb_password() {
+    let app = read(&format!(
+        "{}volumes: {{s: {{driver_opts: {{type: cifs, o: 'user=u,,password=a,,bind,,,vers=3', device: //nas/s}}}}}}",
+        with_keys("volumes: ['s:/s:nocopy']")
+    ));
+    let share = &app.spec.services["web"].container.mounts.filesystems[0];
+    assert_eq!(share.options, ["user=u", "password=a,,bind,,", "vers=3"]);
+    assert_eq!(share.fault(), None);
+}
+
+#[test]
 fn volumes_from_shares_the_mounts_of_a_chain_of_services() {
     let app = read(
         "services:
