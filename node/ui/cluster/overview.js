@@ -85,7 +85,7 @@ export function followCluster(root, signal, render) {
         for (const [id, one] of Object.entries(line.machines)) known.set(id, machine(id, one));
         for (const id of line.removed ?? []) known.delete(id);
         const machines = [...known.values()].sort((a, b) => byName(a.name, b.name));
-        show({ machines, self: known.get(line.this), pending: line.pending, warnings: line.warnings });
+        show({ machines, self: known.get(line.this ?? ""), pending: line.pending, warnings: line.warnings });
       }
     } finally {
       clearTimeout(timer);

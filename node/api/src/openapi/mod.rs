@@ -85,6 +85,7 @@ pub fn openapi() -> Value {
         },
     });
     schemas::tidy(&mut document);
+    schemas::name_clashing_constants(&mut document["components"]["schemas"]);
     document
 }
 

@@ -1,5 +1,7 @@
 //! Adapts the schemas that are derived from Rust types to readers who know only JSON, and to client generators.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value, json};
 
 /// Rewrites the descriptions in a document, adds the bounds that integer formats imply, and replaces the schema `true`
@@ -29,6 +31,7 @@ pub fn tidy(value: &mut Value) {
                 tidy(value);
             }
             list_unit_variants(fields);
+            keep_out_of_constructors(fields, "this");
         }
         _ => {}
     }
@@ -57,6 +60,49 @@ fn list_unit_variants(schema: &mut Map<String, Value>) {
     schema.insert("type".into(), "string".into());
     schema.insert("enum".into(), values.into());
     schema.insert("x-enumDescriptions".into(), meanings.into());
+}
+
+/// Makes a field optional and removes its default. The constructors of OpenAPI Generator's Go client declare a variable
+/// for every other field, and call their own result `this`.
+fn keep_out_of_constructors(schema: &mut Map<String, Value>, field: &str) {
+    let Some(Value::Object(property)) = schema.get_mut("properties").and_then(|all| all.get_mut(field)) else { return };
+    property.remove("default");
+    if let Some(Value::Array(required)) = schema.get_mut("required") {
+        required.retain(|name| *name != field);
+    }
+}
+
+/// Names the constants of enums that share a value with a smaller enum, such as `TASK_STATE_RUNNING`. In Go, the
+/// constants of all enums are in one scope.
+pub fn name_clashing_constants(definitions: &mut Value) {
+    let mut enums = Vec::new();
+    for (name, schema) in definitions.as_object_mut().into_iter().flatten() {
+        let values = schema["enum"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let constants: Vec<String> = values.map(constant_case).collect();
+        enums.push((name, constants, schema));
+    }
+    enums.sort_by_key(|(name, constants, _)| (constants.len(), *name));
+    let mut taken = BTreeSet::new();
+    for (name, constants, schema) in enums {
+        if constants.iter().any(|constant| taken.contains(constant)) {
+            let prefix = constant_case(name);
+            schema["x-enum-varnames"] = constants.iter().map(|constant| format!("{prefix}_{constant}")).collect();
+        } else {
+            taken.extend(constants);
+        }
+    }
+}
+
+/// Converts `TaskState` to `TASK_STATE`, and `on-failure` to `ON_FAILURE`.
+fn constant_case(name: &str) -> String {
+    let mut constant = String::new();
+    for letter in name.chars() {
+        if letter.is_uppercase() && !constant.is_empty() {
+            constant.push('_');
+        }
+        constant.push(if letter.is_alphanumeric() { letter.to_ascii_uppercase() } else { '_' });
+    }
+    constant
 }
 
 fn spell_out_any(schema: &mut Value) {

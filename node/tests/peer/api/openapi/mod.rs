@@ -57,3 +57,16 @@ fn no_two_types_share_a_name() {
         assert!(!is_numbered, "rename {name} with #[schemars(rename = \"…\")]");
     }
 }
+
+/// OpenAPI Generator's Go client has one scope for all constants, and a variable `this` in each constructor.
+#[test]
+fn no_name_clashes_in_a_generated_go_client() {
+    let (document, mut constants) = (openapi(), BTreeSet::new());
+    for (name, schema) in entries(&document["components"]["schemas"]) {
+        for constant in schema.get("x-enum-varnames").unwrap_or(&schema["enum"]).as_array().into_iter().flatten() {
+            assert!(constants.insert(constant.to_string().to_uppercase()), "{name} repeats {constant}");
+        }
+        let is_required = schema["required"].as_array().is_some_and(|fields| fields.contains(&"this".into()));
+        assert!(!is_required && schema["properties"]["this"].get("default").is_none(), "{name}");
+    }
+}
