@@ -35,7 +35,10 @@ containerEdits:
         - -c
         - |
           import json, os, sys
-          root = json.load(open(json.load(sys.stdin)["bundle"] + "/config.json"))["root"]["path"]
+          config = json.load(open(json.load(sys.stdin)["bundle"] + "/config.json"))
+          root = config["root"]["path"]
+          print("linking in", root, file=sys.stderr)
+          if "BREAK=hook" in config["process"]["env"]: sys.exit("no such driver")
           os.symlink("libcuda.so.550", root + "/opt/driver/libcuda.so.1")
 "#;
 
@@ -100,6 +103,12 @@ fn tasks_get_the_detected_gpus_with_their_driver() {
     let script = "cat /opt/driver/libcuda.so.550 /etc/stand-in/driver.json; test -f /etc/passwd -a ! -w /etc";
     let printed = machine.done(&["run", "--gpus", "device=1", "host", "--", "sh", "-c", script]).unwrap().stdout;
     assert_eq!(printed, "library\nlibrary\n");
+
+    // The messages of a hook appear only if it fails.
+    let ran = machine.done(&["run", "--gpus", "device=1", "web", "--", "sh", "-c", "echo own error >&2"]).unwrap();
+    assert!(ran.stderr.contains("own error") && !ran.stderr.contains("linking"), "{ran:?}");
+    let failed = machine.cli(&["run", "--gpus", "device=1", "-e", "BREAK=hook", "web", "--", "true"]).unwrap();
+    assert!(failed.code != 0 && failed.stderr.contains("no such driver"), "{failed:?}");
 
     // A specification that a driver update has outdated fails the task with the cause.
     fs::remove_file(&library).unwrap();

@@ -21,8 +21,8 @@ use rialto_node_base::sys::process::OOM_SCORE;
 use rialto_node_task::passwd::User;
 
 use super::{Entered, reaper};
-use crate::oci::spec;
 use crate::oci::unknown_calls::Filter;
+use crate::oci::{apparmor, spec};
 
 /// The program to run.
 pub struct Program {
@@ -83,6 +83,7 @@ fn write_all(to: &OwnedFd, bytes: &[u8]) -> io::Result<()> {
 fn join(entered: &Entered, spec: &oci::Spec) -> io::Result<()> {
     // Use the OOM score of tasks instead of inheriting the daemon's, which is killed last.
     let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
+    apparmor::leave_host_profiles(&entered.plan.container);
     // The container must not inspect a process that still has access to the host.
     set_dumpable(false)?;
     let hierarchies = Hierarchies::find()?;

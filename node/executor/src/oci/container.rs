@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::io::{self, PipeWriter, Write};
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use libcontainer::container::builder::ContainerBuilder;
@@ -23,10 +23,11 @@ use rialto_protocol::model::container::Seccomp;
 use rialto_protocol::model::host_namespace::HostNamespace;
 
 use super::compiled_profile::Filters;
+use super::hook_output::HookOutput;
 use super::hybrid_cgroups::HybridCgroups;
 use super::program::Program;
 use super::unknown_calls::Filter;
-use super::{cdi, compiled_profile, device_bpf, mount_table, spec};
+use super::{apparmor, cdi, compiled_profile, device_bpf, mount_table, spec};
 
 /// The reason why a container could not be created. Nothing of it remains.
 #[derive(Debug, thiserror::Error)]
@@ -92,6 +93,13 @@ pub fn create(
     let mut oci_config = describe(plan, hierarchies, root, prepared, users, process)?;
     // Exec sessions read this copy to apply the same restrictions.
     dir.write_oci_config(&oci_config)?;
+    let working_dir = defer_working_dir(&mut oci_config, prepared);
+    let hook_output = oci_config.hooks().is_some().then(HookOutput::new).transpose()?;
+    let (stderr, own_stderr) = match &hook_output {
+        Some(output) => (output.writer()?, Some(Arc::new(streams.stderr))),
+        None => (streams.stderr, None),
+    };
+    apparmor::leave_host_profiles(&plan.container);
     let (profile, unknown_calls) = match take_profile(plan, &mut oci_config) {
         Some(Filters { profile, unknown_calls }) => (Some(profile), Some(unknown_calls)),
         None => (None, oci_config.linux().as_ref().and_then(|linux| Filter::for_profile(linux.seccomp().as_ref()?))),
@@ -114,6 +122,8 @@ pub fn create(
         unknown_calls,
         borrows_sys_admin,
         release: wait.map(Arc::new),
+        working_dir,
+        stderr: own_stderr,
     };
     let builder = ContainerBuilder::new(plan.claim.clone(), SyscallType::default())
         .with_root_path(plan.bench.join("state"))
@@ -121,11 +131,11 @@ pub fn create(
         .with_executor(program)
         .with_stdin(streams.stdin)
         .with_stdout(streams.stdout)
-        .with_stderr(streams.stderr)
+        .with_stderr(stderr)
         .as_init(&plan.bench)
         .with_systemd(false);
     let build = || {
-        let mut container = builder.build().map_err(flatten_error)?;
+        let mut container = builder.build().map_err(|error| with_hook_output(error, hook_output.as_ref()))?;
         if starts_early {
             container.start().map_err(flatten_error)?;
         }
@@ -135,6 +145,22 @@ pub fn create(
     let created = cgroups.within(build)??;
     cgroups.limit(&limits)?;
     Ok(created)
+}
+
+/// Removes the working directory from `config` and returns it, if root cannot enter it. The library enters it as root.
+fn defer_working_dir(config: &mut oci::Spec, prepared: &PreparedMounts) -> Option<PathBuf> {
+    let process = config.process_mut().as_mut().filter(|process| prepared.excludes_root_from(process.cwd()))?;
+    let dir = process.cwd().clone();
+    process.set_cwd("/".into());
+    Some(dir)
+}
+
+/// Adds the last words of the hooks to an error, because the library reports only a hook's exit code.
+fn with_hook_output(error: libcontainer::error::LibcontainerError, output: Option<&HookOutput>) -> ContainerError {
+    match output.and_then(HookOutput::last_line) {
+        Some(line) => ContainerError::Build(format!("{} (a hook of a device wrote: {line})", flatten_error(error))),
+        None => flatten_error(error),
+    }
 }
 
 /// Removes the default seccomp profile from `config` and returns its compiled form, which the caller must load.

@@ -1,11 +1,13 @@
 //! Creates OCI containers with libcontainer. This code runs in the shim; `rialtod enter` also uses `spec`,
-//! `init` and `unknown_calls`.
+//! `apparmor`, `init` and `unknown_calls`.
 //!
 //! | Module | Purpose |
 //! |---|---|
 //! | `container` | Builds the OCI configuration and creates the container |
 //! | `spec` | Capabilities, resource limits, devices and tmpfs mounts from a service's options |
 //! | `cdi` | The mounts and hooks of GPUs |
+//! | `hook_output` | Keeps the messages of those hooks out of the task's log |
+//! | `apparmor` | Exempts tasks from the host's AppArmor profiles |
 //! | `rootfs` | Mounts the root file system |
 //! | `mount_table`, `early_mounts` | Lists the other mounts; makes the standard ones ahead of the library |
 //! | `prepared_mounts` | Mounts that the shim creates on the container's behalf |
@@ -17,12 +19,14 @@
 //! | `program` | The last steps in the container's first process |
 //! | `init` | A minimal init process |
 
+pub(super) mod apparmor;
 mod cdi;
 mod compiled_profile;
 pub(super) mod container;
 mod device_bpf;
 mod docker_seccomp;
 mod early_mounts;
+mod hook_output;
 mod hybrid_cgroups;
 pub(super) mod init;
 mod mount_table;

@@ -2,6 +2,7 @@
 
 use std::io::{PipeReader, Read};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use libcontainer::oci_spec::runtime as oci;
@@ -9,7 +10,7 @@ use libcontainer::workload;
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask};
-use nix::unistd::execvp;
+use nix::unistd::{chdir, dup2_stderr, execvp};
 
 use super::init;
 use super::unknown_calls::Filter;
@@ -32,6 +33,10 @@ pub struct Program {
     /// If present, the library starts the process early. The process then loads its filters while the shim completes the
     /// container, and waits for a byte from this pipe.
     pub release: Option<Arc<PipeReader>>,
+    /// The working directory, unless the library enters it.
+    pub working_dir: Option<PathBuf>,
+    /// The task's standard error, if descriptor 2 belongs to the hooks until they have run.
+    pub stderr: Option<Arc<OwnedFd>>,
 }
 
 impl Program {
@@ -56,6 +61,11 @@ impl workload::Executor for Program {
         };
         // Only Rialto's own processes avoid huge pages.
         let _ = nix::sys::prctl::set_thp_disable(false);
+        if let Some(dir) = &self.working_dir {
+            // The second call fails if a symlink has led out of the container's root.
+            let entered = chdir(dir).and_then(|()| nix::unistd::getcwd());
+            entered.map_err(|errno| fail(&format!("working directory {}", dir.display()), errno))?;
+        }
         // The library calls this method right after the point at which it would load the profile.
         if self.release.is_none() {
             self.load_filters().map_err(workload::ExecutorValidationError::ArgValidationError)?;
@@ -84,6 +94,14 @@ impl workload::Executor for Program {
     fn exec(&self, spec: &oci::Spec) -> Result<(), workload::ExecutorError> {
         let arguments = spec.process().as_ref().and_then(|process| process.args().clone()).unwrap_or_default();
         let as_c: Result<Vec<_>, _> = arguments.iter().map(|word| std::ffi::CString::new(word.as_str())).collect();
+        if let Some(stderr) = &self.stderr {
+            if let Err(errno) = dup2_stderr(stderr.as_fd()) {
+                exit(126, &format!("cannot set the standard error: {errno}"));
+            }
+            // The init would keep the stream open.
+            // SAFETY: this method never returns, so nothing uses or closes the descriptor again.
+            unsafe { libc::close(stderr.as_raw_fd()) };
+        }
         if let Some(Err(reason)) = self.release.as_deref().map(|release| self.wait_for(release)) {
             exit(126, &reason);
         }

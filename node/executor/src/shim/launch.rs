@@ -92,7 +92,7 @@ impl Launcher<'_> {
         let root = rootfs::assemble(own, plan, self.users.as_ref())
             .map_err(|error| format!("cannot mount the task's root file system: {error}"))?;
         let process = first_process(plan, &root)?;
-        let mounts = mounts::lay(plan, &root, self.users.as_ref(), secrets)
+        let mounts = mounts::lay(plan, &root, self.users.as_ref(), &process.user, secrets)
             .map_err(|error| format!("cannot prepare the task's mounts: {error}"))?;
         Ok(Staged { root, process, mounts })
     }

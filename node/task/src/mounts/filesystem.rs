@@ -6,9 +6,15 @@ use std::net::ToSocketAddrs;
 use std::path::Path;
 
 use nix::errno::Errno;
+use nix::libc;
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, setns};
+use nix::unistd::{Gid, Uid, getgroups, setfsgid, setfsuid};
 use rialto_protocol::model::filesystem::Filesystem;
+
+use super::subpath;
+use crate::passwd::User;
+use crate::userns::{Remap, outside};
 
 /// Options that the kernel expects as flags.
 const FLAGS: [(&str, MsFlags); 8] = [
@@ -41,6 +47,39 @@ pub fn mount(filesystem: &Filesystem, at: &Path) -> io::Result<()> {
     mounted.map_err(|error| io::Error::new(error.kind(), format!("cannot mount {device} ({kind}) at {path}: {error}")))
 }
 
+/// Opens the part of a mounted file system that a task gets.
+///
+/// An NFS server treats root as `nobody` by default, so the task's `user` may have access where root has none.
+pub fn open(mounted: &Path, part: Option<&str>, user: &User, remap: Option<Remap>) -> io::Result<File> {
+    let whole = subpath::open_whole(mounted)?;
+    let Some(part) = part else { return Ok(whole) };
+    match subpath::open_below(&whole, part) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            let groups = user.groups.iter().map(|group| outside(remap, *group)).collect::<io::Result<_>>()?;
+            let user = User { uid: outside(remap, user.uid)?, gid: outside(remap, user.gid)?, groups };
+            with_access_of(&user, || subpath::open_below(&whole, part))
+        }
+        result => result,
+    }
+}
+
+/// Runs `action` while this thread accesses files as `user`.
+fn with_access_of<T>(user: &User, action: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    // The C library's function would change all threads.
+    let set_groups = |groups: &[u32]| {
+        // SAFETY: the length matches the list.
+        Errno::result(unsafe { libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr()) })
+    };
+    let groups: Vec<u32> = getgroups()?.into_iter().map(Gid::as_raw).collect();
+    set_groups(&user.groups)?;
+    let (gid, uid) = (setfsgid(Gid::from_raw(user.gid)), setfsuid(Uid::from_raw(user.uid)));
+    let result = action();
+    setfsuid(uid);
+    setfsgid(gid);
+    set_groups(&groups)?;
+    result
+}
+
 fn attach(filesystem: &Filesystem, address: Option<String>, at: &Path) -> io::Result<()> {
     let (mut flags, mut data) = (MsFlags::MS_NODEV, Vec::from_iter(address.as_deref()));
     for option in filesystem.options.iter().map(String::as_str).filter(|option| !WITHOUT_EFFECT.contains(option)) {
@@ -68,4 +107,32 @@ fn on_host_network(action: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let result = action();
     setns(&own, CloneFlags::CLONE_NEWNET)?;
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+
+    use super::*;
+
+    #[test]
+    fn a_directory_that_admits_only_the_tasks_user_can_be_opened() {
+        if !Uid::effective().is_root() {
+            return rialto_test_support::skip("acting as other users needs root");
+        }
+        let export = tempfile::tempdir().unwrap();
+        chown(export.path(), Some(1000), Some(2000)).unwrap();
+        fs::set_permissions(export.path(), fs::Permissions::from_mode(0o770)).unwrap();
+        let user = |uid, groups: &[u32]| User { uid, gid: uid, groups: groups.to_vec() };
+        // This is how an NFS server sees root.
+        let owner = |part, task: User| {
+            let opened = with_access_of(&user(65534, &[]), || open(export.path(), part, &task, None));
+            opened.map(|file| file.metadata().unwrap().uid()).map_err(|error| error.kind())
+        };
+        assert_eq!(owner(None, user(1001, &[])), Ok(1000));
+        assert_eq!(owner(Some("a/b"), user(1000, &[])), Ok(1000));
+        assert_eq!(owner(Some("c"), user(1001, &[2000])), Ok(1001));
+        assert_eq!(owner(Some("a"), user(1001, &[])), Err(io::ErrorKind::PermissionDenied));
+        assert_eq!(tempfile::tempfile().unwrap().metadata().unwrap().uid(), 0);
+    }
 }

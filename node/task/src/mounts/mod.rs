@@ -37,6 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use super::anonymous::AnonymousVolumes;
 use super::dir::{Image, Plan, TaskDir};
+use super::passwd::User;
 use super::userns::{Remap, Users, outside};
 use super::volumes::VolumeStore;
 pub use populate::{clear, set_metadata};
@@ -77,6 +78,16 @@ pub struct PreparedMounts {
     pub names: Vec<Mounted>,
     pub mounts: Vec<Mounted>,
     pub held: Vec<Held>,
+}
+
+impl PreparedMounts {
+    /// Whether a mount denies root entry to a directory of the container. An NFS server may admit only other users.
+    pub fn excludes_root_from(&self, dir: &Path) -> bool {
+        let is_denied =
+            |path: PathBuf| fs::metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+        let below = |mounted: &Mounted| Some(mounted.from.join(dir.strip_prefix(&mounted.at).ok()?).join("."));
+        self.mounts.iter().filter(|mounted| mounted.source == Source::Machine).filter_map(below).any(is_denied)
+    }
 }
 
 /// Resolves all mounts of a task and creates missing directories.
@@ -183,11 +194,12 @@ pub fn take_secrets(plan: &Plan) -> io::Result<BTreeMap<usize, Vec<u8>>> {
 }
 
 /// In the shim's mount namespace, locks and populates the volumes and writes the config and secret files to the staging
-/// tmpfs. Returns the mounts for the container.
+/// tmpfs. Returns the mounts for the container, whose first process runs as `user`.
 pub fn lay(
     plan: &Plan,
     root: &Path,
     users: Option<&Users>,
+    user: &User,
     mut secrets: BTreeMap<usize, Vec<u8>>,
 ) -> io::Result<PreparedMounts> {
     let (mut all, mut held) = (Vec::new(), Vec::new());
@@ -222,7 +234,7 @@ pub fn lay(
     for (number, wanted) in plan.container.mounts.filesystems.iter().enumerate() {
         let (whole, place) = (places.join(format!("filesystem-{number}")), places.join(format!("part-{number}")));
         filesystem::mount(wanted, &whole)?;
-        let part = subpath::open(&whole, subpaths.get(&wanted.path).map_or(".", String::as_str))?;
+        let part = filesystem::open(&whole, subpaths.get(&wanted.path).map(String::as_str), user, plan.remap)?;
         bind::place_open(&part, wanted.read_only, None, &place)?;
         let (at, read_only) = (wanted.path.clone(), wanted.read_only || wanted.options.iter().any(|one| one == "ro"));
         all.push(Mounted { from: place, at, read_only, fill: false, source: Source::Machine });

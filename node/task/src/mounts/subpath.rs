@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -13,14 +14,18 @@ const ATTEMPTS_MAX: usize = 8;
 
 /// Opens `subpath` below `volume` for mounting. A missing path is created as a directory.
 pub fn open(volume: &Path, subpath: &str) -> io::Result<File> {
-    let root = File::open(volume)?;
+    open_below(&open_whole(volume)?, subpath)
+}
+
+/// Like [`open`], for a volume that is already open.
+pub fn open_below(root: &File, subpath: &str) -> io::Result<File> {
     let opened = || {
-        let (mut found, mut path) = (beneath(&root, Path::new("."))?, PathBuf::new());
+        let (mut found, mut path) = (beneath(root, Path::new("."))?, PathBuf::new());
         for name in Path::new(subpath) {
             path.push(name);
-            found = match beneath(&root, &path) {
+            found = match beneath(root, &path) {
                 Err(Errno::ENOENT) => match mkdirat(&found, name, Mode::from_bits_truncate(0o755)) {
-                    Ok(()) | Err(Errno::EEXIST) => beneath(&root, &path)?,
+                    Ok(()) | Err(Errno::EEXIST) => beneath(root, &path)?,
                     Err(errno) => return Err(errno),
                 },
                 other => other?,
@@ -30,8 +35,16 @@ pub fn open(volume: &Path, subpath: &str) -> io::Result<File> {
     };
     opened().map_err(|errno| match errno {
         Errno::EXDEV => io::Error::other(format!("a symlink in the subpath {subpath} leads out of the volume")),
-        errno => io::Error::other(format!("cannot open the subpath {subpath}: {}", errno.desc())),
+        errno => {
+            let message = format!("cannot open the subpath {subpath}: {}", errno.desc());
+            io::Error::new(io::Error::from(errno).kind(), message)
+        }
     })
+}
+
+/// Opens a whole volume for mounting. This needs no permission on the volume itself.
+pub fn open_whole(volume: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags(OFlag::O_PATH.bits()).open(volume)
 }
 
 fn beneath(root: &File, path: &Path) -> Result<File, Errno> {
