@@ -9,7 +9,8 @@
 # make examples     the examples on real peers
 # make upgrade      upgrade a cluster from each release under load, one peer at a time (RELEASES=COMMIT for one)
 # make package-test the package and `cargo install` on a clean Debian root, and the arm64 package under emulation
-# make guest        resource limits under cgroup v2, in a virtual machine (GUEST_ACCEL=kvm if available)
+# make macos        type-check the CLI for macOS
+# make guest        cgroup v2, AppArmor and NFS, in a virtual machine (GUEST_ACCEL=kvm if available)
 # make fuzz         coverage-guided fuzzing of the parsers, a minute each (FUZZ_SECONDS, FUZZ="TARGET...")
 # make faults       30 minutes of random faults on five real peers (RIALTO_SOAK_MINUTES, RIALTO_SOAK_SEED)
 # make model        an hour of random commands and reboots, checked against a model (RIALTO_MODEL_SEED and more)
@@ -41,7 +42,7 @@ triple = $(shell scripts/cross $(ARCH) target)
 programs = $(if $(filter $(NATIVE_ARCH),$(ARCH)),$(TARGET),$(TARGET_DIR)/$(triple)/release)
 
 .PHONY: build install demo check test lab examples upgrade guest fuzz faults model soak bench bench-locks openb yardstick size
-.PHONY: deb package-test setup setup-build setup-demo clean
+.PHONY: deb macos package-test setup setup-build setup-demo clean
 
 build: setup-build
 	cargo build --release -p rialto-node
@@ -101,6 +102,9 @@ package-test: setup build
 
 guest: setup build
 	chaos/guest/run
+
+macos:
+	scripts/check-macos
 
 fuzz:
 	@scripts/setup fuzz
