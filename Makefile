@@ -11,10 +11,11 @@
 # make package-test the package and `cargo install` on a clean Debian root, and the arm64 package under emulation
 # make macos        type-check the CLI for macOS
 # make guest        cgroup v2, AppArmor and NFS, in a virtual machine (GUEST_ACCEL=kvm if available)
+# make guest-hosts  firewalld, ufw, dnsmasq and Docker beside a peer, in a virtual machine with Debian
 # make fuzz         coverage-guided fuzzing of the parsers, a minute each (FUZZ_SECONDS, FUZZ="TARGET...")
 # make faults       30 minutes of random faults on five real peers (RIALTO_SOAK_MINUTES, RIALTO_SOAK_SEED)
 # make model        an hour of random commands and reboots, checked against a model (RIALTO_MODEL_SEED and more)
-# make soak         the long runs: upgrade, package-test, guest, faults, model, fuzzing, 10,000 seeds (SEEDS, PEERS) and more
+# make soak         the long runs: upgrade, package-test, both guests, faults, model, fuzzing, 10,000 seeds (SEEDS, PEERS) and more
 #
 # make bench        latency, throughput and idle cost of real peers (BENCH=--quick for a short run)
 # make bench-locks  the lock group compared with etcd (BENCH=--quick for a short run)
@@ -42,7 +43,7 @@ triple = $(shell scripts/cross $(ARCH) target)
 programs = $(if $(filter $(NATIVE_ARCH),$(ARCH)),$(TARGET),$(TARGET_DIR)/$(triple)/release)
 
 .PHONY: build install demo check test lab examples upgrade guest fuzz faults model soak bench bench-locks openb yardstick size
-.PHONY: deb macos package-test setup setup-build setup-demo clean
+.PHONY: deb guest-hosts macos package-test setup setup-build setup-demo clean
 
 build: setup-build
 	cargo build --release -p rialto-node
@@ -103,6 +104,9 @@ package-test: setup build
 guest: setup build
 	chaos/guest/run
 
+guest-hosts: setup build
+	chaos/guest/hosts
+
 macos:
 	scripts/check-macos
 
@@ -116,7 +120,7 @@ faults: setup
 model: setup
 	cargo test --workspace --test lab -- --ignored --nocapture lab_model::
 
-soak: upgrade package-test guest faults model
+soak: upgrade package-test guest guest-hosts faults model
 	$(MAKE) fuzz FUZZ_SECONDS=600
 	$(call release,yardstick sim locks-sim)
 	RIALTO_MUTATIONS=1000000 cargo test --workspace --test compose -- mutations --nocapture

@@ -1,0 +1,134 @@
+# shellcheck shell=bash
+# Boots a root file system in QEMU. The emulator and the kernel are Debian's packages, unpacked into target/guest.
+# The caller runs in the project's root, and sets SECONDS_MAX, MEMORY and DISK.
+
+readonly guest=$PWD/chaos/guest target=${CARGO_TARGET_DIR:-$PWD/target}
+readonly built=${RIALTO_BINS:-$target/release} packages=$target/guest
+
+skip() { echo "guest: skipped: $*"; exit 0; }
+fail() { echo "guest: $*" >&2; exit 1; }
+
+[[ $(uname -m) = x86_64 ]] || skip "the test needs x86-64"
+for program in apt-get dpkg mke2fs strip nft; do
+  command -v "$program" >/dev/null || skip "$program is missing; run scripts/setup"
+done
+for program in rialtod rialto; do
+  [[ -x $built/$program ]] || fail "$built/$program is missing: make build"
+done
+busybox=$(command -v busybox) || skip "busybox is missing: apt-get install busybox-static"
+! ldd "$busybox" >/dev/null 2>&1 || skip "$busybox needs libraries: apt-get install busybox-static"
+
+work=$(mktemp -d)
+machine=
+trap '[[ -z $machine ]] || kill -9 "$machine" 2>/dev/null || true; rm -rf --one-file-system "$work"' EXIT
+trap 'exit 130' INT TERM
+
+# Unpacks packages into a directory, which appears only when it is complete.
+unpack() {
+  local to=$1 fetched
+  shift
+  rm -rf "$to" "$to.part"
+  mkdir -p "$to.part" "$work/fetched"
+  (cd "$work/fetched" && apt-get download -qq "$@" >/dev/null 2>"$work/apt") || return 1
+  for fetched in "$work/fetched"/*.deb; do dpkg -x "$fetched" "$to.part"; done
+  rm -rf "$work/fetched"
+  mv "$to.part" "$to"
+}
+
+# Usage: obtain DIRECTORY FUNCTION
+# Creates a missing directory with the function. If that fails, root updates the package lists and tries again.
+obtain() {
+  [[ -d $1 ]] && return
+  "$2" "$1" && return
+  if ((EUID == 0)); then apt-get update -qq >/dev/null 2>&1 || true; "$2" "$1" && return; fi
+  skip "the packages are not available: $(tail -n 1 "$work/apt" 2>/dev/null)"
+}
+
+kernel_packages() {
+  local name
+  name=$(apt-cache depends linux-image-cloud-amd64 2>"$work/apt" | sed -n 's/^ *Depends: \(linux-image-[0-9].*\)/\1/p' | head -n 1)
+  [[ -n $name ]] && unpack "$1" "$name"
+}
+
+emulator_packages() {
+  local names
+  mapfile -t names < <(apt-get install -s --no-install-recommends qemu-system-x86 2>"$work/apt" | sed -n 's/^Inst \([^ ]*\).*/\1/p')
+  ((${#names[@]})) && unpack "$1" "${names[@]}"
+}
+
+obtain "$packages/kernel" kernel_packages
+emulator=(qemu-system-x86_64)
+if ! command -v "${emulator[0]}" >/dev/null; then
+  obtain "$packages/qemu" emulator_packages
+  usr=$packages/qemu/usr lib=$packages/qemu/usr/lib/x86_64-linux-gnu
+  emulator=(env "LD_LIBRARY_PATH=$lib:$packages/qemu/lib/x86_64-linux-gnu" "QEMU_MODULE_DIR=$lib/qemu"
+    "$usr/bin/qemu-system-x86_64" -L "$usr/share/qemu" -L "$usr/share/seabios")
+fi
+
+modules=$(echo "$packages"/kernel/lib/modules/*)
+release=${modules##*/}
+
+# Usage: give_modules ROOT PATH...
+# Copies the kernel's modules at these paths into a root.
+give_modules() {
+  local root=$1 to=$1/lib/modules/$release part
+  shift
+  for part; do
+    mkdir -p "$to/kernel/$(dirname "$part")"
+    cp -r "$modules/kernel/$part" "$to/kernel/$part"
+  done
+  cp "$modules"/modules.{builtin,order} "$to"
+  "$busybox" depmod -b "$root" "$release"
+}
+
+give_busybox() {
+  mkdir -p "$1/bin" "$1/sbin"
+  cp "$busybox" "$1/bin/busybox"
+  local name
+  for name in $("$busybox" --list); do
+    [[ $name = busybox ]] || ln -s busybox "$1/bin/$name"
+  done
+  # The kernel runs this path.
+  ln -s ../bin/busybox "$1/sbin/modprobe"
+}
+
+# Usage: boot ROOT QEMU_OPTION...
+# Boots a root and prints what it writes to its second serial port. Fails unless that includes "guest: all held".
+boot() {
+  local early=$work/early printer clock ended=0
+  truncate -s "$DISK" "$work/disk"
+  mke2fs -q -t ext4 -E root_owner=0:0 -d "$1" "$work/disk"
+
+  # The initramfs mounts the disk and runs its /sbin/init.
+  mkdir -p "$early"/{dev,proc,root}
+  give_busybox "$early"
+  give_modules "$early" drivers/virtio drivers/block/virtio_blk.ko
+  cp -L "$guest/init" "$early/init"
+  (cd "$early" && find . | "$busybox" cpio -o -H newc 2>/dev/null) >"$work/initramfs"
+
+  "${emulator[@]}" -accel "${GUEST_ACCEL:-tcg}" -M pc -cpu max -m "$MEMORY" "${@:2}" \
+    -nodefaults -no-user-config -no-reboot -display none -nic none \
+    -kernel "$packages/kernel/boot/vmlinuz-$release" -initrd "$work/initramfs" \
+    -append "console=ttyS0 quiet panic=-1 random.trust_cpu=on mitigations=off" \
+    -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" \
+    -serial "file:$work/console" -serial "file:$work/results" </dev/null 2>"$work/emulator" &
+  machine=$!
+  : >>"$work/results"
+  tail -n +1 -f --pid="$machine" -s 0.2 "$work/results" &
+  printer=$!
+  (timeout "$SECONDS_MAX" tail -f --pid="$machine" /dev/null || kill -9 "$machine" 2>/dev/null) &
+  clock=$!
+  wait "$machine" || ended=$?
+  machine=
+  wait "$printer" "$clock" || true
+
+  if grep -q '^guest: all held' "$work/results"; then
+    echo "guest: took $SECONDS s"
+    return
+  fi
+  ((ended != 137)) || echo "guest: ended after $SECONDS_MAX s" >&2
+  echo "guest: the end of its console:" >&2
+  tail -n 60 "$work/console" >&2 || true
+  cat "$work/emulator" >&2
+  fail "FAILED"
+}
