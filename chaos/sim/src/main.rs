@@ -12,6 +12,7 @@ use rialto_sim::injected_bug::INJECTED_BUGS;
 use rialto_sim::{InjectedBug, Scenario, SeedResult, Settings, run_many, scenario};
 
 /// A run consists mostly of small, short-lived allocations.
+#[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

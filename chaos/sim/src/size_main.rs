@@ -17,6 +17,7 @@ use rialto_sim::size::tally::Cost;
 use rialto_sim::size::{InitialState, LargeCluster, Tally};
 
 /// One core frees the allocations of another millions of times per second.
+#[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
