@@ -87,7 +87,7 @@ fn extra_hosts(reader: &mut Reader, node: Node, path: &str) -> Vec<ExtraHost> {
             Some((names, addresses)) if !names.trim().is_empty() => {
                 // Docker copies the text into `/etc/hosts`, where a space separates several names.
                 let of_name = |name| addresses.split(',').map(move |address| extra_host(name, address));
-                names.split_whitespace().flat_map(of_name).take(NAMES_MAX + 1).collect()
+                names.split(' ').filter(|name| !name.is_empty()).flat_map(of_name).take(NAMES_MAX + 1).collect()
             }
             _ => Err(format!("invalid host '{}'; expected NAME=ADDRESS", shown(text))),
         };

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::container::absolute;
 use super::tree::{Entry, Node, Value};
 
 /// The merge rule for a path.
@@ -272,7 +273,7 @@ pub fn target(node: &Node) -> Option<String> {
         }
         _ => node.get("target")?.scalar()?,
     };
-    Some(path.trim_end_matches('/').to_string())
+    Some(absolute(path).as_deref().unwrap_or(path).trim_end_matches('/').to_string())
 }
 
 /// The identity of a config or secret: its target, which defaults to its name.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::container::switch;
+use super::container::{absolute, switch};
 use super::keys;
 use super::parse::{Reader, join};
 use super::quantity::shown;
@@ -146,7 +146,7 @@ pub fn apply(reader: &mut Reader, item: Node, path: &str, container: &mut Contai
     });
     let backings: &BTreeMap<String, Backing> = &reader.backings;
     let backing = parts.source.filter(|_| parts.is_volume).and_then(|name| backings.get(name)).cloned();
-    let (target, read_only) = (parts.target.to_string(), parts.read_only);
+    let (target, read_only) = (absolute(parts.target).unwrap_or_else(|_| parts.target.into()), parts.read_only);
     if backing.is_some() && !parts.no_copy && !read_only && subpath.is_none() {
         let message = "a volume with driver_opts does not start with the image's files, even if it is empty; add the \
                        option nocopy to confirm that";

@@ -184,6 +184,7 @@ fn other_spellings_give_the_same_service() {
         ),
         ("volumes: ['/srv/a/../b:/x/../y'], working_dir: /../z", "volumes: ['/srv/b:/y'], working_dir: /z"),
         ("ports: [{target: 80, name: Web UI, mode: ''}]", "ports: [{target: 80, name: web-ui}]"),
+        ("volumes: ['/a:/y', '/b:/x/../y']", "volumes: ['/b:/y']"),
         ("extra_hosts: ['a b:10.0.0.1']", "extra_hosts: [a=10.0.0.1, b=10.0.0.1]"),
         ("healthcheck: {retries: 99999, interval: 48h}", "healthcheck: {retries: 1000, interval: 24h}"),
         ("expose: ['80:80'], post_start: [], profiles: ['']", ""),
