@@ -20,9 +20,9 @@ pub struct SyntaxError {
 /// Parses an environment file as Compose does, and adds its variables to `variables`.
 ///
 /// Single quotes are literal except for `\'`. Double quotes support C's escapes, `\0NNN` and `\$`. Both may span lines,
-/// and another definition may follow on the same line. Outside single quotes, variables are interpolated from `lookup`
-/// and then from earlier definitions. A name without `=` takes its value from `lookup`. With `raw`, everything after `=`
-/// is literal.
+/// and another definition may follow on the same line. Outside single quotes, variables are interpolated from `lookup`,
+/// then from earlier definitions, and then from `fallback`. A name without `=` takes its value from `lookup` or
+/// `fallback`. With `raw`, everything after `=` is literal.
 ///
 /// Returns the variables that were referenced but not set, with their line numbers.
 ///
@@ -33,6 +33,7 @@ pub fn parse(
     text: &str,
     raw: bool,
     lookup: &dyn Fn(&str) -> Option<String>,
+    fallback: &dyn Fn(&str) -> Option<String>,
     expansion: &Expansion,
     variables: &mut BTreeMap<String, String>,
 ) -> Result<Vec<(u32, String)>, SyntaxError> {
@@ -75,7 +76,7 @@ pub fn parse(
             continue;
         }
         let Some(value) = written.get(end + 1..) else {
-            variables.extend(lookup(name).map(|value| (name.to_string(), value)));
+            variables.extend(lookup(name).or_else(|| fallback(name)).map(|value| (name.to_string(), value)));
             rest = below;
             line += 1;
             continue;
@@ -107,7 +108,8 @@ pub fn parse(
         let value = if is_literal {
             value
         } else {
-            let lookup = |name: &str| lookup(name).or_else(|| expansion.copy(variables.get(name)?));
+            let lookup =
+                |name: &str| lookup(name).or_else(|| expansion.copy(variables.get(name)?)).or_else(|| fallback(name));
             let mut missing = Vec::new();
             let filled = interpolate::fill(&value, &lookup, &mut missing).map_err(|fault| match fault {
                 InterpolationError::Required { name, message } => {
@@ -214,6 +216,7 @@ mod tests {
             text,
             false,
             &|name| (name == "HOME").then(|| "/root".to_string()),
+            &|_| None,
             &Expansion::default(),
             &mut variables,
         )?;
@@ -245,13 +248,20 @@ mod tests {
         let set = read(text).unwrap();
         assert_eq!(set.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect::<Vec<_>>(), want);
         let mut raw = BTreeMap::new();
-        parse("A='1' # $x \nB\n", true, &|_| None, &Expansion::default(), &mut raw).unwrap();
+        parse("A='1' # $x \nB\n", true, &|_| None, &|_| None, &Expansion::default(), &mut raw).unwrap();
         assert_eq!(raw, BTreeMap::from([("A".to_string(), "'1' # $x ".to_string())]));
     }
 
     #[test]
     fn unset_variables_are_reported_with_their_line() {
-        let unset = parse("A=1\nB=\"\n$A$C\"\nD='$E'\n", false, &|_| None, &Expansion::default(), &mut BTreeMap::new());
+        let unset = parse(
+            "A=1\nB=\"\n$A$C\"\nD='$E'\n",
+            false,
+            &|_| None,
+            &|_| None,
+            &Expansion::default(),
+            &mut BTreeMap::new(),
+        );
         assert_eq!(unset.unwrap(), [(2, "C".to_string())]);
     }
 

@@ -114,9 +114,10 @@ fn files(
                 continue;
             }
         };
-        let scope = reader.scope_of(at).clone();
+        // Compose never consults the `.env` of an included project here, so that file comes last.
+        let (scope, included) = (reader.scope_of(reader.first).clone(), reader.scope_of(at).clone());
         let lookup = |name: &str| scope.variable(name).or_else(|| scope.expansion.copy(own.get(name)?.as_ref()?));
-        load::env_file(reader, source, raw, &lookup, &mut variables);
+        load::env_file(reader, source, raw, &lookup, &|name| included.variable(name), &mut variables);
     }
     variables
 }

@@ -23,6 +23,7 @@ pub fn load(reader: &mut Reader, sources: Vec<Source>) -> Option<Node> {
     let name = project_name(reader, &sources);
     reader.scope = outer.within(name.map(|name| ("COMPOSE_PROJECT_NAME".into(), name)).into_iter().collect());
     let base = sources.first()?.name.clone();
+    reader.first.file = u16::try_from(reader.files()).unwrap_or(u16::MAX);
     let root = project(reader, sources, &base, 0);
     reader.scope = outer;
     let mut root = root?;
@@ -217,7 +218,7 @@ fn set(reader: &mut Reader, files: Vec<Source>) {
     let outer = reader.scope.clone();
     let mut variables = BTreeMap::new();
     for file in files {
-        env_file(reader, file, false, &|name| outer.variable(name), &mut variables);
+        env_file(reader, file, false, &|name| outer.variable(name), &|_| None, &mut variables);
     }
     reader.scope = outer.within(variables);
 }
@@ -228,6 +229,7 @@ pub fn env_file(
     source: Source,
     raw: bool,
     lookup: &dyn Fn(&str) -> Option<String>,
+    fallback: &dyn Fn(&str) -> Option<String>,
     variables: &mut BTreeMap<String, String>,
 ) {
     let read = match source.text.len() > FILE_BYTES_MAX {
@@ -235,7 +237,7 @@ pub fn env_file(
             line: 1,
             message: format!("the file is larger than {} KiB", FILE_BYTES_MAX >> 10),
         }),
-        false => dotenv::parse(&source.text, raw, lookup, &reader.scope.expansion, variables),
+        false => dotenv::parse(&source.text, raw, lookup, fallback, &reader.scope.expansion, variables),
     };
     let garbled = dotenv::garbled_line(&source.text);
     if garbled.is_none() && matches!(&read, Ok(names) if names.is_empty()) {

@@ -53,7 +53,7 @@ pub(super) struct Origin {
 impl Origin {
     pub fn at(reader: &Reader, at: Position) -> Self {
         let dir = |at| reader.base(at).rsplit_once('/').map_or_else(String::new, |(dir, _)| format!("{dir}/"));
-        Self { project: dir(Position { file: 0, ..at }), own: dir(at) }
+        Self { project: dir(reader.first), own: dir(at) }
     }
 
     /// Normalizes a path that starts with `~` or is relative, and makes it relative to the first file.

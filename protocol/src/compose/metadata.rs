@@ -21,7 +21,7 @@ pub fn container_labels(
             match reader.scope.read_variables(reader.base(at), &file) {
                 Ok(source) => {
                     let scope = reader.scope_of(at).clone();
-                    load::env_file(reader, source, false, &|name| scope.variable(name), &mut all);
+                    load::env_file(reader, source, false, &|name| scope.variable(name), &|_| None, &mut all);
                 }
                 // Release 0a461c7 accepted an app file without its label files.
                 Err(error) => {

@@ -49,7 +49,7 @@ pub fn load_files(files: Vec<Source>, options: &Options, inputs: &dyn Inputs) ->
     let mut reader = Reader::new(inputs, options);
     let found = load::load(&mut reader, files).and_then(|root| reader.app(root));
     if reader.scope.expansion.is_exceeded() {
-        reader.error(Position { file: 0, line: 1, column: 1 }, "", Expansion::message());
+        reader.error(reader.first, "", Expansion::message());
     }
     if options.strict {
         reader.problems.append(&mut reader.warnings);
@@ -89,6 +89,8 @@ pub struct Reader<'a> {
     /// Whether the expansion limit was reported. Later problems only follow from it.
     has_overflowed: bool,
     options: &'a Options,
+    /// A position in the first app file. An env file may have been registered before it.
+    pub first: Position,
     /// The variables visible to the files that are being read.
     pub scope: Scope<'a>,
     /// The remaining byte budget for values.
@@ -130,6 +132,7 @@ impl<'a> Reader<'a> {
             conditions: Problems::default(),
             has_overflowed: false,
             options,
+            first: Position { file: 0, line: 1, column: 1 },
             scope: Scope::new(inputs),
             budget: VALUE_BYTES_MAX,
             nodes: NODES_MAX,

@@ -321,3 +321,26 @@ fn hundreds_of_files_may_be_included_and_extended() {
     directory.files.insert("c.yaml", main.leak());
     assert_eq!(read(&directory).spec.services.len(), 301);
 }
+
+#[test]
+fn an_env_file_prefers_its_own_values_to_those_of_an_included_project() {
+    let directory = directory(
+        &[
+            ("c.yaml", "include: [sub/db.yaml]"),
+            ("sub/db.yaml", "services: {db: {image: db, environment: {A: own}, env_file: db.env}}"),
+            ("sub/.env", "A=included\nB=included\n"),
+            ("sub/db.env", "B=earlier\nBOTH=$A $B\n"),
+        ],
+        &[],
+    );
+    assert_eq!(read(&directory).spec.services["db"].environment["BOTH"], "own earlier");
+}
+
+#[test]
+fn a_warning_in_an_env_file_elsewhere_does_not_move_local_paths() {
+    let file = "services: {web: {image: a, volumes: ['./data:/data']}}";
+    let directory = directory(&[("c.yaml", file), ("sub/a.env", "A=$UNSET")], &[]);
+    let options = Options { env_files: vec!["sub/a.env".into()], ..Options::default() };
+    let app = load(&["c.yaml"], &directory, &options).unwrap();
+    assert_eq!(app.spec.services["web"].container.mounts.binds[0].host, "./data");
+}
