@@ -57,7 +57,7 @@ pub fn instructions(checks: &[ProbeCheck], applied: &[FirewallCure]) -> String {
     cures(checks).into_iter().map(describe).collect()
 }
 
-/// Shows and applies the cures for this machine that are not in `applied`, and adds them. Returns whether there were any.
+/// Shows and applies the cures for this machine that are not in `applied`, and adds them. Returns whether any ran.
 pub fn apply(checks: &[ProbeCheck], applied: &mut Vec<FirewallCure>, yes: bool) -> Result<bool, Failure> {
     let mut cures = cures(checks);
     cures.retain(|cure| is_local(cure) && !applied.contains(cure));

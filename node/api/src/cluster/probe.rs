@@ -1,6 +1,6 @@
 //! `POST /v1/doctor/probe`: tests the task network with a probe on each of some machines.
 //!
-//! This peer coordinates the run. [`rialto_node_network::probe`] plans it, performs its steps and judges its results.
+//! This peer coordinates the run. `rialto_node_network::probe` plans it, performs its steps and judges its results.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -45,7 +45,8 @@ pub fn how_to_enable(controller: &str) -> String {
     let elsewhere = format!("remove cgroup_disable={controller} from the kernel's command line");
     match controller {
         "memory" => format!(
-            "on Raspberry Pi OS, add cgroup_enable=memory to /boot/firmware/cmdline.txt; elsewhere, {elsewhere}; then reboot"
+            "on Raspberry Pi OS, add cgroup_enable=memory to /boot/firmware/cmdline.txt; elsewhere, {elsewhere}; \
+             then reboot"
         ),
         _ => format!("{elsewhere} or install a kernel that has the controller, and reboot"),
     }

@@ -125,7 +125,7 @@ impl<'a> Run<'a> {
         format!("{what}, {}: {outcome}", names.join(" to "))
     }
 
-    /// Finds a dropped packet of an attempt, or of the tunnel, and the member that dropped it.
+    /// Lists the dropped packets of an attempt, or of the tunnel, each with the member that dropped it.
     fn drops(&self, attempt: Option<u16>) -> impl Iterator<Item = (usize, &Dropped)> {
         let all =
             self.traces.iter().flat_map(|(member, trace)| trace.drops.iter().map(move |dropped| (*member, dropped)));
@@ -151,14 +151,27 @@ impl<'a> Run<'a> {
         if attempt.kind == Kind::AppPort && *outcome == Outcome::Refused {
             return None;
         }
+        // A failure between the task addresses of the same machines explains this one too.
         let is_below = |other: &&Attempt| {
             other.kind == Kind::TaskAddress && other.route.iter().all(|member| attempt.route.contains(member))
         };
-        let needs_tasks = matches!(attempt.kind, Kind::ServiceAddress | Kind::ProbePort | Kind::AppPort);
-        match self.failures().find(is_below).filter(|_| needs_tasks) {
+        let below = self.failures().filter(is_below).min_by_key(|other| other.route != attempt.route);
+        let is_explained = match attempt.kind {
+            Kind::ServiceAddress | Kind::ProbePort | Kind::AppPort => true,
+            // The machine's address is wrong if nothing at all arrives there.
+            Kind::PeerPort => below.is_some_and(|below| self.has_vanished(below) && self.has_vanished(attempt)),
+            _ => false,
+        };
+        match below.filter(|_| is_explained) {
             Some(below) => self.cause(below),
             None => Some(self.untraced(attempt)),
         }
+    }
+
+    /// Whether an attempt's packets have left one machine and never reached the next.
+    fn has_vanished(&self, attempt: &Attempt) -> bool {
+        let is_dropped = self.drops(Some(attempt.source_port)).chain(self.drops(None)).next().is_some();
+        !is_dropped && attempt.route.get(1).is_some_and(|to| !self.has_seen(*to, attempt))
     }
 
     /// The cause of a failure whose packet a chain has dropped.
@@ -169,11 +182,8 @@ impl<'a> Run<'a> {
             let mut drops = self.drops(Some(other.source_port));
             drops.any(|(by, one)| (by, &one.table, &one.chain) == (at, &dropped.table, &dropped.chain))
         };
-        let drops_probes = || {
-            let mut failures =
-                self.failures().filter(|other| matches!(other.kind, Kind::TaskAddress | Kind::ProbePort));
-            dropped.is_forwarded() && failures.any(in_chain)
-        };
+        let drops_too = |kind: Kind| self.failures().any(|other| other.kind == kind && in_chain(other));
+        let drops_tasks = || drops_too(Kind::TaskAddress) || dropped.is_forwarded() && drops_too(Kind::ProbePort);
         match attempt.kind {
             _ if firewall == Firewall::Peer => Cause::failure(
                 format!("{subject} drops the traffic of tasks"),
@@ -189,7 +199,7 @@ impl<'a> Run<'a> {
                 Cause { is_failure, ..curable(fault, Need::Port, dropped, member) }
             }
             // The rule may be deliberate, so no command overrides it.
-            Kind::AppPort if !drops_probes() => {
+            Kind::AppPort if !drops_tasks() => {
                 let port = attempt.target.port();
                 let open = match firewall {
                     Firewall::Ufw => format!(
@@ -200,10 +210,7 @@ impl<'a> Run<'a> {
                 let advice = format!("to open it, {open}; to keep it closed, publish it at 127.0.0.1 or not at all");
                 Cause::failure(format!("{subject} closes the published port {port}"), advice)
             }
-            Kind::ProbePort
-                if !dropped.is_forwarded()
-                    && !self.failures().any(|other| other.kind == Kind::TaskAddress && in_chain(other)) =>
-            {
+            Kind::ProbePort if !drops_tasks() => {
                 // The firewall may list the ports of the apps.
                 let admits_apps = self.attempts.iter().any(|other| {
                     let is_here = other.kind == Kind::AppPort && other.route.last() == Some(&at);
@@ -268,7 +275,8 @@ impl<'a> Run<'a> {
             (_, Some(path)) if uses_route => Cause::failure(
                 format!("the network drops the packets of tasks on the direct route to {name} ({})", path.via),
                 format!(
-                    "allow the task range between the machines, or allow UDP {VXLAN_PORT} and start the peers with --overlay always"
+                    "allow the task range between the machines, or allow UDP {VXLAN_PORT} and start the peers with \
+                     --overlay always"
                 ),
             ),
             (_, None) if from != to => Cause::failure(
@@ -403,8 +411,20 @@ mod tests {
     }
 
     #[test]
+    fn a_closed_peer_port_fails_on_a_machine_that_has_lost_all_others() {
+        let (plan, members) = cluster(1);
+        let mut attempts = attempts(&plan, &members);
+        attempts.retain(|attempt| attempt.kind == Kind::PeerPort);
+        let port = attempts[0].source_port;
+        let drops = [Dropped { attempt: Some(port), ..legacy_drop(&attempts[0]) }].into();
+        let mut run = Run::new(&members, &attempts, true);
+        run.add(0, [(port, Outcome::Refused)].into(), Trace { drops, ..Trace::default() });
+        assert_one(&diagnose(&run), "failed", "TCP port 7400", Some("m0"));
+    }
+
+    #[test]
     fn packets_that_vanish_between_machines_name_their_path() {
-        let fails = |attempt: &Attempt| attempt.route.starts_with(&[0, 1]) && attempt.kind != Kind::PeerPort;
+        let fails = |attempt: &Attempt| attempt.route.starts_with(&[0, 1]);
         assert_one(&faults(2, |_| {}, fails, None), "failed", "--overlay always", None);
         let tunnelled = |member: &mut Member| member.host.paths[0].is_tunnel = true;
         assert_one(&faults(2, tunnelled, fails, None), "failed", "the tunnel to m1 at 192.0.2.2 is silent", None);

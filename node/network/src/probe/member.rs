@@ -83,7 +83,9 @@ impl Network {
                 () = displaced.cancelled() => None,
             };
             running.remove().await;
-            finished.map(|(reply, progress)| reply.send(progress))
+            if let Some((reply, progress)) = finished {
+                drop(reply.send(progress));
+            }
         });
         progress.await.unwrap_or(Ok(Progress::Conflict))
     }
