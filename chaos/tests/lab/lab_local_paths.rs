@@ -209,7 +209,7 @@ fn a_service_is_built_and_a_failed_build_changes_nothing() {
     // The builder's cache holds the same steps for this machine's architecture.
     project.write("compose.yaml", "services: {web: {build: {context: app, platforms: [linux/s390x]}}}");
     let foreign = deploy();
-    let causes = ["the image is built for s390x", "no machine is s390x"];
+    let causes = ["the image is built for s390x", "deploy through a peer that is s390x"];
     assert!(foreign.code != 0 && causes.iter().all(|cause| foreign.stderr.contains(cause)), "{foreign:?}");
     runs("built 1\n");
 }

@@ -10,9 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use rialto_client::Client;
-use rialto_protocol::api::MachineRow;
 use rialto_protocol::compose::build::{Build, is_remote};
-use rialto_protocol::model::constraint::ARCHITECTURE;
 use rialto_protocol::model::images::{BUILD_ID_DIGITS, BUILD_TAG};
 use rialto_protocol::model::{AppSpec, PullPolicy};
 
@@ -40,7 +38,8 @@ pub struct Built {
     builder: Option<Builder>,
     /// The builder's images, by their names in the cluster.
     images: BTreeMap<String, LocalImage>,
-    machines: Vec<MachineRow>,
+    /// The architecture of the peer, which stores only images that it can run. A peer of protocol 3 reports none.
+    architecture: Option<String>,
     pub notes: Vec<String>,
 }
 
@@ -89,9 +88,7 @@ pub async fn run(
         return Ok(built);
     }
     let deployed = super::deployed_spec(client, &loaded.app).await?;
-    built.machines = client.machines().await?.data.machines;
-    // The image goes to this peer, which stores only images that it can run.
-    let peer = built.machines.iter().find(|row| row.this).and_then(architecture_of).map(String::from);
+    built.architecture = client.version().await?["architecture"].as_str().map(String::from);
     let mut done: Vec<(Build, LocalImage)> = Vec::new();
     for (service, build) in loaded.builds.clone() {
         let earlier = earlier_build(loaded, deployed.as_ref(), &service);
@@ -123,9 +120,10 @@ pub async fn run(
             }
         };
         let Some(named) = loaded.spec.services.get(&service).map(|service| service.image.clone()) else { continue };
+        let peer = built.architecture.as_deref();
         let local = match done.iter().find(|(other, _)| *other == build) {
             Some((_, local)) => local.clone(),
-            None => deadline.excluding(|| builder.build(&service, &build, &loaded.dir, &named, peer.as_deref()))?,
+            None => deadline.excluding(|| builder.build(&service, &build, &loaded.dir, &named, peer))?,
         };
         let id: String = local.id.chars().take(BUILD_ID_DIGITS).collect();
         let image = format!("{}{BUILD_TAG}{id}", repository(&named));
@@ -151,32 +149,19 @@ impl Built {
             let dir = tempfile::tempdir()?;
             let archive = dir.path().join("image.tar");
             deadline.excluding(|| builder.export(local, &archive))?;
-            let image =
-                import(client, &archive, Some(name.clone())).await.map_err(|failure| {
-                    match other_peer_hint(&self.machines, &local.architecture) {
-                        Some(hint) => failure.hint(hint),
-                        None => failure,
-                    }
-                })?;
+            let image = import(client, &archive, Some(name.clone())).await.map_err(|failure| {
+                let built = &local.architecture;
+                match self.architecture.as_ref().filter(|own| *own != built) {
+                    Some(own) => failure.hint(one_line(&format!(
+                        "deploy through a peer that is {built}, or set the service's platform to linux/{own}"
+                    ))),
+                    None => failure,
+                }
+            })?;
             report(format!("imported {name}; {}", stored_on(&image)));
         }
         Ok(())
     }
-}
-
-fn architecture_of(machine: &MachineRow) -> Option<&str> {
-    machine.labels.get(ARCHITECTURE).map(String::as_str)
-}
-
-/// The next step after a failed import, if the responding peer has another architecture than the image.
-fn other_peer_hint(machines: &[MachineRow], built: &str) -> Option<String> {
-    let own = machines.iter().find(|row| row.this).and_then(architecture_of).filter(|own| *own != built)?;
-    Some(one_line(&match machines.iter().find(|row| row.state == "alive" && architecture_of(row) == Some(built)) {
-        Some(row) => {
-            format!("a peer stores only images that it can run; deploy through {}, which is {built}", row.name)
-        }
-        None => format!("no machine is {built}; set the service's platform to linux/{own}"),
-    }))
 }
 
 fn is_required(build: &Build) -> bool {

@@ -37,6 +37,8 @@ pub struct Version {
     /// The highest supported version of the peer protocol.
     pub protocol: u32,
     pub machine: String,
+    /// The CPU architecture of the images that this peer stores, such as `arm64`.
+    pub architecture: String,
 }
 
 /// The response to a drain or undrain request.
@@ -61,7 +63,8 @@ pub async fn healthz(api: Shared) -> Result<Json<Envelope<Health>>, Problem> {
 pub async fn version(api: Shared) -> Result<Json<Envelope<Version>>, Problem> {
     let version = env!("CARGO_PKG_VERSION").to_string();
     let protocol = rialto_protocol::wire::PROTOCOL;
-    api.answer_with(Version { version, protocol, machine: api.machine.clone() }).await
+    let architecture = rialto_node_images::platform::architecture().to_string();
+    api.answer_with(Version { version, protocol, machine: api.machine.clone(), architecture }).await
 }
 
 pub async fn status(api: Shared) -> Result<Json<Envelope<TypedStatus>>, Problem> {

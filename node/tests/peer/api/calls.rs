@@ -54,6 +54,7 @@ async fn every_response_has_freshness_fields() {
     }
     let (_, version) = server.get("/v1/version").await;
     assert_eq!(version["version"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(version["architecture"], if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" });
     let (_, doctor) = server.get("/v1/doctor").await;
     let names: Vec<&str> =
         doctor["checks"].as_array().unwrap().iter().map(|check| check["name"].as_str().unwrap()).collect();

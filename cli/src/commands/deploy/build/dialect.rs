@@ -39,7 +39,7 @@ impl Dialect {
         }
     }
 
-    /// Translates an option from Docker's syntax. Returns `None` for a cache source that the builder would reject.
+    /// Translates an option from Docker's syntax. Returns `None` for a cache source that the builder cannot use.
     pub fn option(self, option: &str) -> Option<String> {
         let Some(source) = option.strip_prefix(CACHE_FROM) else { return Some(option.into()) };
         let field = |name: &str| source.split(',').find_map(|field| field.trim().strip_prefix(name)?.strip_prefix('='));
@@ -48,7 +48,8 @@ impl Dialect {
             (Self::Buildx, "registry") => image.and(Some(source)),
             (Self::Buildx, "local") => field("src").and(Some(source)),
             (Self::Buildx, _) => Some(source),
-            (Self::LegacyDocker, "registry") => image,
+            // With any source, it ignores its local cache, and unchanged sources get a new ID.
+            (Self::LegacyDocker, _) => None,
             // These two keep each cached layer under a tag of its own, so they take a whole repository.
             (Self::Podman | Self::Buildah, "registry") => image.filter(|image| is_repository(image)),
             _ => None,
@@ -97,10 +98,10 @@ mod tests {
     fn a_builder_gets_only_the_cache_sources_that_it_accepts() {
         let typed = "type=registry,ref=r.example/web";
         for (source, expected) in [
-            ("localhost:5000/web", [Some("localhost:5000/web"); 3]),
-            ("web:1", [Some("web:1"), Some("web:1"), None]),
-            ("a/web@sha256:01", [Some("a/web@sha256:01"), Some("a/web@sha256:01"), None]),
-            (typed, [Some(typed), Some("r.example/web"), Some("r.example/web")]),
+            ("localhost:5000/web", [Some("localhost:5000/web"), None, Some("localhost:5000/web")]),
+            ("web:1", [Some("web:1"), None, None]),
+            ("a/web@sha256:01", [Some("a/web@sha256:01"), None, None]),
+            (typed, [Some(typed), None, Some("r.example/web")]),
             ("type=gha", [Some("type=gha"), None, None]),
             ("type=local,src=cache", [Some("type=local,src=cache"), None, None]),
             ("type=local", [None; 3]),
