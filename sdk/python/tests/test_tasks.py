@@ -72,6 +72,10 @@ def test_an_app_is_deployed_discovered_scaled_and_removed(cluster, until):
     assert endpoints[1].address == address
     app.rollback(app.history()[0]["revision"])
     assert app.services()["web"]["replicas"] == 1
+    app.stop()
+    assert app.services()["web"]["replicas"] == 0
+    app.start("web")
+    assert app.services()["web"]["replicas"] == 1
     app.restart()
     app.remove()
     until(lambda: not cluster.discover("shop"))

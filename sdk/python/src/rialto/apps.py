@@ -84,8 +84,15 @@ class App:
 
     def restart(self, service: str | None = None) -> None:
         """Restarts the tasks of one service, or of all, as a rollout."""
-        query = {"change": new_change(), "service": service}
-        self._transport.call(Request("POST", path("apps", self.name, "restart"), query))
+        self._command("restart", service)
+
+    def stop(self, service: str | None = None) -> None:
+        """Stops the tasks of one service, or of all. The app stays deployed."""
+        self._command("stop", service)
+
+    def start(self, service: str | None = None) -> None:
+        """Undoes a stop: one service, or each, gets the replicas that it had before."""
+        self._command("start", service)
 
     def history(self) -> list[dict[str, Any]]:
         """Returns the revisions, oldest first."""
@@ -106,6 +113,10 @@ class App:
     def follow(self) -> Iterator[Output]:
         """Yields the output of all tasks, including later ones."""
         return read_output(self._transport, self.name, follow=True)
+
+    def _command(self, action: str, service: str | None) -> None:
+        query = {"change": new_change(), "service": service}
+        self._transport.call(Request("POST", path("apps", self.name, action), query))
 
     def _change(self, action: str, **fields: object) -> None:
         self._transport.call(Request("POST", path("apps", self.name, action), body={"change": new_change(), **fields}))
