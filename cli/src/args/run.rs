@@ -36,7 +36,7 @@ pub struct Run {
     #[arg(long, value_name = "APP.SERVICE[.SLOT]")]
     pub service: Option<String>,
     /// With `--service`, allocate no terminal.
-    #[arg(short = 'T', long, requires = "service", conflicts_with = "tty")]
+    #[arg(short = 'T', long, conflicts_with_all = ["tty", "image"])]
     pub no_tty: bool,
     /// Name of the run [default: `run-` and a random suffix].
     #[arg(long)]

@@ -87,8 +87,9 @@ pub async fn compare(
     resolve: bool,
 ) -> Result<WordedPlan, Failure> {
     selected.keep_others(spec);
-    let remarks = name_images(client, app, spec, resolve).await?;
+    let mut remarks = name_images(client, app, spec, resolve).await?;
     // The peer has also resolved the images of the others.
+    remarks.retain(|remark| !selected.is_about_other(remark));
     selected.keep_others(spec);
     let mut found = match client.app(app).await {
         Ok(answer) => {
@@ -104,6 +105,7 @@ pub async fn compare(
         Err(error) => return Err(error.into()),
     };
     found.notes.extend(remarks);
+    let spec = &selected.part_of(spec);
     for (name, service) in &spec.services {
         found.notes.extend(service.container.mounts.docker_notice().map(|notice| format!("{name}: {notice}")));
     }

@@ -90,6 +90,13 @@ impl Selection {
         part
     }
 
+    /// Whether a remark begins with the name of a deployed service that stays as it is.
+    pub fn is_about_other(&self, remark: &str) -> bool {
+        let subject = remark.split([' ', ':']).next().unwrap_or_default();
+        self.deployed.as_ref().is_some_and(|spec| spec.services.contains_key(subject))
+            && !self.services.iter().any(|name| name == subject)
+    }
+
     /// The app or the services to wait for, by name. A service follows its dependencies, whose failure would hold it up.
     pub fn awaited(&self, app: &str, spec: &AppSpec) -> Vec<(String, AppSpec)> {
         if self.services.is_empty() {
@@ -155,6 +162,7 @@ secrets: {key: {file: key}, password: {file: password}}
         deployed.services.insert("gone".into(), deployed.services["api"].clone());
         let (loaded, selection) = select(&["shop.web"], Some(deployed.clone())).unwrap();
         assert_eq!(selection.services, ["web"]);
+        assert!(selection.is_about_other("db runs build 1") && !selection.is_about_other("web runs build 1"));
         deployed.services.get_mut("web").unwrap().replicas = 1;
         assert_eq!(loaded.spec, deployed);
         assert_eq!(loaded.secrets.keys().map(|name| name.of("shop")).collect::<Vec<_>>(), ["shop/key"]);
