@@ -183,9 +183,13 @@ fn namespaces_with_identical_names_see_only_their_own_objects() {
     let file = app_file(&lab, "boss", &SHOP.replace("    secrets: [key]", "    x-rialto: {api: admin}"));
     admin.done(&["deploy", "--app", "boss", "-f", &file.to_string_lossy()]).unwrap();
     for at in [0, 1] {
-        for command in
-            ["exec boss.db.1 -- true", "attach boss.db.1", "cp boss.db.1:/srv -", "volume backup boss/data -"]
-        {
+        for command in [
+            "exec boss.db.1 -- true",
+            "attach boss.db.1",
+            "cp boss.db.1:/srv -",
+            "volume backup boss/data -",
+            "run --service boss.db --api-role viewer -- true",
+        ] {
             let output = ada.at(at).cli(&command.split(' ').collect::<Vec<_>>());
             assert!(output.code != 0 && output.stderr.contains("above your role deployer"), "{output:?}");
         }

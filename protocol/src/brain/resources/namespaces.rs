@@ -117,12 +117,28 @@ pub(in crate::brain) fn check_policy(env: &Env, by: &Scope, app: &AppId, edit: &
                 by.role
             )));
         }
+        check_base_app(env, by, app, service)?;
         namespace.refusal(name, service).map_or(Ok(()), |message| Err(RequestError::Denied(message)))?;
     }
     if started.iter().any(|(_, service)| service.api.is_some()) {
         env.check_protocol(PROTOCOL_SAFETY, API_FEATURE)?;
     }
     Ok(())
+}
+
+/// A one-off task can use the volumes, secrets and networks of every service in its base service's app, so the user
+/// needs the highest API role among them.
+fn check_base_app(env: &Env, by: &Scope, app: &AppId, task: &ServiceSpec) -> Result<(), RequestError> {
+    let Some(base) = task.container.base_service() else { return Ok(()) };
+    let document = env.state.app_named(&app.namespace, &base.app).and_then(|id| env.state.documents().get(id));
+    let services = document.into_iter().flat_map(|document| &document.spec.services);
+    match services.filter_map(|(name, service)| Some((service.api?, name))).max() {
+        Some((role, name)) if role > by.role => Err(RequestError::Denied(format!(
+            "service {name} of app {} has the API role {role}, which is above your role {}",
+            base.app, by.role
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Keeps older peers from joining if a service uses the API. The spec has passed [`check_policy`].
