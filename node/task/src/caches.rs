@@ -55,7 +55,9 @@ impl Caches {
             Image::Layers(layers) => layers.digest.as_str(),
         };
         let user = task.container.user.as_deref().unwrap_or_default();
-        let from = self.make(&task.task.app.namespace, &cache.key, &format!("{image} {user}"))?;
+        // A task may load code from its cache, so no task with another API role may write there.
+        let role = task.api.map(|role| role.to_string()).unwrap_or_default();
+        let from = self.make(&task.task.app.namespace, &cache.key, &format!("{image} {role} {user}"))?;
         Ok(Some(Mounted { from, at: cache.path.clone(), read_only: false, fill: false, source: Source::Volume }))
     }
 
@@ -155,6 +157,8 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 #[cfg(test)]
 mod tests {
+    use rialto_protocol::model::access::Role;
+
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(3_600);
@@ -178,6 +182,22 @@ mod tests {
         );
         assert!(caches.make("..", "a", "one").is_err());
         assert_eq!(caches.contents("other")[0].0, cache_id("a/../b"));
+    }
+
+    #[test]
+    fn tasks_with_different_api_roles_share_no_cache() {
+        let data = tempfile::tempdir().unwrap();
+        let mut task = TaskSpec::default();
+        task.task.app.namespace = "team".into();
+        let mut options = task.container.options().clone();
+        options.cache.get_or_insert_default().key = "key".into();
+        task.container.set_options(options);
+        let of = |api| {
+            let task = TaskSpec { api, ..task.clone() };
+            Caches::at(data.path()).mount(&task, &Image::Host).unwrap().unwrap().from
+        };
+        let roles = [None, Some(Role::Deployer), Some(Role::Admin), Some(Role::Admin)];
+        assert_eq!(BTreeSet::from(roles.map(of)).len(), 3);
     }
 
     #[test]

@@ -56,7 +56,8 @@ pub struct TaskOptions {
 const CACHE_KEY_BYTES_MAX: usize = 128;
 
 /// A writable directory for data that a task can produce again. On each machine, the tasks with the same namespace,
-/// image, user and key share one. It does not affect placement, and the machine may delete it while no task uses it.
+/// image, user, API role and key share one. It does not affect placement, and the machine may delete it while no task
+/// uses it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Cache {
