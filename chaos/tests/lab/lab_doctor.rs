@@ -293,14 +293,14 @@ fn firewalld_needs_a_policy_and_ufw_an_open_port() {
     let wait_for_warning = |is_expected: bool| {
         let probe = || {
             let warnings = first.status().unwrap().warnings;
-            let has_it = warnings.iter().any(|warning| warning.contains("--add-egress-zone=trusted"));
+            let has_it = warnings.iter().any(|warning| warning.contains("--add-egress-zone=rialto"));
             if has_it == is_expected { Ok(()) } else { Err(format!("{warnings:?}")) }
         };
         until("the check of firewalld", TIMEOUT, probe).unwrap();
     };
     wait_for_warning(true);
     wait_for(second, &[("failed", "task-address", "firewalld on m1"), ("failed", "peer-port", "firewalld on m1")]);
-    fix(first, "--add-egress-zone=trusted");
+    fix(first, "--add-egress-zone=rialto");
     wait_until_healthy(second, 2);
     wait_for_warning(false);
 

@@ -1,21 +1,26 @@
 //! Detects a `firewalld` that blocks the traffic of tasks, and lists the commands that open it.
 //!
-//! Only `firewalld` may change its rules. A bridge in the zone `trusted` admits the traffic from tasks. The traffic to
-//! tasks arrives in another zone, and needs a policy (firewalld.policies(5)).
+//! Only `firewalld` may change its rules. A zone with the target `ACCEPT` admits the traffic from tasks. The traffic to
+//! tasks arrives in another zone, and needs a policy (firewalld.policies(5)). The bridge gets a zone of its own, because
+//! a policy into `trusted` would open every other interface and source in that zone too.
 
 use super::nft;
 
+const ZONE: &str = "rialto";
 /// The name of the policy. It may have 18 characters.
 const POLICY: &str = "rialto-tasks";
 pub const RELOAD: &str = "firewall-cmd --reload";
 
-/// Returns the commands in the order in which to run them. If the policy exists, the second one fails without harm.
+/// Returns the commands in the order in which to run them. Creating a zone or policy that exists fails harmlessly.
 pub fn commands(bridge: &str) -> Vec<String> {
     let changes = [
-        format!("--zone=trusted --add-interface={bridge}"),
+        format!("--new-zone={ZONE}"),
+        format!("--zone={ZONE} --set-target=ACCEPT"),
+        // Unlike `--add-interface`, this also takes the bridge out of another zone.
+        format!("--zone={ZONE} --change-interface={bridge}"),
         format!("--new-policy={POLICY}"),
         format!("--policy={POLICY} --add-ingress-zone=ANY"),
-        format!("--policy={POLICY} --add-egress-zone=trusted"),
+        format!("--policy={POLICY} --add-egress-zone={ZONE}"),
         format!("--policy={POLICY} --set-target=ACCEPT"),
     ];
     changes.iter().map(|change| format!("firewall-cmd --permanent {change}")).chain([RELOAD.into()]).collect()

@@ -216,6 +216,7 @@ mod tests {
             assert_eq!(cure(Need::Port, chains), expected);
         }
         let firewalld = cure(Need::Tasks, ["inet", "firewalld", "filter_FORWARD", "filter_FWD_public"]);
-        assert!(firewalld.contains("--add-interface=rialto-0a") && firewalld.contains("--add-egress-zone=trusted"));
+        assert!(firewalld.contains("--change-interface=rialto-0a") && firewalld.contains("--add-egress-zone=rialto"));
+        assert!(!firewalld.contains("trusted"));
     }
 }

@@ -300,7 +300,7 @@ fn curable(fault: String, need: Need, dropped: &Dropped, member: &Member) -> Cau
     }
     let action = match (firewall, need) {
         (Firewall::Firewalld, Need::Tasks | Need::Names) => {
-            "put the bridge in the zone trusted and add a policy into that zone"
+            "put the bridge in a zone of its own and add a policy into that zone"
         }
         (_, Need::Port) => "open the port",
         _ => "accept that traffic",
