@@ -94,8 +94,17 @@ pub async fn has_table(table: &str) -> bool {
 
 /// Returns another program's table as text, or `None` if it is missing or unreadable.
 pub async fn shown(family: &str, table: &str) -> Option<String> {
+    listed(&["list", "table", family, table]).await
+}
+
+/// Returns all tables as text, without the elements of their sets.
+pub async fn ruleset() -> Option<String> {
+    listed(&["--terse", "list", "ruleset"]).await
+}
+
+async fn listed(arguments: &[&str]) -> Option<String> {
     let mut list = tokio::process::Command::new("nft");
-    let list = list.args(["list", "table", family, table]).stdin(Stdio::null()).kill_on_drop(true).output();
+    let list = list.args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
     let output = timeout(LOADING_MAX, list).await.ok()?.ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }

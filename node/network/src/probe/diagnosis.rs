@@ -339,8 +339,8 @@ fn legacy_drop(attempt: &Attempt) -> Dropped {
 
 fn router(member: &Member) -> Cause {
     let name = &member.name;
-    let advice = "run `sysctl net.ipv4.ip_forward=0` there, which tasks do not need; if it should be a router, set \
-                  net.ipv4.ip_forward=1 in /etc/sysctl.d";
+    let advice = "if it is a router or runs Docker, libvirt or a VPN, set net.ipv4.ip_forward=1 in /etc/sysctl.d; \
+                  otherwise run `sysctl net.ipv4.ip_forward=0` there, because tasks do not need it";
     match member.host.has_inherited_routing {
         true => {
             Cause::failure(format!("{name} routes for its neighbours, as an earlier rialtod has made it do"), advice)

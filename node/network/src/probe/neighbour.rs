@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use super::plan::Plan;
 use crate::namespace::Namespace;
 use crate::netlink::Route;
-use crate::{BRIDGE, Network, TUNNEL};
+use crate::{BRIDGE, Network, TUNNEL, nft};
 
 /// The interfaces of programs that need forwarding for themselves.
 const FORWARDING_LINKS: [&str; 14] = [
@@ -33,6 +33,8 @@ const FORWARDING_LINKS: [&str; 14] = [
 /// The directories whose files set kernel parameters at boot (sysctl.d(5)).
 const SYSCTL_DIRECTORIES: [&str; 4] =
     ["/etc/sysctl.d", "/run/sysctl.d", "/usr/local/lib/sysctl.d", "/usr/lib/sysctl.d"];
+/// The other files that set them. `ufw` applies its own when it starts.
+const SYSCTL_FILES: [&str; 2] = ["/etc/sysctl.conf", "/etc/ufw/sysctl.conf"];
 
 /// Creates a stand-in with this address.
 pub async fn create(network: &Network, plan: &Plan, address: Ipv4Addr) -> io::Result<Namespace> {
@@ -77,12 +79,28 @@ pub async fn should_not_route(network: &Network) -> bool {
     let is_routed = |ip: IpAddr| matches!(ip, IpAddr::V4(ip) if !ip.is_loopback() && !ip.is_link_local());
     let addressed: BTreeSet<u32> = addresses.iter().filter(|own| is_routed(own.ip)).map(|own| own.link).collect();
     let foreign = links.iter().filter(|link| !link.name.starts_with(BRIDGE) && !link.name.starts_with(TUNNEL));
-    foreign.filter(|link| addressed.contains(&link.index)).count() > 1 && !is_configured_router()
+    foreign.filter(|link| addressed.contains(&link.index)).count() > 1
+        && !is_configured_router()
+        && !nft::ruleset().await.is_some_and(|rules| translates_sources(&rules))
+}
+
+/// Whether another program's table translates IPv4 source addresses, as a router's does.
+fn translates_sources(ruleset: &str) -> bool {
+    let mut is_foreign = false;
+    ruleset.lines().any(|line| {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        if let ["table", family, name, ..] = words[..] {
+            is_foreign = matches!(family, "ip" | "inet") && !name.starts_with("rialto");
+        }
+        // `nft` shows a rule of `iptables` that it cannot translate as `xt target "MASQUERADE"`.
+        let is_verb = |word: &&str| matches!(word.trim_matches('"'), "masquerade" | "MASQUERADE" | "snat" | "SNAT");
+        is_foreign && words.iter().any(is_verb)
+    })
 }
 
 fn is_configured_router() -> bool {
     let listed = SYSCTL_DIRECTORIES.into_iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten();
-    let files = listed.flatten().map(|entry| entry.path()).chain([PathBuf::from("/etc/sysctl.conf")]);
+    let files = listed.flatten().map(|entry| entry.path()).chain(SYSCTL_FILES.map(PathBuf::from));
     files.filter_map(|file| fs::read_to_string(file).ok()).any(|text| enables_forwarding(&text))
 }
 
@@ -96,6 +114,21 @@ fn enables_forwarding(settings: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_another_programs_translation_makes_a_machine_a_router() {
+        for (table, rule, is_router) in [
+            ("inet firewalld", "oifname != \"lo\" masquerade", true),
+            ("ip nat", "counter xt target \"MASQUERADE\"", true),
+            ("ip nat", "snat to 192.0.2.1", true),
+            ("ip nat", "dnat to 192.0.2.1", false),
+            ("ip6 nat", "masquerade", false),
+            ("ip rialto_0a", "masquerade", false),
+        ] {
+            let ruleset = format!("table ip filter {{\n}}\ntable {table} {{\n\tchain out {{\n\t\t{rule}\n\t}}\n}}\n");
+            assert_eq!(translates_sources(&ruleset), is_router, "{ruleset}");
+        }
+    }
 
     #[test]
     fn only_an_active_setting_makes_a_machine_a_router() {
