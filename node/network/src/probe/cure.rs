@@ -100,9 +100,9 @@ impl Dropped {
         if self.is_udp { "udp" } else { "tcp" }
     }
 
-    /// The field of the packet that has the server's port.
-    fn side(&self) -> &'static str {
-        if self.is_reply { "sport" } else { "dport" }
+    /// Whether its chain, by its name, guards the machine's own ports.
+    fn is_input(&self) -> bool {
+        self.base_chain.eq_ignore_ascii_case("input")
     }
 }
 
@@ -141,21 +141,25 @@ fn for_ufw(need: Need, dropped: &Dropped, host: &Host) -> Vec<String> {
 }
 
 fn for_iptables(program: &str, need: Need, dropped: &Dropped, host: &Host) -> Vec<String> {
-    let (Dropped { table, base_chain, port, .. }, bridge, side) = (dropped, &host.bridge, dropped.side());
-    let of_port = |protocol: &str| format!("-p {protocol} -m {protocol} --{side} {port}");
+    let (Dropped { table, base_chain, port, .. }, bridge) = (dropped, &host.bridge);
+    // Any sender can choose its source port, so a reply must belong to a connection.
+    let of_port = |protocol: &str| match dropped.is_reply {
+        true => format!("-p {protocol} -m {protocol} --sport {port} -m conntrack --ctstate ESTABLISHED"),
+        false => format!("-p {protocol} -m {protocol} --dport {port}"),
+    };
+    let (link, tasks) = if dropped.is_incoming { ("-i", "-d") } else { ("-o", "-s") };
     let matches: Vec<String> = match need {
         Need::Tasks if dropped.is_forwarded() => vec![
             format!("-i {bridge}"),
             format!("-o {bridge}"),
             format!("-m connmark --mark {PUBLISHED_MARK}/{PUBLISHED_MARK}"),
         ],
+        Need::Tasks if dropped.is_input() => vec![format!("{link} {bridge} {}", of_port(dropped.protocol()))],
         Need::Tasks => {
-            host.task_ranges.iter().flat_map(|range| ["-s", "-d"].map(|at| format!("{at} {range}"))).collect()
+            let ranges = host.task_ranges.iter().map(|range| format!("{tasks} {range}"));
+            ranges.chain([format!("{link} {bridge}")]).collect()
         }
-        Need::Names => {
-            let link = if dropped.is_incoming { "-i" } else { "-o" };
-            ["udp", "tcp"].map(|protocol| format!("{link} {bridge} {}", of_port(protocol))).into()
-        }
+        Need::Names => ["udp", "tcp"].map(|protocol| format!("{link} {bridge} {}", of_port(protocol))).into(),
         Need::Port => vec![of_port(dropped.protocol())],
     };
     let table = if table == "filter" { String::new() } else { format!("-t {table}") };
@@ -163,21 +167,25 @@ fn for_iptables(program: &str, need: Need, dropped: &Dropped, host: &Host) -> Ve
 }
 
 fn for_nftables(need: Need, dropped: &Dropped, host: &Host) -> Vec<String> {
-    let (Dropped { family, table, base_chain, port, .. }, bridge, side) = (dropped, &host.bridge, dropped.side());
+    let (Dropped { family, table, base_chain, port, .. }, bridge) = (dropped, &host.bridge);
+    let of_port = |protocol: &str| match dropped.is_reply {
+        true => format!("{protocol} sport {port} ct state established"),
+        false => format!("{protocol} dport {port}"),
+    };
+    let (link, tasks) = if dropped.is_incoming { ("iifname", "daddr") } else { ("oifname", "saddr") };
     let matches: Vec<String> = match need {
         Need::Tasks if dropped.is_forwarded() => vec![
             format!("iifname {bridge}"),
             format!("oifname {bridge}"),
             format!("ct mark and {PUBLISHED_MARK} eq {PUBLISHED_MARK}"),
         ],
+        Need::Tasks if dropped.is_input() => vec![format!("{link} {bridge} {}", of_port(dropped.protocol()))],
         Need::Tasks => {
-            host.task_ranges.iter().flat_map(|range| ["saddr", "daddr"].map(|at| format!("ip {at} {range}"))).collect()
+            let ranges = host.task_ranges.iter().map(|range| format!("ip {tasks} {range}"));
+            ranges.chain([format!("{link} {bridge}")]).collect()
         }
-        Need::Names => {
-            let link = if dropped.is_incoming { "iifname" } else { "oifname" };
-            ["udp", "tcp"].map(|protocol| format!("{link} {bridge} {protocol} {side} {port}")).into()
-        }
-        Need::Port => vec![format!("{} {side} {port}", dropped.protocol())],
+        Need::Names => ["udp", "tcp"].map(|protocol| format!("{link} {bridge} {}", of_port(protocol))).into(),
+        Need::Port => vec![of_port(dropped.protocol())],
     };
     matches.iter().map(|matched| format!("nft insert rule {family} {table} {base_chain} {matched} accept")).collect()
 }
@@ -195,6 +203,25 @@ mod tests {
         let host = Host { bridge: "rialto-0a".into(), task_ranges: vec!["10.208.0.0/13".into()], ..Host::default() };
         let commands = Firewall::of(&dropped).commands(need, &dropped, &host);
         commands.iter().map(|words| words.join(" ")).collect::<Vec<_>>().join("; ")
+    }
+
+    #[test]
+    fn no_cure_trusts_a_source_port_or_a_source_address() {
+        let host = Host { bridge: "rialto-0a".into(), task_ranges: vec!["10.208.0.0/13".into()], ..Host::default() };
+        let iptables = Firewall::Iptables("iptables");
+        for (firewall, need, chain, is_reply, expected) in [
+            (iptables, Need::Port, "INPUT", true, "--sport 80 -m conntrack --ctstate ESTABLISHED -j"),
+            (iptables, Need::Tasks, "INPUT", false, "INPUT -i rialto-0a -p tcp -m tcp --dport 80 -j"),
+            (iptables, Need::Tasks, "PREROUTING", false, "PREROUTING -i rialto-0a -j"),
+            (Firewall::Nftables, Need::Port, "input", true, "tcp sport 80 ct state established accept"),
+            (Firewall::Nftables, Need::Tasks, "input", false, "input iifname rialto-0a tcp dport 80 accept"),
+            (Firewall::Nftables, Need::Tasks, "early", false, "early ip daddr 10.208.0.0/13 accept"),
+        ] {
+            let packet = Dropped { port: 80, is_reply, is_incoming: true, ..Dropped::default() };
+            let dropped = Dropped { table: "filter".into(), base_chain: chain.into(), ..packet };
+            let text = firewall.commands(need, &dropped, &host).concat().join(" ");
+            assert!(text.contains(expected) && !text.contains(" -s ") && !text.contains("saddr"), "{text}");
+        }
     }
 
     #[test]
