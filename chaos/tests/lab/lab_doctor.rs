@@ -208,7 +208,7 @@ fn a_machine_on_its_own_is_tested_from_stand_ins_for_other_hosts() {
     );
     let expected = [
         ("failed", "service-name", "redirects or filters port 53"),
-        ("failed", "published-port", "ip wall ports on m1 closes the published port 18000"),
+        ("warning", "published-port", "ip wall ports on m1 closes the published port 18000"),
     ];
     assert!(wait_for(machine, &expected).iter().all(|check| check.cure.is_none()));
     shell(machine, "nft delete table ip wall; iptables -I FORWARD -p tcp -j DROP");
@@ -311,7 +311,7 @@ fn firewalld_needs_a_policy_and_ufw_an_open_port() {
          ufw logging off; ufw deny 7400/tcp; ufw deny 18000/tcp; ufw route deny proto tcp to any; ufw --force enable"
     );
     shell(second, &enable);
-    let closed = ("failed", "published-port", "ufw on m2 closes the published port 18000");
+    let closed = ("warning", "published-port", "ufw on m2 closes the published port 18000");
     wait_for(first, &[closed, ("failed", "peer-port", "ufw on m2"), ("failed", "task-address", "ufw on m2")]);
     fix(second, "ufw allow in 7400/tcp");
     wait_for(first, &[closed, ("ok", "peer-port", ""), ("ok", "task-address", "")]);

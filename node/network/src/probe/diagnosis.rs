@@ -207,8 +207,10 @@ impl<'a> Run<'a> {
                     ),
                     _ => "delete the rule, or accept the port before it".into(),
                 };
-                let advice = format!("to open it, {open}; to keep it closed, publish it at 127.0.0.1 or not at all");
-                Cause::failure(format!("{subject} closes the published port {port}"), advice)
+                let advice = format!("if that is not intended, {open}");
+                let cause = Cause::failure(format!("{subject} closes the published port {port}"), advice);
+                // A chain that also drops the probe's random port does not single out this one.
+                Cause { is_failure: drops_too(Kind::ProbePort), ..cause }
             }
             Kind::ProbePort if !drops_tasks() => {
                 // The firewall may list the ports of the apps.
@@ -371,6 +373,8 @@ mod tests {
                 attempt: Some(attempt.source_port),
                 family: "inet".into(),
                 table: table.into(),
+                // The table `early` filters before the routing decision.
+                is_outgoing: table != "early" && legacy_drop(attempt).is_outgoing,
                 ..legacy_drop(attempt)
             }));
         }
@@ -398,7 +402,9 @@ mod tests {
     #[test]
     fn no_command_overrides_a_rule_for_an_apps_port() {
         let fails = |attempt: &Attempt| attempt.kind == Kind::AppPort;
-        assert_one(&faults(1, |_| {}, fails, Some("wall")), "failed", "closes the published port 8080", None);
+        assert_one(&faults(1, |_| {}, fails, Some("wall")), "warning", "closes the published port 8080", None);
+        let all = faults(1, |_| {}, |attempt| matches!(attempt.kind, Kind::AppPort | Kind::ProbePort), Some("early"));
+        assert!(all.len() == 2 && all.iter().all(|check| check.result == "failed"), "{all:#?}");
     }
 
     #[test]
