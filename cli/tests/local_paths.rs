@@ -106,6 +106,21 @@ fn what_every_cluster_would_refuse_is_refused() {
 }
 
 #[test]
+fn the_plan_notes_replicas_that_get_the_same_port_variable() {
+    for (keys, is_same) in [
+        ("image: host, scale: 2, environment: [PORT=3100]", true),
+        ("image: web, scale: 2", true),
+        ("image: host, scale: 2", false),
+        ("image: web", false),
+        ("image: web, scale: 2, ports: ['3000']", false),
+        ("image: web, deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}", false),
+    ] {
+        let (code, text) = plan(project().path(), &format!("network_mode: host, {keys}"));
+        assert_eq!((code, text.contains("get the same PORT")), (0, is_same), "{keys}: {text}");
+    }
+}
+
+#[test]
 fn the_plan_notes_a_port_variable_that_is_replaced() {
     for (keys, is_replaced) in [
         ("network_mode: host, ports: ['3000']", true),

@@ -14,7 +14,7 @@ pub(crate) const PORT: &str = "PORT";
 pub(crate) const IMAGE_PORTS: &str = "RIALTO_IMAGE_PORTS";
 
 /// The entries of `ports`. A service without any has one implicit port, which is not among them.
-fn entries(ports: &[PortSpec]) -> &[PortSpec] {
+pub(crate) fn entries(ports: &[PortSpec]) -> &[PortSpec] {
     match ports {
         [only] if only.container == 0 && only.host.is_none() && only.name.is_none() => &[],
         all => all,
