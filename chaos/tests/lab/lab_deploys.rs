@@ -62,6 +62,10 @@ fn a_refused_command_changes_nothing() {
         let other = run(&lab, "two/docker", &format!("services: {{blog: {{{IDLE}}}}}"), &[command]);
         expect(&other, 4, "another project with the services store");
     }
+    fs::create_dir(shop.join("below")).unwrap();
+    let mut down = machine.cli_command(&["down", "--yes"]);
+    let below = rialto_chaos::netns::run_within(down.current_dir(shop.join("below")), crate::TIMEOUT).unwrap();
+    expect(&below, 3, "add -f ../compose.yaml");
     for arguments in [["scale", "shop.web=2", "shop.none=1"], ["stop", "shop", "none"], ["rm", "shop", "none"]] {
         expect(&machine.cli(&arguments).unwrap(), 3, "none");
     }

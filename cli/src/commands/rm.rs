@@ -52,6 +52,7 @@ pub async fn rm(client: &Client, out: Output, rm: Rm) -> Result<(), Failure> {
 pub async fn down(client: &Client, out: Output, down: Down) -> Result<(), Failure> {
     let apps = match down.apps.is_empty() {
         true => {
+            file::refuse_above(&down.files)?;
             let loaded = file::read(&down.files)?;
             let hint = format!("remove that project with `rialto down {}`", loaded.app);
             let refused = |failure: Failure| if failure.exit == Exit::Refused { failure.hint(hint) } else { failure };

@@ -53,11 +53,7 @@ pub fn read_one(path: &Path) -> Result<(String, AppSpec), Failure> {
 /// Loads the files. The app's name comes from `--app`, then from the files or their variables, then from the first
 /// file's directory.
 pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
-    let options = Options {
-        profiles: files.profile.clone(),
-        env_files: files.env_file.iter().map(|path| path.display().to_string()).collect(),
-        strict: files.strict,
-    };
+    let options = options_of(files);
     let paths = if files.file.is_empty() { unnamed(&options)? } else { files.file.clone() };
     let mut sources = Vec::new();
     for path in &paths {
@@ -82,6 +78,26 @@ pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
     };
     super::build::name_images(&app, &mut spec, &builds);
     Ok(LoadedApp { app, spec, dir, origin, builds, secrets, warnings, conditions })
+}
+
+fn options_of(files: &AppFiles) -> Options {
+    Options {
+        profiles: files.profile.clone(),
+        env_files: files.env_file.iter().map(|path| path.display().to_string()).collect(),
+        strict: files.strict,
+    }
+}
+
+/// Fails if [`read`] would take a file that nobody has named from a directory above the current one.
+pub fn refuse_above(files: &AppFiles) -> Result<(), Failure> {
+    let options = options_of(files);
+    let is_named = !files.file.is_empty() || !compose::named_files(&options, &LocalFiles::default()).is_empty();
+    if is_named || found(Path::new("")).is_some() {
+        return Ok(());
+    }
+    let flags: Vec<String> = unnamed(&options)?.iter().map(|path| format!("-f {}", path.display())).collect();
+    let failure = Failure::new(Exit::NotFound, "no Compose file in the current directory");
+    Err(failure.hint(format!("to use the one above it, add {}", flags.join(" "))))
 }
 
 /// Whether [`read`] would find files without `--file`. Standard input does not count.
