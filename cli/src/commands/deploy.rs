@@ -71,6 +71,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     let file::LoadedApp { app, mut spec, origin, .. } = loaded;
     let mut plan = plan::compare(client, &app, &mut spec, &secrets, &selected, deploy.resolve).await?;
     plan.notes.splice(0..0, selected.notes.drain(..).chain(paths.notes.drain(..)).chain(built.notes.drain(..)));
+    secrets::protect_others(client, &app, &spec, &secrets, &selected.services).await?;
     show(&plan, deploy.show_secrets);
     let mut check = admission::describe(&spec, &secrets, &paths, built.users(&spec));
     check.services.clone_from(&selected.services);

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use rialto_client::{Client, Error};
-use rialto_protocol::api::plan::Plan;
-use rialto_protocol::api::{Changed, ErrorCode, SecretBody, SecretDeployBody};
+use rialto_protocol::api::plan::{Change, Plan, plan};
+use rialto_protocol::api::{Changed, ErrorCode, SecretBody, SecretDeployBody, listed};
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::compose::ToSet;
 use rialto_protocol::model::AppSpec;
@@ -73,6 +73,33 @@ pub async fn add_to_plan(
     Ok(())
 }
 
+/// Refuses a deploy of some `services` that would restart others. `spec` has the deployed specs of the others, but a
+/// peer of protocol 3 restarts every service whose secret has changed.
+pub async fn protect_others(
+    client: &Client,
+    app: &str,
+    spec: &AppSpec,
+    secrets: &Secrets,
+    services: &[String],
+) -> Result<(), Failure> {
+    if services.is_empty() || client.version().await?["protocol"].as_u64() >= Some(PROTOCOL_POOL.into()) {
+        return Ok(());
+    }
+    let mut restarts = plan(app, Some(spec), spec);
+    add_to_plan(client, &mut restarts, (spec, spec), secrets).await?;
+    refuse_others(&restarts, services)
+}
+
+fn refuse_others(restarts: &Plan, services: &[String]) -> Result<(), Failure> {
+    let changed = restarts.services.iter().filter(|one| one.change == Change::Changed).map(|one| one.service.clone());
+    let others: Vec<String> = changed.filter(|name| !services.contains(name)).collect();
+    if others.is_empty() {
+        return Ok(());
+    }
+    let message = format!("this peer's version would also restart {} for a changed secret", listed(others));
+    Err(Failure::new(Exit::Refused, message).hint("name those services too, or use an upgraded peer"))
+}
+
 /// Stores the secrets and the spec. The deploy restarts the services whose secrets have changed. Unless
 /// `services` is empty, it updates only those.
 pub async fn deploy(
@@ -127,5 +154,23 @@ pub fn source(content: &Content) -> Result<Vec<u8>, Failure> {
             Err(failure.hint("set it in the shell, or in a .env file next to the Compose file"))
         }
         Content::Sealed(name) => Err(Failure::new(Exit::Refused, format!("secret {name:?} is already encrypted"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn only_a_changed_secret_of_another_service_is_refused() {
+        let text = "services: {web: {image: web}, db: {image: db, secrets: [key]}}\nsecrets: {key: {external: true}}";
+        let spec = rialto_protocol::compose::parse(text, "compose.yaml").unwrap().spec;
+        let mut restarts = plan("shop", Some(&spec), &spec);
+        assert_eq!(refuse_others(&restarts, &["web".into()]), Ok(()));
+        restarts.add_changed_secrets(&spec, &spec, &BTreeMap::new(), &["key".into()]);
+        assert_eq!(refuse_others(&restarts, &["db".into()]), Ok(()));
+        assert!(refuse_others(&restarts, &["web".into()]).unwrap_err().message.contains("also restart db"));
     }
 }

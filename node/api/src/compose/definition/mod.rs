@@ -94,7 +94,7 @@ fn leave_out(value: &mut Value, path: &str, depth: usize) -> bool {
 /// The comment that says what the file does not show.
 fn header(app: &str, deployed: &AppSpec, parsed: AppSpec) -> String {
     let mounts = || deployed.services.values().map(|service| &service.container.mounts);
-    let mut text = format!("# {app} as it is deployed. Only your edits are applied.\n");
+    let mut text = format!("# {app} as it is deployed. An update applies your edits and any changed secrets.\n");
     if mounts().any(|mounts| !mounts.shipped.is_empty()) {
         text += "# Local paths keep their content, unless you upload them.\n";
     }
