@@ -17,6 +17,7 @@ import signal
 import site
 import subprocess
 import sys
+import sysconfig
 import tempfile
 import time
 from contextlib import suppress
@@ -91,8 +92,12 @@ def _pip() -> list[str]:
     if importlib.util.find_spec("pip"):
         return [sys.executable, "-m", "pip"]
     bundle = importlib.util.find_spec("ensurepip")
-    for directory in (bundle and bundle.submodule_search_locations) or []:
-        for wheel in Path(directory).glob("_bundled/pip-*.whl"):
+    directories = [Path(one, "_bundled") for one in (bundle and bundle.submodule_search_locations) or []]
+    # Debian and Fedora keep that copy elsewhere.
+    if elsewhere := sysconfig.get_config_var("WHEEL_PKG_DIR"):
+        directories.append(Path(elsewhere))
+    for directory in directories:
+        for wheel in directory.glob("pip-*.whl"):
             return [sys.executable, str(wheel / "pip")]
     raise RuntimeError(f"{sys.executable} has no pip; use an image that has it")
 
