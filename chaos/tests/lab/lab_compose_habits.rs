@@ -22,7 +22,7 @@ services:
     networks: [back]
     secrets: [key]
     volumes: ["data:/data", "./conf:/conf:ro", "BOUND:/bound"]
-  db: {<<: *common, environment: {VERSION: one}, networks: [back], secrets: [key]}
+  db: {<<: *common, init: true, environment: {VERSION: one}, networks: [back], secrets: [key]}
   vault: {<<: *common, networks: [safe]}
   report: {image: host, command: ["true"], x-rialto: {schedule: "0 0 29 2 *"}}
 networks: {back: {}, safe: {}}

@@ -14,6 +14,8 @@ use nix::unistd::{ForkResult, fork};
 
 /// The polling interval for the child's exit if waiting for signals is forbidden.
 const POLL_INTERVAL_US: u32 = 50_000;
+/// The descriptors that an init inherits from the shim are below this number.
+const INHERITED_MAX: i32 = 1024;
 
 /// Forks. The parent becomes the init; the child returns and executes the task's program.
 pub fn fork_init() {
@@ -29,9 +31,21 @@ pub fn fork_init() {
             let _ = set_pdeathsig(None);
             let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
         }
-        Ok(ForkResult::Parent { child }) => stay(c"init", child.as_raw(), &all),
+        Ok(ForkResult::Parent { child }) => {
+            close_inherited();
+            stay(c"init", child.as_raw(), &all)
+        }
         // If the fork fails, the program runs without an init.
         Err(_) => drop(sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)),
+    }
+}
+
+/// Closes what an `exec` would close. The shim's end of the task's input is among it, and the input ends only when no
+/// process holds that. A custom seccomp profile may kill a process for `close_range`.
+fn close_inherited() {
+    for fd in 3..INHERITED_MAX {
+        // SAFETY: the init uses no descriptor, and never returns to the code that owns them.
+        unsafe { libc::close(fd) };
     }
 }
 
