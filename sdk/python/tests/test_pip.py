@@ -19,7 +19,7 @@ import cloudpickle
 import pytest
 
 import rialto
-from rialto.executor import _requirements
+from rialto.executor import _install, _requirements
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 
@@ -51,6 +51,7 @@ class Index(socketserver.ThreadingTCPServer):
         self.directory, self.downloads, self.gate = directory, [], threading.Event()
         self.host = f"{address}:{self.server_address[1]}"
         self.gate.set()
+        self.damages_first = False
 
     def add(self, **options):
         name = f"package{secrets.token_hex(4)}"
@@ -70,6 +71,8 @@ class IndexHandler(http.server.BaseHTTPRequestHandler):
             self.server.downloads.append(name.partition("-")[0])
             self.server.gate.wait()
             body = (self.server.directory / name).read_bytes()
+            if self.server.damages_first and len(self.server.downloads) == 1:
+                body = b"no wheel"
         else:
             links = (f'<a href="/{one.name}">{one.name}</a>' for one in self.server.directory.glob(f"{name}-*.whl"))
             body = f"<!DOCTYPE html>{''.join(links)}".encode()
@@ -135,6 +138,25 @@ def test_workers_share_one_installation_that_survives_a_kill(cluster, lab, index
     with cluster.executor(pip=[package], constraints=["node.hostname == m2"], **ON_HOST_NETWORK) as pool:
         assert pool.submit(name_in, package).result() == package
     assert index.downloads == [package, dependency]
+
+
+def test_a_failed_installation_waits_for_the_other_workers(cluster, index, until):
+    package = index.add()
+    index.damages_first = True
+    index.gate.clear()
+    with cluster.executor(pip=[package], min_workers=2, max_workers=2, **ON_M1) as pool:
+        until(lambda: len(pool._links) == 2)
+        index.gate.set()
+        assert pool.submit(name_in, package).result() == package
+    assert index.downloads == [package, package]
+
+
+def test_the_content_of_a_requirements_file_identifies_an_installation(tmp_path):
+    path = tmp_path / "requirements.txt"
+    path.write_text("one")
+    for arguments in (["-r", str(path)], [f"-c{path}"], ["two", f"--requirement={path}"]):
+        assert _install.listed(arguments) == [b"one"]
+    assert _install.listed([str(path), "-r", "https://example.com/requirements.txt"]) == []
 
 
 def test_a_failed_installation_breaks_the_pool_with_the_reason(cluster, index):

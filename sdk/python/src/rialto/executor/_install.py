@@ -27,6 +27,7 @@ _LOCK_POLL_SECONDS = 0.1
 # How often pip runs if a signal ends it.
 _RUNS_MAX = 3
 _OUTPUT_TAIL_BYTES = 2000
+_FILE_OPTIONS = ("-r", "--requirement", "-c", "--constraint")
 
 
 def install(
@@ -37,7 +38,7 @@ def install(
     # A machine with an older peer mounts no cache.
     root = Path(cache) if os.path.isdir(cache) else Path(tempfile.gettempdir(), "rialto-pip")
     # An image may have several interpreters, and that of the image `host` may be upgraded.
-    home = root / hashlib.sha256(f"{sys.executable} {sys.version}".encode()).hexdigest()[:16]
+    home = root / hashlib.sha256(f"{sys.executable} {sys.version} {listed(arguments)}".encode()).hexdigest()[:16]
     packages = home / "packages"
     if not packages.is_dir():
         home.mkdir(parents=True, exist_ok=True)
@@ -52,6 +53,18 @@ def install(
                 except subprocess.TimeoutExpired as error:
                     raise RuntimeError(f"pip took longer than {timeout:g} s (`pip_timeout`)\n{error.output}") from None
     _activate(packages)
+
+
+def listed(arguments: list[str]) -> list[bytes]:
+    """Returns the content of the requirements and constraints files that pip's arguments name."""
+    contents, is_file = [], False
+    for word in arguments:
+        option, _, value = word.partition("=") if word.startswith("--") else (word[:2], "", word[2:])
+        path = word if is_file else value if option in _FILE_OPTIONS else ""
+        if os.path.isfile(path):
+            contents.append(Path(path).read_bytes())
+        is_file = word in _FILE_OPTIONS
+    return contents
 
 
 def _try_lock(descriptor: int) -> bool:

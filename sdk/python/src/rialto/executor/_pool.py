@@ -109,6 +109,8 @@ class Executor(concurrent.futures.Executor):
         self._is_stopping = False
         self._failed_starts = 0
         self._grows_from = 0.0
+        # Why a worker could not become ready, while no other is ready yet.
+        self._failure: str | None = None
         self._size = self._least
         self._framework = Framework(transport, self.name, failover=_FAILOVER_SECONDS, priority=priority, epoch=None)
         # The image's entrypoint would take the interpreter for an argument.
@@ -218,10 +220,12 @@ class Executor(concurrent.futures.Executor):
                     self._active -= 1
             remove = [id for id, link in self._links.items() if id not in self._removed and not link.thread.is_alive()]
             failure = next(filter(None, (self._links[id].failure for id in remove)), None)
-            if failure and not any(link.is_ready for link in self._links.values()):
-                raise errors.BrokenPool(failure)
+            self._failure = None if any(link.is_ready for link in self._links.values()) else failure or self._failure
+            if self._failure and not any(link.thread.is_alive() for link in self._links.values()):
+                raise errors.BrokenPool(self._failure)
             if failure:
                 _log.warning("the pool %s continues with its other workers; %s", self.name, failure)
+            if failure or self._failure:
                 self._grows_from = time.monotonic() + _HOLD_SECONDS
             self._removed.update(remove)
             size = max(self._least, self._active, min(self._most, len(self._calls)))
