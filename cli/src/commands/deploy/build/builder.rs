@@ -142,7 +142,9 @@ impl Builder {
             read_id(&id_file).ok_or_else(missing)
         };
         let mut id = attempt(&[])?;
-        if self.cached_architecture(&id).is_some_and(|found| found != architecture) {
+        // An older peer does not report its architecture, so the Dockerfile may have chosen the right one.
+        let is_known = platform.is_some() || machine.is_some();
+        if is_known && self.cached_architecture(&id).is_some_and(|found| found != architecture) {
             report(format!(
                 "{} returned an image that is not for {architecture}; building without its cache",
                 self.kind
