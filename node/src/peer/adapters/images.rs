@@ -398,6 +398,14 @@ impl Coordinator for FetchByMesh {
     }
 }
 
+/// Whether a request to record an image still describes the store.
+async fn is_current(images: &Images, request: &Request) -> bool {
+    let Request::Image { name, digest, present, .. } = request else { return true };
+    let (store, name, expected) = (images.clone(), name.clone(), present.then(|| digest.clone()));
+    let stored = tokio::task::spawn_blocking(move || store.get(&name).map(|image| image.digest)).await;
+    stored.is_ok_and(|stored| stored == expected)
+}
+
 /// Keeps the ledger's list of this machine's images current as tasks pull images and the store evicts them. Runs until
 /// the peer shuts down.
 pub async fn announce(images: Images, machine: String, handle: Handle) {
@@ -425,6 +433,11 @@ pub async fn announce(images: Images, machine: String, handle: Handle) {
             requests.push(Request::Image { name, digest, bytes, layers, present: false, brought: false });
         }
         for request in requests {
+            // An import may have moved the name since the listing. Replacing its record would lose the import's time,
+            // and an earlier build would win the tag. The next listing covers the name.
+            if changes.has_changed().unwrap_or(false) && !is_current(&images, &request).await {
+                continue;
+            }
             if handle.request(Request::Scoped { scope: scope.clone(), request: Box::new(request) }).await.is_err() {
                 return;
             }
