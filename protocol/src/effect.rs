@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::base::ids::{AppId, ClaimId, MoveId, PeerId};
+use crate::base::ids::{AppId, ClaimId, MoveId, PeerId, VolumeId};
 use crate::lease::Need;
 use crate::ledger::record::{Draft, Stored};
+use crate::model::copies::CopyOrder;
 use crate::model::volume_move::Transfer;
 use crate::model::{ClockReport, TaskSpec, Volume};
 use crate::permits::PermitRequest;
@@ -21,6 +22,8 @@ pub enum Output {
     Peer { to: PeerId, message: PeerMessage },
     /// Like [`Effect::Reply`], for any reply.
     Reply { request: u64, reply: Result<ClientReply, RequestError> },
+    /// Replaces the order for one of this machine's copies of a block volume. The copy reports [`crate::Input::Copy`].
+    Copy { volume: VolumeId, order: Box<CopyOrder> },
 }
 
 /// The result of any successful request. [`Reply`] is closed, so a new reply is a variant here.
@@ -45,6 +48,7 @@ impl Output {
                 Ok(Effect::Reply { request, reply: Ok(reply) })
             }
             Output::Reply { request, reply: Err(error) } => Ok(Effect::Reply { request, reply: Err(error) }),
+            other => Err(Box::new(other)),
         }
     }
 

@@ -4,6 +4,7 @@ use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, MoveId
 use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
 use crate::model::access::Scope;
+use crate::model::copies::CopyReport;
 use crate::model::disk_use::DiskMeasurement;
 use crate::model::hardware::Host;
 use crate::model::listeners::Listeners;
@@ -44,6 +45,13 @@ pub enum Input {
     },
     /// The bytes that are left on the data directory's disk.
     DiskFree(u64),
+    /// The state of one of this machine's copies of a block volume has changed.
+    Copy {
+        volume: VolumeId,
+        report: Box<CopyReport>,
+    },
+    /// Why this machine cannot store copies of block volumes, if it cannot.
+    CopySupport(Result<(), String>),
 }
 
 /// Any request from a client to a brain. [`Request`] is closed, so a new request is a variant here.

@@ -241,6 +241,7 @@ impl Brain {
                 self.agent.disk_measured(&mut self.env, &namespace, &measured);
                 Event::Woke
             }
+            Input::Copy { .. } | Input::CopySupport(_) => Event::Woke,
             Input::DiskFree(bytes) => {
                 self.agent.free_space_measured(&mut self.env, bytes);
                 Event::Woke

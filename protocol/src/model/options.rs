@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::app::ServiceSpec;
 use super::container::{Container, path_fault};
 use super::one_off::BaseService;
+use super::protection::{BackupPolicy, SnapshotPolicy};
 use crate::base::codec::is_default;
 
 /// The options of a service that do not affect its containers. Changing them restarts no task.
@@ -28,10 +29,20 @@ pub struct ServiceOptions {
 #[serde(default)]
 #[non_exhaustive]
 pub struct VolumeOptions {
-    /// Lets tests give the options another value than the default.
-    #[cfg(test)]
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) example: bool,
+    /// The number of machines that store the volume as a block volume, from 1 to 3. With 0 it is a plain directory.
+    #[serde(skip_serializing_if = "is_default")]
+    pub copies: u8,
+    /// Flushes wait while fewer copies are in sync. 0 means 1.
+    #[serde(skip_serializing_if = "is_default")]
+    pub min_copies: u8,
+    /// Makes every write to a block volume durable before it returns.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sync_always: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<SnapshotPolicy>,
+    /// Without it, the namespace's default applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupPolicy>,
 }
 
 /// The options that the executor applies to a task. Changing them replaces the service's tasks.
@@ -150,7 +161,7 @@ mod tests {
     #[test]
     fn default_options_change_neither_the_encoding_nor_the_revision() {
         let mut options = ServiceOptions::default();
-        options.set_volume("/data", VolumeOptions { example: true });
+        options.set_volume("/data", VolumeOptions { copies: 2, ..VolumeOptions::default() });
         options.set_volume("/data", VolumeOptions::default());
         let mut service = service();
         service.set_options(options);
@@ -162,14 +173,14 @@ mod tests {
     #[test]
     fn only_task_options_change_the_revision() {
         let (mut changed, mut options) = (service(), ServiceOptions::default());
-        options.set_volume("/data", VolumeOptions { example: true });
+        options.set_volume("/data", VolumeOptions { copies: 2, ..VolumeOptions::default() });
         changed.set_options(options);
         assert_eq!(changed.revision(), service().revision());
         changed.container.set_options(TaskOptions { example: true, ..TaskOptions::default() });
         assert_ne!(changed.revision(), service().revision());
         let decoded: ServiceSpec = decode(&encode(&changed)).unwrap();
-        assert!(decoded.options().volume("/data").example && decoded.container.options().example);
-        assert!(!decoded.options().volume("/other").example);
+        assert!(decoded.options().volume("/data").copies == 2 && decoded.container.options().example);
+        assert_eq!(decoded.options().volume("/other").copies, 0);
     }
 
     #[test]

@@ -1,0 +1,1 @@
+//! Simulates the copies of a block volume under torn writes, partitions and power loss.

@@ -1,0 +1,1 @@
+//! Snapshots of volumes, and backups to restic repositories.

@@ -1,0 +1,1 @@
+//! The decisions of one copy of a block volume: ordering, resync and recovery. It has no clock, socket, file or thread.
