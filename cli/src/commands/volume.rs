@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rialto_client::Client;
 use rialto_protocol::api::session::Open;
-use rialto_protocol::api::{ObjectKind, VOLUME_AWAITED, VolumeRow};
+use rialto_protocol::api::{MirrorStatus, ObjectKind, VOLUME_AWAITED, VolumeDetails, VolumeRow};
 
 use super::backup::Target;
 use super::cp::receive;
@@ -18,7 +18,7 @@ use crate::{human, prompt, table};
 pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), Failure> {
     match volume {
         Volume::Ls => {
-            let volumes = client.volumes().await?.data.volumes;
+            let volumes = client.volume_list().await?.data.volumes;
             if volumes.is_empty() {
                 report("no volumes yet; declare them under `volumes:` in a Compose file");
             }
@@ -107,13 +107,26 @@ fn state(row: &VolumeRow) -> &str {
     if row.state == "here" { "available" } else { &row.state }
 }
 
-fn rows(volumes: &[VolumeRow]) -> String {
+/// A column of `volume ls`: its title, and a volume's cell. It is shown only if some volume has a cell.
+type Column = (&'static str, fn(&VolumeDetails) -> Option<String>);
+
+const COLUMNS: &[Column] = &[
+    ("NAME", |volume| Some(volume.row.name.clone())),
+    ("MACHINE", |volume| Some(volume.row.machine.clone())),
+    ("STATE", |volume| Some(volume.mirror.as_ref().map_or(state(&volume.row), |mirror| &mirror.state).into())),
+    ("COPIES", |volume| volume.mirror.as_ref().map(MirrorStatus::copies_text)),
+    ("SERVICES", |volume| Some(volume.row.services.join(", "))),
+];
+
+fn rows(volumes: &[VolumeDetails]) -> String {
     if volumes.is_empty() {
         return String::new();
     }
-    let cells =
-        |row: &VolumeRow| vec![row.name.clone(), row.machine.clone(), state(row).into(), row.services.join(", ")];
-    table::table(&["NAME", "MACHINE", "STATE", "SERVICES"], &[], &volumes.iter().map(cells).collect::<Vec<_>>())
+    let is_used = |(_, cell): &&Column| volumes.iter().any(|volume| cell(volume).is_some());
+    let columns: Vec<&Column> = COLUMNS.iter().filter(is_used).collect();
+    let titles: Vec<&str> = columns.iter().map(|(title, _)| *title).collect();
+    let cells = |volume| columns.iter().map(|(_, cell)| cell(volume).unwrap_or_else(|| "-".into())).collect();
+    table::table(&titles, &[], &volumes.iter().map(cells).collect::<Vec<Vec<String>>>())
 }
 
 fn inspected(row: &VolumeRow) -> String {

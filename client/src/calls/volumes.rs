@@ -1,7 +1,9 @@
 //! The calls for volumes.
 
 use hyper::Method;
-use rialto_protocol::api::{Envelope, VolumeBody, VolumeMoveBody, VolumeMoveRow, VolumeMoves, VolumeRow, Volumes};
+use rialto_protocol::api::{
+    Envelope, VolumeBody, VolumeList, VolumeMoveBody, VolumeMoveRow, VolumeMoves, VolumeRow, Volumes,
+};
 
 use super::{Query, escaped};
 use crate::transport::Call;
@@ -10,6 +12,11 @@ use crate::{Client, Error};
 impl Client {
     /// Lists the volumes (`GET /v1/volumes`).
     pub async fn volumes(&self) -> Result<Envelope<Volumes>, Error> {
+        self.call_json(Call::get("/v1/volumes")).await
+    }
+
+    /// Like [`Client::volumes`], with each volume's copies, snapshots and backups.
+    pub async fn volume_list(&self) -> Result<Envelope<VolumeList>, Error> {
         self.call_json(Call::get("/v1/volumes")).await
     }
 

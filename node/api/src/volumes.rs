@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
-use rialto_protocol::api::{Envelope, ErrorCode, VolumeBody, VolumeRow, Volumes};
+use rialto_protocol::api::{Envelope, ErrorCode, VolumeBody, VolumeList, VolumeRow};
 use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event;
@@ -40,8 +40,8 @@ pub struct VolumeOptions {
     force: bool,
 }
 
-pub async fn list(api: Shared) -> Result<Json<Envelope<Volumes>>, Problem> {
-    api.answer(|view| Ok(Volumes { volumes: view.volumes() })).await
+pub async fn list(api: Shared) -> Result<Json<Envelope<VolumeList>>, Problem> {
+    api.answer(|view| Ok(view.volume_list())).await
 }
 
 /// Shows one volume. Only its machine can measure it, so the size is omitted if that machine is unreachable.

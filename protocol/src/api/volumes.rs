@@ -5,16 +5,37 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::MirrorStatus;
+
 /// The state of a volume whose data has not come back since the cluster was restored from a backup.
 pub const VOLUME_AWAITED: &str = "awaited";
 
 /// The state of a volume whose machine is up but cannot find its data.
 pub const VOLUME_MISSING: &str = "missing";
 
-/// The response of `GET /v1/volumes`.
+/// The released fields of [`VolumeList`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volumes {
     pub volumes: Vec<VolumeRow>,
+}
+
+/// The response of `GET /v1/volumes`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Volumes")]
+#[non_exhaustive]
+pub struct VolumeList {
+    pub volumes: Vec<VolumeDetails>,
+}
+
+/// One volume, with what protects its data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct VolumeDetails {
+    #[serde(flatten)]
+    pub row: VolumeRow,
+    /// The copies of a block volume. `machine` is then that of its primary copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<MirrorStatus>,
 }
 
 /// One volume.

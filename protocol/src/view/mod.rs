@@ -55,6 +55,7 @@ mod tls;
 mod tokens;
 mod usage;
 mod versions;
+mod volume_details;
 mod volume_groups;
 mod volume_moves;
 mod volume_presence;

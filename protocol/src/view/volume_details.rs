@@ -1,0 +1,16 @@
+//! The list of volumes, with what protects the data of each.
+
+use super::View;
+use crate::api::{VolumeDetails, VolumeList, VolumeRow};
+
+impl View<'_> {
+    /// Like [`View::volumes`], with details.
+    pub fn volume_list(&self) -> VolumeList {
+        VolumeList { volumes: self.volumes().into_iter().map(|row| self.volume_details(row)).collect() }
+    }
+
+    /// Adds the details to a row of [`View::volumes`].
+    pub fn volume_details(&self, row: VolumeRow) -> VolumeDetails {
+        VolumeDetails { mirror: None, row }
+    }
+}
