@@ -110,7 +110,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use rialto_chaos::netns::{Lab, Machine, Output, until};
+use rialto_chaos::netns::{Lab, Machine, Output, can_mirror, until};
 use rialto_protocol::api::{Envelope, Locks, TaskRow};
 
 use permit::{Permit, permit};
@@ -150,6 +150,12 @@ pub fn cluster_of(peers: usize, count: usize) -> Option<(Permit, Lab)> {
     let mut lab = Lab::new(count).expect("machines");
     lab.found_with(peers).expect("a cluster");
     Some((permit, lab))
+}
+
+/// Like [`cluster_of`], on a host that supports block volumes. Reports a skip on any other.
+pub fn mirroring_cluster_of(peers: usize, count: usize) -> Option<(Permit, Lab)> {
+    can_mirror().map_err(rialto_test_support::skip_without_external_data).ok()?;
+    cluster_of(peers, count)
 }
 
 /// Three peers.
