@@ -12,6 +12,7 @@
 //! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
 //! - Options that the closed types cannot hold: [`options`].
 //! - The volumes on a machine's disks: [`volume_scan`].
+//! - The snapshots of volumes: [`snapshots`]. Their schedules and those of backups: [`protection`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -62,6 +63,7 @@ mod selection;
 pub mod shipped;
 pub mod sidecar;
 pub mod singleton;
+pub mod snapshots;
 pub mod task;
 pub(crate) mod template;
 pub mod tls;

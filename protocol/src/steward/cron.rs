@@ -283,6 +283,15 @@ fn begun(now: Now, spec: &ServiceSpec, claims: &Slots, is_lost: impl Fn(&PeerId)
     runs.into_iter().map(|(instant, tasks)| (instant, of(tasks))).collect()
 }
 
+/// When work that follows the expression `cron` is next due, if it was last done at `last_ms`. It is due if the result
+/// is not after `now_ms`, and one run then covers all missed times. All times are in ms since the Unix epoch. `None` if
+/// the expression is invalid.
+pub fn next_run(cron: &str, last_ms: u64, now_ms: u64) -> Option<u64> {
+    // A time from a clock that was ahead says nothing about the times since.
+    let since = if last_ms > now_ms.saturating_add(LATE_MS) { now_ms.saturating_sub(LATE_MS) } else { last_ms };
+    Schedule { cron: cron.into(), ..Schedule::default() }.instants()?.after(since)
+}
+
 /// The ID of a run. Every steward derives the same one, so it can serve as an idempotency key.
 pub fn run_id(app: &crate::base::ids::AppId, service: &str, run: &str) -> String {
     let name = format!("rialto run 1 {app}/{service}/{run}");
@@ -389,6 +398,15 @@ mod tests {
         // A cursor that is only slightly ahead is honoured.
         let (spec, schedule) = spec("* * * * *", CatchUp::All, Overlap::Allow);
         assert_eq!(due(at(10 * minute), &spec, &schedule, 11 * minute, &Slots::new(), |_| false).run, [0; 0]);
+    }
+
+    #[test]
+    fn work_is_due_at_the_first_scheduled_time_after_its_last_run() {
+        let now = 10 * DAY_MS + 5;
+        assert_eq!(next_run("@daily", 3 * DAY_MS + 1, now), Some(4 * DAY_MS));
+        assert_eq!(next_run("@daily", 10 * DAY_MS, now), Some(11 * DAY_MS));
+        assert_eq!(next_run("@daily", 99 * DAY_MS, now), Some(10 * DAY_MS), "the clock was ahead");
+        assert_eq!(next_run("daily", 0, now), None);
     }
 
     #[test]
