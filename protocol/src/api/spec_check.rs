@@ -72,6 +72,10 @@ pub fn check(spec: &AppSpec) -> Result<(), SpecFault> {
         if let Err((field, message)) = check_service(service) {
             return Err(SpecFault::new(at(&field), message));
         }
+        if spec.single_run && service.options().volumes().next().is_some() {
+            let message = "a single run cannot set the options of a volume; deploy an app instead";
+            return Err(SpecFault::new(at(".metadata.options.volumes"), message));
+        }
     }
     if let Some(DependencyFault { service, message, .. }) = spec.dependency_fault() {
         return Err(SpecFault::new(format!("spec.services.{}.depends_on", short(&service)), message));
@@ -119,6 +123,9 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
     }
     if let Some((field, message)) = service.container.fault() {
         return fault(&format!(".container.{field}"), message);
+    }
+    if let Some((field, message)) = service.volume_options_fault() {
+        return fault(&format!(".metadata.options.{field}"), message);
     }
     match service.stop_grace_ms {
         Some(grace) if grace > GRACE_MS_MAX => {

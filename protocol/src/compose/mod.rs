@@ -46,6 +46,7 @@ mod placement;
 mod ports;
 mod positions;
 mod problems;
+mod protection;
 mod quantity;
 mod replicas;
 mod rollout;

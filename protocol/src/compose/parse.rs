@@ -17,7 +17,7 @@ use crate::base::codec::encode;
 use crate::model::container::OPTIONS_MAX;
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
 use crate::model::volume::{Content, Named};
-use crate::model::{AppSpec, ServiceSpec};
+use crate::model::{AppSpec, ServiceSpec, VolumeOptions};
 
 /// The maximum total size of all values after interpolation, in bytes.
 const VALUE_BYTES_MAX: usize = 4 << 20;
@@ -111,6 +111,8 @@ pub struct Reader<'a> {
     pub backings: BTreeMap<String, Backing>,
     /// The disk space that volumes reserve, in bytes.
     pub volume_sizes: BTreeMap<Named, u64>,
+    /// The options of the volumes that have any.
+    pub volume_options: BTreeMap<Named, VolumeOptions>,
     /// The secrets that the client must set.
     pub to_set: ToSet,
     /// The images that the client builds, by `services.NAME`.
@@ -144,6 +146,7 @@ impl<'a> Reader<'a> {
             secrets: Rc::default(),
             backings: BTreeMap::new(),
             volume_sizes: BTreeMap::new(),
+            volume_options: BTreeMap::new(),
             to_set: ToSet::new(),
             builds: BTreeMap::new(),
             optional: BTreeSet::new(),
@@ -252,14 +255,15 @@ impl<'a> Reader<'a> {
         if let Some(entry) = top.remove("networks") {
             self.networks = networks::top(self, entry.value);
         }
-        if let Some(entry) = top.remove("volumes") {
-            self.volumes = volumes::top(self, entry.value).into();
-        }
         if let Some(entry) = top.remove("configs") {
             self.configs = secrets::top(self, entry.value, secrets::Kind::Config).into();
         }
         if let Some(entry) = top.remove("secrets") {
             self.secrets = secrets::top(self, entry.value, secrets::Kind::Secret).into();
+        }
+        // The backup of a volume can name a secret.
+        if let Some(entry) = top.remove("volumes") {
+            self.volumes = volumes::top(self, entry.value).into();
         }
         let services = match top.remove("services") {
             Some(node) => self.services(node.value),

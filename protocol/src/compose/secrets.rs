@@ -11,9 +11,9 @@ use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{Entry, Node, Position, Value};
 use super::{keys, load, volumes};
-use crate::model::AppSpec;
 use crate::model::container::path_fault;
 use crate::model::volume::{CONFIG_BYTES_MAX, Content, FileMount, MOUNTS_MAX, Named, name_fault};
+use crate::model::{AppSpec, ServiceSpec};
 
 /// The default directory of secrets, as in Compose.
 const SECRETS: &str = "/run/secrets/";
@@ -209,12 +209,13 @@ fn target(kind: Kind, name: &str, wanted: Option<&str>) -> String {
     }
 }
 
-/// Drops the app's private secrets that no service mounts. As in Compose, their sources may be missing.
+/// Drops the app's private secrets that no service mounts and no backup needs. As in Compose, their sources may be missing.
 pub fn needed(mut all: ToSet, spec: &AppSpec) -> ToSet {
     let files = spec.services.values().flat_map(|service| &service.container.mounts.files);
     let mounted: BTreeSet<&Named> =
         files.filter_map(|file| if let Content::Sealed(name) = &file.content { Some(name) } else { None }).collect();
-    all.retain(|name, _| !matches!(name, Named::Own(_)) || mounted.contains(name));
+    let of_backups: BTreeSet<&Named> = spec.services.values().flat_map(ServiceSpec::backup_secrets).collect();
+    all.retain(|name, _| !matches!(name, Named::Own(_)) || mounted.contains(name) || of_backups.contains(name));
     all
 }
 

@@ -119,6 +119,7 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     if let Some(entry) = level.remove("x-rialto") {
         extension::read(reader, entry.value, &join(path, "x-rialto"), &mut service, has_restart);
     }
+    super::protection::of_service(reader, &mut service);
     super::replicas::find_templates(reader, at, path, &mut service);
     if let Some((field, message)) = service.placement_fault().or_else(|| service.guard_fault()) {
         reader.error(at, &join(path, field), message);

@@ -60,6 +60,7 @@ fn extension(reader: &mut Reader, node: Node, key: &str, path: &str, named: Name
             size => reader.volume_sizes.extend(size.map(|size| (named.clone(), size))),
         }
     }
+    super::protection::of_volume(reader, level, key, path, &named);
     named
 }
 

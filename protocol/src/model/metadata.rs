@@ -22,9 +22,8 @@ pub struct Metadata {
     /// The ports that the containers listen on, such as `80` or `5000-5010/udp`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub expose: Vec<String>,
-    /// Further options of the service. The API does not describe them while none exists.
+    /// Further options of the service.
     #[serde(skip_serializing_if = "is_default")]
-    #[schemars(skip)]
     pub(super) options: ServiceOptions,
 }
 

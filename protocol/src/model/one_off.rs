@@ -53,7 +53,6 @@ impl AppSpec {
             api: service.api,
             ..ServiceSpec::default()
         };
-        task.set_options(service.options().clone());
         let network = &mut task.container.network;
         (network.sidecar, network.stable_address) = (false, false);
         if !may_join && network.shared_with.take().is_some() {

@@ -4,15 +4,23 @@
 //! upgrade would otherwise change revisions and restart tasks. Only the accessors here know where options are stored.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::app::ServiceSpec;
 use super::container::{Container, path_fault};
+use super::copies::COPIES_MAX;
 use super::one_off::BaseService;
 use super::protection::{BackupPolicy, SnapshotPolicy};
+use super::volume::Named;
 use crate::base::codec::is_default;
+use crate::base::ids::AppId;
+
+/// The sizes of a block volume, in bytes. A smaller one has no room for a journal. A copy's image is one file, and
+/// ext4 limits a file to less than 16 TiB.
+const BLOCK_SIZES: RangeInclusive<u64> = 16 << 20..=15 << 40;
 
 /// The options of a service that do not affect its containers. Changing them restarts no task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -43,6 +51,17 @@ pub struct VolumeOptions {
     /// Without it, the namespace's default applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupPolicy>,
+}
+
+/// What the deployed apps say about one named volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeclaredVolume {
+    pub options: VolumeOptions,
+    /// In bytes, or 0 if no app sets a size.
+    pub size: u64,
+    /// The app and the service that set [`VolumeOptions::backup`]. The name of its secret is relative to that app.
+    pub backup_by: Option<(AppId, String)>,
 }
 
 /// The options that the executor applies to a task. Changing them replaces the service's tasks.
@@ -89,7 +108,29 @@ impl Cache {
     }
 }
 
+impl VolumeOptions {
+    /// Validates the options. Returns the key in an app file and an error message.
+    pub(crate) fn fault(&self) -> Option<(&'static str, String)> {
+        if self.copies > COPIES_MAX {
+            return Some(("copies", format!("a volume can have at most {COPIES_MAX} copies")));
+        }
+        if self.min_copies > self.copies {
+            return Some(("min_copies", "min_copies needs copies, and cannot exceed it".into()));
+        }
+        if self.sync_always && self.copies == 0 {
+            return Some(("sync", "sync: always needs a block volume; set copies too".into()));
+        }
+        let of_snapshots = self.snapshots.as_ref().and_then(SnapshotPolicy::fault).map(|fault| ("snapshots", fault));
+        of_snapshots.or_else(|| self.backup.as_ref().and_then(BackupPolicy::fault).map(|fault| ("backup", fault)))
+    }
+}
+
 impl ServiceOptions {
+    /// The volumes that have options, by path in the container.
+    pub fn volumes(&self) -> impl Iterator<Item = (&str, &VolumeOptions)> {
+        self.volumes.iter().map(|(path, options)| (path.as_str(), options))
+    }
+
     /// The options of the volume that is mounted at `path`.
     pub fn volume(&self, path: &str) -> VolumeOptions {
         self.volumes.get(path).cloned().unwrap_or_default()
@@ -115,6 +156,30 @@ impl ServiceSpec {
     pub fn set_options(&mut self, options: ServiceOptions) {
         self.metadata.options = options;
     }
+
+    /// The named volumes that have options.
+    pub fn volumes_with_options(&self) -> impl Iterator<Item = (&Named, &VolumeOptions)> {
+        let mounts = self.container.mounts.volumes.iter();
+        mounts.filter_map(|mount| Some((mount.name.as_ref()?, self.options().volumes.get(&mount.path)?)))
+    }
+
+    /// The secrets that the backups of the service's volumes need. Its tasks do not get them.
+    pub fn backup_secrets(&self) -> impl Iterator<Item = &Named> {
+        self.volumes_with_options().filter_map(|(_, options)| options.backup.as_ref()?.secret.as_ref())
+    }
+
+    /// Validates the options of the service's volumes. Returns the invalid field and an error message.
+    pub(crate) fn volume_options_fault(&self) -> Option<(String, String)> {
+        let mounts = &self.container.mounts;
+        self.options().volumes().find_map(|(path, options)| {
+            if !mounts.volumes.iter().any(|mount| mount.path == path && mount.name.is_some()) {
+                return Some(("volumes".into(), "a volume has options, but no named volume is mounted there".into()));
+            }
+            let size = || block_size_fault(options, mounts.sizes.get(path).copied()).map(|fault| ("size", fault));
+            let (key, message) = options.fault().or_else(size)?;
+            Some((format!("volumes.{}.{key}", path.escape_default()), message))
+        })
+    }
 }
 
 impl Container {
@@ -127,6 +192,13 @@ impl Container {
     pub fn set_options(&mut self, options: TaskOptions) {
         self.network.task = options;
     }
+}
+
+/// Returns an error message if a volume with these options cannot have this size.
+pub(crate) fn block_size_fault(options: &VolumeOptions, size: Option<u64>) -> Option<String> {
+    let is_unfit = options.copies > 0 && size.is_some_and(|size| !BLOCK_SIZES.contains(&size));
+    let (least, most) = (BLOCK_SIZES.start() >> 20, BLOCK_SIZES.end() >> 40);
+    is_unfit.then(|| format!("the size of a volume with copies must be between {least} MiB and {most} TiB"))
 }
 
 /// Drops the entries that set nothing, so that equal options have one encoding.

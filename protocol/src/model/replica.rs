@@ -60,7 +60,8 @@ impl Named {
         }
     }
 
-    fn filled(&self, task: &TaskId, machine: &str) -> Named {
+    /// The name with the placeholders filled in for a task on `machine`.
+    pub(crate) fn filled(&self, task: &TaskId, machine: &str) -> Named {
         // A one-off task names the volumes of its base service with their app, which does not count for the length.
         let (app, own) = self.name().split_at(self.name().find('/').map_or(0, |at| at + 1));
         let own = template::fill(own, task, machine);

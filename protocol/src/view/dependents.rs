@@ -35,10 +35,11 @@ impl Active<'_> {
     }
 
     fn secrets(&self) -> impl Iterator<Item = String> {
-        self.spec.container.mounts.files.iter().filter_map(|file| match &file.content {
-            Content::Sealed(named) => Some(named.of(&self.app.name)),
+        let mounted = self.spec.container.mounts.files.iter().filter_map(|file| match &file.content {
+            Content::Sealed(named) => Some(named),
             _ => None,
-        })
+        });
+        mounted.chain(self.spec.backup_secrets()).map(|named| named.of(&self.app.name))
     }
 
     /// The networks and volumes that the service can share with other apps.

@@ -59,6 +59,7 @@ mod volume_details;
 mod volume_groups;
 mod volume_moves;
 mod volume_presence;
+mod volume_snapshots;
 
 use std::sync::Arc;
 

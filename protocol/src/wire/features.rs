@@ -59,6 +59,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_POOL, Flag("rialto run --service", |one| one.container.base_service().is_some()), None),
         (PROTOCOL_POOL, Flag("a cache", |one| one.container.options().cache.is_some()), None),
         (PROTOCOL_POOL, Flag("a comma in an SMB password", has_comma_in_password), None),
+        (PROTOCOL_POOL, FirstOf(volume_option), None),
     ]
 };
 
@@ -134,6 +135,17 @@ fn compose_key(service: &ServiceSpec) -> Option<String> {
     option.or(namespace).or(key.map(|key| format!("the constraint {key}")))
 }
 
+fn volume_option(service: &ServiceSpec) -> Option<String> {
+    service.options().volumes().find_map(|(_, options)| {
+        first_used([
+            (options.copies > 0, "x-rialto.copies of a volume"),
+            (options.snapshots.is_some(), "x-rialto.snapshots of a volume"),
+            (options.backup.is_some(), "x-rialto.backup of a volume"),
+            (true, "an option of a volume"),
+        ])
+    })
+}
+
 fn replica_option(service: &ServiceSpec) -> Option<String> {
     first_used([
         (service.container.mounts.has_per_replica(), "a volume per replica"),
@@ -170,6 +182,19 @@ mod tests {
         assert!(required_protocol("shop", &spec).is_none());
         let required = required_protocol("my_shop", &spec).unwrap();
         assert_eq!((required.protocol, required.feature.as_str()), (3, "a name that is not a DNS label"));
+    }
+
+    #[test]
+    fn the_options_of_a_volume_have_no_fallback() {
+        for (feature, value) in [("copies", "2"), ("snapshots", "{}"), ("backup", "{}")] {
+            let options =
+                serde_json::from_str(&format!(r#"{{"volumes":{{"/data":{{"{feature}":{value}}}}}}}"#)).unwrap();
+            let mut service = ServiceSpec::default();
+            service.set_options(options);
+            let required = required_protocol("shop", &app(service)).unwrap();
+            assert_eq!(required.feature, format!("x-rialto.{feature} of a volume"));
+            assert!(required.protocol == PROTOCOL_POOL && required.fallback.is_none());
+        }
     }
 
     #[test]

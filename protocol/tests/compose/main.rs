@@ -11,6 +11,7 @@ mod expansion;
 mod local_paths;
 mod multiple_files;
 mod mutations;
+mod protection;
 mod replicas;
 mod schema;
 mod sidecars;

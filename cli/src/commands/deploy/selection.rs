@@ -77,9 +77,11 @@ impl Selection {
         build::keep_only(loaded, selection.deployed.as_ref(), &selection.services);
         let own = selection.part_of(&loaded.spec);
         let files = || own.services.values().flat_map(|service| &service.container.mounts.files);
-        loaded
-            .secrets
-            .retain(|name, _| files().any(|file| matches!(&file.content, Content::Sealed(used) if used == name)));
+        let of_backups = || own.services.values().flat_map(|service| service.backup_secrets());
+        loaded.secrets.retain(|name, _| {
+            files().any(|file| matches!(&file.content, Content::Sealed(used) if used == name))
+                || of_backups().any(|used| used == name)
+        });
         Ok(selection)
     }
 

@@ -170,6 +170,9 @@ impl Requests {
         if let Some(clash) = resources::port_clash(env, &app, &spec) {
             return Err(RequestError::Invalid(clash));
         }
+        if let Some(clash) = env.state.volume_options_clash(&app, &spec) {
+            return Err(RequestError::Invalid(clash));
+        }
         if let Some(fault) = spec.dependency_fault() {
             return Err(RequestError::Invalid(fault.message));
         }

@@ -5,6 +5,7 @@
 //!
 //! - `apply`: decodes each kind of record, updates the index and the documents, and returns what changed.
 //! - `claims`: applies claims.
+//! - `declared`: what the deployed apps say about a named volume.
 //! - `documents`: changes the documents, and limits the memory that they take.
 //! - `evictions`: applies the records that remove finished single runs.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
@@ -19,6 +20,7 @@
 mod applied;
 mod apply;
 mod claims;
+mod declared;
 mod documents;
 mod evictions;
 mod frameworks;

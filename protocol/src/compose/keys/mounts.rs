@@ -1,7 +1,9 @@
 //! The keys of volumes, configs and secrets, at the top level and in a service.
 
-use super::Shape::{Dict, Either, Map, OneOf, Switch, Text};
+use super::Shape::{Command, Dict, Either, Integer, Map, OneOf, Switch, Text};
 use super::{Key, Level, ignored, only, rejected, supported};
+use crate::model::copies::COPIES_MAX;
+use crate::model::protection::KEPT_MAX;
 
 pub const VOLUME: Level = Level {
     name: "a volume",
@@ -25,9 +27,57 @@ pub const VOLUME_EXTENSION: Level = Level {
     path: "volumes.NAME.x-rialto",
     keys: &[
         supported("per_replica", Switch, "each replica has its own volume, named `NAME-SLOT`"),
-        supported("size", Text, "disk space that the volume reserves on its machine, such as `20g`"),
+        supported(
+            "size",
+            Text,
+            "disk space that the volume reserves on its machine, such as `20g`; with `copies` also its limit",
+        ),
+        supported("copies", COPIES, "the number of machines that store the volume, from 1 to 3"),
+        supported("min_copies", COPIES, "`fsync` waits while fewer copies are in sync; default 1"),
+        supported("sync", OneOf(&["always"]), "`always`: every write is durable before it returns; needs `copies`"),
+        supported("snapshots", Map(&SNAPSHOTS), "takes snapshots on a schedule"),
+        supported("backup", Map(&BACKUP), "backs the volume up on a schedule"),
     ],
 };
+
+const COPIES: super::Shape = Integer(1, COPIES_MAX as i64);
+const KEPT: super::Shape = Integer(0, KEPT_MAX as i64);
+
+pub const SNAPSHOTS: Level = Level {
+    name: "snapshots",
+    path: "volumes.NAME.x-rialto.snapshots",
+    keys: &[
+        supported("schedule", Text, "a cron expression in UTC; default `@daily`"),
+        supported("keep", Either(&[KEPT, Map(&SNAPSHOTS_KEEP)]), "the number of recent ones, or a mapping; default 7"),
+    ],
+};
+
+pub const BACKUP: Level = Level {
+    name: "backup",
+    path: "volumes.NAME.x-rialto.backup",
+    keys: &[
+        supported("to", Text, "`s3:URL`, `sftp:USER@HOST:PATH` or a directory"),
+        supported("secret", Text, "a secret of this file, with the password and the target's credentials"),
+        supported("schedule", Text, "a cron expression in UTC; default `@daily`"),
+        supported(
+            "keep",
+            Either(&[KEPT, Map(&BACKUP_KEEP)]),
+            "the number of recent ones, or a mapping; default 7 daily, 4 weekly and 6 monthly ones",
+        ),
+        supported("dump", Command, "a command whose output is saved instead of the files; `/bin/sh` runs a string"),
+    ],
+};
+
+pub const SNAPSHOTS_KEEP: Level = Level { name: "keep", path: "volumes.NAME.x-rialto.snapshots.keep", keys: KEEP_KEYS };
+pub const BACKUP_KEEP: Level = Level { name: "keep", path: "volumes.NAME.x-rialto.backup.keep", keys: KEEP_KEYS };
+
+const KEEP_KEYS: &[Key] = &[
+    supported("last", KEPT, "the most recent ones"),
+    supported("hourly", KEPT, "the last one of each of this many hours that have any"),
+    supported("daily", KEPT, "the same for days in UTC"),
+    supported("weekly", KEPT, "the same for weeks"),
+    supported("monthly", KEPT, "the same for months"),
+];
 
 pub const DRIVER_OPTIONS: Level = Level {
     name: "driver_opts",

@@ -240,7 +240,7 @@ fn note<T: Transactable>(doc: &mut T, map: &str, key: &str, value: &Json) -> Res
 
 /// Fields that hold an enum, encoded as a map with one key. Merging two variants would give a value that cannot be
 /// decoded.
-const SHAPES: [&str; 3] = ["test", "seccomp", "on_lost"];
+const SHAPES: [&str; 4] = ["test", "seccomp", "on_lost", "secret"];
 
 /// Sets `key` of a map to `value` with the fewest operations.
 ///

@@ -99,7 +99,9 @@ fn header(app: &str, deployed: &AppSpec, parsed: AppSpec) -> String {
         text += "# Local paths keep their content, unless you upload them.\n";
     }
     let is_set_here = |content: &Content| matches!(content, Content::Sealed(name) if !name.is_external());
-    if mounts().flat_map(|mounts| &mounts.files).any(|file| is_set_here(&file.content)) {
+    let has_backup_secret =
+        deployed.services.values().flat_map(ServiceSpec::backup_secrets).any(|name| !name.is_external());
+    if has_backup_secret || mounts().flat_map(|mounts| &mounts.files).any(|file| is_set_here(&file.content)) {
         text += "# Secrets keep their values, unless you set their variables.\n";
     }
     for field in unstated(deployed, parsed) {
@@ -149,7 +151,7 @@ impl File {
                 Content::Sealed(name) => Some(name),
                 _ => None,
             });
-            for name in volumes.chain(secrets) {
+            for name in volumes.chain(secrets).chain(service.backup_secrets()) {
                 if let Named::Own(name) = name {
                     reserved.insert(mounts::own_key(name).to_owned());
                 }

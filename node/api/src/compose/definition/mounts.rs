@@ -1,7 +1,8 @@
 //! Writes a service's mounts as `volumes`, `tmpfs`, `configs` and `secrets`.
 
-use rialto_protocol::model::Container;
+use rialto_protocol::model::protection::Retention;
 use rialto_protocol::model::volume::{Content, FileMount, Named};
+use rialto_protocol::model::{ServiceSpec, VolumeOptions};
 use serde_json::{Value, json};
 
 use super::{File, put, size};
@@ -16,7 +17,8 @@ pub fn own_key(name: &str) -> &str {
     name.strip_suffix(PER_REPLICA).unwrap_or(name)
 }
 
-pub fn write(file: &mut File, keys: &mut Value, container: &Container) {
+pub fn write(file: &mut File, keys: &mut Value, service: &ServiceSpec) {
+    let container = &service.container;
     let (all, mut volumes) = (&container.mounts, Vec::new());
     let in_volume = |source: Option<&str>, target: &str, read_only: bool, no_copy: bool| {
         let mut options = Value::Null;
@@ -31,6 +33,7 @@ pub fn write(file: &mut File, keys: &mut Value, container: &Container) {
             put(&mut entry, "x-rialto.size", all.sizes.get(&volume.path).copied().map(size));
             let is_per_replica = matches!(name, Named::Own(name) if name.ends_with(PER_REPLICA));
             put(&mut entry, "x-rialto.per_replica", is_per_replica.then_some(true));
+            protection(file, &mut entry, service.options().volume(&volume.path));
             declare(file, "volumes", name, entry)
         });
         volumes.push(in_volume(key.as_deref(), &volume.path, volume.read_only, volume.no_copy));
@@ -65,18 +68,42 @@ pub fn write(file: &mut File, keys: &mut Value, container: &Container) {
                 let name = mounted.path.rsplit('/').next().unwrap_or_default();
                 configs.push(file_mount(&file.declare("configs", name, json!({ "content": text })), "/", mounted));
             }
-            Content::Sealed(name) => {
-                let (Named::Own(bare) | Named::Shared { name: bare, .. }) = name;
-                // A secret that the app sets needs a source. `update` keeps its value while that variable is unset.
-                let mut entry = Value::Null;
-                put(&mut entry, "environment", (!name.is_external()).then(|| format!("SECRET_{bare}")));
-                secrets.push(file_mount(&declare(file, "secrets", name, entry), "/run/secrets/", mounted));
-            }
+            Content::Sealed(name) => secrets.push(file_mount(&declare_secret(file, name), "/run/secrets/", mounted)),
             Content::File(_) | Content::Variable(_) => {}
         }
     }
     put(keys, "configs", configs);
     put(keys, "secrets", secrets);
+}
+
+/// Writes the copies, snapshots and backups of a volume into its declaration.
+fn protection(file: &mut File, entry: &mut Value, options: VolumeOptions) {
+    put(entry, "x-rialto.copies", (options.copies > 0).then_some(options.copies));
+    put(entry, "x-rialto.min_copies", (options.min_copies > 0).then_some(options.min_copies));
+    put(entry, "x-rialto.sync", options.sync_always.then_some("always"));
+    let timing = |schedule: &str, keep: Retention| {
+        let mut keys = json!({});
+        put(&mut keys, "schedule", (!schedule.is_empty()).then_some(schedule));
+        let written = if keep == Retention::of_last(keep.last) { json!(keep.last) } else { json!(keep) };
+        put(&mut keys, "keep", (!keep.is_empty()).then_some(written));
+        keys
+    };
+    put(entry, "x-rialto.snapshots", options.snapshots.map(|policy| timing(&policy.schedule, policy.keep)));
+    if let Some(policy) = options.backup {
+        let mut keys = timing(&policy.schedule, policy.keep);
+        put(&mut keys, "to", (!policy.to.is_empty()).then_some(&policy.to));
+        put(&mut keys, "secret", policy.secret.as_ref().map(|name| declare_secret(file, name)));
+        put(&mut keys, "dump", &policy.dump);
+        put(entry, "x-rialto.backup", keys);
+    }
+}
+
+fn declare_secret(file: &mut File, name: &Named) -> String {
+    let (Named::Own(bare) | Named::Shared { name: bare, .. }) = name;
+    // A secret that the app sets needs a source. `update` keeps its value while that variable is unset.
+    let mut entry = Value::Null;
+    put(&mut entry, "environment", (!name.is_external()).then(|| format!("SECRET_{bare}")));
+    declare(file, "secrets", name, entry)
 }
 
 /// Declares a volume or a secret, and returns its key.

@@ -121,7 +121,7 @@ pub fn keys(file: &mut File, app: &AppSpec, service: &ServiceSpec) -> Value {
     placement(&mut keys, service, &fields);
     container(&mut keys, service);
     networks(file, &mut keys, app, service);
-    mounts::write(file, &mut keys, &service.container);
+    mounts::write(file, &mut keys, service);
     keys
 }
 

@@ -52,6 +52,24 @@ fn a_definition_states_every_kind_of_setting() {
 }
 
 #[test]
+fn a_definition_states_what_protects_its_volumes() {
+    let spec = deploy(parse(
+        "services: {db: {image: db, volumes: ['data:/data', 'logs:/logs']}}
+secrets: {key: {environment: KEY}}
+volumes:
+  logs: {x-rialto: {snapshots: {}, backup: {}}}
+  data:
+    x-rialto:
+      {copies: 3, min_copies: 2, sync: always, snapshots: {schedule: '@hourly', keep: 3},
+       backup: {to: /backups, secret: key, schedule: '0 3 * * *', keep: {last: 1, daily: 2}, dump: 'dump $$DB'}}",
+    ));
+    assert_stated(&spec);
+    assert_eq!(parse(&definition("shop", &spec).unwrap()).services["db"].options(), spec.services["db"].options());
+    let updated = edit(&spec, &spec, " copies: 3", " copies: 2");
+    assert_eq!(updated.services["db"].options().volume("/data").copies, 2);
+}
+
+#[test]
 fn the_definitions_of_the_examples_state_everything() {
     let examples = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples")).unwrap();
     let texts = examples.filter_map(|entry| std::fs::read_to_string(entry.unwrap().path().join(FILE)).ok());

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::{Settings, quoted, short_digest, size, with_details};
+use super::{Settings, command, quoted, short_digest, size, with_details};
 use crate::model::filesystem::Filesystem;
+use crate::model::protection::{BackupPolicy, Retention, SnapshotPolicy};
 use crate::model::shipped::{ShippedMount, WritableCopy, slug};
 use crate::model::volume::{Bind, Content, FileMount, Named, VolumeMount};
-use crate::model::{Container, Mounts, ServiceSpec, template};
+use crate::model::{Container, Mounts, ServiceSpec, VolumeOptions, template};
 
 /// The permission bits of a config or a secret that sets none.
 const FILE_MODE: u32 = 0o444;
@@ -14,6 +15,7 @@ const FILE_MODE: u32 = 0o444;
 pub(super) fn list(all: &mut Settings, service: &ServiceSpec) {
     let mounts = &service.container.mounts;
     volumes(all, mounts);
+    service.options().volumes().for_each(|(path, options)| volume_options(all, path, options));
     for Bind { host, path, read_only, create } in &mounts.binds {
         let create = (!create).then(|| "create_host_path: false".into());
         let fallback = mounts.docker_api.contains(path).then(|| "or the read-only Docker API".into());
@@ -100,6 +102,33 @@ fn volumes(all: &mut Settings, mounts: &Mounts) {
     for (path, bytes) in &mounts.sizes {
         all.set(format!("volumes.{path}.x-rialto.size"), size(*bytes));
     }
+}
+
+fn volume_options(all: &mut Settings, path: &str, options: &VolumeOptions) {
+    let VolumeOptions { copies, min_copies, sync_always, snapshots, backup } = options;
+    let key = |name: &str| format!("volumes.{path}.x-rialto.{name}");
+    all.unless_default(key("copies"), copies);
+    all.unless_default(key("min_copies"), min_copies);
+    all.optional(key("sync"), sync_always.then_some("always"));
+    if let Some(SnapshotPolicy { schedule, keep }) = snapshots.clone().map(SnapshotPolicy::with_defaults) {
+        all.set(key("snapshots.schedule"), quoted(&schedule));
+        retention(all, &key("snapshots.keep"), &keep);
+    }
+    if let Some(policy @ BackupPolicy { to, secret, schedule, keep, dump }) = backup {
+        all.optional(key("backup"), (*policy == BackupPolicy::default()).then_some("{}"));
+        all.optional(key("backup.to"), (!to.is_empty()).then(|| quoted(to)));
+        all.optional(key("backup.secret"), secret.as_ref().map(|named| with_details(named.name(), [sharing(named)])));
+        all.optional(key("backup.schedule"), (!schedule.is_empty()).then(|| quoted(schedule)));
+        retention(all, &key("backup.keep"), keep);
+        all.optional(key("backup.dump"), (!dump.is_empty()).then(|| command(dump)));
+    }
+}
+
+fn retention(all: &mut Settings, key: &str, keep: &Retention) {
+    if *keep == Retention::of_last(keep.last) {
+        return all.unless_default(key, &keep.last);
+    }
+    keep.counts().iter().for_each(|(name, count)| all.unless_default(format!("{key}.{name}"), count));
 }
 
 fn tmpfs(all: &mut Settings, container: &Container) {

@@ -4,7 +4,7 @@ use schemars::{JsonSchema, schema_for};
 use serde_json::json;
 
 use super::*;
-use crate::model::{ServiceOptions, TaskOptions};
+use crate::model::TaskOptions;
 
 /// The fields that no file sets: the peer assigns them, or they follow from other fields.
 const IMPLIED: [&str; 9] = [
@@ -96,10 +96,7 @@ fn within(object: &Value, key: &str, (path, one, other): Pair) -> Pair {
 fn every_field_of_a_service_has_a_wording() {
     let (plain, empty) = (json!({"image": "a"}), json!({}));
     let mut pairs = Generator::pairs_of::<ServiceSpec>();
-    // The schema of a service may omit its options.
-    for pair in Generator::pairs_of::<ServiceOptions>() {
-        pairs.push(within(&plain, "metadata", within(&empty, "options", pair)));
-    }
+    // The schema of a service may omit the options of its tasks.
     for pair in Generator::pairs_of::<TaskOptions>() {
         pairs.push(within(&plain, "container", within(&empty, "network", within(&empty, "task", pair))));
     }
