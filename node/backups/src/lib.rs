@@ -1,1 +1,3 @@
 //! Snapshots of volumes, and backups to restic repositories.
+
+pub mod restic;

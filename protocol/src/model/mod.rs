@@ -13,6 +13,7 @@
 //! - Options that the closed types cannot hold: [`options`].
 //! - The volumes on a machine's disks: [`volume_scan`].
 //! - The snapshots of volumes: [`snapshots`]. Their schedules and those of backups: [`protection`].
+//! - Backups of volumes: `backup_policy` and [`backup_target`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -20,6 +21,8 @@ pub mod access;
 pub mod app;
 pub mod attachment;
 pub mod autoscale;
+mod backup_policy;
+pub mod backup_target;
 pub mod change;
 pub mod constraint;
 pub mod container;

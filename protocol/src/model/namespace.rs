@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::app::{NAMESPACE, ServiceSpec, is_dns_label};
 pub use super::policy::Policy;
+use super::protection::BackupPolicy;
 use super::resources::{GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, PORT_PREFIX, Resources};
 
 /// The maximum number of namespaces.
@@ -30,6 +31,9 @@ pub struct Namespace {
     pub quota: Quota,
     #[serde(default)]
     pub policy: Policy,
+    /// The backup settings of the volumes that have none of their own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupPolicy>,
 }
 
 impl Namespace {
@@ -37,7 +41,7 @@ impl Namespace {
     pub fn new(name: impl Into<String>) -> Self {
         let name = name.into();
         let policy = if name == NAMESPACE { Policy::unrestricted() } else { Policy::default() };
-        Self { name, incarnation: 0, quota: Quota::default(), policy }
+        Self { name, incarnation: 0, quota: Quota::default(), policy, backup: None }
     }
 
     /// Returns an error message if the policy forbids a service.
@@ -58,7 +62,8 @@ impl Namespace {
     /// Validates the settings. Returns the invalid field and an error message.
     pub fn fault(&self) -> Option<(&'static str, String)> {
         let name = namespace_fault(&self.name).map(|message| ("name", message));
-        name.or_else(|| self.quota.fault()).or_else(|| self.policy.fault())
+        let backup = || Some(("backup", self.backup.as_ref()?.default_fault()?));
+        name.or_else(|| self.quota.fault()).or_else(|| self.policy.fault()).or_else(backup)
     }
 }
 

@@ -35,7 +35,7 @@ pub struct SnapshotPolicy {
     pub keep: Retention,
 }
 
-/// `x-rialto.backup` of a volume, or the default of a namespace.
+/// `x-rialto.backup` of a volume, or the default of a namespace, which fills the fields that a volume leaves empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
@@ -51,6 +51,9 @@ pub struct BackupPolicy {
     /// A command that runs in a task of the volume. Its output is saved instead of the volume's files.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dump: Vec<String>,
+    /// Exempts the volume from its namespace's default.
+    #[serde(skip_serializing_if = "is_default")]
+    pub disabled: bool,
 }
 
 /// Which snapshots or backups stay. One stays if any field selects it.

@@ -1,0 +1,158 @@
+//! Parses the secret of a backup target.
+//!
+//! The secret has lines of the form `NAME=VALUE`. A value is literal. One in quotes can span lines, and ends at the next
+//! quote of the same kind. Only the names below are accepted, because others make restic run programs or read files.
+
+use std::collections::BTreeMap;
+
+use super::Target;
+use super::error::{Cause, Error};
+
+const PASSWORD: &str = "RESTIC_PASSWORD";
+const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";
+const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
+const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
+const SSH_KEY: &str = "SSH_PRIVATE_KEY";
+const KNOWN_HOSTS: &str = "SSH_KNOWN_HOSTS";
+const CA_CERTIFICATE: &str = "CA_CERTIFICATE";
+/// The names that restic gets as variables.
+const VARIABLES: [&str; 5] = [PASSWORD, ACCESS_KEY, SECRET_KEY, SESSION_TOKEN, "AWS_DEFAULT_REGION"];
+/// The names that become files.
+const FILES: [&str; 3] = [SSH_KEY, KNOWN_HOSTS, CA_CERTIFICATE];
+/// The maximum size of a variable, in bytes.
+const VARIABLE_BYTES_MAX: usize = 4 << 10;
+
+/// The password of a repository, and the credentials for its target. It has no `Debug`, so that no log shows it.
+#[derive(Clone, Default)]
+pub struct Credentials(BTreeMap<&'static str, String>);
+
+impl Credentials {
+    /// Parses a secret.
+    ///
+    /// # Errors
+    ///
+    /// The message gives a line number, and quotes nothing.
+    pub fn parse(secret: &[u8]) -> Result<Self, Error> {
+        let text = str::from_utf8(secret).ok().filter(|text| !text.contains('\0'));
+        let text = text.ok_or_else(|| invalid("is not text".into()))?.replace("\r\n", "\n");
+        let (mut values, mut rest) = (BTreeMap::new(), text.trim_start_matches('\u{feff}').trim_start());
+        while !rest.is_empty() {
+            let number = text[..text.len() - rest.len()].matches('\n').count() + 1;
+            if rest.starts_with('#') {
+                rest = line(rest).1.trim_start();
+                continue;
+            }
+            let (name, value, after) = entry(rest).map_err(|why| invalid(format!("has {why} in line {number}")))?;
+            values.insert(name, value.to_string());
+            rest = after.trim_start();
+        }
+        values.retain(|_, value| !value.is_empty());
+        Ok(Self(values))
+    }
+
+    /// Replaces the repository's password.
+    pub fn with_password(mut self, password: &str) -> Self {
+        self.0.insert(PASSWORD, password.into());
+        self
+    }
+
+    /// Checks that nothing is missing for a target. Without keys for S3, restic would ask the cloud for those of the
+    /// machine.
+    ///
+    /// # Errors
+    ///
+    /// Names what is missing.
+    pub fn check(&self, target: &Target) -> Result<(), Error> {
+        let mut needed = vec![PASSWORD];
+        needed.extend(target.is_s3().then_some([ACCESS_KEY, SECRET_KEY]).into_iter().flatten());
+        needed.extend(target.ssh_login().map(|_| [SSH_KEY, KNOWN_HOSTS]).into_iter().flatten());
+        needed.retain(|name| self.0.get(name).is_none_or(|value| value.trim().is_empty()));
+        if needed.is_empty() { Ok(()) } else { Err(invalid(format!("lacks {}", needed.join(" and ")))) }
+    }
+
+    pub(super) fn environment(&self) -> Vec<(String, String)> {
+        VARIABLES.iter().filter_map(|name| Some((name.to_string(), self.0.get(name)?.clone()))).collect()
+    }
+
+    /// The private key and the known hosts.
+    pub(super) fn ssh(&self) -> Option<(&str, &str)> {
+        Some((self.0.get(SSH_KEY)?.trim(), self.0.get(KNOWN_HOSTS)?.trim()))
+    }
+
+    pub(super) fn ca_certificate(&self) -> Option<&str> {
+        self.0.get(CA_CERTIFICATE).map(String::as_str)
+    }
+
+    /// The values that a message must not contain.
+    pub(super) fn secrets(&self) -> Vec<String> {
+        [PASSWORD, ACCESS_KEY, SECRET_KEY, SESSION_TOKEN].iter().filter_map(|name| self.0.get(name).cloned()).collect()
+    }
+}
+
+/// Parses the entry at the start of `text`. Returns its name, its value and the rest of the text.
+fn entry(text: &str) -> Result<(&'static str, &str, &str), String> {
+    let text = text.strip_prefix("export ").unwrap_or(text);
+    let names = || VARIABLES.into_iter().chain(FILES);
+    let unknown = || format!("no NAME=VALUE with one of the names {}", names().collect::<Vec<_>>().join(", "));
+    let named = names().find_map(|name| Some((name, text.strip_prefix(name)?.strip_prefix('=')?)));
+    let (name, text) = named.ok_or_else(unknown)?;
+    let (value, rest) = match text.chars().next() {
+        Some(quote @ ('\'' | '"')) => {
+            let closed = text[1..].split_once(quote).filter(|(_, after)| line(after).0.trim().is_empty());
+            closed.ok_or("a quoted value that does not end with its line")?
+        }
+        _ => (line(text).0.trim(), line(text).1),
+    };
+    if VARIABLES.contains(&name) && value.len() > VARIABLE_BYTES_MAX {
+        return Err(format!("a value of more than {VARIABLE_BYTES_MAX} bytes"));
+    }
+    Ok((name, value, rest))
+}
+
+/// Splits off the first line.
+fn line(text: &str) -> (&str, &str) {
+    text.split_once('\n').unwrap_or((text, ""))
+}
+
+fn invalid(predicate: String) -> Error {
+    Error { cause: Cause::InvalidSecret, message: format!("the backup's secret {predicate}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fault(secret: &str, target: &str) -> Option<String> {
+        let checked = Credentials::parse(secret.as_bytes()).and_then(|all| all.check(&Target::parse(target).unwrap()));
+        checked.err().map(|error| error.message)
+    }
+
+    #[test]
+    fn values_are_literal_and_quoted_ones_span_lines() {
+        let text = "# note\r\nexport RESTIC_PASSWORD=a$b #c=\r\n\nSSH_PRIVATE_KEY='one\ntwo'\nSSH_KNOWN_HOSTS=\"n k\"";
+        let credentials = Credentials::parse(text.as_bytes()).unwrap();
+        assert_eq!(credentials.environment(), [(PASSWORD.to_string(), "a$b #c=".to_string())]);
+        assert_eq!(credentials.ssh(), Some(("one\ntwo", "n k")));
+    }
+
+    #[test]
+    fn other_names_are_refused_without_quoting_the_secret() {
+        for secret in ["hunter2", "RESTIC_PASSWORD_COMMAND=hunter2", "LD_PRELOAD=hunter2", "RESTIC_PASSWORD='hunter2"] {
+            let message = fault(&format!("\n{secret}\n"), "/b").unwrap();
+            assert!(message.contains("line 2") && !message.contains("hunter2"), "{message}");
+        }
+    }
+
+    #[test]
+    fn each_kind_of_target_needs_its_credentials() {
+        assert_eq!(fault("RESTIC_PASSWORD=p", "/b"), None);
+        for (secret, target, missing) in [
+            ("RESTIC_PASSWORD=", "/b", "lacks RESTIC_PASSWORD"),
+            ("RESTIC_PASSWORD=p", "s3:example.com/b", "lacks AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+            ("RESTIC_PASSWORD=p\nAWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=' '", "s3:example.com/b", SECRET_KEY),
+            ("RESTIC_PASSWORD=p\nSSH_PRIVATE_KEY=k", "sftp:u@nas:b", "lacks SSH_KNOWN_HOSTS"),
+        ] {
+            assert!(fault(secret, target).unwrap().ends_with(missing), "{secret}");
+        }
+    }
+}

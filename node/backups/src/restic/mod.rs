@@ -1,0 +1,254 @@
+//! Runs the stock `restic` program, version 0.14 or later, on one repository.
+//!
+//! A [`Runner`] decides where the program runs: in a task for the backups of volumes, and as a child process
+//! ([`OnHost`]) for those of the cluster. [`Target`] has the valid targets and the layout of their repositories.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `credentials` | Parses the secret |
+//! | `process` | The interface to a running program, and the limits on waiting for it |
+//! | `host` | Runs programs as child processes |
+//! | `output` | Parses restic's progress and listings |
+//! | `error` | Turns restic's error output into a cause and a remedy |
+//! | `upload` | Stores a stream, but only if it is complete |
+//! | `archive` | Turns a backup of files into the archive of a volume |
+
+mod archive;
+mod credentials;
+mod error;
+mod host;
+mod output;
+mod process;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+use std::sync::Arc;
+
+pub use archive::VolumeArchive;
+pub use credentials::Credentials;
+pub use error::{Cause, Error};
+pub use host::OnHost;
+use output::Report;
+pub use output::{Backup, Progress, Saved};
+pub use process::{BoxFuture, Event, Process, Runner};
+use process::{Patience, Running};
+pub use rialto_protocol::model::backup_target::Target;
+use rialto_protocol::model::protection::Retention;
+pub use upload::Upload;
+
+/// The host name in every backup. Retention spares the snapshots that others add to a repository.
+const HOST: &str = "rialto";
+/// The maximum size of a listing, in bytes of JSON.
+const LISTING_BYTES_MAX: usize = 32 << 20;
+/// The options of ssh. It reads no configuration, uses only the given key, and trusts only the given host key.
+const SSH: &str = "ssh -F none -o BatchMode=yes -o IdentitiesOnly=yes -o IdentityAgent=none -o ConnectTimeout=15 \
+                   -o ServerAliveInterval=15 -o StrictHostKeyChecking=yes -o GlobalKnownHostsFile=none \
+                   -o UpdateHostKeys=no -o LogLevel=ERROR";
+
+/// One repository, with the means to run restic on it. Dropping a future of this type kills its process.
+pub struct Restic {
+    runner: Arc<dyn Runner>,
+    context: Arc<error::Context>,
+    /// The program and its global flags.
+    program: Vec<String>,
+    environment: Vec<(String, String)>,
+}
+
+impl Restic {
+    /// Gives the runner the files that restic needs. It does not contact the target.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the credentials lack what the target needs.
+    pub async fn new(runner: Arc<dyn Runner>, repository: &Target, credentials: &Credentials) -> Result<Self, Error> {
+        credentials.check(repository)?;
+        let location = runner.location(repository);
+        // Every run reads all files, so a cache would save little.
+        let mut program = words(&["restic", "--no-cache", "--repo", &location]);
+        if let Some((login, (key, known_hosts))) = repository.ssh_login().zip(credentials.ssh()) {
+            let key = runner.write_file("key", format!("{key}\n").into_bytes()).await?;
+            let known_hosts = runner.write_file("known_hosts", format!("{known_hosts}\n").into_bytes()).await?;
+            let (user, host, port) = (login.user, login.host, login.port);
+            let options = format!("-o UserKnownHostsFile={known_hosts} -i {key} -p {port} -l {user}");
+            // restic drops the error output of an ssh that it sees end at once.
+            let command = format!("sftp.command=sh -c '{SSH} {options} -s {host} sftp || sleep 1'");
+            program.extend(["--option".into(), command]);
+        }
+        if repository.is_s3() {
+            // These retries are silent, and restic adds its own.
+            program.extend(words(&["--option", "s3.retries=3"]));
+        }
+        if let Some(certificate) = credentials.ca_certificate() {
+            program.extend(["--cacert".into(), runner.write_file("ca.pem", certificate.into()).await?]);
+        }
+        let mut environment = credentials.environment();
+        // Retention counts days in the local time zone. Without a terminal, restic reports progress only on request.
+        environment.extend([("TZ".into(), "UTC".into()), ("RESTIC_PROGRESS_FPS".into(), "1".into())]);
+        let context = error::Context { repository: repository.to_string(), location, secrets: credentials.secrets() };
+        Ok(Self { runner, context: Arc::new(context), program, environment })
+    }
+
+    /// Removes stale locks, and creates the repository if it is absent. Every run that writes starts with this.
+    ///
+    /// # Errors
+    ///
+    /// Fails within about a minute if the target is unreachable or refuses the credentials.
+    pub async fn prepare(&self) -> Result<(), Error> {
+        match self.run(&["unlock"], Patience::Short).await {
+            Err(error) if error.cause == Cause::NoRepository => self.run(&["init"], Patience::Short).await,
+            result => result,
+        }
+    }
+
+    /// Backs up a directory, given by its absolute path, and labels the backup with `tag`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read or the target cannot be written. The repository then has no new backup.
+    pub async fn back_up(
+        &self,
+        directory: &str,
+        tag: &str,
+        mut progress: impl FnMut(Progress) + Send,
+    ) -> Result<Saved, Error> {
+        // A snapshot can hold a file's new time with its old content, so an unchanged time proves nothing.
+        let arguments = ["backup", "--json", "--force", "--host", HOST, "--tag", tag, directory];
+        let (mut running, mut report) = (self.start(&arguments, Patience::Long).await?, Report::default());
+        let result = loop {
+            match running.output().await {
+                Ok(Some(bytes)) if report.push(&bytes) => {
+                    running.note_progress();
+                    progress(report.progress);
+                }
+                Ok(Some(_)) => {}
+                other => break other,
+            }
+        };
+        self.conclude(report, result.map(drop)).await
+    }
+
+    /// Starts a backup that consists of one file, `/NAME`, with the bytes that the caller writes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if restic cannot start.
+    pub async fn upload(&self, name: &str, tag: &str) -> Result<Upload<'_>, Error> {
+        Upload::start(self, &["backup", "--json", "--host", HOST, "--tag", tag, "--stdin", "--stdin-filename", name])
+            .await
+    }
+
+    /// Deletes the backups that `keep` does not select, and their data. An empty `keep` selects all.
+    ///
+    /// With `per_tag`, `keep` applies to the backups of each tag separately.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another process uses the repository.
+    pub async fn forget(&self, keep: &Retention, per_tag: bool) -> Result<(), Error> {
+        let Retention { last, hourly, daily, weekly, monthly, .. } = *keep;
+        let counts = [("last", last), ("hourly", hourly), ("daily", daily), ("weekly", weekly), ("monthly", monthly)];
+        let set = counts.into_iter().filter(|(_, count)| *count > 0);
+        let flags: Vec<String> = set.map(|(period, count)| format!("--keep-{period}={count}")).collect();
+        if flags.is_empty() {
+            return Ok(());
+        }
+        let groups = if per_tag { "--group-by=tags" } else { "--group-by=host" };
+        let mut arguments = vec!["forget", "--prune", "--host", HOST, groups];
+        arguments.extend(flags.iter().map(String::as_str));
+        match self.run(&arguments, Patience::Long).await {
+            // The first removal takes a stale lock for a live one if a new process happens to have its process ID.
+            Err(error) if error.cause == Cause::Locked => {
+                self.run(&["unlock"], Patience::Short).await?;
+                self.run(&arguments, Patience::Long).await
+            }
+            result => result,
+        }
+    }
+
+    /// Lists the backups, oldest first. It writes nothing, so it also works on a full or read-only target.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::NoRepository`] if there is none.
+    pub async fn list(&self) -> Result<Vec<Backup>, Error> {
+        self.run(&["cat", "config", "--no-lock"], Patience::Short).await?;
+        let mut running = self.start(&["snapshots", "--json", "--no-lock", "--host", HOST], Patience::Long).await?;
+        let mut json = Vec::new();
+        while let Some(bytes) = running.output().await? {
+            json.extend(bytes);
+            if json.len() > LISTING_BYTES_MAX {
+                return Err(Error::other(format!("{} has too many backups to list", self.context.repository)));
+            }
+        }
+        output::backups(&json)
+    }
+
+    /// Reads a file of a backup, or with the path `/` all of it as a tar archive. It writes nothing to the target.
+    ///
+    /// # Errors
+    ///
+    /// Fails if restic cannot start.
+    pub async fn download(&self, backup: &Backup, path: &str) -> Result<Download, Error> {
+        self.start(&["dump", "--no-lock", &backup.id, path], Patience::Long).await.map(Download)
+    }
+
+    /// The result of a backup. restic saves one even if it could not read every file, and such a backup is deleted.
+    async fn conclude(&self, report: Report, result: Result<(), Error>) -> Result<Saved, Error> {
+        match (report.saved, result) {
+            (Some(saved), Ok(())) => Ok(saved),
+            (None, Ok(())) => Err(Error::other("restic reported no backup; install version 0.14 or later")),
+            (Some(saved), Err(mut error)) => {
+                if self.run(&["forget", &saved.id], Patience::Short).await.is_err() {
+                    error.message += &format!("; do not use the incomplete backup {}", saved.id);
+                }
+                Err(error)
+            }
+            (None, Err(error)) => Err(error),
+        }
+    }
+
+    async fn run(&self, arguments: &[&str], patience: Patience) -> Result<(), Error> {
+        let mut running = self.start(arguments, patience).await?;
+        while running.output().await?.is_some() {
+            running.note_progress();
+        }
+        Ok(())
+    }
+
+    async fn start(&self, arguments: &[&str], patience: Patience) -> Result<Running, Error> {
+        let (running, _no_input) = self.start_in(&["sh", "-c", r#"exec "$@""#, "sh"], arguments, patience).await?;
+        Ok(running)
+    }
+
+    /// Starts restic as the arguments of a shell script. The shell reports a missing restic with the code 127.
+    async fn start_in(
+        &self,
+        shell: &[&str],
+        arguments: &[&str],
+        patience: Patience,
+    ) -> Result<(Running, tokio::sync::mpsc::Sender<Vec<u8>>), Error> {
+        let command = [words(shell), self.program.clone(), words(arguments)].concat();
+        let Process { input, events } = self.runner.spawn(command, self.environment.clone()).await?;
+        Ok((Running::new(events, patience, self.context.clone()), input))
+    }
+}
+
+/// The content of a backup, as it arrives.
+pub struct Download(Running);
+
+impl Download {
+    /// Returns the next bytes, or `None` once all have arrived intact.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the repository is damaged or the connection breaks. The bytes so far are then incomplete.
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        self.0.note_progress();
+        self.0.output().await
+    }
+}
+
+fn words(words: &[&str]) -> Vec<String> {
+    words.iter().map(ToString::to_string).collect()
+}
