@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use super::container::switch;
 use super::keys::{self, Level};
 use super::parse::{Reader, join};
 use super::quantity::shown;
@@ -64,6 +65,13 @@ fn snapshots(reader: &mut Reader, node: Node, path: &str) -> Option<SnapshotPoli
 }
 
 fn backup(reader: &mut Reader, node: Node, path: &str) -> Option<BackupPolicy> {
+    if node.scalar().is_some() {
+        let off = |text: &str| match switch(text) {
+            Ok(false) => Ok(BackupPolicy::disabled()),
+            _ => Err(format!("expected a mapping or false, found '{}'", shown(text))),
+        };
+        return reader.value(&node, path, off);
+    }
     let (mut level, known) = (reader.level(node, path, &keys::BACKUP)?, Rc::clone(&reader.secrets));
     let secret = |name: &str| match known.get(name) {
         Some(Content::Sealed(named)) => Ok(named.clone()),
@@ -79,6 +87,7 @@ fn backup(reader: &mut Reader, node: Node, path: &str) -> Option<BackupPolicy> {
         schedule: scalar(reader, &mut level, path, "schedule", schedule).unwrap_or_default(),
         keep: keep(reader, &mut level, path, &keys::BACKUP_KEEP),
         dump: level.remove("dump").map(|one| dump(reader, one.value, &join(path, "dump"))).unwrap_or_default(),
+        disabled: false,
     })
 }
 

@@ -121,7 +121,11 @@ impl VolumeOptions {
             return Some(("sync", "sync: always needs a block volume; set copies too".into()));
         }
         let of_snapshots = self.snapshots.as_ref().and_then(SnapshotPolicy::fault).map(|fault| ("snapshots", fault));
-        of_snapshots.or_else(|| self.backup.as_ref().and_then(BackupPolicy::fault).map(|fault| ("backup", fault)))
+        of_snapshots.or_else(|| {
+            let policy = self.backup.as_ref()?;
+            let fault = policy.fault().or_else(|| policy.keep.fault().map(|message| ("keep", message)));
+            fault.map(|(key, message)| ("backup", format!("{key}: {message}")))
+        })
     }
 }
 

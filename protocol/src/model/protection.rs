@@ -9,14 +9,13 @@ use jiff::tz::TimeZone;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::container::{OPTIONS_MAX, VALUE_BYTES_MAX};
 use super::schedule::Schedule;
 use super::snapshots::SNAPSHOTS_MAX;
-use super::volume::{Named, name_fault};
+use super::volume::Named;
 use crate::base::codec::is_default;
 
-/// The schedule of a policy that sets none.
-pub const DEFAULT_SCHEDULE: &str = "@daily";
+/// The schedule of snapshots that have none.
+const DEFAULT_SCHEDULE: &str = "@daily";
 /// The largest number in a [`Retention`].
 pub(crate) const KEPT_MAX: u32 = 10_000;
 const HOUR_MS: u64 = 3_600_000;
@@ -41,12 +40,15 @@ pub struct SnapshotPolicy {
 #[non_exhaustive]
 pub struct BackupPolicy {
     /// The target in restic's syntax: `s3:URL`, `sftp:USER@HOST:PATH` or an absolute path.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub to: String,
     /// The secret with the repository's password and the target's credentials.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<Named>,
     /// A cron expression in UTC.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub schedule: String,
+    #[serde(skip_serializing_if = "is_default")]
     pub keep: Retention,
     /// A command that runs in a task of the volume. Its output is saved instead of the volume's files.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -99,33 +101,6 @@ impl SnapshotPolicy {
             return Some(format!("keep selects up to {total} snapshots; the limit is {SNAPSHOTS_MAX}"));
         }
         Some(&self.schedule).filter(|cron| !cron.is_empty()).and_then(|cron| schedule_fault(cron))
-    }
-}
-
-impl BackupPolicy {
-    /// Fills in the schedule and the retention, unless they are set.
-    pub fn with_defaults(mut self) -> Self {
-        if self.schedule.is_empty() {
-            self.schedule = DEFAULT_SCHEDULE.into();
-        }
-        if self.keep.is_empty() {
-            self.keep = Retention { daily: 7, weekly: 4, monthly: 6, ..Retention::default() };
-        }
-        self
-    }
-
-    /// Returns an error message if a field that is set is invalid.
-    pub fn fault(&self) -> Option<String> {
-        let is_unusable = |word: &String| word.len() > VALUE_BYTES_MAX || word.contains('\0');
-        if self.dump.len() > OPTIONS_MAX || self.dump.iter().any(is_unusable) {
-            return Some("the dump command is too long or contains a NUL character".into());
-        }
-        if self.dump.first().is_some_and(String::is_empty) {
-            return Some("the program name of the dump command is empty".into());
-        }
-        let of_schedule = || Some(&self.schedule).filter(|cron| !cron.is_empty()).and_then(|cron| schedule_fault(cron));
-        let of_secret = || self.secret.as_ref().and_then(|secret| name_fault(secret.name()));
-        self.keep.fault().or_else(of_schedule).or_else(of_secret)
     }
 }
 

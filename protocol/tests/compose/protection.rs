@@ -32,6 +32,7 @@ fn every_service_that_mounts_a_volume_gets_its_options() {
                 "dump": ["/bin/sh", "-c", "a | b"],
             }}),
         ),
+        ("backup: false", json!({"backup": {"disabled": true}})),
         ("backup: {dump: [a, b]}", json!({"backup": {"dump": ["a", "b"]}})),
     ] {
         let (spec, plain) = (parse(keys).unwrap().spec, parse("").unwrap().spec);
@@ -61,6 +62,8 @@ fn each_mistake_gets_one_error_at_its_key() {
         ("snapshots: {keep: {daily: 0}}", "snapshots.keep: nothing would be kept"),
         ("snapshots: {keep: {hourly: 59, daily: 2}}", "the limit is 60"),
         ("snapshots: {kep: 1}", "did you mean 'keep'"),
+        ("backup: true", "backup: expected a mapping or false"),
+        ("backup: {to: /b}", "backup: secret: a backup target needs a secret"),
         ("backup: {to: ''}", "backup.to: the target is empty"),
         ("backup: {secret: other}", "backup.secret: 'other' is not defined in the top-level secrets"),
         ("backup: {dump: ' '}", "backup.dump: the command is empty"),

@@ -36,7 +36,11 @@ pub const VOLUME_EXTENSION: Level = Level {
         supported("min_copies", COPIES, "`fsync` waits while fewer copies are in sync; default 1"),
         supported("sync", OneOf(&["always"]), "`always`: every write is durable before it returns; needs `copies`"),
         supported("snapshots", Map(&SNAPSHOTS), "takes snapshots on a schedule"),
-        supported("backup", Map(&BACKUP), "backs the volume up on a schedule"),
+        supported(
+            "backup",
+            Either(&[Switch, Map(&BACKUP)]),
+            "scheduled backups; the namespace's default fills unset keys, and `false` turns that off",
+        ),
     ],
 };
 
@@ -62,7 +66,7 @@ pub const BACKUP: Level = Level {
         supported(
             "keep",
             Either(&[KEPT, Map(&BACKUP_KEEP)]),
-            "the number of recent ones, or a mapping; default 7 daily, 4 weekly and 6 monthly ones",
+            "the number of recent ones, or a mapping; by default all stay",
         ),
         supported("dump", Command, "a command whose output is saved instead of the files; `/bin/sh` runs a string"),
     ],

@@ -94,7 +94,7 @@ fn protection(file: &mut File, entry: &mut Value, options: VolumeOptions) {
         put(&mut keys, "to", (!policy.to.is_empty()).then_some(&policy.to));
         put(&mut keys, "secret", policy.secret.as_ref().map(|name| declare_secret(file, name)));
         put(&mut keys, "dump", &policy.dump);
-        put(entry, "x-rialto.backup", keys);
+        put(entry, "x-rialto.backup", if policy.disabled { json!(false) } else { keys });
     }
 }
 

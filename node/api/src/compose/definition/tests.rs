@@ -54,9 +54,10 @@ fn a_definition_states_every_kind_of_setting() {
 #[test]
 fn a_definition_states_what_protects_its_volumes() {
     let spec = deploy(parse(
-        "services: {db: {image: db, volumes: ['data:/data', 'logs:/logs']}}
+        "services: {db: {image: db, volumes: ['data:/data', 'logs:/logs', 'cache:/cache']}}
 secrets: {key: {environment: KEY}}
 volumes:
+  cache: {x-rialto: {backup: false}}
   logs: {x-rialto: {snapshots: {}, backup: {}}}
   data:
     x-rialto:

@@ -114,8 +114,9 @@ fn volume_options(all: &mut Settings, path: &str, options: &VolumeOptions) {
         all.set(key("snapshots.schedule"), quoted(&schedule));
         retention(all, &key("snapshots.keep"), &keep);
     }
-    if let Some(policy @ BackupPolicy { to, secret, schedule, keep, dump }) = backup {
+    if let Some(policy @ BackupPolicy { to, secret, schedule, keep, dump, disabled }) = backup {
         all.optional(key("backup"), (*policy == BackupPolicy::default()).then_some("{}"));
+        all.optional(key("backup"), disabled.then_some(false));
         all.optional(key("backup.to"), (!to.is_empty()).then(|| quoted(to)));
         all.optional(key("backup.secret"), secret.as_ref().map(|named| with_details(named.name(), [sharing(named)])));
         all.optional(key("backup.schedule"), (!schedule.is_empty()).then(|| quoted(schedule)));
