@@ -71,6 +71,7 @@ pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
     let mut found = WordedPlan::new(plan::plan(&app, None, &spec), None, &spec);
     found.notes.splice(0..0, notes);
     found.notes.extend(plan::volume_notes(&app, &spec, None));
+    found.notes.extend(plan::survival_notes(&app, &spec, None));
     file::warn(&warnings);
     file::warn(&conditions);
     let warnings: Vec<_> = file::as_json(&warnings).into_iter().chain(file::as_json(&conditions)).collect();
@@ -110,7 +111,11 @@ pub async fn compare(
         found.notes.extend(service.container.mounts.docker_notice().map(|notice| format!("{name}: {notice}")));
     }
     if spec.services.values().any(|service| service.container.mounts.has_named()) {
-        found.notes.extend(plan::volume_notes(app, spec, Some(&client.volumes().await?.data.volumes)));
+        let listed = client.volume_list().await?;
+        found.notes.extend(plan::volume_notes(app, spec, Some(&listed.data.rows())));
+        found.notes.extend(plan::survival_notes(app, spec, Some((&listed.data.volumes, listed.members_seen))));
+    } else {
+        found.notes.extend(plan::survival_notes(app, spec, None));
     }
     Ok(found)
 }

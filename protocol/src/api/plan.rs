@@ -7,6 +7,7 @@ mod networks;
 mod port_variable;
 mod projects;
 mod secrets;
+mod survival;
 mod wording;
 mod written_files;
 
@@ -20,6 +21,7 @@ use crate::api::{VOLUME_MISSING, VolumeRow};
 use crate::model::{AppSpec, Mode, Sequence, ServiceSpec, template};
 pub use anonymous::image_volume_note;
 pub use projects::{NAME_THE_APP, other_project};
+pub use survival::survival_notes;
 pub use wording::WordedPlan;
 pub(super) use wording::conflict_changes;
 
@@ -306,11 +308,13 @@ fn start_first_notes(app: &str, spec: &AppSpec) -> Vec<String> {
     spec.services.iter().filter_map(note).collect()
 }
 
-/// Notes on how named volumes restrict the placement of an app. `volumes` lists the cluster's volumes, if they are
+/// Notes on how volumes with one copy restrict the placement of an app. `volumes` lists the cluster's volumes, if they are
 /// known.
 pub fn volume_notes(app: &str, spec: &AppSpec, volumes: Option<&[VolumeRow]>) -> Vec<String> {
     let of = |(service, spec): (&String, &ServiceSpec)| {
-        let names = spec.container.mounts.volumes.iter().filter_map(|volume| Some(volume.name.as_ref()?.of(app)));
+        let mounts = spec.container.mounts.volumes.iter();
+        let single = mounts.filter(|volume| spec.options().volume(&volume.path).copies < 2);
+        let names = single.filter_map(|volume| Some(volume.name.as_ref()?.of(app)));
         let text = names.collect::<BTreeSet<_>>().into_iter().map(|name| {
             let counts =
                 |row: &&VolumeRow| row.name == name && matches!(row.state.as_str(), "here" | "down" | VOLUME_MISSING);

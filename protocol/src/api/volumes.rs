@@ -27,6 +27,13 @@ pub struct VolumeList {
     pub volumes: Vec<VolumeDetails>,
 }
 
+impl VolumeList {
+    /// The volumes without their details.
+    pub fn rows(&self) -> Vec<VolumeRow> {
+        self.volumes.iter().map(|volume| volume.row.clone()).collect()
+    }
+}
+
 /// One volume, with what protects its data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]

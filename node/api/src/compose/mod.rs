@@ -210,9 +210,10 @@ async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> Resul
     let (name, mut started) = (loaded.app.clone(), loaded.spec.clone());
     started.services.retain(|_, service| service.replicas > 0);
     let found = api.read(move |view| {
-        (view.app(&name), view.outdated_secrets(&name), view.volumes(), apps::placement_error(view, &started))
+        let cluster = (view.volume_list(), view.members_seen());
+        (view.app(&name), view.outdated_secrets(&name), cluster, apps::placement_error(view, &started))
     });
-    let (deployed, outdated, volumes, unplaceable) = found.await?;
+    let (deployed, outdated, (volumes, machines), unplaceable) = found.await?;
     if let Some(problem) = unplaceable {
         report.warnings.push(report.locate(problem));
     }
@@ -233,7 +234,8 @@ async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> Resul
     for (name, service) in &spec.services {
         found.notes.extend(service.container.mounts.docker_notice().map(|notice| format!("{name}: {notice}")));
     }
-    found.notes.extend(plan::volume_notes(app, &spec, Some(&volumes)));
+    found.notes.extend(plan::volume_notes(app, &spec, Some(&volumes.rows())));
+    found.notes.extend(plan::survival_notes(app, &spec, Some((&volumes.volumes, machines))));
     found.notes.extend(api.image_volume_notes(&spec).await);
     let mut found = WordedPlan::new(found, deployed.as_ref().map(|deployed| &deployed.spec), &spec);
     found.mask();
