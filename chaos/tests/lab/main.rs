@@ -65,6 +65,7 @@ mod lab_locks;
 mod lab_logs;
 mod lab_machine_add;
 mod lab_market;
+mod lab_mirrors;
 mod lab_model;
 mod lab_monitoring;
 mod lab_names;
