@@ -1,4 +1,5 @@
-//! `make demo`: deploys an app on three machines, kills one machine and shows the replacement.
+//! `make demo`: deploys an app on three machines, kills one machine and shows the replacement. It then kills the
+//! machine of a database, and shows that its last write survived.
 //!
 //! The demo prints the programs' real output and measures every time that it shows.
 
@@ -10,7 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use comfy_table::Table;
-use rialto_chaos::netns::{Lab, Machine, REPLICAS, WEB, can_build, clear_on_interrupt, example, sweep};
+use rialto_chaos::netns::{
+    Lab, Machine, REPLICAS, WEB, can_build, can_mirror, clear_on_interrupt, example, sweep, until,
+};
 
 /// Longer than every target, so that a slow step is reported as a missed target and not as a timeout.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -132,7 +135,50 @@ fn on_machines(lab: &mut Lab, times: &mut Times) -> Result<()> {
     }
     times.add("boot of the failed machine → seen by all peers", began.elapsed(), None);
     show(lab.machine(victim), &["ps"])?;
-    serves(lab, &[0, 1, 2])
+    serves(lab, &[0, 1, 2])?;
+
+    match can_mirror() {
+        Ok(()) => mirrored_database(lab, times),
+        Err(reason) => {
+            println!("Skipping the mirrored database, because {reason}.\n");
+            Ok(())
+        }
+    }
+}
+
+/// Kills the machine of an SQLite database right after a write.
+fn mirrored_database(lab: &mut Lab, times: &mut Times) -> Result<()> {
+    const NOTE: &str = "written just before the failure";
+    let sql = |statement| ["exec", "diary.db.1", "--", "sqlite3", "/data/diary.db", statement];
+
+    step("A database gets a volume with `copies: 2`");
+    let file = example("mirror/compose.yaml").canonicalize().context("finding examples/mirror")?;
+    show(lab.machine(0), &["deploy", "-f", &file.to_string_lossy()])?;
+    let name = lab.machine(0).healthy_mirror("diary/data", TIMEOUT)?.copies.remove(0).machine;
+    let victim = lab.index_of(&name).context("no machine has the volume")?;
+    let survivor = (victim + 1) % MACHINES;
+    show(lab.machine(0), &["volume", "ls"])?;
+    let insert = format!("create table notes (text); insert into notes values ('{NOTE}')");
+    show(lab.machine(victim), &sql(&insert))?;
+
+    step(&format!("{name} fails with the database on it"));
+    let began = Instant::now();
+    lab.die(victim)?;
+    let select = sql("select text from notes");
+    lab.machine(survivor).ps_until("the database on its other copy", TIMEOUT, |rows| {
+        rows.iter().any(|row| row.app == "diary" && row.state == "running" && row.machine.as_ref() != Some(&name))
+    })?;
+    let read = || lab.machine(survivor).done(&select).map_err(|error| error.to_string());
+    let (output, _) = until("a response from the database", TIMEOUT, read)?;
+    ensure!(output.stdout.trim() == NOTE, "the last write is lost");
+    times.add("machine failure → database responds with its last write", began.elapsed(), Some(20.0));
+    show(lab.machine(survivor), &select)?;
+    show(lab.machine(survivor), &["volume", "ls"])?;
+
+    step(&format!("{name} boots, and its copy receives what has changed"));
+    lab.revive(victim)?;
+    lab.machine(survivor).healthy_mirror("diary/data", TIMEOUT)?;
+    show(lab.machine(survivor), &["volume", "ls"]).map(drop)
 }
 
 /// The demo without root: joining, placement and replacement with tasks that run no process.
@@ -152,6 +198,7 @@ fn on_loopback(lab: &mut Lab, times: &mut Times) -> Result<()> {
     );
     show(lab.machine(2), &["ps"])?;
 
+    println!("Skipping the mirrored database, because it needs containers.\n");
     step("m3 fails");
     let began = Instant::now();
     lab.die(2)?;
