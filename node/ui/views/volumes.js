@@ -9,6 +9,7 @@ import { can, session } from "../core/session.js";
 import { empty } from "../core/states.js";
 import { table } from "../core/table.js";
 import { action, badge, card, facts, pageHeader, time } from "../core/widgets.js";
+import { copyList, mirrorState, scrubButton } from "../workloads/copies.js";
 import { isActive, loadMoves, moveButton, moveTable } from "../workloads/moves.js";
 import { confirmRemoval } from "../workloads/remove.js";
 import { machineLink } from "../workloads/tasks.js";
@@ -54,13 +55,14 @@ function release({ name }) {
   });
 }
 
-/** @param {Api.VolumeRow} volume */
-function remove({ name, id, machine }) {
+/** @param {Api.VolumeDetails} volume */
+function remove({ name, id, machine, mirror }) {
+  const machines = mirror?.copies.map((copy) => copy.machine).join(", ") ?? machine;
   return confirmRemoval({
     kind: "volume",
     name,
     id,
-    effect: `This deletes its data from ${machine}. It cannot be undone.`,
+    effect: `This deletes its data from ${machines}. It cannot be undone.`,
     remove: (force) => api.delete(path`/v1/volumes/${id}`, { query: { force } }),
   });
 }
@@ -69,26 +71,32 @@ function remove({ name, id, machine }) {
 export function volumes({ root, signal }) {
   /** @type {Set<string>} */
   let moving = new Set();
-  const actions = (/** @type {Api.VolumeRow} */ row) =>
+  const actions = (/** @type {Api.VolumeDetails} */ row) =>
     ["down", "missing", "awaited"].includes(row.state)
       ? can("deployer") && action("Release", () => release(row), { small: true })
       : row.state !== "gone" && [
           can("deployer") && row.state === "here" && !moving.has(row.name) && moveButton(row),
+          can("deployer") && row.mirror && scrubButton(row),
           action("Measure", () => inspect(row), { small: true }),
           can("deployer") && action("", () => remove(row), { small: true, icon: "trash", title: `Remove ${row.name}` }),
         ];
   const list = table({
-    key: (/** @type {Api.VolumeRow} */ row) => `${row.name} ${row.id}`,
+    key: (/** @type {Api.VolumeDetails} */ row) => `${row.name} ${row.id}`,
     search: (row) => [row.name, row.machine, ...row.services].join(" "),
     empty: empty("No volumes", "A volume is created when a service that names it under `volumes` first starts."),
     columns: [
       { title: "Volume", sort: (row) => row.name, cell: (row) => h("b", null, row.name) },
       {
         title: "State",
-        sort: (row) => row.state,
-        cell: (row) => badge(...(STATES[row.state] ?? [row.state, "muted"])),
+        sort: (row) => row.mirror?.state ?? row.state,
+        cell: (row) => (row.mirror ? mirrorState(row.mirror) : badge(...(STATES[row.state] ?? [row.state, "muted"]))),
       },
-      { title: "Machine", class: "wide", sort: (row) => row.machine, cell: (row) => machineLink(row.machine) },
+      {
+        title: "Machine",
+        class: "wide",
+        sort: (row) => row.machine,
+        cell: (row) => (row.mirror ? copyList(row.mirror) : machineLink(row.machine)),
+      },
       { title: "Used by", class: "wide", cell: (row) => serviceLinks(row.services) },
       { title: "Created", class: "wide", sort: (row) => row.made_at, cell: (row) => time(row.made_at) },
       { title: "", class: "actions", cell: actions },
@@ -100,7 +108,7 @@ export function volumes({ root, signal }) {
   const load = () => Promise.all([api.get("/v1/volumes", { signal }), loadMoves(session.namespace, signal)]);
   live(root, signal, load, ([{ volumes: rows }, moves]) => {
     moving = new Set(moves.filter(isActive).flatMap((move) => move.volumes));
-    const subtitle = `${count(rows.length, "volume")} in ${session.namespace}. Each is on one machine.`;
+    const subtitle = `${count(rows.length, "volume")} in ${session.namespace}`;
     return [
       pageHeader("Volumes", { subtitle }),
       card(null, list(rows)),

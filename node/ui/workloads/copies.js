@@ -1,0 +1,37 @@
+// The copies of a block volume.
+
+import { api, path } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { bytes, count, sentence } from "../core/format.js";
+import { action, badge } from "../core/widgets.js";
+import { detail, machineLink } from "./tasks.js";
+
+/** @type {Record<string, import("../core/states.js").Tone>} */
+const TONES = { healthy: "ok", resyncing: "info", degraded: "warn", blocked: "bad" };
+
+/** @param {Api.MirrorStatus} mirror */
+export function mirrorState({ state, used, size, problems }) {
+  return [
+    badge(state, TONES[state] ?? "muted"),
+    detail(`${bytes(used)} of ${bytes(size)}`),
+    problems.map((problem) => detail(sentence(problem))),
+  ];
+}
+
+/** @param {Api.MirrorStatus} mirror */
+export function copyList({ copies }) {
+  return copies.map(({ machine, is_primary: isPrimary, state, percent, scrub }) => {
+    const notes = [
+      isPrimary && "primary",
+      typeof percent === "number" ? `${state}, ${percent}%` : state,
+      scrub && scrub.percent < 100 && `${scrub.percent}% scrubbed`,
+      scrub && scrub.repaired > 0 && `${count(scrub.repaired, "block")} repaired`,
+    ];
+    return h("div", { key: machine }, machineLink(machine), ` (${notes.filter(Boolean).join(", ")})`);
+  });
+}
+
+/** @param {Api.VolumeRow} volume */
+export function scrubButton({ id }) {
+  return action("Scrub", () => api.post(path`/v1/volumes/${id}/scrub`), { small: true });
+}
