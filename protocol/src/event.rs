@@ -66,6 +66,12 @@ pub enum ClientRequest {
         name: String,
         id: VolumeId,
     },
+    /// Reports an attempt to back up this machine's volume with this stored name. The reply is
+    /// [`crate::effect::Reply::Done`].
+    VolumeBackup {
+        name: String,
+        event: crate::model::backup_record::BackupEvent,
+    },
     /// Changes some services of an app and leaves the others. The reply is [`crate::effect::Reply::Changed`].
     Services {
         scope: Scope,

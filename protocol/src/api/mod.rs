@@ -29,6 +29,7 @@ mod tls;
 mod tokens;
 mod typed;
 mod usage;
+mod volume_backups;
 mod volume_moves;
 mod volumes;
 
@@ -60,6 +61,7 @@ pub use tokens::*;
 pub(crate) use typed::HOLD_PREFIX;
 pub use typed::{HoldWarning, TypedHistory, TypedRevision, TypedStatus};
 pub use usage::*;
+pub use volume_backups::*;
 pub use volume_moves::*;
 pub use volumes::*;
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::DefaultBackupBody;
 use crate::model::Resources;
 use crate::model::namespace::Namespace;
 
@@ -43,6 +44,9 @@ pub struct NamespaceBody {
     pub priorities: Option<(i32, i32)>,
     pub default_limits: AmountChanges,
     pub reclaim_grace_ms: Option<u64>,
+    /// The backup of the volumes that set none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<DefaultBackupBody>,
 }
 
 impl NamespaceBody {
@@ -69,6 +73,9 @@ impl NamespaceBody {
         }
         policy.priorities = self.priorities.unwrap_or(policy.priorities);
         policy.reclaim_grace_ms = self.reclaim_grace_ms.unwrap_or(policy.reclaim_grace_ms);
+        if let Some(changes) = &self.backup {
+            namespace.backup = changes.apply(namespace.backup.take());
+        }
         if let Some(fault) = namespace.fault() {
             return Err(fault);
         }
@@ -111,6 +118,17 @@ mod tests {
         let team =
             changed(Namespace::new("team"), json!({"guaranteed": {"cpu_millis": 1, "memory_bytes": 0}})).unwrap();
         assert_eq!(team.quota.guaranteed.0.len(), 1);
+    }
+
+    #[test]
+    fn a_default_backup_needs_a_target_and_a_secret_and_can_be_removed() {
+        for incomplete in [json!({"schedule": "@hourly"}), json!({"to": "/b"}), json!({"to": "b", "secret": "key"})] {
+            assert_eq!(changed(Namespace::new("team"), json!({"backup": incomplete})).unwrap_err().0, "backup");
+        }
+        let team = changed(Namespace::new("team"), json!({"backup": {"to": "/b", "secret": "key"}})).unwrap();
+        let team = changed(team, json!({"backup": {"keep": {"daily": 7}}})).unwrap();
+        assert_eq!(team.backup.as_ref().map(|backup| (backup.to.as_str(), backup.keep.daily)), Some(("/b", 7)));
+        assert_eq!(changed(team, json!({"backup": {"to": ""}})).unwrap().backup, None);
     }
 
     #[test]

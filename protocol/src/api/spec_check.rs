@@ -124,6 +124,9 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
     if let Some((field, message)) = service.container.fault() {
         return fault(&format!(".container.{field}"), message);
     }
+    if service.container.options().backup.is_some() && !service.is_backup_task() {
+        return fault(".container.network.task.backup", "only a peer can define a backup task".into());
+    }
     if let Some((field, message)) = service.volume_options_fault() {
         return fault(&format!(".metadata.options.{field}"), message);
     }

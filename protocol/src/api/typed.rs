@@ -78,6 +78,9 @@ pub struct TypedStatus {
     pub status: Status,
     /// Present while replacements are held back.
     pub hold: Option<HoldWarning>,
+    /// The volumes that have scheduled backups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volume_backups: Vec<super::VolumeBackupStatus>,
 }
 
 /// The warning that replacements are held back after a mass failure.
@@ -96,11 +99,13 @@ struct ReceivedStatus {
     status: Status,
     #[serde(default)]
     hold: Option<HoldWarning>,
+    #[serde(default)]
+    volume_backups: Vec<super::VolumeBackupStatus>,
 }
 
 impl From<ReceivedStatus> for TypedStatus {
-    fn from(ReceivedStatus { status, hold }: ReceivedStatus) -> Self {
-        Self { hold: hold.or_else(|| find_legacy_hold(&status)), status }
+    fn from(ReceivedStatus { status, hold, volume_backups }: ReceivedStatus) -> Self {
+        Self { hold: hold.or_else(|| find_legacy_hold(&status)), status, volume_backups }
     }
 }
 

@@ -12,6 +12,7 @@ use crate::ledger::change::{change_id, with_origin};
 use crate::ledger::index::awaited::AwaitedVolume;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::State;
+use crate::model::backup_record::{self, BackupRecord};
 use crate::model::{Guard, Mode, OnLost, Outcome, ServiceSpec};
 use crate::steward::{array, cron, slot};
 use crate::view::View;
@@ -29,7 +30,13 @@ impl View<'_> {
         let apps = documents.map(|(app, document)| self.app_backup(app, document));
         let (apps, volumes) = (apps.filter(|app| !app.changes.is_empty()).collect(), self.volume_backups());
         let protocol = self.brain.state().floor().map_or(0, |floor| floor.protocol);
-        LedgerBackup { apps, volumes, protocol, namespaces: self.brain.index().namespaces.records().cloned().collect() }
+        LedgerBackup {
+            apps,
+            volumes,
+            protocol,
+            repositories: self.repositories(),
+            namespaces: self.brain.index().namespaces.records().cloned().collect(),
+        }
     }
 
     /// The time on which the majority of the machines agree, in ms since the Unix epoch.
@@ -107,6 +114,12 @@ impl View<'_> {
         let ended = claims.iter().filter(|(_, entries)| array::last(service, entries.iter()).is_some());
         let latest = ended.filter_map(|(slot, _)| array::instant(slot)).filter(|at| *at <= now.wall).max();
         Some(due.settled.max(latest.unwrap_or(0))).filter(|cursor| *cursor > recorded)
+    }
+
+    /// The records of the volumes that have a backup. The state of the latest attempt stays behind with its machine.
+    fn repositories(&self) -> Vec<BackupRecord> {
+        let records = self.brain.index().volumes.backups.iter().filter(|record| record.success.is_some());
+        records.map(|record| BackupRecord { outcome: backup_record::Outcome::Succeeded, ..record.clone() }).collect()
     }
 
     /// The volumes that hold data, and those that a task may create after the backup.

@@ -85,6 +85,10 @@ impl Founding {
             check(Kind::NAMESPACE, name, record.namespace.fault().map(|(_, message)| message))?;
             self.write(Kind::NAMESPACE, name, encode(record));
         }
+        for record in &backup.repositories {
+            check(Kind::BACKUP, &record.name, record.fault())?;
+            self.write(Kind::BACKUP, &record.name, encode(record));
+        }
         // Peers receive one owner's records in order, so none learns of an app before it learns that its volume is gone.
         for volume in &backup.volumes {
             check(Kind::AWAITED_VOLUME, &volume.name, volume.fault())?;
@@ -189,6 +193,7 @@ mod tests {
     use crate::base::ids::{AppId, KeyId};
     use crate::ledger::index::awaited::AwaitedVolume;
     use crate::ledger::index::namespaces::NamespaceRecord;
+    use crate::model::backup_record::BackupRecord;
     use crate::model::namespace::Namespace;
 
     #[test]
@@ -206,6 +211,7 @@ mod tests {
             apps: vec![app],
             volumes: vec![AwaitedVolume { name: "data".into(), ..AwaitedVolume::default() }],
             protocol: 0,
+            repositories: vec![BackupRecord { name: "data".into(), ..BackupRecord::default() }],
             namespaces: vec![NamespaceRecord { namespace: Namespace::new("team"), version: 1, removed: false }],
         };
         let key = KeyId([1; 16]);

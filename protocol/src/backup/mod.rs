@@ -21,6 +21,7 @@ use crate::ledger::index::awaited::AwaitedVolume;
 use crate::ledger::index::namespaces::NamespaceRecord;
 use crate::ledger::record::RECORD_BYTES;
 use crate::model::Outcome;
+use crate::model::backup_record::BackupRecord;
 use crate::model::rollout::Progress;
 use crate::wire::PROTOCOL;
 pub use founding::{Founding, RestoreError};
@@ -37,6 +38,9 @@ pub struct LedgerBackup {
     /// The namespaces, including the removed ones, whose incarnation must not be used again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     namespaces: Vec<NamespaceRecord>,
+    /// Where the backups of the volumes are.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    repositories: Vec<BackupRecord>,
 }
 
 impl LedgerBackup {

@@ -258,6 +258,10 @@ impl Brain {
                 resources::volume_restored(&mut self.env, request, &scope, &name, id);
                 Event::Woke
             }
+            Input::Request { id: request, request: ClientRequest::VolumeBackup { name, event } } => {
+                resources::note_backup(&mut self.env, request, &name, event);
+                Event::Woke
+            }
             Input::Request { id: request, request: ClientRequest::Services { scope, change, app, action } } => {
                 let origin = requests::Origin { request, change, by: scope };
                 self.requests.change_services(&mut self.env, &origin, &app, action);

@@ -77,6 +77,7 @@ kinds! {
     pub(crate) ANONYMOUS_VOLUME = 88, "anonymous volume", describes_machine;
     pub EVICTION = 92, "eviction";
     pub(crate) RECEIPT = 95, "receipt";
+    pub(crate) BACKUP = 102, "backup", is_backed_up;
 }
 
 impl Kind {

@@ -13,7 +13,7 @@
 //! - Options that the closed types cannot hold: [`options`].
 //! - The volumes on a machine's disks: [`volume_scan`].
 //! - The snapshots of volumes: [`snapshots`]. Their schedules and those of backups: [`protection`].
-//! - Backups of volumes: `backup_policy` and [`backup_target`].
+//! - Backups of volumes: `backup_policy`, [`backup_target`], [`backup_task`] and [`backup_record`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -22,7 +22,9 @@ pub mod app;
 pub mod attachment;
 pub mod autoscale;
 mod backup_policy;
+pub mod backup_record;
 pub mod backup_target;
+pub mod backup_task;
 pub mod change;
 pub mod constraint;
 pub mod container;

@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::app::ServiceSpec;
+use super::backup_task::BackupTask;
 use super::container::{Container, path_fault};
 use super::copies::COPIES_MAX;
 use super::one_off::BaseService;
@@ -76,6 +77,9 @@ pub struct TaskOptions {
     /// A directory that outlives the task on its machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache: Option<Cache>,
+    /// Marks the task in which a peer runs restic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupTask>,
     /// Lets tests give the options another value than the default.
     #[cfg(test)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]

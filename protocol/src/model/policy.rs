@@ -74,7 +74,8 @@ impl Policy {
         let mut asks = service.container.asks();
         asks.extend(isolation_asks(&service.container));
         let mut step_images = service.container.pre_start.iter().filter_map(|step| step.image.as_deref());
-        asks.extend((service.image == "host" || step_images.any(|image| image == "host")).then(|| HOST_IMAGE.into()));
+        let runs_host = service.image == "host" && !service.is_backup_task();
+        asks.extend((runs_host || step_images.any(|image| image == "host")).then(|| HOST_IMAGE.into()));
         asks.extend(service.rollout.max_unavailable.map(|_| DISRUPTION_BUDGET.into()));
         asks.extend((service.network_mode == NetworkMode::Host).then(|| HOST_NETWORK.into()));
         if let Some(ask) = unallowed(&asks, &self.allow) {

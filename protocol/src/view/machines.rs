@@ -206,21 +206,23 @@ impl View<'_> {
 
     /// Like [`View::status`], and also identifies the warning about held replacements.
     pub fn typed_status(&self) -> TypedStatus {
-        self.typed(self.status())
+        self.typed(Reach::Cluster)
     }
 
     /// Like [`View::typed_status`], but counts and names only the tasks of the view's namespace.
     pub fn namespace_status(&self) -> TypedStatus {
-        self.typed(self.status_within(Reach::Namespace))
+        self.typed(Reach::Namespace)
     }
 
-    fn typed(&self, status: Status) -> TypedStatus {
+    fn typed(&self, reach: Reach) -> TypedStatus {
+        let (mut status, volume_backups) = (self.status_within(reach), self.backup_statuses(reach));
+        status.warnings.extend(self.backup_warnings(&volume_backups));
         let detail = (status.holding_back > 0).then(|| self.hold_detail(status.holding_back)).flatten();
         let hold = detail.and_then(|detail| {
             let index = status.warnings.iter().position(|warning| *warning == hold_warning(&detail))?;
             Some(HoldWarning { index, detail })
         });
-        TypedStatus { status, hold }
+        TypedStatus { status, hold, volume_backups }
     }
 
     /// Warnings about peers that exceed their write budget.

@@ -55,6 +55,7 @@ mod tls;
 mod tokens;
 mod usage;
 mod versions;
+mod volume_backups;
 mod volume_details;
 mod volume_groups;
 mod volume_moves;
@@ -86,6 +87,7 @@ pub use subnets::SubnetUsage;
 pub use task_service::TaskService;
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
+pub use volume_backups::{BackupJob, BackupSource};
 
 pub use crate::ledger::index::token_checker::{TokenChecker, TokenFault};
 

@@ -11,6 +11,6 @@ impl View<'_> {
 
     /// Adds the details to a row of [`View::volumes`].
     pub fn volume_details(&self, row: VolumeRow) -> VolumeDetails {
-        VolumeDetails { mirror: None, row }
+        VolumeDetails { mirror: None, backup: self.backup_of_row(&row), row }
     }
 }

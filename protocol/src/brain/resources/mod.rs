@@ -2,6 +2,7 @@
 //!
 //! - `volumes`: creates, removes and releases named volumes.
 //! - `awaited`: ends a restored cluster's wait for a volume.
+//! - `backups`: records the attempts to back up this machine's volumes.
 //! - `presence`: records which volumes are missing from this machine's disks, and those that the ledger lacks.
 //! - `restores`: records a volume whose data a restore has written.
 //! - `listeners`: publishes the addresses and ports of this machine.
@@ -10,6 +11,7 @@
 //! - `subnets`: assigns subnets and virtual addresses, and detects port conflicts.
 
 mod awaited;
+mod backups;
 mod listeners;
 mod namespaces;
 mod presence;
@@ -20,6 +22,7 @@ mod volumes;
 
 use crate::base::ids::VolumeId;
 use crate::model::network::OverflowSetting;
+pub(super) use backups::note_backup;
 pub(super) use listeners::set_listeners;
 pub(super) use namespaces::{check_policy, existing_namespace, raise_floor_for_api, remove_namespace, set_namespace};
 pub(super) use restores::volume_restored;

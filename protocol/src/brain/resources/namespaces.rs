@@ -13,7 +13,7 @@ use crate::model::access::Scope;
 use crate::model::app::NAMESPACE;
 use crate::model::namespace::{NAMESPACES_MAX, Namespace, unqualify};
 use crate::model::{AppSpec, ServiceSpec};
-use crate::wire::PROTOCOL_SAFETY;
+use crate::wire::{PROTOCOL_POOL, PROTOCOL_SAFETY};
 
 /// The name in messages of a service's access to the API.
 const API_FEATURE: &str = "x-rialto.api";
@@ -35,7 +35,10 @@ pub(in crate::brain) fn set_namespace(
         return Err(RequestError::Denied(message));
     }
     namespace.incarnation = namespaces.record(&namespace.name).map_or(0, |last| last.namespace.incarnation);
-    env.require_protocol(PROTOCOL_SAFETY, "a namespace")?;
+    match namespace.backup {
+        Some(_) => env.require_protocol(PROTOCOL_POOL, "a default backup")?,
+        None => env.require_protocol(PROTOCOL_SAFETY, "a namespace")?,
+    }
     write_namespace(env, namespace, false, user, if exists { "changed" } else { "created" });
     env.cx.reply_when_durable(request, Reply::Done);
     Ok(())

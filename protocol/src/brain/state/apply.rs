@@ -125,6 +125,7 @@ impl State {
             Kind::ARRIVAL => self.read_arrival(cx, owner, id, bytes),
             Kind::RELEASE => self.read_release(cx, owner, id, bytes),
             Kind::AWAITED_VOLUME => self.read_awaited(cx, owner, id, bytes),
+            Kind::BACKUP => self.read_backup(cx, owner, id, bytes),
             Kind::SECRET => self.read_secret(cx, owner, id, bytes),
             Kind::SEAL => self.read_seal(cx, owner, id, bytes),
             Kind::EVENT => self.read_event(cx, owner, id, value),

@@ -9,6 +9,7 @@ use crate::base::ids::{MoveId, PeerId, VolumeId};
 use crate::brain::context::Context;
 use crate::ledger::index::awaited::AwaitedVolume;
 use crate::model::Volume;
+use crate::model::backup_record::BackupRecord;
 use crate::model::namespace::stored_fault;
 use crate::model::volume::{Released, SIZE_BYTES_MAX, whole_name_fault};
 use crate::model::volume_move::{Arrival, MOVED_VOLUMES_MAX, VolumeMove};
@@ -51,6 +52,19 @@ impl State {
         let awaited = checked(cx, owner, value, |one: &AwaitedVolume| one.name == name && one.fault().is_none())?;
         self.index.volumes.awaited.take(owner, name, awaited);
         Some(Applied::AwaitedVolume { name: name.into() })
+    }
+
+    /// Only views read this record, so no component follows it.
+    pub(super) fn read_backup(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        name: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let record = checked(cx, owner, value, |one: &BackupRecord| one.name == name && one.fault().is_none())?;
+        self.index.volumes.backups.take(owner, name, record);
+        None
     }
 
     pub(super) fn read_volume_size(

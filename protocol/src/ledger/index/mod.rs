@@ -4,6 +4,7 @@
 //! and `invitations` index their own records. If a new value cannot be decoded, the last valid one stays in effect.
 
 pub(crate) mod awaited;
+pub(crate) mod backups;
 mod changes;
 mod disk_use;
 mod ended_runs;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::awaited::AwaitedVolumes;
+use super::backups::BackupRecords;
 use super::volume_moves::VolumeMoves;
 use super::volume_sets::VolumeSet;
 use crate::base::ids::{PeerId, VolumeId};
@@ -19,6 +20,7 @@ pub struct Volumes {
     /// The volumes whose data has not come back since the cluster was restored.
     pub(crate) awaited: AwaitedVolumes,
     pub(crate) moves: VolumeMoves,
+    pub(crate) backups: BackupRecords,
     /// The volumes whose machines cannot find their data.
     pub(crate) missing: VolumeSet,
     /// The anonymous volumes that machines keep for replicas.

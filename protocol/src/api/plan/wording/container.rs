@@ -31,6 +31,7 @@ pub(super) fn list(all: &mut Settings, container: &Container) {
         health(all, check);
     }
     // Only `rialto run` sets it.
+    all.optional("backup task", container.options().backup.as_ref().map(|_| "true"));
     all.optional("--service", container.base_service().map(|base| format!("{}.{}", base.app, base.service)));
     isolation(all, container);
     network(all, &container.network);

@@ -1,0 +1,356 @@
+//! Queries about the backups of volumes: their settings, their state, and the machine that can read them.
+
+use std::collections::BTreeSet;
+
+use super::{Reach, View};
+use crate::api::{VolumeBackupStatus, VolumeRow};
+use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::time::rfc3339;
+use crate::brain::volumes;
+use crate::membership::State;
+use crate::model::backup_record::BackupRecord;
+use crate::model::backup_target::Target;
+use crate::model::container::unallowed;
+use crate::model::format::time;
+use crate::model::namespace::{cli_for, qualify, unqualify};
+use crate::model::protection::{BackupPolicy, Retention};
+use crate::model::{ClaimState, Executor, Machine, TaskSpec, Volume};
+use crate::steward::backups::Timing;
+use crate::wire::PROTOCOL_POOL;
+
+/// The most warnings about backups in a status.
+const WARNINGS_MAX: usize = 20;
+/// A backup task that has not started after this time, in ms, has lost the peer that wanted it.
+const ABANDONED_MS: u64 = 600_000;
+const NO_TARGET: &str =
+    "it has no target; set x-rialto.backup.to, or a default with `rialto namespace set --backup-to`";
+
+/// A volume's settings, combined with the default of its namespace.
+struct Settings {
+    policy: BackupPolicy,
+    cron: String,
+    /// The app that set them.
+    app: Option<AppId>,
+}
+
+impl Settings {
+    /// The target and the name of its secret in the namespace.
+    fn destination(&self) -> Option<(Target, String)> {
+        let app = self.app.as_ref().map_or("", |app| &app.name);
+        Some((Target::parse(&self.policy.to).ok()?, self.policy.secret.as_ref()?.of(app)))
+    }
+}
+
+/// What this machine needs to back up one of its volumes.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct BackupJob {
+    pub volume: Volume,
+    pub target: Target,
+    /// The name of the secret in the volume's namespace.
+    pub secret: String,
+    pub keep: Retention,
+    /// Whether `keep` applies separately to the backups of earlier volumes with this name.
+    pub spares_predecessors: bool,
+    pub dump: Vec<String>,
+    /// The time until the next scheduled attempt, in ms. It is 0 if one is due.
+    pub due_in_ms: u64,
+    pub is_retry: bool,
+    /// Whether the ledger has an attempt without an end. If none runs here, it was interrupted.
+    pub is_unfinished: bool,
+    app: Option<AppId>,
+}
+
+/// Where a volume's backups are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupSource {
+    pub target: Target,
+    pub repository: Target,
+    /// The name of the secret in the volume's namespace.
+    pub secret: String,
+    /// The machine that took the last backup, and that backup's ID and size.
+    pub machine: Option<String>,
+    pub last: Option<(String, u64)>,
+    pub is_dump: bool,
+}
+
+impl View<'_> {
+    /// The first backup setting raises the floor, so most clusters without one need no search.
+    fn may_have_backups(&self) -> bool {
+        self.brain.state().floor().is_some_and(|floor| floor.protocol >= PROTOCOL_POOL)
+    }
+
+    fn backup_settings(&self, stored: &str) -> Option<Settings> {
+        self.may_have_backups().then_some(())?;
+        let default = self.brain.index().namespaces.get(unqualify(stored).0)?.backup.as_ref();
+        let declared = self.brain.state().declared_volume(stored).unwrap_or_default();
+        let policy = BackupPolicy::effective(declared.options.backup.as_ref(), default)?;
+        Some(Settings { cron: policy.cron().cron, policy, app: declared.backup_by.map(|(app, _)| app) })
+    }
+
+    /// The record of a volume, unless it is from an earlier namespace of the same name.
+    fn backup_record(&self, stored: &str) -> Option<&BackupRecord> {
+        let (index, namespace) = (self.brain.index(), unqualify(stored).0);
+        let (_, record) = index.volumes.backups.get(stored)?;
+        (index.namespaces.get(namespace)?.incarnation == record.incarnation).then_some(record)
+    }
+
+    fn backup_timing<'a>(&'a self, volume: &Volume, settings: &'a Settings) -> Timing<'a> {
+        let (record, now) = (self.backup_record(&volume.name), self.cluster_time());
+        Timing { cron: &settings.cron, to: &settings.policy.to, made_at: volume.made_at, record, now }
+    }
+
+    /// The namespaces in which a volume may have backups.
+    fn namespaces_with_backups(&self, reach: Reach) -> BTreeSet<&str> {
+        if !self.may_have_backups() {
+            return BTreeSet::new();
+        }
+        let defaults = self.brain.index().namespaces.iter().filter(|namespace| namespace.backup.is_some());
+        let apps = self.apps_within(reach).filter(|(_, document)| {
+            let mut options = document.spec.services.values().flat_map(|service| service.options().volumes());
+            options.any(|(_, options)| options.backup.as_ref().is_some_and(|policy| !policy.disabled))
+        });
+        let all = defaults.map(|one| one.name.as_str()).chain(apps.map(|(app, _)| app.namespace.as_str()));
+        all.filter(|namespace| self.only(reach).is_none_or(|only| only == *namespace)).collect()
+    }
+
+    /// The current volumes of those namespaces, each with its machine.
+    fn backup_candidates(&self, reach: Reach) -> Vec<(PeerId, &Volume)> {
+        let namespaces = self.namespaces_with_backups(reach);
+        let all = self.brain.index().volumes.iter().take_while(|_| !namespaces.is_empty());
+        let selected = all.filter(|(owner, volume)| {
+            namespaces.contains(unqualify(&volume.name).0) && volumes::volume_counts(&self.brain.env, owner, volume)
+        });
+        selected.map(|(owner, volume)| (*owner, volume)).collect()
+    }
+
+    /// Whether any backup is configured, so that machines need restic.
+    pub fn needs_restic(&self) -> bool {
+        !self.namespaces_with_backups(Reach::Cluster).is_empty()
+    }
+
+    /// The jobs of all volumes that this machine can back up. `None` if it has no volume.
+    pub fn own_backup_jobs(&self) -> Option<Vec<BackupJob>> {
+        let (me, index) = (self.brain.me(), &self.brain.index().volumes);
+        index.of(&me).next()?;
+        let namespaces = self.namespaces_with_backups(Reach::Cluster);
+        let own = index.of(&me).filter(|volume| namespaces.contains(unqualify(&volume.name).0));
+        Some(
+            own.filter_map(|volume| self.backup_job(&volume.name).ok().filter(|job| job.volume.id == volume.id))
+                .collect(),
+        )
+    }
+
+    /// The job of the volume with this stored name.
+    ///
+    /// # Errors
+    ///
+    /// Gives the reason why this machine cannot back it up.
+    pub fn backup_job(&self, stored: &str) -> Result<BackupJob, &'static str> {
+        let env = &self.brain.env;
+        let settings = self.backup_settings(stored).ok_or(NO_TARGET)?;
+        let (target, secret) = settings.destination().ok_or(NO_TARGET)?;
+        let held = volumes::holder(env, stored).filter(|(holder, _)| *holder == self.brain.me());
+        let (me, volume) = held.ok_or("it is on another machine now")?;
+        if self.brain.index().volumes.awaited.get(stored).is_some() {
+            return Err("it awaits its data after the cluster was restored");
+        }
+        if self.brain.index().volumes.missing.has(&me, &volume.id) {
+            return Err("its data is missing on its machine");
+        }
+        if volumes::transit_of(env, stored).is_some() {
+            return Err("it is moving to another machine");
+        }
+        let timing = self.backup_timing(volume, &settings);
+        let next = timing.next();
+        Ok(BackupJob {
+            volume: volume.clone(),
+            target,
+            secret,
+            keep: settings.policy.keep,
+            spares_predecessors: timing.spares_predecessors(),
+            dump: settings.policy.dump.clone(),
+            due_in_ms: next.map_or(u64::MAX, |next| next.at.saturating_sub(timing.now)),
+            is_retry: next.is_some_and(|next| next.is_retry),
+            is_unfinished: timing.record.is_some_and(|record| record.outcome.is_running()),
+            app: settings.app.clone(),
+        })
+    }
+
+    /// The running tasks in which a job's `dump` may run, writers first. They belong to the app that set the command,
+    /// so that no app runs a command in another.
+    pub fn dump_tasks(&self, job: &BackupJob) -> Vec<ClaimId> {
+        let running = self.brain.bidder().claims.values().filter(|mine| mine.claim.state == ClaimState::Running);
+        let rank = |spec: &TaskSpec| {
+            let mounts = spec.container.mounts.volumes.iter().filter(|mount| !mount.read_only);
+            let mut written = mounts.filter_map(|mount| mount.name.as_ref());
+            let writes = written.any(|name| name.stored(&spec.task.app) == job.volume.name);
+            (!writes, spec.container.network.sidecar, spec.task.to_string())
+        };
+        let mut tasks: Vec<_> = running
+            .filter(|mine| Some(&mine.claim.task.app) == job.app.as_ref())
+            .filter_map(|mine| Some((mine.spec.as_ref()?, mine.claim.id)))
+            .filter(|(spec, _)| spec.volumes.values().any(|id| *id == job.volume.id))
+            .collect();
+        tasks.sort_by_cached_key(|(spec, _)| rank(spec));
+        tasks.into_iter().map(|(_, claim)| claim).collect()
+    }
+
+    /// The state of the backup of the volume with this stored name, if it has any settings.
+    fn backup_status(&self, stored: &str) -> Option<VolumeBackupStatus> {
+        let (settings, record, (namespace, name)) =
+            (self.backup_settings(stored)?, self.backup_record(stored), unqualify(stored));
+        let held = volumes::holder(&self.brain.env, stored)
+            .filter(|_| self.brain.index().volumes.awaited.get(stored).is_none());
+        let is_up = held.is_some_and(|(holder, _)| self.brain.members().state(&holder) <= State::Suspect);
+        let repository = settings.destination().map(|(target, _)| target.of_volume(stored).to_string());
+        let timing = held.filter(|_| repository.is_some()).map(|(_, volume)| self.backup_timing(volume, &settings));
+        let success = record.and_then(|record| record.success.as_ref());
+        let failure = record.and_then(|record| record.failure.as_ref()).map(|one| (Some(one.at), one.message.as_str()));
+        let is_failing = record.is_some_and(|record| record.outcome.is_failing());
+        let warning = success.and_then(|one| Some((Some(one.ended_at), one.stored.warning.as_deref()?)));
+        let current = match (&repository, is_failing) {
+            (None, _) => Some((None, NO_TARGET)),
+            (_, true) => failure,
+            (_, false) => warning,
+        };
+        Some(VolumeBackupStatus {
+            namespace: namespace.into(),
+            volume: name.into(),
+            succeeded_at: success.map(|success| rfc3339(success.started_at)),
+            age_ms: success.map(|success| self.cluster_time().saturating_sub(success.started_at)),
+            failed_at: current.or(failure).and_then(|(at, _)| at).map(rfc3339),
+            error: current.or(failure).map(|(_, message)| message.into()),
+            next_at: timing.and_then(|timing| timing.next()).map(|next| rfc3339(next.at)),
+            running: is_up && record.is_some_and(|record| record.outcome.is_running()),
+            failed: current.is_some(),
+            overdue: timing.is_some_and(|timing| timing.is_overdue(is_up)),
+            repository,
+        })
+    }
+
+    /// The state of a listed volume's backup. A volume that another has replaced has none.
+    pub(super) fn backup_of_row(&self, row: &VolumeRow) -> Option<VolumeBackupStatus> {
+        let stored = qualify(self.namespace, &row.name);
+        let is_current = volumes::holder(&self.brain.env, &stored).is_none_or(|(_, held)| held.id.hex() == row.id);
+        self.backup_status(&stored).filter(|_| is_current)
+    }
+
+    /// The backups of all current volumes within `reach`, by namespace and name.
+    pub(super) fn backup_statuses(&self, reach: Reach) -> Vec<VolumeBackupStatus> {
+        let volumes = self.backup_candidates(reach).into_iter();
+        let mut all: Vec<_> = volumes.filter_map(|(_, volume)| self.backup_status(&volume.name)).collect();
+        all.sort_by(|one, other| (&one.namespace, &one.volume).cmp(&(&other.namespace, &other.volume)));
+        all
+    }
+
+    /// The backups that this peer's metrics cover: those of its own volumes, and of the machines that are down.
+    pub fn monitored_backups(&self, is_meant: impl Fn(&str) -> bool) -> Vec<VolumeBackupStatus> {
+        let mut volumes = self.backup_candidates(Reach::Cluster);
+        volumes.retain(|(holder, volume)| {
+            is_meant(unqualify(&volume.name).0)
+                && (*holder == self.brain.me() || self.brain.members().state(holder) > State::Suspect)
+        });
+        volumes.into_iter().filter_map(|(_, volume)| self.backup_status(&volume.name)).collect()
+    }
+
+    /// Describes the backups that failed or are overdue.
+    pub(super) fn backup_warnings(&self, backups: &[VolumeBackupStatus]) -> Vec<String> {
+        let warning = |backup: &VolumeBackupStatus| {
+            let volume = self.titled(&backup.namespace, backup.volume.clone());
+            let last =
+                backup.age_ms.map_or("it has no backup yet".into(), |ms| format!("its last one is {} old", time(ms)));
+            match backup.error.as_ref().filter(|_| backup.failed) {
+                Some(error) => format!("the backup of volume {volume} failed, and {last}: {error}"),
+                None => format!(
+                    "the backup of volume {volume} is overdue, and {last}; `{} volume backup {} --now` starts one",
+                    cli_for(&backup.namespace),
+                    backup.volume
+                ),
+            }
+        };
+        backups.iter().filter(|backup| backup.failed || backup.overdue).take(WARNINGS_MAX).map(warning).collect()
+    }
+
+    /// Finds the backups of a volume of this namespace, which need not exist. They are where the last one was stored, or
+    /// else where the next one would be.
+    pub fn backup_source(&self, name: &str) -> Option<BackupSource> {
+        let stored = qualify(self.namespace, name);
+        let (settings, success) =
+            (self.backup_settings(&stored), self.backup_record(&stored).and_then(|record| record.success.as_ref()));
+        let recorded = success.and_then(|one| Some((Target::parse(&one.stored.to).ok()?, one.stored.secret.clone())));
+        let (target, secret) = match (recorded, settings.as_ref().and_then(Settings::destination)) {
+            // The secret may have a new name.
+            (Some((was, _)), Some((target, secret))) if was == target => (target, secret),
+            (recorded, configured) => recorded.or(configured)?,
+        };
+        let has_dump = settings.is_some_and(|settings| !settings.policy.dump.is_empty());
+        Some(BackupSource {
+            repository: target.of_volume(&stored),
+            target,
+            secret,
+            machine: success.map(|success| success.machine.clone()),
+            last: success.map(|success| (success.stored.id.clone(), success.stored.bytes)),
+            is_dump: success.map_or(has_dump, |success| success.stored.is_dump),
+        })
+    }
+
+    /// Chooses the machine on which restic runs, and returns its ID and name. It is this one if `must_be_here`.
+    /// Otherwise the machine `preferred` comes first, and then this one.
+    ///
+    /// # Errors
+    ///
+    /// Explains what a machine or the namespace must allow.
+    pub fn restic_machine(
+        &self,
+        (target, repository): (&Target, &Target),
+        preferred: Option<&str>,
+        must_be_here: bool,
+    ) -> Result<(PeerId, String), String> {
+        let (index, me, namespace) = (self.brain.index(), self.brain.me(), self.namespace);
+        let asks = Vec::from_iter(repository.directory().map(|path| format!("bind={path}")));
+        if index.namespaces.get(namespace).is_some_and(|own| unallowed(&asks, &own.policy.allow).is_some()) {
+            return Err(format!(
+                "namespace {namespace} does not allow the directory {target}; a cluster administrator can allow it with \
+                 `rialto namespace set {namespace} --allow 'bind={target}/{namespace}/*'`"
+            ));
+        }
+        let is_usable = |peer: &PeerId, machine: &Machine| {
+            machine.executor == Executor::Container
+                && !machine.draining
+                && !self.has_departed(peer)
+                && self.brain.members().state(peer) == State::Alive
+        };
+        let machines = index.machines.iter();
+        let mut machines: Vec<_> =
+            machines.filter(|(peer, one)| if must_be_here { **peer == me } else { is_usable(peer, one) }).collect();
+        machines.sort_by_key(|(peer, machine)| (Some(machine.name.as_str()) != preferred, **peer != me));
+        let (_, first) = machines.first().ok_or("no machine that is up can run restic")?;
+        let allowing = machines.iter().find(|(_, machine)| unallowed(&asks, &machine.allows).is_none());
+        allowing.map(|(peer, machine)| (**peer, machine.name.clone())).ok_or_else(|| {
+            let name = &first.name;
+            format!(
+                "{name} does not allow the directory {target}; add \"bind={target}/*\" to 'allow' in its rialtod.toml"
+            )
+        })
+    }
+
+    /// Whether a task of this machine exists only to run restic.
+    pub fn is_backup_task(&self, claim: &ClaimId) -> bool {
+        let spec = self.brain.bidder().claims.get(claim).and_then(|mine| mine.spec.as_ref());
+        spec.is_some_and(|spec| spec.container.options().backup.is_some())
+    }
+
+    /// The names of this namespace's backup tasks that are left over from a peer that stopped.
+    pub fn abandoned_backup_tasks(&self) -> Vec<String> {
+        let now = self.cluster_time();
+        let old = self.apps_within(Reach::Namespace).filter(|(_, document)| {
+            let mut marks = document.spec.services.values().map(|service| service.container.options().backup.as_ref());
+            document.spec.single_run
+                && marks.all(|mark| mark.is_some_and(|mark| mark.created_at.saturating_add(ABANDONED_MS) < now))
+        });
+        let is_running = |app: &str| self.claims(app).iter().any(|one| one.reachable && one.row.state == "running");
+        old.map(|(app, _)| app.name.clone()).filter(|app| !is_running(app)).collect()
+    }
+}
