@@ -9,6 +9,9 @@ use crate::calls::{Query, escaped};
 use crate::transport::Call;
 use crate::{Client, Error};
 
+/// How long a peer may take to start restic and to list a repository.
+pub(crate) const REPOSITORY_TIME: std::time::Duration = std::time::Duration::from_secs(300);
+
 /// The receiving half of a session.
 #[derive(Debug)]
 pub struct SessionReader {
@@ -60,8 +63,18 @@ impl Client {
         self.upgraded(query.0, Open::Write { path: "/".into(), kept: true }).await
     }
 
+    /// Opens a session that yields a stored dump of a volume (`GET /v1/volumes/{name}/dumps/{id}`).
+    pub async fn volume_dump_session(&self, name: &str, id: &str) -> Result<(SessionReader, SessionWriter), Error> {
+        let path = format!("/v1/volumes/{}/dumps/{}", escaped(name), escaped(id));
+        self.upgrade(Call::get(path).waiting(REPOSITORY_TIME), Open::Read { path: "/".into() }).await
+    }
+
     async fn upgraded(&self, path: String, open: Open) -> Result<(SessionReader, SessionWriter), Error> {
-        let call = Call { upgrade: Some(UPGRADE), ..Call::get(path) };
+        self.upgrade(Call::get(path), open).await
+    }
+
+    async fn upgrade(&self, call: Call, open: Open) -> Result<(SessionReader, SessionWriter), Error> {
+        let call = Call { upgrade: Some(UPGRADE), ..call };
         let (peer, response) = self.open(call).await?;
         let broke = |why: String| Error::BrokeOff { peer: peer.clone(), why };
         let upgraded = hyper::upgrade::on(response).await.map_err(|error| broke(error.to_string()))?;

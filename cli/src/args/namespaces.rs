@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args as Group, Subcommand};
 use rialto_protocol::api::AmountChanges;
+use rialto_protocol::model::protection::Retention;
 
 use crate::{amounts, human};
 
@@ -82,6 +83,18 @@ pub struct NamespaceSettings {
     /// Longest grace period of a task that is preempted for another namespace; initially 30s.
     #[arg(long, value_name = "DURATION", value_parser = human::duration)]
     pub reclaim_grace: Option<Duration>,
+    /// Back up the volumes that name no target to S3, SFTP or a directory; `none` ends that.
+    #[arg(long, value_name = "TARGET")]
+    pub backup_to: Option<String>,
+    /// Secret in the namespace with the password and the target's credentials.
+    #[arg(long, value_name = "NAME")]
+    pub backup_secret: Option<String>,
+    /// Schedule of those backups, in UTC; initially `@daily`.
+    #[arg(long, value_name = "CRON")]
+    pub backup_schedule: Option<String>,
+    /// Backups to keep, such as `30` or `daily=7,weekly=4`; initially `all`.
+    #[arg(long, value_name = "RETENTION", value_parser = retention)]
+    pub backup_keep: Option<Retention>,
 }
 
 /// Inclusive ranges of ports.
@@ -95,6 +108,10 @@ fn ports(text: &str) -> Result<PortRanges, String> {
     };
     let ranges: Option<_> = text.split(',').filter(|_| text != amounts::NONE).map(range).collect();
     ranges.map(PortRanges).ok_or_else(|| "expected ports and ranges, as in 80,8000-8999".into())
+}
+
+fn retention(text: &str) -> Result<Retention, String> {
+    if text == "all" { Ok(Retention::default()) } else { text.parse() }
 }
 
 fn priorities(text: &str) -> Result<(i32, i32), String> {

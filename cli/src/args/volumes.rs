@@ -86,11 +86,12 @@ continue from a backup, use `rialto volume restore` instead.")]
         #[arg(short, long)]
         yes: bool,
     },
-    /// Write the contents of a volume to a tar archive.
+    /// Write the contents of a volume to a tar archive, or with `--now` to its backup target.
     #[command(after_help = "\
 Examples:
   rialto volume backup shop/pgdata pgdata.tar
   rialto volume backup shop/pgdata | zstd > pgdata.tar.zst
+  rialto volume backup shop/pgdata --now    # to the target in x-rialto.backup
 
 The archive is not a snapshot: files that a task writes during the backup may be incomplete. Scale
 the service to 0 first, or use the program's own backup tool.")]
@@ -100,6 +101,33 @@ the service to 0 first, or use the program's own backup tool.")]
         /// Archive to write, or `-` for stdout.
         #[arg(value_name = "FILE|-", default_value = "-")]
         file: PathBuf,
+        /// Take the scheduled backup now, and print its ID. It continues if this command is interrupted.
+        #[arg(long, conflicts_with_all = ["file", "machine"])]
+        now: bool,
+    },
+    /// List the backups in a volume's repository.
+    #[command(after_help = "\
+Example:
+  rialto volume backups shop/pgdata
+
+This also works while the volume's machine is down, and after the volume was deleted.")]
+    Backups {
+        /// Name of the volume.
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Write a backup that holds the output of a `dump` command to stdout.
+    #[command(after_help = "\
+Examples:
+  rialto volume dump shop/pgdata > shop.sql
+  rialto volume dump shop/pgdata --from 4f3ed9df | rialto exec -i shop.db -- psql -U postgres")]
+    Dump {
+        /// Name of the volume.
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// ID of the backup, from `rialto volume backups`.
+        #[arg(long, value_name = "ID", default_value = "latest")]
+        from: String,
     },
     /// Replace the contents of a volume with a tar archive or a directory.
     #[command(after_help = "\

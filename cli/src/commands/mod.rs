@@ -62,6 +62,7 @@ mod ui;
 mod usage;
 mod version;
 mod volume;
+mod volume_backups;
 mod volume_move;
 mod volume_restore;
 mod wait;

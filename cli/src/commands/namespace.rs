@@ -1,12 +1,12 @@
 //! `rialto namespace`: creates, changes, lists and removes namespaces.
 
 use rialto_client::Client;
-use rialto_protocol::api::{AmountChanges, NamespaceBody};
+use rialto_protocol::api::{AmountChanges, DefaultBackupBody, NamespaceBody};
 use rialto_protocol::model::Resources;
 use rialto_protocol::model::namespace::Namespace;
 
 use crate::args::{Namespace as Action, NamespaceSettings};
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
 use crate::{amounts, human, table};
 
@@ -15,12 +15,14 @@ pub async fn namespace(client: &Client, out: Output, action: Action) -> Result<(
         Action::Create(settings) => {
             let body = body(&settings, &Namespace::new(&settings.name));
             let created = client.create_namespace(&settings.name, &body).await?.data;
+            check_backup(&body, &created)?;
             report(format!("created namespace {}", created.name));
             out.data(&created, String::new)
         }
         Action::Set(settings) => {
             let body = body(&settings, &client.inspect_namespace(&settings.name).await?.data);
             let changed = client.change_namespace(&settings.name, &body).await?.data;
+            check_backup(&body, &changed)?;
             report(format!("updated namespace {}", changed.name));
             out.data(&changed, String::new)
         }
@@ -57,7 +59,20 @@ fn body(settings: &NamespaceSettings, current: &Namespace) -> NamespaceBody {
     body.priorities = settings.priorities;
     body.default_limits = merged(&settings.default_limits, &current.policy.default_limits);
     body.reclaim_grace_ms = settings.reclaim_grace.map(|grace| grace.as_millis().try_into().unwrap_or(u64::MAX));
+    let mut backup = DefaultBackupBody::default();
+    backup.to = settings.backup_to.clone().map(|to| if to == amounts::NONE { String::new() } else { to });
+    (backup.secret, backup.schedule) = (settings.backup_secret.clone(), settings.backup_schedule.clone());
+    backup.keep = settings.backup_keep;
+    body.backup = Some(backup).filter(|backup| *backup != DefaultBackupBody::default());
     body
+}
+
+/// A peer ignores the settings that it does not know.
+fn check_backup(body: &NamespaceBody, stored: &Namespace) -> Result<(), Failure> {
+    match body.backup.as_ref().is_some_and(|backup| backup.to.as_deref() != Some("")) && stored.backup.is_none() {
+        true => Err(Failure::new(Exit::Failed, "the peer is too old for a default backup").hint("upgrade rialtod")),
+        false => Ok(()),
+    }
 }
 
 /// Combines the occurrences of an option. An empty one removes all current amounts.
@@ -90,6 +105,14 @@ fn details(namespace: &Namespace) -> String {
         ("default limits", or_none(amounts::show(&policy.default_limits))),
         ("reclaim grace", human::seconds(policy.reclaim_grace_ms.div_ceil(1_000))),
     ]);
+    if let Some(backup) = &namespace.backup {
+        pairs.extend([
+            ("backup to", backup.to.clone()),
+            ("backup secret", backup.secret.as_ref().map(|secret| secret.of("")).unwrap_or_default()),
+            ("backup schedule", backup.cron().cron),
+            ("backup keep", if backup.keep.is_empty() { "all".into() } else { backup.keep.to_string() }),
+        ]);
+    }
     table::pairs(&pairs)
 }
 

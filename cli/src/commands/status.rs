@@ -2,12 +2,16 @@
 
 use rialto_client::Client;
 use rialto_protocol::api::{Envelope, LinkRow, TypedStatus};
+use rialto_protocol::model::app::NAMESPACE;
 
 use super::watch;
 use crate::args;
 use crate::exit::Failure;
 use crate::output::Output;
 use crate::table;
+
+/// The most backups of volumes that are listed.
+const BACKUPS_MAX: usize = 20;
 
 pub async fn status(client: &Client, out: Output, status: &args::Status) -> Result<(), Failure> {
     let show = async || {
@@ -28,6 +32,14 @@ fn shown(answer: &Envelope<TypedStatus>) -> String {
     ];
     if let Some(subnet) = &status.subnet {
         pairs.push(("task network", format!("{subnet}{}", links(&status.links))));
+    }
+    let backups = &answer.data.volume_backups;
+    pairs.extend(backups.iter().take(BACKUPS_MAX).map(|backup| {
+        let namespace = if backup.namespace == NAMESPACE { String::new() } else { format!(" in {}", backup.namespace) };
+        ("backup", format!("volume {}{namespace}: {}", backup.volume, super::volume_backups::summary(backup)))
+    }));
+    if backups.len() > BACKUPS_MAX {
+        pairs.push(("backup", format!("{} more volumes; see `rialto volume ls`", backups.len() - BACKUPS_MAX)));
     }
     // The warning about held replacements has its own label.
     pairs.extend(status.warnings.iter().enumerate().map(|(index, warning)| match hold {

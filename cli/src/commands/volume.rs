@@ -67,7 +67,10 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
             });
             out.data(&row, String::new)
         }
-        Volume::Backup { volume, file } => backup(client, &volume, &file).await,
+        Volume::Backup { volume, now: true, .. } => super::volume_backups::back_up(client, out, &volume.name).await,
+        Volume::Backup { volume, file, .. } => backup(client, &volume, &file).await,
+        Volume::Backups { name } => super::volume_backups::list(client, out, &name).await,
+        Volume::Dump { name, from } => super::volume_backups::dump(client, &name, &from).await,
         Volume::Restore { volume, file } => super::volume_restore::restore(client, &volume, &file).await,
     }
 }
@@ -115,6 +118,7 @@ const COLUMNS: &[Column] = &[
     ("MACHINE", |volume| Some(volume.row.machine.clone())),
     ("STATE", |volume| Some(volume.mirror.as_ref().map_or(state(&volume.row), |mirror| &mirror.state).into())),
     ("COPIES", |volume| volume.mirror.as_ref().map(MirrorStatus::copies_text)),
+    ("BACKUP", |volume| volume.backup.as_ref().map(super::volume_backups::summary)),
     ("SERVICES", |volume| Some(volume.row.services.join(", "))),
 ];
 

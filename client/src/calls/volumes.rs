@@ -2,7 +2,8 @@
 
 use hyper::Method;
 use rialto_protocol::api::{
-    Envelope, VolumeBody, VolumeList, VolumeMoveBody, VolumeMoveRow, VolumeMoves, VolumeRow, Volumes,
+    Envelope, VolumeBackupLine, VolumeBackups, VolumeBody, VolumeList, VolumeMoveBody, VolumeMoveRow, VolumeMoves,
+    VolumeRow, Volumes,
 };
 
 use super::{Query, escaped};
@@ -49,6 +50,17 @@ impl Client {
     /// Abandons a volume whose machine is down (`POST /v1/volumes/{name}/release`).
     pub async fn release_volume(&self, name: &str) -> Result<Envelope<VolumeRow>, Error> {
         self.call_json(Call::bare(Method::POST, format!("/v1/volumes/{}/release", escaped(name)))).await
+    }
+
+    /// Backs a volume up to its repository, and streams the progress (`POST /v1/volumes/{name}/backups`).
+    pub async fn back_up_volume(&self, name: &str) -> Result<crate::Lines<VolumeBackupLine>, Error> {
+        self.follow(Call::bare(Method::POST, format!("/v1/volumes/{}/backups", escaped(name)))).await
+    }
+
+    /// Lists the backups in a volume's repository (`GET /v1/volumes/{name}/backups`).
+    pub async fn volume_backups(&self, name: &str) -> Result<Envelope<VolumeBackups>, Error> {
+        let path = format!("/v1/volumes/{}/backups", escaped(name));
+        self.call_json(Call::get(path).waiting(crate::session::REPOSITORY_TIME)).await
     }
 
     /// Starts to move a volume (`POST /v1/volumes/{name}/move`). Without `to`, the volume's machine chooses the target.

@@ -38,6 +38,7 @@
 //! | `foresee` | The request and the result of a forecast, and the child process that computes it |
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `volume_restores` | Restores of volumes, also of those whose machine is down |
+//! | `volume_backups` | Backups of volumes to restic repositories, and their schedules |
 //! | `docker` | The read-only part of the Docker Engine API |
 //! | `volumes`, `volume_moves`, `volume_removal`, `secrets` | Volumes, their moves and removal, and secrets |
 
@@ -66,6 +67,7 @@ mod shared;
 mod tasks;
 mod tokens;
 mod usage;
+mod volume_backups;
 mod volume_moves;
 mod volume_removal;
 mod volume_restores;
@@ -194,6 +196,7 @@ struct Api {
     requests: Arc<metrics::Requests>,
     validity: Arc<Validity>,
     pools: pools::Pools,
+    backups: volume_backups::Jobs,
     docker: docker::Cache,
     resolved_images: frameworks::ResolvedImages,
     /// Held from reading a namespace until writing it, so that concurrent changes at this peer lose nothing.
@@ -285,11 +288,13 @@ pub fn router_with(Setup { state, token_key }: Setup) -> Router {
         requests: Default::default(),
         validity: validity.clone(),
         pools: Default::default(),
+        backups: Default::default(),
         docker: docker::Cache::default(),
         resolved_images: Default::default(),
         namespace_edits: Default::default(),
     });
     tokio::spawn(usage::history::sample_every_minute(Arc::downgrade(&api)));
+    tokio::spawn(volume_backups::run_schedules(Arc::downgrade(&api)));
     let requests = api.requests.clone();
     let api = Shared::new(api, Arc::new(Caller::anonymous()));
     let (routes, mut rules) = routes::build(&api);

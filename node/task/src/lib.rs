@@ -12,6 +12,7 @@
 //! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
 //! | `presence`, `anonymous` | Detects missing volumes; keeps the anonymous volumes of replicas |
 //! | `caches` | Keeps and evicts the caches of tasks |
+//! | `backup_source` | Shows a snapshot to the task that backs it up |
 //! | `disk_use` | Measures the disk space of tasks and volumes |
 //! | `host_image` | The host directories that the image `host` shows |
 //! | `devices`, `cdi` | Device assignment; GPUs and their drivers from CDI specifications |
@@ -19,6 +20,7 @@
 //! | `transfer` | Copies a volume to another machine |
 
 pub mod anonymous;
+pub mod backup_source;
 pub mod caches;
 pub mod cdi;
 pub mod control;

@@ -147,21 +147,13 @@ impl View<'_> {
     /// # Errors
     ///
     /// Gives the reason why this machine cannot back it up.
-    pub fn backup_job(&self, stored: &str) -> Result<BackupJob, &'static str> {
+    pub fn backup_job(&self, stored: &str) -> Result<BackupJob, String> {
         let env = &self.brain.env;
         let settings = self.backup_settings(stored).ok_or(NO_TARGET)?;
         let (target, secret) = settings.destination().ok_or(NO_TARGET)?;
         let held = volumes::holder(env, stored).filter(|(holder, _)| *holder == self.brain.me());
-        let (me, volume) = held.ok_or("it is on another machine now")?;
-        if self.brain.index().volumes.awaited.get(stored).is_some() {
-            return Err("it awaits its data after the cluster was restored");
-        }
-        if self.brain.index().volumes.missing.has(&me, &volume.id) {
-            return Err("its data is missing on its machine");
-        }
-        if volumes::transit_of(env, stored).is_some() {
-            return Err("it is moving to another machine");
-        }
+        let (_, volume) = held.ok_or("it is on another machine now")?;
+        self.snapshot_obstacle(volume).map_or(Ok(()), Err)?;
         let timing = self.backup_timing(volume, &settings);
         let next = timing.next();
         Ok(BackupJob {

@@ -70,6 +70,12 @@ pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
     checks.extend(usage.map(subnets));
     checks.extend(api.network.as_ref().map(routing));
     checks.push(check_dns(&api).await);
+    if api.read(|view| view.needs_restic()).await? {
+        checks.push(match rialto_node_backups::restic::check_installation().await {
+            Ok(text) => check("restic", Finding::Ok, text),
+            Err(text) => check("restic", Finding::Failed, text),
+        });
+    }
     for warning in api.warnings.lock().expect("the lock is not poisoned").iter() {
         checks.push(check("warning", Finding::Warning, warning));
     }

@@ -82,6 +82,11 @@ impl Caller {
         Self::new(Credential::new(Authority::Task(Scope::new(NAMESPACE, "anonymous", Role::Viewer))), NAMESPACE.into())
     }
 
+    /// The daemon itself, when it works in a namespace under the name `user`.
+    pub(crate) fn of_daemon(user: &str, namespace: &str) -> Self {
+        Self::new(Credential::new(Authority::Operator { user: user.into() }), namespace.into())
+    }
+
     /// The app and the service of a caller that uses a workload identity.
     pub fn task(&self) -> Option<(&str, &str)> {
         let Authority::Task(scope) = &self.authority else { return None };

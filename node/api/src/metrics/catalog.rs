@@ -100,6 +100,15 @@ catalog! {
             "1 if the latest run of an active schedule has failed, and 0 for any other schedule";
     }
 
+    "Backups of volumes",
+    "A volume's machine reports its [backup](../apps/backups.md). While that machine is down, every peer does." {
+        VOLUME_BACKUP_AGE: GAUGE "rialto_volume_backup_age_seconds" [namespace, volume]
+            "Time since the last stored backup began; absent until there is one";
+        VOLUME_BACKUP_FAILED: GAUGE "rialto_volume_backup_failed" [namespace, volume] "1 if the latest attempt failed";
+        VOLUME_BACKUP_OVERDUE: GAUGE "rialto_volume_backup_overdue" [namespace, volume]
+            "1 if a scheduled backup is more than an hour late";
+    }
+
     "Namespaces",
     "Every peer reports the whole cluster, except in `rialto_namespace_used`. `resource` is `cpu_millis`, `memory_bytes`, \
      `disk_bytes`, `gpu_milli` or the name of a countable resource." {

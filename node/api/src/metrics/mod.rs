@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `catalog`, `reference` | The definition of each metric, and the page that lists them |
 //! | `sample`, `scrape` | Samples and their encoding |
-//! | `peer`, `namespaces`, `tasks`, `requests` | The collectors |
+//! | `peer`, `namespaces`, `tasks`, `volume_backups`, `requests` | The collectors |
 //! | `discovery` | The lists of targets |
 
 pub mod catalog;
@@ -19,6 +19,7 @@ mod requests;
 mod sample;
 mod scrape;
 mod tasks;
+mod volume_backups;
 
 use axum::http::HeaderMap;
 use axum::response::Response;

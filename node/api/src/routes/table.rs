@@ -430,6 +430,15 @@ fn volume_routes() -> Section {
                  [restore](apps/volumes.md#backup-and-restore). The peer sends notes as error output, and then the \
                  machine's name as output when it is ready for the archive.",
             ),
+        post("/v1/volumes/{name}/backups", DEPLOYER, crate::volume_backups::start)
+            .for_peers()
+            .returns::<Ndjson<rialto_protocol::api::VolumeBackupLine>>()
+            .about("Take a [backup](apps/backups.md) now. It continues if the client disconnects."),
+        get("/v1/volumes/{name}/backups", DEPLOYER, crate::volume_backups::list)
+            .about("List the backups in a volume's repository. The volume need not exist."),
+        get("/v1/volumes/{name}/dumps/{id}", DEPLOYER, crate::volume_backups::download_dump)
+            .returns::<Session>()
+            .about("Read a backup that holds a dump. `{id}` can be `latest`. The session reads the path `/`."),
         post("/v1/volumes/{name}/move", DEPLOYER, volume_moves::start)
             .for_peers()
             .returns::<Reply<VolumeMoveRow>>()

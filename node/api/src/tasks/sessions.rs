@@ -126,6 +126,11 @@ pub async fn open_exec(api: &Shared, name: &str) -> Result<Box<dyn Duplex>, Prob
     connect(api, &running(api, name).await?, Kind::Exec).await
 }
 
+/// Attaches to the main process of a task on any machine.
+pub async fn open_attach(api: &Shared, name: &str) -> Result<Box<dyn Duplex>, Problem> {
+    connect(api, &running(api, name).await?, Kind::Attach).await
+}
+
 async fn connect(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
     if claim.owner == api.me { here(api, claim, kind).await } else { open_remote(api, claim, kind).await }
 }
@@ -237,7 +242,13 @@ pub fn require_role(api: &Shared, subject: &str, role: Option<Role>) -> Result<(
 
 async fn here(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
     let id = claim.claim;
-    require_role(api, &claim.row.task, api.read(move |view| view.task_role(&id)).await?)?;
+    let (role, is_backup) = api.read(move |view| (view.task_role(&id), view.is_backup_task(&id))).await?;
+    require_role(api, &claim.row.task, role)?;
+    // Such a task has the machine's programs, whatever its namespace allows.
+    if is_backup && !api.caller.is_cluster_admin {
+        let message = format!("{} runs a backup, so only a cluster administrator can enter it", claim.row.task);
+        return Err(Problem::new(ErrorCode::Denied, message));
+    }
     let opened = match kind {
         Kind::Exec | Kind::Copy => {
             let caller = api.clone();

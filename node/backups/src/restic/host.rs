@@ -19,8 +19,8 @@ use tokio::sync::mpsc;
 use super::error::Error;
 use super::process::{BoxFuture, Event, Process, Runner};
 
-/// The search path if this process has none.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// The search path of tasks, and of children if this process has none.
+pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The size of one read, and the number of them that wait in a queue.
 const READ_BYTES: usize = 64 << 10;
 const QUEUED_MAX: usize = 8;

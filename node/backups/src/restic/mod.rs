@@ -8,6 +8,7 @@
 //! | `credentials` | Parses the secret |
 //! | `process` | The interface to a running program, and the limits on waiting for it |
 //! | `host` | Runs programs as child processes |
+//! | `installation` | Checks that tasks find a usable restic |
 //! | `output` | Parses restic's progress and listings |
 //! | `error` | Turns restic's error output into a cause and a remedy |
 //! | `upload` | Stores a stream, but only if it is complete |
@@ -17,6 +18,7 @@ mod archive;
 mod credentials;
 mod error;
 mod host;
+mod installation;
 mod output;
 mod process;
 #[cfg(test)]
@@ -29,6 +31,7 @@ pub use archive::VolumeArchive;
 pub use credentials::Credentials;
 pub use error::{Cause, Error};
 pub use host::OnHost;
+pub use installation::check_installation;
 use output::Report;
 pub use output::{Backup, Progress, Saved};
 pub use process::{BoxFuture, Event, Process, Runner};
@@ -146,9 +149,7 @@ impl Restic {
     ///
     /// Fails if another process uses the repository.
     pub async fn forget(&self, keep: &Retention, per_tag: bool) -> Result<(), Error> {
-        let Retention { last, hourly, daily, weekly, monthly, .. } = *keep;
-        let counts = [("last", last), ("hourly", hourly), ("daily", daily), ("weekly", weekly), ("monthly", monthly)];
-        let set = counts.into_iter().filter(|(_, count)| *count > 0);
+        let set = keep.counts().into_iter().filter(|(_, count)| *count > 0);
         let flags: Vec<String> = set.map(|(period, count)| format!("--keep-{period}={count}")).collect();
         if flags.is_empty() {
             return Ok(());

@@ -154,7 +154,10 @@ const EXPECTED: &str = "
     POST   /v1/volumes                        deployer peer
     GET    /v1/volumes/{name}                 viewer   peer
     DELETE /v1/volumes/{name}                 deployer peer
+    GET    /v1/volumes/{name}/backups         deployer
+    POST   /v1/volumes/{name}/backups         deployer peer
     GET    /v1/volumes/{name}/copy            deployer peer
+    GET    /v1/volumes/{name}/dumps/{id}      deployer
     POST   /v1/volumes/{name}/move            deployer peer
     POST   /v1/volumes/{name}/release         deployer
     GET    /v1/volumes/{name}/restore         deployer peer

@@ -1,0 +1,136 @@
+//! Backups of volumes to restic repositories, and their endpoints.
+//!
+//! - `schedule`: starts the backups that are due on this machine.
+//! - `job`: takes one backup and records its outcome.
+//! - `dump`: stores the output of a command.
+//! - `read`: lists the backups of a volume and reads one, on any machine.
+//! - `task`: starts the task in which restic runs.
+
+mod dump;
+mod job;
+mod read;
+mod schedule;
+mod task;
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::Request;
+use axum::http::Method;
+use axum::response::Response;
+use rialto_node_backups::restic::{self, Cause};
+use rialto_protocol::api::{Envelope, ErrorCode, VolumeBackupLine, VolumeBackups};
+use rialto_protocol::model::namespace::unqualify;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::Shared;
+use crate::http::error::Problem;
+use crate::http::extract::{NoOptions, Options, Segment, Segments};
+use crate::http::ndjson::{Lines, stream_of};
+use crate::http::principal::Identity;
+use crate::tasks::command::send;
+use crate::tasks::sessions::{bridge, require_upgrade};
+use crate::volumes::{find, reject_if_forwarded, send_bare};
+pub use job::Jobs;
+#[allow(unused_imports)]
+pub use read::{open_backup, read_backup};
+pub use schedule::run_schedules;
+
+/// The shortest time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// `POST /v1/volumes/{name}/backups`: backs a volume up now. The backup continues if the client disconnects.
+pub async fn start(
+    api: Shared,
+    identity: Identity,
+    Segment(name): Segment,
+    _: Options<NoOptions>,
+) -> Result<Response, Problem> {
+    let at = find(&api, &name, None).await?;
+    let name = unqualify(&at.volume.name).1;
+    if !at.counts {
+        return Err(Problem::new(ErrorCode::Conflict, format!("volume {name} on {} was released", at.machine)));
+    }
+    if at.owner != api.me {
+        reject_if_forwarded(&api, identity, name)?;
+        if !at.reachable {
+            return Err(Problem::unreachable(
+                &at.machine,
+                format!("volume {name} is on {}, which is down", at.machine),
+            ));
+        }
+        let path = format!("/v1/volumes/{}/backups", at.volume.id.hex());
+        return send_bare(&api, at.owner, &at.machine, Method::POST, path).await;
+    }
+    let stored = at.volume.name.clone();
+    job::find(&api, &stored).await?;
+    let (permit, (lines, body)) = (api.follower()?, Lines::open());
+    let (progress, reported) = watch::channel(job::step("waiting for other backups", 0, 0));
+    tokio::spawn(relay(reported, lines));
+    tokio::spawn(async move {
+        let _permit = permit;
+        let last = job::run_requested(&api, &stored, &progress).await;
+        progress.send_replace(last.unwrap_or_else(|problem| VolumeBackupLine::Failed(problem.into_body())));
+    });
+    Ok(stream_of(body))
+}
+
+/// Sends the latest line whenever there is a new one. A slow client skips lines, and never slows the backup.
+async fn relay(mut reported: watch::Receiver<VolumeBackupLine>, lines: Lines) {
+    loop {
+        let line = reported.borrow_and_update().clone();
+        send(&lines, &line).await;
+        if !matches!(line, VolumeBackupLine::Progress { .. }) {
+            return;
+        }
+        sleep(PROGRESS_INTERVAL).await;
+        if reported.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// `GET /v1/volumes/{name}/backups`.
+pub async fn list(
+    api: Shared,
+    Segment(name): Segment,
+    _: Options<NoOptions>,
+) -> Result<Json<Envelope<VolumeBackups>>, Problem> {
+    let _permit = api.follower()?;
+    api.answer_with(read::list(&api, &name).await?).await
+}
+
+/// `GET /v1/volumes/{name}/dumps/{id}`.
+pub async fn download_dump(
+    api: Shared,
+    identity: Identity,
+    Segments(name, id): Segments,
+    request: Request,
+) -> Result<Response, Problem> {
+    require_upgrade(&request)?;
+    let permit = api.follower()?;
+    let session = read::open_dump(&api, &name, &id).await?;
+    Ok(bridge(&api, identity, permit, request, session))
+}
+
+impl From<restic::Error> for Problem {
+    fn from(error: restic::Error) -> Self {
+        let code = match error.cause {
+            Cause::NotInstalled => ErrorCode::NotSupported,
+            Cause::InvalidSecret => ErrorCode::Invalid,
+            Cause::WrongPassword | Cause::UnknownHostKey | Cause::Denied => ErrorCode::Denied,
+            Cause::Unreachable => ErrorCode::Unreachable,
+            Cause::NoRepository => ErrorCode::NotFound,
+            Cause::Locked | Cause::Full => ErrorCode::Conflict,
+            _ => ErrorCode::Internal,
+        };
+        Problem::new(code, error.message)
+    }
+}
+
+/// The message of an error with its hint.
+fn sentence(problem: &Problem) -> String {
+    let body = problem.body();
+    body.hint.as_ref().map_or(body.message.clone(), |hint| format!("{}; {hint}", body.message))
+}
