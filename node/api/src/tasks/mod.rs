@@ -1,6 +1,7 @@
 //! Task endpoints: list tasks and wait for a task's state.
 //!
 //! - `logs` reads and follows output, `sessions` serves exec, copy and attach, and `stats` reports resource usage.
+//! - `session_relay` carries a session's bytes.
 //! - `command` runs a command without an upgraded connection, through `session_client`.
 //! - `terminal` does the same with a terminal and input.
 //! - `restart` restarts one task, and `setup` describes what it runs.
@@ -13,6 +14,7 @@ pub mod logs;
 pub mod progress;
 pub mod restart;
 pub mod session_client;
+mod session_relay;
 pub mod sessions;
 pub mod setup;
 pub mod stats;

@@ -20,9 +20,9 @@ use rialto_protocol::base::ids::{ClaimId, PeerId, VolumeId};
 use rialto_protocol::model::Volume;
 use rialto_protocol::model::access::Role;
 use rialto_protocol::view::{ClaimAt, LookupError};
-use tokio::io::copy_bidirectional;
 
 use super::progress::has_ended;
+use super::session_relay::relay;
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::Segment;
@@ -145,21 +145,13 @@ pub fn require_upgrade(request: &Request) -> Result<(), Problem> {
     Err(problem.at("upgrade").with_status(StatusCode::UPGRADE_REQUIRED))
 }
 
-/// Accepts the upgrade and relays bytes between the client and `remote` until either side closes.
-pub fn bridge(
-    api: &Shared,
-    identity: Identity,
-    permit: Permit,
-    request: Request,
-    mut remote: Box<dyn Duplex>,
-) -> Response {
+/// Accepts the upgrade and relays bytes between the client and `remote` until the session ends.
+pub fn bridge(api: &Shared, identity: Identity, permit: Permit, request: Request, remote: Box<dyn Duplex>) -> Response {
     let api = api.clone();
     tokio::spawn(async move {
         let Ok(upgraded) = hyper::upgrade::on(request).await else { return };
-        let mut client = TokioIo::new(upgraded);
         tokio::select! {
-            // A failure on one side closes the other, so both notice it.
-            _ = copy_bidirectional(&mut client, &mut remote) => {}
+            () = relay(TokioIo::new(upgraded), remote) => {}
             // An upgraded connection has left its listener, so it must be closed here.
             () = identity.departure(&api.handle) => {}
             _ = api.caller_ended() => {}
