@@ -138,9 +138,7 @@ fn a_terminal_reaches_tasks_on_other_machines() {
     // Without a terminal, `attach` forwards standard input and returns the output and exit code.
     let attach = elsewhere("reader")[0].cli_command(&["attach", "hands.reader.1"]);
     let mut attach = at_most(TIMEOUT, &attach).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    // The input stays open. If its end races with the task's exit, `attach` may lose the exit code.
-    let mut input = attach.stdin.take().unwrap();
-    input.write_all(b"news\n").unwrap();
+    attach.stdin.take().unwrap().write_all(b"news\n").unwrap();
     let output = attach.wait_with_output().unwrap();
     assert_eq!((output.status.code(), output.stdout), (Some(5), b"got news\n".to_vec()));
 }
