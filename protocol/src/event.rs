@@ -4,6 +4,7 @@ use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, MoveId
 use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
 use crate::model::access::Scope;
+use crate::model::cluster_backup::BackupChange;
 use crate::model::copies::CopyReport;
 use crate::model::disk_use::DiskMeasurement;
 use crate::model::hardware::Host;
@@ -71,6 +72,12 @@ pub enum ClientRequest {
     VolumeBackup {
         name: String,
         event: crate::model::backup_record::BackupEvent,
+    },
+    /// Changes the records of the cluster's scheduled backup. `at` is the [cluster's time](crate::view::View::cluster_time).
+    /// The reply is [`crate::effect::Reply::Done`].
+    ClusterBackup {
+        at: u64,
+        change: BackupChange,
     },
     /// Changes some services of an app and leaves the others. The reply is [`crate::effect::Reply::Changed`].
     Services {

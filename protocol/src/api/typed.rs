@@ -6,7 +6,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{History, RevisionRow, Status};
+use super::{ClusterBackupStatus, History, RevisionRow, Status};
 use crate::model::change::{ChangeClass, ChangeKind, classify_legacy_change};
 
 /// The response of `GET /v1/apps/{app}/history`: a [`History`] whose revisions are classified.
@@ -81,6 +81,9 @@ pub struct TypedStatus {
     /// The volumes that have scheduled backups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volume_backups: Vec<super::VolumeBackupStatus>,
+    /// The scheduled backup of the cluster, if there is one and the caller is a cluster administrator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<ClusterBackupStatus>,
 }
 
 /// The warning that replacements are held back after a mass failure.
@@ -101,11 +104,13 @@ struct ReceivedStatus {
     hold: Option<HoldWarning>,
     #[serde(default)]
     volume_backups: Vec<super::VolumeBackupStatus>,
+    #[serde(default)]
+    backup: Option<ClusterBackupStatus>,
 }
 
 impl From<ReceivedStatus> for TypedStatus {
-    fn from(ReceivedStatus { status, hold, volume_backups }: ReceivedStatus) -> Self {
-        Self { hold: hold.or_else(|| find_legacy_hold(&status)), status, volume_backups }
+    fn from(ReceivedStatus { status, hold, volume_backups, backup }: ReceivedStatus) -> Self {
+        Self { hold: hold.or_else(|| find_legacy_hold(&status)), status, volume_backups, backup }
     }
 }
 

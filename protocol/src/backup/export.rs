@@ -30,13 +30,9 @@ impl View<'_> {
         let apps = documents.map(|(app, document)| self.app_backup(app, document));
         let (apps, volumes) = (apps.filter(|app| !app.changes.is_empty()).collect(), self.volume_backups());
         let protocol = self.brain.state().floor().map_or(0, |floor| floor.protocol);
-        LedgerBackup {
-            apps,
-            volumes,
-            protocol,
-            repositories: self.repositories(),
-            namespaces: self.brain.index().namespaces.records().cloned().collect(),
-        }
+        let namespaces = self.brain.index().namespaces.records().cloned().collect();
+        let schedule = self.brain.index().cluster_backups.setting().and_then(|setting| setting.policy.clone());
+        LedgerBackup { apps, volumes, protocol, namespaces, schedule, repositories: self.repositories() }
     }
 
     /// The time on which the majority of the machines agree, in ms since the Unix epoch.

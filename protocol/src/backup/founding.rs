@@ -14,7 +14,9 @@ use crate::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, VALUE_BYTES_
 use crate::ledger::{ChangeValue, Document, Edit};
 use crate::model::Outcome;
 use crate::model::app::STEWARD;
+use crate::model::backup_target::Target;
 use crate::model::change::ChangeClass;
+use crate::model::cluster_backup::Setting;
 use crate::model::secret::{Seal, Secret};
 use crate::wire::PROTOCOL_SAFETY;
 
@@ -42,17 +44,24 @@ pub struct Founding {
     records: Vec<Arc<Record>>,
     /// How often each change ID has been written.
     change_ids: BTreeMap<String, u32>,
+    target: Option<String>,
 }
 
 impl Founding {
     /// Starts the ledger of the cluster that `founder` creates with `nonce`. `wall` is the current time, in ms since
     /// the Unix epoch.
     pub fn new(founder: PeerId, nonce: [u8; 16], wall: u64) -> Self {
-        let mut founding = Self { founder, wall, records: Vec::new(), change_ids: BTreeMap::new() };
+        let mut founding = Self { founder, wall, records: Vec::new(), change_ids: BTreeMap::new(), target: None };
         let cluster = ClusterId::of_founder(&founder, &nonce);
         let admission = Admission { peer: founder, cluster, invitation: None, nonce: Some(nonce), at: wall };
         founding.write(Kind::ADMISSION, &founder.hex(), encode(&admission));
         founding
+    }
+
+    /// Names the target from which the backup comes. The repositories of volumes that were beside the backup are looked
+    /// for there too. Call it before [`Founding::add_backup`].
+    pub fn set_target(&mut self, target: &Target) {
+        self.target = Some(target.to_string());
     }
 
     /// Adds secrets and the key that encrypts them.
@@ -88,6 +97,12 @@ impl Founding {
         for record in &backup.repositories {
             check(Kind::BACKUP, &record.name, record.fault())?;
             self.write(Kind::BACKUP, &record.name, encode(record));
+        }
+        if let Some(policy) = &backup.schedule {
+            let restored_from = self.target.clone().map(|target| (policy.to.clone(), target));
+            let setting = Setting { policy: Some(policy.clone()), version: 1, since: self.wall, restored_from };
+            check(Kind::BACKUP_SETTING, "", setting.fault())?;
+            self.write(Kind::BACKUP_SETTING, "", encode(&setting));
         }
         // Peers receive one owner's records in order, so none learns of an app before it learns that its volume is gone.
         for volume in &backup.volumes {
@@ -194,6 +209,7 @@ mod tests {
     use crate::ledger::index::awaited::AwaitedVolume;
     use crate::ledger::index::namespaces::NamespaceRecord;
     use crate::model::backup_record::BackupRecord;
+    use crate::model::cluster_backup::ClusterBackupPolicy;
     use crate::model::namespace::Namespace;
 
     #[test]
@@ -213,6 +229,7 @@ mod tests {
             protocol: 0,
             repositories: vec![BackupRecord { name: "data".into(), ..BackupRecord::default() }],
             namespaces: vec![NamespaceRecord { namespace: Namespace::new("team"), version: 1, removed: false }],
+            schedule: Some(ClusterBackupPolicy::new("/backups".into(), "@daily".into(), Default::default(), true)),
         };
         let key = KeyId([1; 16]);
         let secret = Secret { name: "password".into(), at: 1, key, sealed: Some(vec![0; 64]) };

@@ -22,6 +22,7 @@ use crate::ledger::index::namespaces::NamespaceRecord;
 use crate::ledger::record::RECORD_BYTES;
 use crate::model::Outcome;
 use crate::model::backup_record::BackupRecord;
+use crate::model::cluster_backup::ClusterBackupPolicy;
 use crate::model::rollout::Progress;
 use crate::wire::PROTOCOL;
 pub use founding::{Founding, RestoreError};
@@ -41,6 +42,9 @@ pub struct LedgerBackup {
     /// Where the backups of the volumes are.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     repositories: Vec<BackupRecord>,
+    /// The cluster's own scheduled backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    schedule: Option<ClusterBackupPolicy>,
 }
 
 impl LedgerBackup {

@@ -104,6 +104,7 @@ impl Dirty {
                     self.mark_users_of(state, name);
                 }
             }
+            Applied::ClusterBackup => self.machines_changed = true,
             Applied::Secret | Applied::Seal => (self.machines_changed, self.secrets) = (true, true),
             Applied::Suspicion { .. }
             | Applied::TokenRevocationLost { .. }

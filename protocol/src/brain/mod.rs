@@ -262,6 +262,10 @@ impl Brain {
                 resources::note_backup(&mut self.env, request, &name, event);
                 Event::Woke
             }
+            Input::Request { id, request: ClientRequest::ClusterBackup { at, change } } => {
+                resources::change_backups(&mut self.env, id, at, change);
+                Event::Woke
+            }
             Input::Request { id: request, request: ClientRequest::Services { scope, change, app, action } } => {
                 let origin = requests::Origin { request, change, by: scope };
                 self.requests.change_services(&mut self.env, &origin, &app, action);

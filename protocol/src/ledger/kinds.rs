@@ -78,6 +78,8 @@ kinds! {
     pub EVICTION = 92, "eviction";
     pub(crate) RECEIPT = 95, "receipt";
     pub(crate) BACKUP = 102, "backup", is_backed_up;
+    pub(crate) BACKUP_SETTING = 104, "backup setting", is_backed_up;
+    pub(crate) BACKUP_RUN = 105, "backup run", describes_machine;
 }
 
 impl Kind {

@@ -14,6 +14,7 @@
 //! - The volumes on a machine's disks: [`volume_scan`].
 //! - The snapshots of volumes: [`snapshots`]. Their schedules and those of backups: [`protection`].
 //! - Backups of volumes: `backup_policy`, [`backup_target`], [`backup_task`] and [`backup_record`].
+//! - The scheduled backup of the cluster: [`cluster_backup`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -26,6 +27,7 @@ pub mod backup_record;
 pub mod backup_target;
 pub mod backup_task;
 pub mod change;
+pub mod cluster_backup;
 pub mod constraint;
 pub mod container;
 pub mod copies;

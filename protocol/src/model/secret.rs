@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{KeyId, PeerId};
+use crate::model::cluster_backup;
 use crate::model::namespace::stored_fault;
 use crate::model::tls::RootName;
 use crate::model::volume::{SECRET_BYTES_MAX, STAMP_MS_MAX, whole_name_fault};
@@ -134,7 +135,7 @@ pub fn registry_of(name: &str) -> Option<&str> {
 
 /// Returns an error message if `name` is not a valid secret name.
 pub fn name_fault(name: &str) -> Option<String> {
-    if RootName::parse(name).is_some() {
+    if RootName::parse(name).is_some() || name == cluster_backup::SECRET {
         return None;
     }
     match registry_of(name) {
@@ -163,6 +164,7 @@ mod tests {
     fn apps_cannot_name_registry_credentials() {
         assert_eq!(registry_of(&login_name("r.example:5000")), Some("r.example:5000"));
         assert!(whole_name_fault(&login_name("r.example")).is_some());
+        assert!(whole_name_fault(cluster_backup::SECRET).is_some());
         for (name, is_one) in [
             ("@registry/r.example:5000", true),
             ("@registry/[::1]:5000", true),
@@ -171,6 +173,7 @@ mod tests {
             ("@registry/https://r.example", false),
             ("@registry/R.example", false),
             ("@other/r.example", false),
+            ("@backup", true),
         ] {
             assert_eq!(name_fault(name).is_none(), is_one, "{name}");
         }

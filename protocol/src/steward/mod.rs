@@ -9,12 +9,14 @@
 //! - [`cron`] and [`mod@array`]: schedules and job arrays. `overlap`: requested runs of a schedule.
 //!   `last_run`: the result of a schedule's latest run.
 //! - `backups`: when the backup of a volume is due, retried or overdue.
+//! - `cluster_backup`: the time and the machine of the cluster's next backup.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement.
 //! - [`graph`]: dependencies between services. `ordered`: the order in which replicas start.
 
 pub mod array;
 pub(crate) mod autoscale;
 pub(crate) mod backups;
+pub(crate) mod cluster_backup;
 pub mod cron;
 pub(crate) mod failures;
 mod gang;

@@ -27,6 +27,9 @@ impl View<'_> {
                 self.name_of(&holder)
             ));
         }
+        if let Some(reason) = self.recovery_reason(&volume.name) {
+            return Some(reason);
+        }
         let place = volume.former_machine().map(|machine| format!(" (it was on {machine})")).unwrap_or_default();
         Some(format!(
             "volume {name} awaits its data after the cluster was restored{place}; run `{cli} volume restore {name} \

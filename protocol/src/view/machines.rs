@@ -193,6 +193,7 @@ impl View<'_> {
                 .chain(self.job_warnings(reach))
                 .chain(self.drain_warnings(reach))
                 .chain(self.disk_limit_warnings(reach))
+                .chain(self.cluster_backup_warnings(reach))
                 .chain(self.namesakes())
                 .chain(self.floods())
                 .chain(self.floor_warning())
@@ -206,7 +207,7 @@ impl View<'_> {
 
     /// Like [`View::status`], and also identifies the warning about held replacements.
     pub fn typed_status(&self) -> TypedStatus {
-        self.typed(Reach::Cluster)
+        TypedStatus { backup: self.cluster_backup(), ..self.typed(Reach::Cluster) }
     }
 
     /// Like [`View::typed_status`], but counts and names only the tasks of the view's namespace.
@@ -222,7 +223,7 @@ impl View<'_> {
             let index = status.warnings.iter().position(|warning| *warning == hold_warning(&detail))?;
             Some(HoldWarning { index, detail })
         });
-        TypedStatus { status, hold, volume_backups }
+        TypedStatus { status, hold, volume_backups, backup: None }
     }
 
     /// Warnings about peers that exceed their write budget.

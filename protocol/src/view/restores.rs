@@ -95,7 +95,7 @@ impl View<'_> {
             }
             Some(peer) => peer,
             None if ties.tasks.is_empty() && ties.former.is_none() => self.brain.me(),
-            None => self.best_for_restore(&ties).map_err(|reasons| {
+            None => self.best_for_restore(&ties, Some(self.brain.me())).map_err(|reasons| {
                 let message = format!("no machine can take volume {name} ({reasons}); choose one with --machine");
                 RequestError::Denied(message)
             })?,
@@ -105,6 +105,11 @@ impl View<'_> {
             return Err(RequestError::Denied(message));
         }
         plan(peer, None, self.restore_warnings(&ties, &peer))
+    }
+
+    /// The machine that suits a volume of the view's namespace best. Every peer chooses the same one.
+    pub(super) fn machine_for_recovery(&self, stored: &str) -> Result<PeerId, String> {
+        self.best_for_restore(&self.ties_of(stored), None)
     }
 
     /// The task of this machine that a restore of a volume must wait for. One that keeps running comes first.
@@ -234,9 +239,9 @@ impl View<'_> {
         })
     }
 
-    /// Prefers a machine with room, then one that spreads the replicas, then one with the former machine's name. Fails
-    /// with the reasons of some machines.
-    fn best_for_restore(&self, ties: &Ties<'_>) -> Result<PeerId, String> {
+    /// Prefers a machine with room, then one that spreads the replicas, then one with the former machine's name. A tie
+    /// goes to `near`. Fails with the reasons of some machines.
+    fn best_for_restore(&self, ties: &Ties<'_>, near: Option<PeerId>) -> Result<PeerId, String> {
         let index = self.brain.index();
         let up: Vec<(&PeerId, &Machine)> =
             index.machines.iter().filter(|(peer, _)| self.is_up_now(peer)).map(|(peer, one)| (peer, &**one)).collect();
@@ -262,15 +267,7 @@ impl View<'_> {
             let is_new = ties.former.as_ref() != Some(&machine.name);
             // Concurrent restores do not see each other's volumes, so each slot prefers another machine.
             let is_out_of_turn = turn.is_some_and(|slot| slot % fit.len() != at);
-            (
-                is_full,
-                crowding,
-                is_new,
-                is_out_of_turn,
-                index.volumes.of(peer).count(),
-                **peer != self.brain.me(),
-                **peer,
-            )
+            (is_full, crowding, is_new, is_out_of_turn, index.volumes.of(peer).count(), Some(**peer) != near, **peer)
         });
         reasons.truncate(REASONS_MAX);
         ranked.min().map(|(.., peer)| peer).ok_or_else(|| reasons.join("; "))

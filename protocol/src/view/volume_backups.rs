@@ -127,7 +127,7 @@ impl View<'_> {
 
     /// Whether any backup is configured, so that machines need restic.
     pub fn needs_restic(&self) -> bool {
-        !self.namespaces_with_backups(Reach::Cluster).is_empty()
+        !self.namespaces_with_backups(Reach::Cluster).is_empty() || self.cluster_backup().is_some()
     }
 
     /// The jobs of all volumes that this machine can back up. `None` if it has no volume.

@@ -38,6 +38,7 @@ mod replicas;
 mod reports;
 mod restores;
 mod rollouts;
+mod scheduled_backups;
 mod schedules;
 mod secrets;
 mod services;

@@ -5,6 +5,7 @@
 //! - `backups`: records the attempts to back up this machine's volumes.
 //! - `presence`: records which volumes are missing from this machine's disks, and those that the ledger lacks.
 //! - `restores`: records a volume whose data a restore has written.
+//! - `cluster_backups`: records the scheduled backup of the cluster, and the recoveries of volumes.
 //! - `listeners`: publishes the addresses and ports of this machine.
 //! - `namespaces`: stores namespaces and applies their policies.
 //! - `secrets`: stores sealed secrets and their keys in the ledger.
@@ -12,6 +13,7 @@
 
 mod awaited;
 mod backups;
+mod cluster_backups;
 mod listeners;
 mod namespaces;
 mod presence;
@@ -23,6 +25,7 @@ mod volumes;
 use crate::base::ids::VolumeId;
 use crate::model::network::OverflowSetting;
 pub(super) use backups::note_backup;
+pub(super) use cluster_backups::change_backups;
 pub(super) use listeners::set_listeners;
 pub(super) use namespaces::{check_policy, existing_namespace, raise_floor_for_api, remove_namespace, set_namespace};
 pub(super) use restores::volume_restored;

@@ -113,6 +113,8 @@ pub(in crate::brain) enum Applied {
     AwaitedVolume {
         name: String,
     },
+    /// The setting or a run of the cluster's scheduled backup, or the recovery of a volume.
+    ClusterBackup,
     Secret,
     /// The sealed copies of a key for secrets.
     Seal,

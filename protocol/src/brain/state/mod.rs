@@ -6,6 +6,7 @@
 //! - `apply`: decodes each kind of record, updates the index and the documents, and returns what changed.
 //! - `claims`: applies claims.
 //! - `declared`: what the deployed apps say about a named volume.
+//! - `cluster_backups`: applies the records of the cluster's scheduled backup.
 //! - `documents`: changes the documents, and limits the memory that they take.
 //! - `evictions`: applies the records that remove finished single runs.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
@@ -20,6 +21,7 @@
 mod applied;
 mod apply;
 mod claims;
+mod cluster_backups;
 mod declared;
 mod documents;
 mod evictions;

@@ -46,7 +46,7 @@ impl State {
     }
 
     /// The error for a feature that needs `protocol`, if any member does not support that version.
-    pub(in crate::brain) fn older_members_refusal(&self, protocol: u32, feature: &str) -> Option<String> {
+    pub(crate) fn older_members_refusal(&self, protocol: u32, feature: &str) -> Option<String> {
         let older = self.older_than(protocol);
         (!older.is_empty()).then(|| {
             format!(

@@ -6,6 +6,7 @@
 pub(crate) mod awaited;
 pub(crate) mod backups;
 mod changes;
+pub(crate) mod cluster_backups;
 mod disk_use;
 mod ended_runs;
 pub(crate) mod evictions;
@@ -247,6 +248,8 @@ pub struct LedgerIndex {
     /// The encrypted secrets and keys.
     pub secrets: Secrets,
     pub(crate) namespaces: Arc<Namespaces>,
+    /// The scheduled backup of the cluster, and the recoveries of awaited volumes.
+    pub(crate) cluster_backups: Arc<cluster_backups::ClusterBackups>,
     /// The measured use of the namespaces that have a disk limit.
     pub(crate) disk_uses: disk_use::DiskUses,
     pub stewardships: Table<AppId, Arc<BTreeMap<PeerId, Stewardship>>>,

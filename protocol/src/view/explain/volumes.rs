@@ -6,6 +6,7 @@ use crate::base::ids::{AppId, KeyId, PeerId, VolumeId};
 use crate::base::time::rfc3339;
 use crate::brain::{resources, steward, volumes};
 use crate::membership::State;
+use crate::model::cluster_backup::SECRET;
 use crate::model::container::unallowed;
 use crate::model::namespace::{cli_for, qualify, unqualify};
 use crate::model::secret::{KeyMaintenance, Sealed, Secret, registry_of};
@@ -271,7 +272,7 @@ impl View<'_> {
     /// The secrets of the view's namespace, sorted by name.
     pub fn secrets(&self) -> Vec<SecretRow> {
         let row = |secret: &Secret| {
-            let name = self.local_name(&secret.name).filter(|name| registry_of(name).is_none())?;
+            let name = self.local_name(&secret.name).filter(|name| registry_of(name).is_none() && *name != SECRET)?;
             Some(SecretRow { name: name.into(), set_at: rfc3339(secret.at), services: self.services_with_secret(name) })
         };
         self.brain.index().secrets.iter().filter_map(row).collect()
