@@ -179,6 +179,7 @@ Examples:
                                              Join through any member that has an address of this name
   rialtod join <token-file                   Join, print the machine's ID and exit without running a peer
   rialtod --restore cluster.backup           Create a cluster from a file that `rialto backup` wrote
+  rialtod --restore s3:https://HOST/BUCKET   Create a cluster from the newest scheduled backup there
   rialtod --data /srv/a --name a --listen 10.0.0.1:7400 --advertise 192.0.2.1
                                              Advertise a different address to other peers
   rialtod --api 10.0.0.1:7401                Also serve the API on TCP, with the token in DATA/api-token
@@ -257,7 +258,9 @@ impl Layer {
             advertise: self.advertise,
             join: self.join,
             bootstrap: self.bootstrap,
-            restore: self.restore.map(absolute),
+            restore: self
+                .restore
+                .map(|path| if is_remote_target(&path) && !path.exists() { path } else { absolute(path) }),
             api: self.api.and_then(|api| api.0),
             api_tls: self.api_tls.and_then(|api| api.0),
             api_tls_files,
@@ -351,6 +354,11 @@ fn absolute(path: PathBuf) -> PathBuf {
 // Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::{Environment as Surroundings, TimeLimit as Hold};
+
+/// Whether the value of `--restore` has the form of a target on another host.
+pub(crate) fn is_remote_target(value: &Path) -> bool {
+    value.to_str().is_some_and(|text| text.starts_with("s3:") || text.starts_with("sftp:"))
+}
 
 #[cfg(test)]
 mod tests {

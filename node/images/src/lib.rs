@@ -31,6 +31,7 @@
 //! | `namespaces` | A separate store for each namespace |
 //! | `builds` | The earlier builds of a tag, and copies of imported images |
 //! | `shipped` | Files and directories that ship with apps |
+//! | `restore` | The images of a cluster backup |
 //! | `gc` | Leases, garbage collection and eviction |
 
 mod architectures;
@@ -64,6 +65,7 @@ mod registry;
 mod registry_config;
 mod repair;
 mod resolve;
+mod restore;
 mod shipped;
 pub mod tar_entries;
 pub mod tar_sparse;

@@ -40,9 +40,10 @@ pub struct Layer {
     /// Address or DNS name of members through which to join, tried before the addresses in the token; may be repeated
     #[arg(long, value_name = "HOST[:PORT]")]
     pub bootstrap: Vec<Bootstrap>,
-    /// Create a cluster from this backup; needs an empty data directory, and the passphrase from a prompt or
-    /// RIALTO_BACKUP_PASSPHRASE
-    #[arg(long, value_name = "FILE")]
+    /// Create a cluster from a backup file, or from the newest scheduled backup at a target; needs an empty data
+    /// directory, and the passphrase from a prompt or RIALTO_BACKUP_PASSPHRASE; RIALTO_BACKUP_CREDENTIALS names a
+    /// file with the target's credentials
+    #[arg(long, value_name = "FILE|TARGET")]
     pub restore: Option<PathBuf>,
     /// Also serve the HTTP API on this TCP address, with token authentication [default: none]
     #[arg(long, value_name = "IP:PORT|none")]

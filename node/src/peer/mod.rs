@@ -359,7 +359,7 @@ impl Peer {
             token: listeners.token(),
             closing: closing.clone(),
         };
-        let router = api::router_with(api::Setup::from(state).signing_tokens(token_key));
+        let router = api::router_with(api::Setup::from(state).signing_tokens(token_key).backing_up_cluster());
         tokio::spawn(adapters::network::carry(
             mesh.clone(),
             mesh_events,

@@ -2,10 +2,12 @@
 //!
 //! - `sections`: the plaintext, a list of named sections.
 //! - `envelope`: the encryption around it.
+//! - `archive`: such a file with the images, as a scheduled backup stores them.
 //! - `passphrase`: how the daemon obtains the passphrase for a restore.
 //!
 //! To add state to backups, add a field to [`Backup`] and a section for it in `sections`.
 
+pub mod archive;
 mod envelope;
 pub mod passphrase;
 mod sections;

@@ -3,18 +3,24 @@
 //! The restore ends before the peer starts, and the peer then resumes that cluster like any other. A marker file makes
 //! the restore atomic. It is written first and names the backup. Saving `cluster.cbor` commits the restore, and the
 //! marker is renamed after that. Until the commit, the next start discards the other files.
+//!
+//! `source` opens the backup, and `images` stores the images of a scheduled one. The running peer recovers the volumes.
 
+mod images;
+mod source;
 #[cfg(test)]
 mod tests;
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rialto_locks::node_id;
-use rialto_node_api::backup::{Backup, BackupError, Envelope, FILE_BYTES_MAX, PlainSecret, ShippedFiles, passphrase};
+use rialto_node_api::backup::{Backup, BackupError, Envelope, PlainSecret, ShippedFiles, passphrase};
+use rialto_node_backups::restic::Target;
 use rialto_node_base::identity::{ClusterMembership, Identity, random};
 use rialto_node_base::sealing::SecretKey;
 use rialto_node_driver::clock;
@@ -28,6 +34,7 @@ use rialto_protocol::ledger::record::Draft;
 use rialto_protocol::model::secret::{Seal, Secret};
 use tokio::sync::mpsc;
 
+use self::source::{Source, Stored};
 use super::bootstrap::LEDGER_FILE;
 use super::data_dir::DataDir;
 
@@ -41,6 +48,8 @@ const CLUSTER_FILE: &str = "cluster.cbor";
 const CLOCK_BEHIND_MS_MAX: u64 = 60_000;
 /// The maximum number of files that an error names.
 const NAMED_MAX: usize = 5;
+/// How long the service manager waits for a download that makes no progress.
+const STEP_TIME: Duration = Duration::from_secs(300);
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -71,16 +80,18 @@ pub enum RestoreError {
     ClockBehind { now: String, taken: String },
     #[error("cannot restore into data directory {0}: {1}")]
     Write(PathBuf, String),
+    #[error("--restore {0}: {1}")]
+    Download(PathBuf, String),
 }
 
 impl RestoreError {
     /// Whether starting again with the same settings and files fails in the same way.
     pub fn is_permanent(&self) -> bool {
-        !matches!(self, RestoreError::ClockBehind { .. } | RestoreError::Write(..))
+        !matches!(self, RestoreError::ClockBehind { .. } | RestoreError::Write(..) | RestoreError::Download(..))
     }
 }
 
-/// Restores `file` into the data directory, unless that has happened before. Without a file, it only checks that no
+/// Restores `file`, which may also be the target of scheduled backups, into the data directory, unless that has happened before. Without a file, it only checks that no
 /// restore was interrupted. `variable` is the value of the passphrase's environment variable.
 pub fn restore(file: Option<&Path>, data_dir: &DataDir, variable: Option<OsString>) -> Result<(), RestoreError> {
     restore_at(file, data_dir, variable, || clock::now().wall)
@@ -108,32 +119,48 @@ fn restore_at(
         require_empty(data_dir, file)?;
     }
     let unusable = |error: BackupError| RestoreError::Backup(file.into(), error.to_string());
-    let bytes = read(file).map_err(unusable)?;
-    let envelope = Envelope::parse(&bytes).map_err(unusable)?;
-    let passphrase = passphrase::obtain(variable).map_err(|error| unusable(error.into()))?;
-    let (backup, skipped) =
-        Backup::open(&envelope, &passphrase.ok_or(RestoreError::NoPassphrase)?).map_err(unusable)?;
+    let obtain = || {
+        let obtained = passphrase::obtain(variable.clone()).map_err(|error| unusable(error.into()))?;
+        obtained.ok_or(RestoreError::NoPassphrase)
+    };
+    let stored = Stored::parse(file)?;
+    let (source, passphrase) = match &stored {
+        Some(stored) => obtain().and_then(|passphrase| Ok((stored.open(&passphrase)?, Some(passphrase))))?,
+        None => (Source::of_file(file).map_err(unusable)?, None),
+    };
+    let envelope = Envelope::parse(&source.file).map_err(unusable)?;
+    let (backup, skipped) = Backup::open(&envelope, &passphrase.map_or_else(obtain, Ok)?).map_err(unusable)?;
     backup.ledger.check_supported().map_err(|error| RestoreError::Backup(file.into(), error.to_string()))?;
     let (now, taken_at) = (wall(), backup.origin.taken_at);
     if now.saturating_add(CLOCK_BEHIND_MS_MAX) < taken_at {
         return Err(RestoreError::ClockBehind { now: rfc3339(now), taken: rfc3339(taken_at) });
     }
-    found_cluster(data_dir, &envelope.id(), &backup, now).map_err(write_failed)?;
+    if was_interrupted {
+        images::discard(data_dir.path());
+    }
+    source.blobs.iter().try_for_each(|blobs| images::check_space(data_dir.path(), blobs.index.bytes))?;
+    let marker = data_dir.file(RESTORING_FILE);
+    rialto_storage::state_file::write(&marker, envelope.id().as_bytes()).map_err(|error| write_failed(error.into()))?;
+    if let Some(Err(error)) = source.blobs.map(|blobs| images::store(data_dir.path(), file, blobs)) {
+        images::discard(data_dir.path());
+        if !was_interrupted {
+            // If it stays, the next start asks for `--restore`.
+            let _ = fs::remove_file(marker);
+        }
+        return Err(error);
+    }
+    // The download may have taken long, and the restore's time must follow every run of the old cluster.
+    let target = stored.as_ref().map(|stored| &stored.target);
+    found_cluster(data_dir, &backup, target, wall().max(now)).map_err(write_failed)?;
     for section in skipped {
         tracing::warn!("skipped the optional section {section} of the backup, which a newer version wrote");
     }
     let (from, apps, volumes) = (backup.origin.cluster, backup.ledger.apps(), backup.ledger.volumes());
     tracing::info!(%from, taken_at = rfc3339(taken_at), apps, secrets = backup.secrets.len(), "restored the backup");
     if volumes > 0 {
-        tracing::warn!(volumes, "services with named volumes wait for their data; see `rialto volume ls`");
+        tracing::warn!(volumes, "services wait for the data of their volumes; see `rialto backups status`");
     }
     Ok(())
-}
-
-fn read(file: &Path) -> Result<Vec<u8>, BackupError> {
-    let mut bytes = Vec::new();
-    File::open(file)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 /// Accepts `--restore` on a directory that is already restored, unless the file is now a different backup. The flag may
@@ -141,7 +168,7 @@ fn read(file: &Path) -> Result<Vec<u8>, BackupError> {
 fn resume(file: &Path, data_dir: &DataDir) -> Result<(), RestoreError> {
     let restored = rialto_storage::state_file::read(&data_dir.file(RESTORED_FILE));
     let restored = restored.map_err(|error| RestoreError::Write(data_dir.path().into(), error.to_string()))?;
-    let given = read(file).and_then(|bytes| Ok(Envelope::parse(&bytes)?.id()));
+    let given = Source::of_file(file).and_then(|source| Ok(Envelope::parse(&source.file)?.id()));
     if given.is_ok_and(|given| given.as_bytes() != restored.trim_ascii()) {
         return Err(RestoreError::OtherBackup(data_dir.path().into()));
     }
@@ -172,8 +199,7 @@ fn require_empty(data_dir: &DataDir, file: &Path) -> Result<(), RestoreError> {
 }
 
 /// Writes the files of a new cluster. `wall` is the current time, in ms since the Unix epoch.
-fn found_cluster(data_dir: &DataDir, id: &str, backup: &Backup, wall: u64) -> Result<(), AnyError> {
-    rialto_storage::state_file::write(&data_dir.file(RESTORING_FILE), id.as_bytes())?;
+fn found_cluster(data_dir: &DataDir, backup: &Backup, target: Option<&Target>, wall: u64) -> Result<(), AnyError> {
     // An interrupted restore has sent nothing to anyone, so its identity can stay. Its ledger must go.
     match fs::remove_file(data_dir.file(LEDGER_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
@@ -185,6 +211,7 @@ fn found_cluster(data_dir: &DataDir, id: &str, backup: &Backup, wall: u64) -> Re
     // The old cluster's clocks may have been slightly ahead of this one.
     let mut founding = Founding::new(identity.peer(), nonce, wall.max(backup.origin.taken_at));
     add_secrets(&mut founding, &identity, &backup.secrets, wall)?;
+    target.into_iter().for_each(|target| founding.set_target(target));
     founding.add_backup(&backup.ledger)?;
     write_ledger(data_dir, identity.clone(), founding.into_drafts())?;
     let locks = rialto_locks::Store::from_backup(&backup.locks, wall);

@@ -1,12 +1,12 @@
-//! Requests more time from systemd while tasks use their grace periods.
+//! Requests more time from systemd while tasks use their grace periods, or while a backup is restored.
 
 use std::time::Duration;
 
 /// The time that the peer needs to exit after its last task.
 const MARGIN: Duration = Duration::from_secs(60);
 
-/// Extends the unit's stop timeout, so that tasks have `remaining` to stop. Does nothing outside systemd.
-pub fn extend_stop_timeout(remaining: Duration) {
+/// Extends the unit's start or stop timeout by `remaining`. Does nothing outside systemd.
+pub fn extend_timeout(remaining: Duration) {
     // The library's own variant holds at most 71 minutes.
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Custom(&extension(remaining))]);
 }

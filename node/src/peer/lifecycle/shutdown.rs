@@ -19,7 +19,7 @@ use rialto_protocol::view::{TaskFilter, View};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use super::service_manager::extend_stop_timeout;
+use super::service_manager::extend_timeout;
 
 /// How long an announced restart may take before the tasks are replaced.
 const BACK_WITHIN_MS: u64 = 60_000;
@@ -67,7 +67,7 @@ pub async fn end_tasks(me: PeerId, handle: &Handle) {
         let needed = Duration::from_millis(longest.saturating_add(held_ms)) + KILL_MAX;
         if (has_progressed || held_ms > 0) && Instant::now() + needed > deadline {
             deadline = Instant::now() + needed;
-            extend_stop_timeout(needed);
+            extend_timeout(needed);
         }
         if Instant::now() >= deadline {
             tracing::warn!("some tasks did not stop in time; leaving them to their shims");

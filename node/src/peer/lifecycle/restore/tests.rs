@@ -1,6 +1,6 @@
 //! Tests of restoring a backup into a data directory.
 
-use rialto_node_api::backup::{Key, Origin};
+use rialto_node_api::backup::{Key, Origin, archive};
 use rialto_protocol::base::ids::{ChangeId, PeerId};
 use rialto_protocol::event::{Description, Request};
 use rialto_protocol::ledger::record::Signature;
@@ -15,6 +15,10 @@ const TAKEN_AT: u64 = 1_780_000_000_000;
 const NOW: Now = Now { ms: 1_000, wall: TAKEN_AT + 3_600_000 };
 /// A backup in format 1, written by [`write_fixture`]. It must stay readable.
 const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-format-1.bin");
+/// The archive of a scheduled backup in format 1, as `restic dump` returned it. It must stay readable.
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-archive-1.tar");
+/// A time after that backup.
+const AFTER_ARCHIVE: u64 = 1_900_000_000_000;
 
 const SHOP: &str = "
 services:
@@ -184,6 +188,50 @@ fn the_fixture_of_format_1_is_restored() {
     let bytes = fs::read(FIXTURE).unwrap();
     let (backup, _) = Backup::open(&Envelope::parse(&bytes).unwrap(), PASSPHRASE.as_bytes()).unwrap();
     assert_eq!(backup.locks.keys()[0].value, b"on");
+}
+
+fn image_names(site: &Site) -> Vec<String> {
+    Images::open(site.data_dir.path()).unwrap().list().into_iter().map(|image| image.name).collect()
+}
+
+#[test]
+fn the_fixture_of_archive_format_1_is_restored() {
+    let site = Site::new(&fs::read(ARCHIVE).unwrap());
+    site.restore_with(PASSPHRASE, AFTER_ARCHIVE).unwrap();
+    let names = image_names(&site);
+    assert!(names.len() == 2 && Images::open(site.data_dir.path()).unwrap().is_import("tiny"), "{names:?}");
+    let (brain, _) = site.brain();
+    let view = brain.view(NOW);
+    assert_eq!(view.cluster_backup().unwrap().policy.unwrap().schedule, "@daily");
+    assert!(view.awaited_reason("book/data").unwrap().contains("/backups/default/book/data"));
+}
+
+#[test]
+fn an_archive_that_is_cut_off_or_too_large_writes_nothing() {
+    let intact = fs::read(ARCHIVE).unwrap();
+    let site = Site::new(&intact[..intact.len() - 1_536]);
+    let refusal = || {
+        let refusal = site.restore_with(PASSPHRASE, AFTER_ARCHIVE).unwrap_err().to_string();
+        assert_eq!(site.files(), ["lock"]);
+        refusal
+    };
+    assert!(refusal().contains("truncated"));
+    let state = super::Source::of_file(&site.file).unwrap().file;
+    let bytes = state.len() as u64;
+    let huge =
+        [archive::head(Vec::new(), 1 << 60, bytes).unwrap(), state, archive::padding(bytes), archive::END.into()];
+    fs::write(&site.file, huge.concat()).unwrap();
+    assert!(refusal().contains("but the disk has"));
+}
+
+#[test]
+fn a_damaged_image_is_left_out() {
+    let mut damaged = fs::read(ARCHIVE).unwrap();
+    let at = damaged.windows(6).position(|part| part == b"layers").unwrap();
+    damaged[at] ^= 1;
+    let site = Site::new(&damaged);
+    site.restore_with(PASSPHRASE, AFTER_ARCHIVE).unwrap();
+    assert_eq!(image_names(&site).len(), 1);
 }
 
 #[test]
