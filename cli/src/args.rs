@@ -36,7 +36,7 @@ use rialto_protocol::compose;
 
 use crate::human;
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Start, Until, Wait};
-pub use backup::Backup;
+pub use backup::{Backup, Backups, EnableBackups};
 pub use containers::{Attach, Cp, Exec, Port, Stats};
 pub use contexts::{ConnectOptions, Context};
 pub use frameworks::Framework;
@@ -145,6 +145,8 @@ pub enum CliCommand {
     Token(Token),
     Whoami(Whoami),
     Backup(Backup),
+    #[command(subcommand)]
+    Backups(Backups),
     #[command(subcommand)]
     Namespace(Namespace),
     #[command(subcommand)]

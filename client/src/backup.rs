@@ -1,4 +1,4 @@
-//! Downloads a cluster backup.
+//! Downloads a cluster backup, and manages the scheduled ones.
 
 use std::time::Duration;
 
@@ -6,7 +6,9 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::Incoming;
-use rialto_protocol::api::{BACKUP_SUMMARY_HEADER, BackupBody, BackupSummary};
+use rialto_protocol::api::{
+    BACKUP_SUMMARY_HEADER, BackupBody, BackupScheduleBody, BackupSummary, ClusterBackupStatus, Envelope,
+};
 use tokio::time::timeout;
 
 use crate::transport::Call;
@@ -14,6 +16,8 @@ use crate::{Client, Error};
 
 /// The time that a peer may take to collect and encrypt the state, beyond the usual timeout.
 const COLLECTING_MAX: Duration = Duration::from_secs(120);
+/// The time that a peer may take to open or create a repository, beyond the usual timeout.
+const PREPARING_MAX: Duration = Duration::from_secs(150);
 /// The timeout for each part of the file.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -33,6 +37,26 @@ impl Client {
             Some(summary) => Ok(BackupDownload { peer, summary, body: response.into_body() }),
             None => Err(Error::Unreadable { peer, why: "the response is not a backup".into() }),
         }
+    }
+
+    /// Gets the state of the cluster's scheduled backup (`GET /v1/backup/schedule`).
+    pub async fn backup_schedule(&self) -> Result<Envelope<ClusterBackupStatus>, Error> {
+        self.call_json(Call::get("/v1/backup/schedule")).await
+    }
+
+    /// Schedules backups of the cluster (`PUT /v1/backup/schedule`).
+    pub async fn schedule_backups(&self, body: &BackupScheduleBody) -> Result<Envelope<ClusterBackupStatus>, Error> {
+        self.call_json(Call::with(Method::PUT, "/v1/backup/schedule", body).waiting(PREPARING_MAX)).await
+    }
+
+    /// Ends the scheduled backups (`DELETE /v1/backup/schedule`).
+    pub async fn unschedule_backups(&self) -> Result<Envelope<ClusterBackupStatus>, Error> {
+        self.call_json(Call::bare(Method::DELETE, "/v1/backup/schedule")).await
+    }
+
+    /// Requests a scheduled backup now, without waiting for it (`POST /v1/backup/run`).
+    pub async fn request_backup(&self) -> Result<Envelope<ClusterBackupStatus>, Error> {
+        self.call_json(Call::bare(Method::POST, "/v1/backup/run")).await
     }
 }
 

@@ -1,8 +1,9 @@
-//! Arguments of `rialto backup`.
+//! Arguments of `rialto backup` and `rialto backups`.
 
 use std::path::PathBuf;
 
-use clap::Args as Group;
+use clap::{Args as Group, Subcommand};
+use rialto_protocol::model::protection::Retention;
 
 /// Write an encrypted backup of the cluster.
 #[derive(Debug, Group)]
@@ -13,7 +14,8 @@ Examples:
 
 The backup holds the apps with their history, the secrets, configs and registry logins, and the
 lock store without its leases. It does not hold the contents of volumes or images. To create a new
-cluster from it, run `rialtod --restore FILE` on an empty data directory.
+cluster from it, run `rialtod --restore FILE` on an empty data directory. `rialto backups` schedules
+backups that include the images.
 
 The command fails if the lock group has no quorum. An existing file is replaced only by a complete
 backup.")]
@@ -24,4 +26,50 @@ pub struct Backup {
     /// Back up the reachable state even if it may be out of date, for example without a lock quorum.
     #[arg(long)]
     pub allow_stale: bool,
+}
+
+/// Schedule backups of the cluster, or show their state.
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+Examples:
+  rialto backups enable s3:https://s3.example.com/backups --credentials s3.env
+  rialto backups enable /mnt/nas/backups --schedule @hourly --keep hourly=24,daily=7
+  rialto backups status
+
+After the loss of all machines, `rialtod --restore TARGET` brings back the apps, secrets and images,
+and the volumes that have backups of their own.")]
+pub enum Backups {
+    /// Schedule backups to a target, and take the first one.
+    ///
+    /// The passphrase comes from a prompt or from `RIALTO_BACKUP_PASSPHRASE`. Keep it outside the cluster.
+    #[command(after_help = "Example:\n  rialto backups enable sftp:backup@nas:/srv/rialto --credentials nas.env")]
+    Enable(EnableBackups),
+    /// Show the schedule, the last backup and the volumes that a restore still awaits.
+    #[command(after_help = "Example:\n  rialto backups status -o json")]
+    Status,
+    /// Take a backup now, and wait for it.
+    #[command(after_help = "Example:\n  rialto backups now")]
+    Now,
+    /// End the scheduled backups. Those at the target stay.
+    #[command(after_help = "Example:\n  rialto backups disable")]
+    Disable,
+}
+
+#[derive(Debug, Group)]
+pub struct EnableBackups {
+    /// `s3:URL`, `sftp:USER@HOST:PATH`, or a directory that the machines share.
+    #[arg(value_name = "TARGET")]
+    pub target: String,
+    /// File with the target's credentials as `NAME=VALUE` lines.
+    #[arg(long, value_name = "FILE")]
+    pub credentials: Option<PathBuf>,
+    /// Cron expression in UTC.
+    #[arg(long, value_name = "CRON", default_value = "@daily")]
+    pub schedule: String,
+    /// Backups that stay: a number, or numbers for `last`, `hourly`, `daily`, `weekly` and `monthly`.
+    #[arg(long, value_name = "COUNTS", default_value = "last=3,daily=7,weekly=4,monthly=6")]
+    pub keep: Retention,
+    /// Leave out imported and built images.
+    #[arg(long)]
+    pub no_images: bool,
 }

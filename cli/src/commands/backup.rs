@@ -61,7 +61,7 @@ fn refusal(error: Error) -> Failure {
 }
 
 /// Reads the passphrase from the environment, or else prompts for it twice.
-fn passphrase() -> Result<String, Failure> {
+pub(super) fn passphrase() -> Result<String, Failure> {
     match env::var(BACKUP_PASSPHRASE_VARIABLE) {
         Ok(passphrase) if !passphrase.is_empty() => return Ok(passphrase),
         Err(VarError::NotUnicode(_)) => {

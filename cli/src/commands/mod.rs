@@ -10,6 +10,7 @@
 
 mod app;
 mod backup;
+mod backups;
 mod context;
 mod cp;
 mod deadline;
@@ -162,6 +163,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Token(token) => token::token(&client, out, token).await?,
         CliCommand::Whoami(_) => token::whoami(&client, out).await?,
         CliCommand::Backup(backup) => backup::backup(&client, out, backup).await?,
+        CliCommand::Backups(action) => backups::backups(&client, out, action).await?,
         CliCommand::Namespace(action) => namespace::namespace(&client, out, action).await?,
         CliCommand::Image(image) => image::image(&client, out, image).await?,
         CliCommand::Login(login) => login::login(&client, out, login).await?,

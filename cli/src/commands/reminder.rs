@@ -23,7 +23,7 @@ pub fn applies_to(command: &CliCommand) -> bool {
         CliCommand::Rollout(rollout) => !matches!(rollout, Rollout::Status(_)),
         CliCommand::Foresee(_) | CliCommand::Rebalance(_) | CliCommand::Secret(_) => true,
         // On a terminal, these draw progress bars or let another program prompt.
-        Backup(_) | Image(_) | Machine(_) | Volume(_) => !io::stderr().is_terminal(),
+        Backup(_) | CliCommand::Backups(_) | Image(_) | Machine(_) | Volume(_) => !io::stderr().is_terminal(),
         _ => false,
     }
 }

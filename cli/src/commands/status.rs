@@ -23,7 +23,7 @@ pub async fn status(client: &Client, out: Output, status: &args::Status) -> Resu
 }
 
 fn shown(answer: &Envelope<TypedStatus>) -> String {
-    let TypedStatus { status, hold, .. } = &answer.data;
+    let TypedStatus { status, hold, backup, .. } = &answer.data;
     let mut pairs = vec![
         ("cluster", status.cluster_id.clone()),
         ("peer", format!("{} (rialtod {})", status.machine, status.version)),
@@ -33,6 +33,7 @@ fn shown(answer: &Envelope<TypedStatus>) -> String {
     if let Some(subnet) = &status.subnet {
         pairs.push(("task network", format!("{subnet}{}", links(&status.links))));
     }
+    pairs.extend(backup.iter().map(|backup| ("backup", format!("cluster: {}", super::backups::summary(backup)))));
     let backups = &answer.data.volume_backups;
     pairs.extend(backups.iter().take(BACKUPS_MAX).map(|backup| {
         let namespace = if backup.namespace == NAMESPACE { String::new() } else { format!(" in {}", backup.namespace) };

@@ -166,11 +166,12 @@ pub struct State {
 pub struct Setup {
     state: State,
     token_key: Option<PeerKey>,
+    backs_up_cluster: bool,
 }
 
 impl From<State> for Setup {
     fn from(state: State) -> Self {
-        Self { state, token_key: None }
+        Self { state, token_key: None, backs_up_cluster: false }
     }
 }
 
@@ -178,6 +179,11 @@ impl Setup {
     /// Lets the API create tokens. `key` must be the peer's identity.
     pub fn signing_tokens(self, key: PeerKey) -> Self {
         Self { token_key: Some(key), ..self }
+    }
+
+    /// Lets the peer take the cluster's scheduled backups and recover volumes, until [`State::closing`] is cancelled.
+    pub fn backing_up_cluster(self) -> Self {
+        Self { backs_up_cluster: true, ..self }
     }
 }
 
@@ -271,7 +277,7 @@ pub fn router(state: State) -> Router {
 }
 
 /// Like [`router`], with the dependencies that [`State`] lacks.
-pub fn router_with(Setup { state, token_key }: Setup) -> Router {
+pub fn router_with(Setup { state, token_key, backs_up_cluster }: Setup) -> Router {
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
@@ -295,6 +301,9 @@ pub fn router_with(Setup { state, token_key }: Setup) -> Router {
     });
     tokio::spawn(usage::history::sample_every_minute(Arc::downgrade(&api)));
     tokio::spawn(volume_backups::run_schedules(Arc::downgrade(&api)));
+    if backs_up_cluster {
+        tokio::spawn(cluster::scheduled_backups::serve(api.clone()));
+    }
     let requests = api.requests.clone();
     let api = Shared::new(api, Arc::new(Caller::anonymous()));
     let (routes, mut rules) = routes::build(&api);

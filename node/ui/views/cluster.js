@@ -1,5 +1,6 @@
 // The cluster page: warnings, totals, the picture, the last hour and the lock group.
 
+import { backupCard } from "../cluster/backup.js";
 import { followCluster, isUnseen } from "../cluster/overview.js";
 import { picture } from "../cluster/picture.js";
 import { usageCharts } from "../cluster/usage.js";
@@ -23,7 +24,7 @@ export function cluster({ root, signal }) {
   /** @type {HTMLElement[] | undefined} */
   let details;
   followCluster(root, signal, (data) => {
-    details ??= [keep(usageCharts(signal)), keep(lockGroup(signal))];
+    details ??= [keep(usageCharts(signal)), keep(lockGroup(signal)), ...(can("cluster") ? [keep(backupCard(signal))] : [])];
     const actions = [
       can("cluster") && h("a", { class: "button", href: href("/what-if") }, icon("whatif"), "What if"),
       can("deployer") && h("a", { class: "button primary", href: href("/deploy") }, icon("upload"), "Deploy"),

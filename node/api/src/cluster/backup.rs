@@ -17,6 +17,7 @@ use rialto_protocol::api::{BACKUP_SUMMARY_HEADER, BackupBody, BackupSummary, Err
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::ledger::budget::CHANGED_BYTES_MAX;
+use rialto_protocol::model::cluster_backup::SECRET;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::secret::registry_of;
 use rialto_protocol::view::View;
@@ -44,7 +45,7 @@ const COMPARED_MAX: usize = 16;
 const STALE_HINT: &str = "try again or at another peer, or pass --allow-stale to back up the state that is reachable";
 
 /// Backups run one at a time, because each holds the whole state and the key derivation's memory.
-static RUNNING: Semaphore = Semaphore::const_new(1);
+pub(super) static RUNNING: Semaphore = Semaphore::const_new(1);
 
 pub async fn create(
     api: Shared,
@@ -57,11 +58,24 @@ pub async fn create(
     }
     let _slot = api.follower()?;
     let _running = RUNNING.acquire().await;
+    let (mut backup, mut summary) = collect_state(&api, allow_stale).await?;
+    let (files, warnings) = super::backup_files::collect(&api, allow_stale).await?;
+    backup.files = files;
+    summary.warnings.extend(warnings);
+    let file = seal(backup, passphrase).await?;
+    let summary = serde_json::to_string(&summary).map_err(internal)?;
+    let headers =
+        [(header::CONTENT_TYPE.as_str(), "application/octet-stream"), (BACKUP_SUMMARY_HEADER, summary.as_str())];
+    Ok((headers, file).into_response())
+}
+
+/// Collects everything but the shipped content. The caller holds [`RUNNING`].
+pub(super) async fn collect_state(api: &Api, allow_stale: bool) -> Result<(Backup, BackupSummary), Problem> {
     let mut summary = BackupSummary::default();
-    let (ledger_warning, locks) = tokio::join!(catch_up(&api, allow_stale), lock_store(&api, allow_stale));
+    let (ledger_warning, locks) = tokio::join!(catch_up(api, allow_stale), lock_store(api, allow_stale));
     let (locks, locks_warning) = locks?;
     summary.warnings.extend(ledger_warning?.into_iter().chain(locks_warning));
-    let read = view(&api, |view| {
+    let read = view(api, |view| {
         let cluster = ClusterId::from_hex(&view.status().cluster_id).unwrap_or_default();
         let origin = Origin { cluster, taken_at: view.cluster_time(), version: env!("CARGO_PKG_VERSION").into() };
         (origin, view.backup(), view.secret_versions())
@@ -74,19 +88,19 @@ pub async fn create(
             Problem::invalid(message).hint("remove apps that you no longer need; their history expires in 30 days")
         );
     }
-    let secrets = retry(|| secrets(&api, &versions)).await?;
-    let (files, warnings) = super::backup_files::collect(&api, allow_stale).await?;
-    summary.warnings.extend(warnings);
+    let secrets = retry(|| secrets(api, &versions)).await?;
     summary.taken_at = rfc3339(origin.taken_at);
     (summary.apps, summary.volumes) = (ledger.apps() as u64, ledger.volumes() as u64);
     summary.logins = secrets.iter().filter(|secret| registry_of(unqualify(&secret.name).1).is_some()).count() as u64;
-    (summary.secrets, summary.lock_keys) = (secrets.len() as u64 - summary.logins, locks.key_count() as u64);
-    let seal = move || Backup { origin, ledger, secrets, locks, files }.seal(Key::new(passphrase.as_bytes())?);
-    let file = spawn_blocking(seal).await.map_err(internal)?.map_err(|error: BackupError| internal(error))?;
-    let summary = serde_json::to_string(&summary).map_err(internal)?;
-    let headers =
-        [(header::CONTENT_TYPE.as_str(), "application/octet-stream"), (BACKUP_SUMMARY_HEADER, summary.as_str())];
-    Ok((headers, file).into_response())
+    let of_users = secrets.iter().filter(|secret| secret.name != SECRET).count() as u64;
+    (summary.secrets, summary.lock_keys) = (of_users - summary.logins, locks.key_count() as u64);
+    Ok((Backup { origin, ledger, secrets, locks, files: Default::default() }, summary))
+}
+
+/// Returns the backup file.
+pub(super) async fn seal(backup: Backup, passphrase: String) -> Result<Vec<u8>, Problem> {
+    let seal = move || backup.seal(Key::new(passphrase.as_bytes())?);
+    spawn_blocking(seal).await.map_err(internal)?.map_err(|error: BackupError| internal(error))
 }
 
 /// `GET /v1/backup/position`: how far this peer has read each member's records.
@@ -210,7 +224,10 @@ async fn secrets(api: &Api, versions: &[(String, u64)]) -> Result<Vec<PlainSecre
     Ok(secrets)
 }
 
-async fn view<T: Send + 'static>(api: &Api, read: impl FnOnce(View<'_>) -> T + Send + 'static) -> Result<T, Problem> {
+pub(super) async fn view<T: Send + 'static>(
+    api: &Api,
+    read: impl FnOnce(View<'_>) -> T + Send + 'static,
+) -> Result<T, Problem> {
     api.handle.read(move |brain, now| read(brain.view(now))).await.ok_or_else(Problem::going_down)
 }
 

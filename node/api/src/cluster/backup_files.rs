@@ -13,14 +13,15 @@ use serde_bytes::ByteBuf;
 
 use crate::backup::ShippedFiles;
 use crate::http::error::Problem;
-use crate::{Api, InNamespace, fetch_blob};
+use crate::images::peer_fetch::fetch_blob_within;
+use crate::{Api, Blob, InNamespace};
 
 /// The space for deployed content, which leaves room for the rest of a backup.
 const BYTES_MAX: u64 = 768 << 20;
 /// Earlier versions are added only up to this total, because a backup is built in memory.
 const EARLIER_BYTES_MAX: u64 = 128 << 20;
 /// How long a machine may send nothing before the next one is tried.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the content, and warnings about the parts that are left out.
 pub async fn collect(api: &Api, allow_stale: bool) -> Result<(ShippedFiles, Vec<String>), Problem> {
@@ -61,7 +62,7 @@ pub async fn collect(api: &Api, allow_stale: bool) -> Result<(ShippedFiles, Vec<
 /// Adds one version, if the total then stays within `limit`. Returns `None` if no machine provides it.
 async fn add(api: &Api, version: &ShippedVersion, limit: u64, files: &mut ShippedFiles) -> Option<bool> {
     let digest = format!("sha256:{}", digest_in(&version.name)?);
-    let manifest = read(api, version, &digest, DOCUMENT_BYTES_MAX).await?;
+    let manifest = read(api, &version.namespace, &version.holders, &digest, DOCUMENT_BYTES_MAX).await?;
     let mut wanted = blobs_in(&manifest).ok()?;
     wanted.retain(|(digest, _)| !files.blobs.contains_key(digest));
     let sizes = files.blobs.values().map(|blob| blob.len() as u64).chain(wanted.iter().map(|(_, bytes)| *bytes));
@@ -70,7 +71,7 @@ async fn add(api: &Api, version: &ShippedVersion, limit: u64, files: &mut Shippe
     }
     let mut blobs = vec![(digest, ByteBuf::from(manifest))];
     for (digest, bytes) in wanted {
-        let blob = read(api, version, &digest, bytes).await?;
+        let blob = read(api, &version.namespace, &version.holders, &digest, bytes).await?;
         blobs.push((digest, blob.into()));
     }
     files.blobs.extend(blobs);
@@ -79,11 +80,11 @@ async fn add(api: &Api, version: &ShippedVersion, limit: u64, files: &mut Shippe
 }
 
 /// Reads and verifies a blob, from this machine if it has it.
-async fn read(api: &Api, version: &ShippedVersion, digest: &str, bytes_max: u64) -> Option<Vec<u8>> {
-    let mut holders = version.holders.clone();
+pub async fn read(api: &Api, namespace: &str, holders: &[PeerId], digest: &str, bytes_max: u64) -> Option<Vec<u8>> {
+    let mut holders = holders.to_vec();
     holders.sort_by_key(|peer| *peer != api.me);
     for peer in holders {
-        let blob = read_at(api, peer, &version.namespace, digest, bytes_max).await;
+        let blob = read_at(api, peer, namespace, digest, bytes_max).await;
         if blob.as_ref().is_some_and(|blob| Digest::of(blob).to_string() == digest) {
             return blob;
         }
@@ -92,14 +93,7 @@ async fn read(api: &Api, version: &ShippedVersion, digest: &str, bytes_max: u64)
 }
 
 async fn read_at(api: &Api, peer: PeerId, namespace: &str, digest: &str, bytes_max: u64) -> Option<Vec<u8>> {
-    let mut blob = if peer != api.me {
-        fetch_blob(&InNamespace { peers: api.peers.clone(), namespace: namespace.into() }, peer, digest).await.ok()?
-    } else if namespace == NAMESPACE {
-        api.images.blob(digest.into()).await.ok()?
-    } else {
-        let store = api.images.in_namespace(namespace)?;
-        store.blob(digest.into()).await.ok()?
-    };
+    let mut blob = open_at(api, peer, namespace, digest).await?;
     let mut bytes = Vec::with_capacity(usize::try_from(blob.bytes.min(bytes_max)).ok()?);
     while let Some(chunk) = tokio::time::timeout(IDLE_TIMEOUT, blob.data.try_next()).await.ok()?.ok()? {
         bytes.extend_from_slice(&chunk);
@@ -108,4 +102,17 @@ async fn read_at(api: &Api, peer: PeerId, namespace: &str, digest: &str, bytes_m
         }
     }
     Some(bytes)
+}
+
+/// Opens a blob on one machine.
+pub async fn open_at(api: &Api, peer: PeerId, namespace: &str, digest: &str) -> Option<Blob> {
+    if peer != api.me {
+        let peers = InNamespace { peers: api.peers.clone(), namespace: namespace.into() };
+        fetch_blob_within(IDLE_TIMEOUT, &peers, peer, digest).await.ok()
+    } else if namespace == NAMESPACE {
+        api.images.blob(digest.into()).await.ok()
+    } else {
+        let store = api.images.in_namespace(namespace)?;
+        store.blob(digest.into()).await.ok()
+    }
 }

@@ -1,7 +1,8 @@
 //! Endpoints for the cluster and for this peer.
 //!
 //! `machines` serves status and membership changes, and `rebalance` moves tasks between machines.
-//! `events` and `doctor` report on this peer, and `disk` checks its disks. `backup` writes backups.
+//! `events` and `doctor` report on this peer, and `disk` checks its disks. `backup` writes backups,
+//! and `scheduled_backups` stores them at a target.
 //! `hardware` confirms a machine's new hardware, and `invitations` manages join tokens.
 //! `tls` serves the root certificate, and `labels` changes a machine's labels. `probe` tests the task network.
 
@@ -16,4 +17,5 @@ pub mod labels;
 pub mod machines;
 pub mod probe;
 pub mod rebalance;
+pub mod scheduled_backups;
 pub mod tls;

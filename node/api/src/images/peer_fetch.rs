@@ -75,8 +75,23 @@ pub async fn fetch_puller(
     PeerId::from_hex(&answer.data.peer).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData).into())
 }
 
+/// Like [`fetch_blob`], and waits for `time` until the blob begins. The peer may first verify all of it.
+pub async fn fetch_blob_within(
+    time: Duration,
+    peers: &dyn Peers,
+    peer: PeerId,
+    digest: &str,
+) -> Result<Blob, CallError> {
+    let request =
+        Request::get(format!("/v1/blobs/{}", encode(digest))).body(Body::empty()).map_err(io::Error::other)?;
+    blob_in(succeeded(peers.call_within(time, peer, request).await?).await?)
+}
+
 async fn blob_at(peers: &dyn Peers, peer: PeerId, path: String) -> Result<Blob, CallError> {
-    let response = get(peers, peer, path).await?;
+    blob_in(get(peers, peer, path).await?)
+}
+
+fn blob_in(response: Response<Body>) -> Result<Blob, CallError> {
     let length = response.headers().get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     let missing = || io::Error::new(io::ErrorKind::InvalidData, "the blob response has no Content-Length");
     let bytes = length.ok_or_else(missing)?;

@@ -141,6 +141,12 @@ catalog! {
         MACHINES_KNOWN: GAUGE "rialto_machines_known" [] "Machines known in the cluster";
         TASKS: GAUGE "rialto_tasks" [state] "Tasks in the cluster, by state (running or pending)";
         HELD_BACK: GAUGE "rialto_held_back" [] "Task replacements held back by the mass-failure guard";
+        CLUSTER_BACKUP_AGE: GAUGE "rialto_cluster_backup_age_seconds" []
+            "Time since the last scheduled backup of the cluster; absent before the first";
+        CLUSTER_BACKUP_FAILED: GAUGE "rialto_cluster_backup_failed" []
+            "1 if the last attempt at a scheduled backup of the cluster has failed; absent without a schedule";
+        CLUSTER_BACKUP_OVERDUE: GAUGE "rialto_cluster_backup_overdue" []
+            "1 if a scheduled backup of the cluster is more than an hour late; absent without a schedule";
     }
 
     "Scheduling", "A peer measures the placements that it makes as a steward, with a resolution of one millisecond." {

@@ -42,6 +42,11 @@ fn of_brain(brain: &Brain, now: Now) -> Scrape {
     scrape.add(&metric::TASKS, &["running"], status.tasks_running.into());
     scrape.add(&metric::TASKS, &["pending"], status.tasks_pending.into());
     scrape.add(&metric::HELD_BACK, &[], status.holding_back.into());
+    if let Some(backup) = brain.view(now).cluster_backup() {
+        backup.last.iter().for_each(|last| scrape.add(&metric::CLUSTER_BACKUP_AGE, &[], last.age_seconds as f64));
+        scrape.add_flag(&metric::CLUSTER_BACKUP_FAILED, &[], backup.error.is_some());
+        scrape.add_flag(&metric::CLUSTER_BACKUP_OVERDUE, &[], backup.overdue);
+    }
     let (records, bytes) = brain.held();
     scrape.add(&metric::LEDGER_RECORDS, &[], records as f64);
     scrape.add(&metric::LEDGER_BYTES, &[], bytes as f64);

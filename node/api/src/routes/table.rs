@@ -2,12 +2,13 @@
 
 use axum::Json;
 use rialto_protocol::api::{
-    AppEvent, AppEvents, Changed, Envelope, EventRow, Events, Explanation, FrameworkEvent, ImageDetail, LockLine,
-    LockQueue, LogLine, Overview, PullLine, TaskRow, VolumeMoveRow, VolumeRow,
+    AppEvent, AppEvents, Changed, ClusterBackupStatus, Envelope, EventRow, Events, Explanation, FrameworkEvent,
+    ImageDetail, LockLine, LockQueue, LogLine, Overview, PullLine, TaskRow, VolumeMoveRow, VolumeRow,
 };
 use rialto_protocol::model::access::Role;
 
 use super::route::{Section, delete, get, patch, post, put};
+use crate::cluster::scheduled_backups;
 use crate::compose;
 use crate::http::authorize::Access;
 use crate::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, PrometheusText, ServerSentEvents, Session};
@@ -85,6 +86,16 @@ fn cluster_routes() -> Section {
             "Take a backup. The response is the [backup file](clusters/backup.md). Its header `rialto-backup` holds \
              JSON with `taken_at`, `apps`, `secrets`, `logins`, `lock_keys`, `volumes` and `warnings`.",
         ),
+        get("/v1/backup/schedule", CLUSTER, scheduled_backups::read)
+            .about("Get the state of the [scheduled backup](clusters/backup.md#scheduled-backups)."),
+        put("/v1/backup/schedule", CLUSTER, scheduled_backups::set)
+            .for_peers()
+            .returns::<Reply<ClusterBackupStatus>>()
+            .about("Schedule backups of the cluster. A machine first opens or creates the repository."),
+        delete("/v1/backup/schedule", CLUSTER, scheduled_backups::remove)
+            .about("End the scheduled backups. The cluster forgets the passphrase, and the repository stays."),
+        post("/v1/backup/run", CLUSTER, scheduled_backups::request)
+            .about("Request a scheduled backup now. It has ended once `requested` is false."),
         get("/v1/usage", ANY_USER, usage::read).about(
             "Get each namespace's allocation and measured use. Without `namespace`, it lists all of the \
              caller's.",

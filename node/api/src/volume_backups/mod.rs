@@ -130,7 +130,7 @@ impl From<restic::Error> for Problem {
 }
 
 /// The message of an error with its hint.
-fn sentence(problem: &Problem) -> String {
+pub fn sentence(problem: &Problem) -> String {
     let body = problem.body();
     body.hint.as_ref().map_or(body.message.clone(), |hint| format!("{}; {hint}", body.message))
 }

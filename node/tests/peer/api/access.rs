@@ -47,6 +47,10 @@ const EXPECTED: &str = "
     POST   /v1/backup                         cluster
     GET    /v1/backup/locks                   cluster  peer
     GET    /v1/backup/position                cluster  peer
+    POST   /v1/backup/run                     cluster
+    GET    /v1/backup/schedule                cluster
+    PUT    /v1/backup/schedule                cluster  peer
+    DELETE /v1/backup/schedule                cluster
     POST   /v1/blobs/gc                       cluster  peer
     GET    /v1/blobs/{digest}                 cluster  peer
     POST   /v1/blobs/{digest}/turn            cluster  peer

@@ -1,0 +1,149 @@
+//! The cluster's scheduled backup: its routes, and the background work of the machine whose turn it is.
+//!
+//! - `run` takes one backup, and `images` adds the images to it.
+//! - `recovery` brings back the volumes of a restored cluster.
+
+mod images;
+mod run;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::http::{Request, header};
+use axum::response::{IntoResponse, Response};
+use rialto_node_backups::restic::{Credentials, OnHost, Restic, Target};
+use rialto_protocol::api::{BackupScheduleBody, ClusterBackupStatus, Envelope, ErrorCode};
+use rialto_protocol::event::{self, ClientRequest};
+use rialto_protocol::model::cluster_backup::{BackupChange, FEATURE, SECRET};
+use rialto_protocol::view::View;
+use rialto_protocol::wire::PROTOCOL_POOL;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::backup::view;
+use crate::http::error::Problem;
+use crate::http::extract::{self, NoOptions, Options};
+use crate::http::principal::Identity;
+use crate::{Api, Shared};
+
+/// How long another machine may take to open or create the repository.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(150);
+/// The longest sleep before a scheduled time. A timer notices neither a suspension nor a step of the clock.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
+
+/// The value of the secret [`SECRET`], as JSON. It has no `Debug`, which keeps it out of logs.
+#[derive(Serialize, Deserialize)]
+struct Keys {
+    passphrase: String,
+    credentials: String,
+}
+
+impl Keys {
+    /// The cluster's repository at a target.
+    async fn open(&self, target: &Target) -> Result<Restic, Problem> {
+        let credentials = Credentials::parse(self.credentials.as_bytes())?.with_password(&self.passphrase);
+        Ok(Restic::new(Arc::new(OnHost::default()), &target.of_cluster(), &credentials).await?)
+    }
+}
+
+pub async fn read(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<ClusterBackupStatus>>, Problem> {
+    status(&api).await
+}
+
+async fn status(api: &Api) -> Result<Json<Envelope<ClusterBackupStatus>>, Problem> {
+    let status = view(api, |view| {
+        let mut status = view.cluster_backup().unwrap_or_default();
+        status.awaited = view.awaited_reasons();
+        status
+    });
+    api.answer_with(status.await?).await
+}
+
+/// Sets the policy, after a machine that may use the target has opened or created the repository.
+pub async fn set(
+    api: Shared,
+    identity: Identity,
+    _: Options<NoOptions>,
+    extract::Json(mut body): extract::Json<BackupScheduleBody>,
+) -> Result<Response, Problem> {
+    if let Some((field, message)) = body.policy.fault() {
+        return Err(Problem::invalid(message).at(field));
+    }
+    if body.passphrase.trim().is_empty() || body.passphrase.contains('\0') {
+        return Err(Problem::invalid("the passphrase is empty or contains a NUL character").at("passphrase"));
+    }
+    let target = Target::parse(&body.policy.to).map_err(Problem::invalid)?;
+    body.policy.to = target.to_string();
+    let (to, _slot) = (body.policy.to.clone(), api.follower()?);
+    let (peer, machine) =
+        view(&api, move |view| view.backup_machine(&to).map(|peer| (peer, view.name_of(&peer)))).await??;
+    if peer != api.me && !matches!(identity, Identity::Peer(_)) {
+        let request = Request::put("/v1/backup/schedule").header(header::CONTENT_TYPE, "application/json");
+        let request = request.body(Body::from(serde_json::json!(body).to_string())).map_err(internal)?;
+        let response = api.peers.call_within(PREPARE_TIMEOUT, peer, request).await;
+        return response
+            .map_err(|error| Problem::unreachable(&machine, format!("{machine} cannot be reached: {error}")));
+    }
+    if peer != api.me {
+        return Err(Problem::new(ErrorCode::Conflict, "the machines have just changed; try again").at(&api.machine));
+    }
+    let keys = Keys { passphrase: body.passphrase, credentials: body.credentials };
+    let restic = keys.open(&target).await.map_err(|problem| problem.at("credentials"))?;
+    restic.prepare().await.map_err(|error| Problem::from(error).at(&api.machine))?;
+    // Older peers would reject the secret's name.
+    api.handle.request(event::Request::RequireProtocol { protocol: PROTOCOL_POOL, feature: FEATURE.into() }).await?;
+    api.secrets.put(SECRET.into(), Some(serde_json::to_vec(&keys).map_err(internal)?)).await?;
+    record(&api, BackupChange::Set { user: api.user(), policy: Some(body.policy) }).await?;
+    Ok(status(&api).await?.into_response())
+}
+
+pub async fn remove(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<ClusterBackupStatus>>, Problem> {
+    record(&api, BackupChange::Set { user: api.user(), policy: None }).await?;
+    if view(&api, |view| view.has_secret(SECRET)).await? {
+        api.secrets.put(SECRET.into(), None).await?;
+    }
+    status(&api).await
+}
+
+pub async fn request(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<ClusterBackupStatus>>, Problem> {
+    let machine = view(&api, |view| view.cluster_backup()?.policy.map(|policy| view.backup_machine(&policy.to)));
+    machine.await?.transpose()?;
+    record(&api, BackupChange::Request).await?;
+    status(&api).await
+}
+
+/// Takes this machine's turns at backups and recoveries, until the peer shuts down.
+pub async fn serve(api: Arc<Api>) {
+    let work = async {
+        if view(&api, |view| view.has_backup_work()).await? {
+            record(&api, BackupChange::Restarted).await?;
+        }
+        run::serve(&api).await
+    };
+    // The work fails only if the brain has stopped.
+    let _ = api.closing.run_until_cancelled(work).await;
+}
+
+/// Waits until `turn` gives this machine work without a delay, which is in ms. Without work, it sets no timer.
+async fn next_turn<T: Send + 'static>(api: &Api, turn: fn(View<'_>) -> Option<(u64, T)>) -> Result<T, Problem> {
+    loop {
+        let changed = api.handle.cluster_change();
+        match view(api, turn).await? {
+            Some((0, work)) => return Ok(work),
+            Some((delay_ms, _)) => _ = timeout(Duration::from_millis(delay_ms).min(SLEEP_MAX), changed).await,
+            None => _ = changed.await,
+        }
+    }
+}
+
+async fn record(api: &Api, change: BackupChange) -> Result<(), Problem> {
+    let at = view(api, |view| view.cluster_time()).await?;
+    api.handle.submit(ClientRequest::ClusterBackup { at, change }).await?;
+    Ok(())
+}
+
+fn internal(error: impl std::fmt::Display) -> Problem {
+    Problem::new(ErrorCode::Internal, error.to_string())
+}
