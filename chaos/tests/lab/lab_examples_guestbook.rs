@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use rialto_chaos::netns::{Lab, example, run, run_within, until};
+use rialto_chaos::netns::{Lab, Output, example, run, run_within, until};
 use serde_json::{Value, json};
 
 use crate::builder::with_buildah;
@@ -17,7 +18,7 @@ const DEPLOYING: Duration = Duration::from_secs(480);
 const OUTSIDE: usize = 3;
 
 /// Requests a path from a machine's loopback port until it responds.
-fn curl(lab: &Lab, at: usize, path: &str, options: &[&str]) -> String {
+pub fn curl(lab: &Lab, at: usize, path: &str, options: &[&str]) -> String {
     let request = || {
         let mut curl = lab.machine(at).inside("curl");
         curl.args(["-fsS", "--noproxy", "*"]).args(options).arg(format!("http://127.0.0.1:8080{path}"));
@@ -26,29 +27,37 @@ fn curl(lab: &Lab, at: usize, path: &str, options: &[&str]) -> String {
     until(path, 2 * TIMEOUT, request).unwrap().0.stdout
 }
 
-#[test]
-#[ignore = "builds four images from Debian's packages; run by `make examples`"]
-fn the_guestbook_runs_from_one_deploy_and_keeps_its_data() {
-    let Some((_permit, lab)) = cluster_of(3, 4) else { return };
-    let Some(base) = images::build(&["debian-python"]) else { return };
-    if !images::import(&lab, &["nginx", "postgres", "redis"]) {
-        return;
+/// Provides the images, and returns a copy of the example. `None` if the images cannot be built.
+pub fn prepare_guestbook(lab: &Lab) -> Option<PathBuf> {
+    let base = images::build(&["debian-python"])?;
+    if !images::import(lab, &["nginx", "postgres", "redis"]) {
+        return None;
     }
     let buildah = |arguments: &[&str]| {
-        run_within(with_buildah(&lab, Command::new("buildah").args(arguments)), DEPLOYING).unwrap().ok().unwrap().stdout
+        run_within(with_buildah(lab, Command::new("buildah").args(arguments)), DEPLOYING).unwrap().ok().unwrap().stdout
     };
     let id = buildah(&["pull", "--quiet", &format!("oci-archive:{}", base[0].display())]);
     buildah(&["tag", id.trim(), "localhost/debian-python"]);
     let dir = lab.folder().join("guestbook");
     run("cp", &["-r".as_ref(), example("guestbook").as_os_str(), dir.as_os_str()]).unwrap();
+    Some(dir)
+}
+
+pub fn deploy_guestbook(lab: &Lab, dir: &Path) -> Output {
+    let mut command = lab.machine(1).cli_command(&["deploy"]);
+    with_buildah(lab, command.current_dir(dir).env("DB_PASSWORD", "example"));
+    run_within(&mut command, DEPLOYING).unwrap().ok().unwrap()
+}
+
+#[test]
+#[ignore = "builds four images from Debian's packages; run by `make examples`"]
+fn the_guestbook_runs_from_one_deploy_and_keeps_its_data() {
+    let Some((_permit, lab)) = cluster_of(3, 4) else { return };
+    let Some(dir) = prepare_guestbook(&lab) else { return };
     // Data that Redis wrote under Docker.
     fs::create_dir_all(dir.join("data/redis")).unwrap();
     fs::write(dir.join("data/redis/appendonly.aof"), "*3\r\n$3\r\nSET\r\n$6\r\nvisits\r\n$3\r\n100\r\n").unwrap();
-    let deploy = || {
-        let mut command = lab.machine(1).cli_command(&["deploy"]);
-        with_buildah(&lab, command.current_dir(&dir).env("DB_PASSWORD", "example"));
-        run_within(&mut command, DEPLOYING).unwrap().ok().unwrap()
-    };
+    let deploy = || deploy_guestbook(&lab, &dir);
     println!("{}", deploy().stderr);
 
     let entries =

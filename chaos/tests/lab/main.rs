@@ -82,6 +82,7 @@ mod lab_programs;
 mod lab_python;
 mod lab_quorum;
 mod lab_quotas;
+mod lab_recovery;
 mod lab_registry;
 mod lab_registry_faults;
 mod lab_replacements;
