@@ -1,6 +1,7 @@
 //! Events: the inputs of a brain.
 
 use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, MoveId, PeerId, TokenId, VolumeId};
+use crate::base::injected_bug::CopyBug;
 use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
 use crate::model::access::Scope;
@@ -53,6 +54,11 @@ pub enum Input {
     },
     /// Why this machine cannot store copies of block volumes, if it cannot.
     CopySupport(Result<(), String>),
+    /// The only voter of the lock group, or `None` if the group has several.
+    SoleVoter(Option<PeerId>),
+    /// Injects a bug for the simulator.
+    #[doc(hidden)]
+    Inject(CopyBug),
 }
 
 /// Any request from a client to a brain. [`Request`] is closed, so a new request is a variant here.
@@ -85,6 +91,19 @@ pub enum ClientRequest {
         change: ChangeId,
         app: String,
         action: ServiceAction,
+    },
+    /// Asks for this machine's copy of a block volume to become the primary. A working primary switches over. The reply
+    /// is [`crate::effect::Reply::Done`] once the request is recorded. It lapses after two minutes.
+    PromoteCopy {
+        scope: Scope,
+        name: String,
+        accept_data_loss: bool,
+    },
+    /// Starts a scrub of all copies of a block volume. This machine must have one. The reply is
+    /// [`crate::effect::Reply::Done`].
+    ScrubVolume {
+        scope: Scope,
+        name: String,
     },
 }
 

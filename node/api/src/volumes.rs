@@ -131,7 +131,9 @@ pub async fn remove(
         }
         (found, _) => found?,
     };
-    if at.owner != api.me {
+    // The copies of a block volume delete themselves when their machines return.
+    let id = at.volume.id;
+    if at.owner != api.me && (at.reachable || !api.read(move |view| view.is_block_volume(&id)).await?) {
         reject_if_forwarded(&api, identity, &name)?;
         if !at.reachable {
             let message = format!("volume {name} is on {}, which is down", at.machine);
@@ -145,7 +147,6 @@ pub async fn remove(
         let path = format!("/v1/volumes/{}?machine={}{force}", at.volume.id.hex(), at.owner.hex());
         return ask(&api, &at, Method::DELETE, path).await;
     }
-    let id = at.volume.id;
     let row = row_of(&api, &id).await?;
     super::volume_removal::remove(&api, id, which.force).await?;
     Ok(row)

@@ -108,6 +108,16 @@ pub enum InjectedBug {
     CopyBeforeExit,
 }
 
+/// A bug in the decisions about block volumes. [`InjectedBug`] is closed, so [`crate::Input::Inject`] injects these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CopyBug {
+    /// A machine accepts tasks because the ledger names it as the primary, before its copy has mounted the volume.
+    StartUnmounted,
+    /// A copy is deleted as soon as the layout has enough other machines, whether or not those are in sync.
+    DropEarly,
+}
+
 // Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::InjectedBug as Plant;

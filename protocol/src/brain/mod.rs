@@ -27,6 +27,7 @@
 //! | `steward` | reconciliation and auctions for the apps that this peer stewards |
 //! | `frameworks` | the calls of frameworks, and their leaders |
 //! | `moves` | the moves of volumes from and to this machine |
+//! | `copies` | this machine's copies of block volumes, their failover, and conversions |
 //! | `requests` | changes to apps that clients request, and their replication |
 //!
 //! `dispatch` routes inputs and changes, and `inspect` gives read-only access. `sim_support` and `later` serve the
@@ -35,6 +36,7 @@
 mod agent;
 pub(crate) mod cluster;
 mod context;
+pub(crate) mod copies;
 mod dirty;
 mod dispatch;
 pub(crate) mod edits;
@@ -67,6 +69,7 @@ use std::sync::Arc;
 use self::agent::Agent;
 use self::cluster::Cluster;
 use self::context::Context;
+use self::copies::Copies;
 use self::env::Env;
 use self::frameworks::Frameworks;
 use self::gossip::Gossip;
@@ -132,6 +135,7 @@ pub struct Brain {
     pub(crate) steward: Steward,
     frameworks: Frameworks,
     pub(crate) moves: Moves,
+    copies: Copies,
     requests: Requests,
 }
 
@@ -191,6 +195,7 @@ impl Brain {
             frameworks: Frameworks::new(now.ms, last > 0),
             resources: ResourceState::default(),
             moves: Moves::default(),
+            copies: Copies::default(),
             requests: Requests::default(),
             retention: Retention::default(),
         };
@@ -241,7 +246,30 @@ impl Brain {
                 self.agent.disk_measured(&mut self.env, &namespace, &measured);
                 Event::Woke
             }
-            Input::Copy { .. } | Input::CopySupport(_) => Event::Woke,
+            Input::Copy { volume, report } => {
+                self.copies.reported(volume, *report);
+                Event::Woke
+            }
+            Input::CopySupport(support) => {
+                copies::set_support(&mut self.env, support);
+                Event::Woke
+            }
+            Input::SoleVoter(voter) => {
+                self.env.sole_voter = voter;
+                Event::Woke
+            }
+            Input::Inject(bug) => {
+                self.env.cx.inject_copy_bug(bug);
+                Event::Woke
+            }
+            Input::Request { id, request: ClientRequest::PromoteCopy { scope, name, accept_data_loss } } => {
+                copies::promote(&mut self.env, id, &scope, &name, accept_data_loss);
+                Event::Woke
+            }
+            Input::Request { id, request: ClientRequest::ScrubVolume { scope, name } } => {
+                copies::scrub(&mut self.env, id, &scope, &name);
+                Event::Woke
+            }
             Input::DiskFree(bytes) => {
                 self.agent.free_space_measured(&mut self.env, bytes);
                 Event::Woke
@@ -255,7 +283,7 @@ impl Brain {
                 Event::Woke
             }
             Input::Request { id: request, request: ClientRequest::VolumeRestored { scope, name, id } } => {
-                resources::volume_restored(&mut self.env, request, &scope, &name, id);
+                resources::volume_restored(&mut self.env, &mut self.agent, request, &scope, &name, id);
                 Event::Woke
             }
             Input::Request { id: request, request: ClientRequest::VolumeBackup { name, event } } => {
@@ -304,6 +332,7 @@ impl Brain {
             self.steward.deadline(),
             self.frameworks.deadline(),
             self.moves.deadline(),
+            self.copies.deadline(),
             self.retention.deadline(),
             self.requests.deadline(),
         ];
@@ -337,6 +366,8 @@ impl Brain {
         self.resources.subnets_tick(&mut self.env, &mut self.agent);
         self.deliver_changes();
         self.moves.tick(&mut self.env, &mut self.agent, &self.steward);
+        self.deliver_changes();
+        self.copies.tick(&mut self.env, &mut self.agent);
         self.deliver_changes();
         self.resources.record_unknown_volumes(&mut self.env);
         resources::volumes_tick(&mut self.env, &mut self.agent);

@@ -77,6 +77,9 @@ kinds! {
     pub(crate) ANONYMOUS_VOLUME = 88, "anonymous volume", describes_machine;
     pub EVICTION = 92, "eviction";
     pub(crate) RECEIPT = 95, "receipt";
+    pub COPY = 96, "copy", describes_machine;
+    pub(crate) NO_COPIES = 97, "no copies", describes_machine;
+    pub(crate) CONVERSION = 98, "conversion", describes_machine;
     pub(crate) BACKUP = 102, "backup", is_backed_up;
     pub(crate) BACKUP_SETTING = 104, "backup setting", is_backed_up;
     pub(crate) BACKUP_RUN = 105, "backup run", describes_machine;

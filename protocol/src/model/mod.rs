@@ -31,6 +31,7 @@ pub mod cluster_backup;
 pub mod constraint;
 pub mod container;
 pub mod copies;
+pub(crate) mod copy_records;
 pub mod disk_use;
 pub mod disruption;
 pub(crate) mod docker_socket;

@@ -21,7 +21,7 @@ use crate::base::ids::AppId;
 
 /// The sizes of a block volume, in bytes. A smaller one has no room for a journal. A copy's image is one file, and
 /// ext4 limits a file to less than 16 TiB.
-const BLOCK_SIZES: RangeInclusive<u64> = 16 << 20..=15 << 40;
+pub(crate) const BLOCK_SIZES: RangeInclusive<u64> = 16 << 20..=15 << 40;
 
 /// The options of a service that do not affect its containers. Changing them restarts no task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

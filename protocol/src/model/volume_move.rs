@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::namespace::{stored_fault, unqualify};
 use super::volume::{SIZE_BYTES_MAX, STAMP_MS_MAX, whole_name_fault};
+use crate::base::codec::is_default;
 use crate::base::ids::{MoveId, PeerId, TaskId, VolumeId};
 
 /// The maximum number of volumes in one move.
@@ -74,6 +75,9 @@ pub(crate) struct MovedVolume {
     pub made_at: u64,
     /// The disk space that the volume reserves, in bytes.
     pub size: u64,
+    /// A block volume keeps its ID. The target gets a copy, which becomes the primary after the hand-over.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_block: bool,
 }
 
 /// The value of a `volume move` record. Its owner is the source, and its key is the move's ID.
@@ -106,6 +110,11 @@ impl VolumeMove {
 
     pub(crate) fn has(&self, id: &VolumeId) -> bool {
         self.volumes.iter().any(|volume| volume.id == *id)
+    }
+
+    /// The volumes whose files the move itself copies.
+    pub(crate) fn plain(&self) -> impl Iterator<Item = &MovedVolume> {
+        self.volumes.iter().filter(|volume| !volume.is_block)
     }
 
     /// The disk space that all its volumes reserve, in bytes.
@@ -201,7 +210,13 @@ mod tests {
     fn example() -> VolumeMove {
         VolumeMove {
             to: PeerId([b'b'; 32]),
-            volumes: vec![MovedVolume { id: VolumeId([b'v'; 16]), name: "shop/data".into(), made_at: 1, size: 2 }],
+            volumes: vec![MovedVolume {
+                id: VolumeId([b'v'; 16]),
+                name: "shop/data".into(),
+                made_at: 1,
+                size: 2,
+                is_block: false,
+            }],
             tasks: Vec::new(),
             phase: MovePhase::HandedOver,
             reason: None,

@@ -33,6 +33,10 @@ pub trait ClusterState {
     fn gives_way(&self, claim: &Claim) -> bool;
     /// Whether a claim is on a different machine than its volumes.
     fn astray(&self, machine: &PeerId, claim: &Claim) -> bool;
+    /// Whether a claim's machine is no longer the primary of its block volume, so that the task cannot write.
+    fn fenced(&self, _machine: &PeerId, _claim: &Claim) -> bool {
+        false
+    }
     /// Whether a machine is draining.
     fn draining(&self, machine: &PeerId) -> bool;
 }

@@ -85,6 +85,10 @@ impl<S: ClusterState> SlotContext<'_, S> {
         entry.claim.state.has_ended() || self.cluster.loss(&entry.owner, self.spec.lost_after_ms()) != Loss::Lost
     }
 
+    fn is_fenced(&self, entry: &ClaimEntry) -> bool {
+        self.cluster.fenced(&entry.owner, &entry.claim)
+    }
+
     /// Evaluates one slot and adds its actions to `plan`.
     pub fn look(&self, slot: &str, entries: &[ClaimEntry], plan: &mut Plan) -> SlotStatus {
         let SlotContext { now, spec, .. } = *self;
@@ -103,6 +107,12 @@ impl<S: ClusterState> SlotContext<'_, S> {
                 loss if self.machine.is_some_and(|machine| machine != entry.owner) => {
                     let ends = loss == Loss::No && entry.claim.state != ClaimState::Stopping;
                     plan.stop.extend(ends.then_some((entry.owner, entry.claim.id, StopReason::Unwanted)));
+                }
+                // A batch task on a live machine may have finished just before, so its end is awaited.
+                loss if (loss != Loss::No || !spec.is_batch() && !self.is_counted()) && self.is_fenced(entry) => {
+                    let ends = loss == Loss::No && entry.claim.state != ClaimState::Stopping;
+                    plan.stop.extend(ends.then_some((entry.owner, entry.claim.id, StopReason::Astray)));
+                    lost.push(entry);
                 }
                 Loss::No => live.push(entry),
                 Loss::Waits { until_ms } => {
@@ -164,6 +174,7 @@ impl<S: ClusterState> SlotContext<'_, S> {
         }
         if let Some(machine) = last_machine(entries)
             && let Some(until_ms) = self.cluster.awaited(&machine)
+            && !entries.iter().any(|entry| entry.owner == machine && self.is_fenced(entry))
         {
             plan.look(until_ms);
             plan.waits.insert(slot.into(), Wait::SwitchedOff { machine, until_ms });

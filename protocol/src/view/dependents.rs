@@ -9,13 +9,13 @@ use crate::brain::volumes;
 use crate::ledger::Document;
 use crate::ledger::index::images::ImageCopy;
 use crate::membership::State;
-use crate::model::ServiceSpec;
 use crate::model::app::registry_of;
 use crate::model::images::tag_of;
 use crate::model::namespace::unqualify;
 use crate::model::secret::canonical_registry;
 use crate::model::shipped::is_shipped;
 use crate::model::volume::Content;
+use crate::model::{ServiceSpec, Volume};
 use crate::view::{Reach, View};
 
 /// A service that runs tasks or will run some.
@@ -177,7 +177,12 @@ impl View<'_> {
         let mut found: Vec<Dependent> =
             claims.map(|claim| unrelated(&claim.task.app.namespace, claim.task.to_string())).collect();
         let mut emptied = Vec::new();
-        for volume in index.volumes.of(peer).filter(|volume| volumes::volume_counts(&self.brain.env, peer, volume)) {
+        // Another copy takes over a block volume.
+        let is_lost = |volume: &&Volume| {
+            volumes::volume_counts(&self.brain.env, peer, volume)
+                && volumes::survivor_of(&self.brain.env, &volume.id).is_none()
+        };
+        for volume in index.volumes.of(peer).filter(is_lost) {
             let (namespace, name) = unqualify(&volume.name);
             let through = format!("volume {name}");
             let users = self.in_namespace(namespace).volume_dependents(&volume.id).dependents;

@@ -114,7 +114,7 @@ impl View<'_> {
 
     /// The reason why a disk quota keeps a slot's task from starting, if it does.
     pub(super) fn disk_wait(&self, app: &AppId, name: &str, spec: &ServiceSpec, slot: &str) -> Option<String> {
-        let task_bytes = if spec.container.mounts.sizes.is_empty() { 0 } else { spec.need().get(DISK_BYTES) };
+        let task_bytes = if rules::has_sizes(spec) { spec.need().get(DISK_BYTES) } else { 0 };
         rules::disk_hold(&self.brain.env, (app, name, spec), Some(slot), task_bytes)
     }
 

@@ -142,8 +142,12 @@ impl View<'_> {
             let (task, mounts) = (TaskId { service: name.clone(), ..task.clone() }, &member.container.mounts);
             mounts.names(&task.app).chain(mounts.replica_names(&task, None)).collect::<Vec<_>>()
         });
-        if let Some(volume) = self.first_volume_on(peer, names) {
+        let names: Vec<(String, bool)> = names.collect();
+        if let Some(volume) = self.first_volume_on(peer, names.iter().cloned()) {
             return Fate::Pinned(volume);
+        }
+        if names.iter().any(|(name, _)| self.switches_away(name, peer)) {
+            return Fate::Moves;
         }
         // A task that joins another's network namespace follows that task.
         if spec.container.network.shared_with.is_some() || self.successors(claim).any(|entry| entry.owner != *peer) {
@@ -171,11 +175,12 @@ impl View<'_> {
         Fate::Unplaceable(reason.unwrap_or_else(|| "no other machine is up".into()))
     }
 
-    /// The first of these volumes that is on a machine and is not moving away.
+    /// The first of these volumes that is on a machine and is neither moving away nor able to switch over.
     fn first_volume_on(&self, peer: &PeerId, mut names: impl Iterator<Item = (String, bool)>) -> Option<String> {
         let found = names.find(|(name, _)| {
             volumes::holder(&self.brain.env, name).is_some_and(|(holder, _)| holder == *peer)
                 && self.brain.index().volumes.moves.of_name(name).all(|(_, record)| record.phase.is_settled())
+                && !self.switches_away(name, peer)
         });
         found.map(|(name, _)| unqualify(&name).1.into())
     }

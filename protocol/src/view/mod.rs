@@ -8,6 +8,7 @@ mod autoscale;
 mod awaited;
 mod budgets;
 mod cluster_backups;
+mod copies;
 pub mod cursor;
 mod dependents;
 mod disk_use;

@@ -76,7 +76,9 @@ impl View<'_> {
             Ok(RestorePlan { name: name.clone(), peer, machine: self.name_of(&peer), is_older, existing, warnings })
         };
         let ties = self.ties_of(&stored);
-        if let Some((peer, volume)) = holder.filter(|(peer, _)| self.is_up_now(peer)) {
+        // A block volume whose files are gone has no file system to fill, so a new volume replaces it.
+        let is_lost = volumes::block_named(env, &stored).is_some() && volumes::is_missing(env, &stored);
+        if let Some((peer, volume)) = holder.filter(|(peer, _)| self.is_up_now(peer) && !is_lost) {
             // A volume whose data is missing may change machines, and follows the other volumes of its tasks.
             if machine.or(ties.sibling.as_ref().map(|(_, home)| *home)).is_none_or(|wanted| wanted == peer) {
                 return plan(peer, Some(volume.clone()), Vec::new());
@@ -261,13 +263,23 @@ impl View<'_> {
                 None => fit.push((peer, machine)),
             }
         }
+        let has_copies = self.brain.state().declared_volume(ties.stored).is_some_and(|one| one.options.copies > 0);
         let ranked = fit.iter().enumerate().map(|(at, (peer, machine))| {
             let is_full = machine.capacity.lacks(index.used(peer), &need).is_some();
             let crowding: Vec<Vec<u32>> = spreads.iter().map(|spread| spread.at(peer, &machine.labels)).collect();
             let is_new = ties.former.as_ref() != Some(&machine.name);
             // Concurrent restores do not see each other's volumes, so each slot prefers another machine.
             let is_out_of_turn = turn.is_some_and(|slot| slot % fit.len() != at);
-            (is_full, crowding, is_new, is_out_of_turn, index.volumes.of(peer).count(), Some(**peer) != near, **peer)
+            (
+                has_copies && self.brain.state().lacks_copy_support(peer).is_some(),
+                is_full,
+                crowding,
+                is_new,
+                is_out_of_turn,
+                index.volumes.of(peer).count(),
+                Some(**peer) != near,
+                **peer,
+            )
         });
         reasons.truncate(REASONS_MAX);
         ranked.min().map(|(.., peer)| peer).ok_or_else(|| reasons.join("; "))

@@ -59,7 +59,8 @@ impl View<'_> {
         Ok(placed)
     }
 
-    /// Prefers a machine with room for all services, then one with few volumes, then this one. `planned` holds the
+    /// Prefers a machine with room for all services, then the only voter for block volumes, then one with few volumes,
+    /// then this one. `planned` holds the
     /// number of earlier groups on each machine, and their needs.
     fn machine_for(
         &self,
@@ -76,12 +77,19 @@ impl View<'_> {
                     && machine.capacity.lacks(&Resources::default(), &service.need()).is_none()
             })
         };
+        let has_copies = group.services.values().any(|service| volumes::declared_blocks(service).next().is_some());
+        let voter = self.brain.env.sole_voter.filter(|_| has_copies);
         let candidates = index.machines.iter().filter(|(peer, machine)| can_run(peer, machine));
         let best = candidates.min_by_key(|(peer, machine)| {
             let (count, mut used) = planned.get(*peer).cloned().unwrap_or_default();
             used.add(index.used(peer));
             let is_full = machine.capacity.lacks(&used, &need).is_some();
-            (is_full, count + index.volumes.of(peer).count(), **peer != self.brain.me())
+            (
+                is_full,
+                voter.is_some_and(|voter| voter != **peer),
+                count + index.volumes.of(peer).count(),
+                **peer != self.brain.me(),
+            )
         });
         let peer = *best?.0;
         let (count, used) = planned.entry(peer).or_default();

@@ -6,6 +6,7 @@ use crate::base::time::rfc3339;
 use crate::brain::{moves, volumes};
 use crate::ledger::index::volume_moves::MoveKey;
 use crate::membership::State;
+use crate::model::copy_records::ConversionPhase;
 use crate::model::namespace::unqualify;
 use crate::model::volume_move::{ArrivalState, MovePhase, VolumeMove, copy_id};
 use crate::model::{ClaimState, Mode, ServiceSpec};
@@ -42,8 +43,11 @@ impl View<'_> {
         moves::expected_copy(&self.brain.env, from, id, volume)
     }
 
-    /// Why no task or session may use the volume with this stored name now, if a move is the reason.
+    /// Why no task or session may use the volume with this stored name now, if a move or a conversion is the reason.
     pub fn transit_reason(&self, stored: &str) -> Option<String> {
+        if volumes::conversion_of(&self.brain.env, stored).is_some_and(|one| one.phase == ConversionPhase::Stopping) {
+            return Some(format!("volume {} is being converted", unqualify(stored).1));
+        }
         let record = volumes::transit_of(&self.brain.env, stored)?;
         let (name, target) = (unqualify(stored).1, self.name_of(&record.to));
         Some(match record.phase == MovePhase::HandedOver && self.is_away(&record.to) {
@@ -75,7 +79,9 @@ impl View<'_> {
 
     fn move_state(&self, key: &MoveKey, record: &VolumeMove) -> (MoveState, Option<String>) {
         let answer = self.brain.index().volumes.moves.answer(key);
-        let is_adopted = answer.is_some_and(|arrival| arrival.state == ArrivalState::Adopted);
+        let primary = |id: &VolumeId| self.brain.index().volumes.copies.get(id).map(|block| block.primary());
+        let is_adopted = answer.is_some_and(|arrival| arrival.state == ArrivalState::Adopted)
+            && record.volumes.iter().all(|volume| primary(&volume.id).is_none_or(|primary| primary == record.to));
         let stalled = |reason: String| (MoveState::Stalled, Some(reason));
         let state = match record.phase {
             MovePhase::Failed => MoveState::Failed,
@@ -83,7 +89,7 @@ impl View<'_> {
                 let is_recent = self.now.wall.saturating_sub(record.changed_at) < STARTING_MS;
                 // The volumes may have moved on since.
                 let is_there = volumes::holder(&self.brain.env, record.name()).is_none_or(|(holder, held)| {
-                    record.has(&held.id)
+                    record.has(&held.id) && primary(&held.id).is_none_or(|primary| primary == record.to)
                         || holder == record.to && held.id == copy_id(&key.0, &key.1, &record.volumes[0].id)
                 });
                 let pending = record.tasks.iter().find(|task| is_there && self.is_pending_on(task, &record.to));

@@ -27,6 +27,7 @@ const COMPONENTS: &[&str] = &[
     "steward",
     "frameworks",
     "moves",
+    "copies",
     "requests",
 ];
 

@@ -97,6 +97,7 @@ impl Agent {
         let unfit = own.and_then(|machine| rules::unfit_for_namespace(env, &solicit.app, machine));
         let unfit = unfit.or_else(|| decline_shared_network(env, &solicit.app, &solicit.service));
         let unfit = unfit.or_else(|| decline_for_disk(env, &solicit.app, &solicit.service));
+        let unfit = unfit.or_else(|| decline_for_copies(env, solicit));
         let stranded = || rules::stranded_image(env, &solicit.app, &solicit.service);
         let unfit = unfit.or_else(|| stranded().map(|(image, _)| DeclineReason::NoImage(image)));
         let astray = unfit.or_else(|| volumes::unavailable(env, &solicit.volumes));
@@ -372,6 +373,12 @@ pub(super) fn has_too_many_volumes(env: &Env, solicit: &Solicit) -> Option<Decli
     let new = solicit.volumes.iter().filter(|(name, _)| volumes::holder(env, name).is_none()).count();
     let is_full = new > 0 && new > volumes::volume_room(env, &solicit.app.namespace);
     is_full.then(|| DeclineReason::Unsupported(format!("more than {}", volume_limit(&solicit.app.namespace))))
+}
+
+/// Declines a task that would create a block volume, if this machine cannot store a copy.
+fn decline_for_copies(env: &Env, solicit: &Solicit) -> Option<DeclineReason> {
+    let document = env.state.documents().get(&solicit.app).filter(|_| !solicit.volumes.is_empty())?;
+    rules::unfit_for_copies(env, &solicit.app, &env.cx.me(), document.spec.services.get(&solicit.service)?)
 }
 
 fn knows_of(env: &Env, app: &AppId, service: &str) -> bool {

@@ -58,7 +58,7 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::base::ids::{AppId, ClaimId};
+use crate::base::ids::{AppId, ClaimId, VolumeId};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::state::Applied;
@@ -90,6 +90,8 @@ pub(crate) struct Agent {
     order: order::StopOrder,
     /// Images that are present on this machine.
     images: BTreeSet<String>,
+    /// The volumes that users have created or restored since this peer started, and that no task has used.
+    unused_volumes: BTreeSet<VolumeId>,
     /// The disk is full, so new tasks would fail.
     disk_full: bool,
     /// The bytes that are left on the disk, once they have been measured.

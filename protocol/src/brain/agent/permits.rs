@@ -34,6 +34,8 @@ pub(super) enum Disruption {
     Command(StopReason),
     /// The task's volume moves to another machine.
     Move(MoveId),
+    /// The task's volume switches over or is converted. The text says so.
+    Volume(&'static str),
     /// A task of a higher priority takes over the resources.
     Preemption,
     /// A task of another namespace takes over the resources.
@@ -124,9 +126,15 @@ impl Agent {
         self.disrupt(env, claim, Disruption::Move(id));
     }
 
+    /// Restarts a claim because of its volume, within its disruption budget. The caller must repeat the request.
+    pub(in crate::brain) fn disrupt_for_volume(&mut self, env: &mut Env, claim: ClaimId, reason: &'static str) {
+        self.disrupt(env, claim, Disruption::Volume(reason));
+    }
+
     fn carry_out(&mut self, env: &mut Env, id: ClaimId, disruption: Disruption) {
         match disruption {
             Disruption::Move(of) => self.stop_for_move(env, id, of),
+            Disruption::Volume(reason) => self.stop_claim_because(env, id, StopReason::Restarted, reason),
             Disruption::Command(why) => self.stop_or_defer(env, id, why),
             Disruption::Preemption => self.stop_claim(env, id, StopReason::Preempted),
             Disruption::Reclaim => self.evict(env, id, preempted::RECLAIMED),
@@ -187,7 +195,7 @@ impl Agent {
             // A steward repeats this command only rarely while other replicas are down.
             Disruption::Command(StopReason::Draining) => drains(env),
             Disruption::Move(id) if !volumes::is_stopping_for(env, &id) => false,
-            Disruption::Command(_) | Disruption::Move(_) | Disruption::OverLimit => {
+            Disruption::Command(_) | Disruption::Move(_) | Disruption::Volume(_) | Disruption::OverLimit => {
                 env.cx.now().ms < stop.last_ms + REQUESTED_MS
             }
             Disruption::Preemption | Disruption::Reclaim => self.successors_of(stop.claim).next().is_some(),

@@ -14,7 +14,7 @@ use crate::brain::{rules, volumes};
 use crate::effect::{BadInput, Effect};
 use crate::market::bidder::{Images, LocalClaim};
 use crate::model::container::unallowed;
-use crate::model::{Claim, ServiceSpec};
+use crate::model::{Claim, ServiceSpec, TaskSpec};
 use crate::wire::Message;
 use crate::wire::market::{Award, DeclineReason, Slot, Solicit};
 use crate::wire::prepare::{Prepare, PrepareStatus, Prepared};
@@ -39,6 +39,8 @@ struct LocalPreparation {
     revision: u64,
     job: ClaimId,
     in_place: bool,
+    /// Whether a conversion of a volume will stop the old task. The replacement then starts after that, in one restart.
+    awaits_conversion: bool,
     /// The claims of other services that must end first.
     after: Vec<ClaimId>,
     until_ms: u64,
@@ -81,10 +83,26 @@ impl Agent {
             Ok((in_place, after)) => {
                 let (revision, until_ms) = (award.revision, env.cx.now().ms + LIFETIME_MS);
                 let (job, is_done) = self.job_for(env, &task, award, until_ms);
-                let preparation =
-                    LocalPreparation { steward, request, revision, job, in_place, after: after.clone(), until_ms };
+                let awaits_conversion = volumes::is_converting(env, &solicit.volumes);
+                let preparation = LocalPreparation {
+                    steward,
+                    request,
+                    revision,
+                    job,
+                    in_place,
+                    awaits_conversion,
+                    after: after.clone(),
+                    until_ms,
+                };
                 self.preparations.tasks.insert(task.clone(), preparation);
-                (if is_done { PrepareStatus::Ready { in_place } } else { PrepareStatus::Pending }, after)
+                (
+                    if is_done && !awaits_conversion {
+                        PrepareStatus::Ready { in_place }
+                    } else {
+                        PrepareStatus::Pending
+                    },
+                    after,
+                )
             }
             Err(reason) => {
                 self.end_preparation(&task);
@@ -114,10 +132,24 @@ impl Agent {
         let award = rules::award(env, 0, BidId::default(), &task.app, &task.service, service, slots);
         let (revision, until_ms) = (award.revision, now.ms + LIFETIME_MS);
         let (job, is_done) = self.job_for(env, task, &award, until_ms);
-        let preparation =
-            LocalPreparation { steward, request: 0, revision, job, in_place: false, after: Vec::new(), until_ms };
+        let preparation = LocalPreparation {
+            steward,
+            request: 0,
+            revision,
+            job,
+            in_place: false,
+            awaits_conversion: false,
+            after: Vec::new(),
+            until_ms,
+        };
         self.preparations.tasks.insert(task.clone(), preparation);
         Ok(is_done)
+    }
+
+    /// The spec with which the executor obtains what a task needs, although the task runs elsewhere.
+    pub(in crate::brain) fn standby_spec(&self, env: &Env, task: &TaskId, service: &ServiceSpec) -> TaskSpec {
+        let award = rules::award(env, 0, BidId::default(), &task.app, &task.service, service, Vec::new());
+        self.spec_for(env, &award, &Claim { task: task.clone(), ..Claim::default() })
     }
 
     /// Applies the checks of a bid and of an award, and earmarks the capacity. Returns whether the task fits only after
@@ -137,7 +169,8 @@ impl Agent {
         if let Some(ask) = unallowed(&award.container.asks(), &self.bidder.allows) {
             return Err(DeclineReason::Forbidden(ask.into()));
         }
-        let astray = volumes::unavailable(env, &solicit.volumes);
+        let astray =
+            volumes::unavailable(env, &solicit.volumes).filter(|_| !volumes::is_converting(env, &solicit.volumes));
         if let Some(reason) =
             astray.or_else(|| decline_unconfirmed(env, solicit)).or_else(|| has_too_many_volumes(env, solicit))
         {
@@ -187,6 +220,7 @@ impl Agent {
         let mut tasks = Vec::new();
         for (task, preparation) in self.preparations.tasks.iter().filter(|(_, one)| one.job == id) {
             let status = match &result {
+                Ok(()) if preparation.awaits_conversion => PrepareStatus::Pending,
                 Ok(()) => PrepareStatus::Ready { in_place: preparation.in_place },
                 Err(reason) => PrepareStatus::Failed(reason.clone()),
             };

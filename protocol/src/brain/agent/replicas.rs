@@ -9,7 +9,9 @@ use crate::base::ids::{PeerId, TaskId, VolumeId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
 use crate::brain::{rules, volumes};
+use crate::model::copy_records::{CopyRecord, Layout};
 use crate::model::replica::stable_address;
+use crate::model::volume::Named;
 use crate::model::{Claim, Mode, ServiceSpec, TaskSpec, template};
 use crate::wire::PROTOCOL_SAFETY;
 use crate::wire::market::{Award, NackReason};
@@ -38,16 +40,29 @@ impl Agent {
             return Err(NackReason::Elsewhere);
         }
         let tasks: Vec<TaskId> = award.slots.iter().map(|slot| task(&slot.slot)).collect();
-        let sizes: BTreeMap<String, u64> = tasks.iter().flat_map(|task| mounts.task_sizes(task, &machine)).collect();
+        let mut sizes: BTreeMap<String, u64> =
+            tasks.iter().flat_map(|task| mounts.task_sizes(task, &machine)).collect();
+        // The primary of a block volume decides on its growth.
+        sizes.retain(|name, _| volumes::block_named(env, name).is_none());
+        let blocks = blocks_to_create(env, award, &tasks, &machine)?;
+        let mut charged = sizes.clone();
+        charged.extend(blocks.iter().map(|(name, layout)| (name.clone(), layout.bytes())));
+        sizes.extend(blocks.iter().map(|(name, layout)| (name.clone(), layout.size)));
         let is_over_quota =
-            rules::volume_hold(env, &award.app.namespace, rules::volume_growth(env, &sizes), 0).is_some();
+            rules::volume_hold(env, &award.app.namespace, rules::volume_growth(env, &charged), 0).is_some();
         if is_over_quota || volumes::new_volume_bytes(env, &sizes) > self.unreserved_disk(env) {
             return Err(NackReason::NoRoom);
         }
         let all = names.into_iter().map(|names| volumes::own_volumes(env, names).ok_or(NackReason::Elsewhere));
         let all: Vec<BTreeMap<String, VolumeId>> = all.collect::<Result<_, _>>()?;
-        for (id, size) in all.iter().flatten().filter_map(|(name, id)| Some((*id, *sizes.get(name)?))) {
-            self.set_volume_size(env, id, size);
+        for (name, id) in all.iter().flatten() {
+            self.unused_volumes.remove(id);
+            if let Some(size) = sizes.get(name) {
+                self.set_volume_size(env, *id, *size);
+            }
+            if let Some(layout) = blocks.get(name) {
+                volumes::write_copy(env, id, &CopyRecord::first(env.cx.me(), layout.clone()));
+            }
         }
         Ok(all)
     }
@@ -73,6 +88,32 @@ impl Agent {
         };
         self.bidder.live().any(|mine| is_rival(&mine.claim))
     }
+}
+
+/// The first layouts of the block volumes that the tasks of an award create, by stored name.
+fn blocks_to_create(
+    env: &Env,
+    award: &Award,
+    tasks: &[TaskId],
+    machine: &str,
+) -> Result<BTreeMap<String, Layout>, NackReason> {
+    let service = env.state.documents().get(&award.app).and_then(|one| one.spec.services.get(&award.service));
+    let of_task = |task| service.map(|service| volumes::new_blocks(env, service, task, machine)).unwrap_or_default();
+    let mut blocks: BTreeMap<String, Layout> = tasks.iter().flat_map(of_task).collect();
+    if env.state.lacks_copy_support(&env.cx.me()).is_some() {
+        return if blocks.is_empty() { Ok(blocks) } else { Err(NackReason::Elsewhere) };
+    }
+    // Another app may declare a shared volume, or the one on which a single run is based.
+    let names = award.container.mounts.volumes.iter().filter_map(|mount| mount.name.as_ref());
+    for name in names.filter(|name| matches!(name, Named::Shared { .. }) && !name.is_template()) {
+        let name = name.stored(&award.app);
+        if volumes::holder(env, &name).is_none()
+            && let Some(declared) = env.state.declared_volume(&name).filter(|one| one.options.copies > 0)
+        {
+            blocks.entry(name).or_insert_with(|| Layout::first(&declared.options, declared.size));
+        }
+    }
+    Ok(blocks)
 }
 
 /// Fills a task's placeholders, and adds its domain and its stable address.
@@ -105,7 +146,7 @@ mod tests {
     use crate::base::ids::ClaimId;
     use crate::brain::test_support::{app, founder};
     use crate::model::ClaimState;
-    use crate::model::volume::{Named, VolumeMount};
+    use crate::model::volume::VolumeMount;
     use crate::wire::market::Slot;
 
     #[test]

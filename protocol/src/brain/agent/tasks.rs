@@ -13,7 +13,7 @@ use crate::base::ids::ClaimId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
-use crate::brain::rules;
+use crate::brain::{rules, volumes};
 use crate::effect::Effect;
 use crate::event::TaskReport;
 use crate::ledger::index::ClaimEntry;
@@ -236,7 +236,10 @@ impl Agent {
                 continue;
             }
             // A task that held its lease may have run, and must not run again under the same lease.
-            let may_start = mine.spec.as_ref().is_some_and(|spec| is_confirmed || spec.volumes.is_empty());
+            let has_volumes = |spec: &Arc<TaskSpec>| {
+                spec.volumes.values().all(|volume| is_confirmed && volumes::is_mounted_here(env, volume))
+            };
+            let may_start = mine.spec.as_ref().is_some_and(has_volumes);
             // A framework's task starts once, and a reboot leaves no trace of whether it did.
             let booted_at = env.cx.now().wall.saturating_sub(env.cx.now().ms);
             let may_have_run =

@@ -28,7 +28,7 @@ impl Agent {
     }
 
     /// This machine's disk space for new volumes, in bytes. The volumes that are moving here come first.
-    pub(super) fn unreserved_disk(&self, env: &Env) -> u64 {
+    pub(in crate::brain) fn unreserved_disk(&self, env: &Env) -> u64 {
         self.bidder().free_disk().saturating_sub(volumes::expected_bytes(env, &env.cx.me()))
     }
 
@@ -41,7 +41,7 @@ impl Agent {
         // A solicitation for one slot names that slot's volumes instead of their templates. The award checks those.
         let is_new =
             |name: &str| volumes::holder(env, name).is_none() && solicit.volumes.iter().any(|(one, _)| one == name);
-        let (shared, each) = volumes::bytes_to_create(&solicit.app, &service.container.mounts, is_new);
+        let (shared, each) = volumes::bytes_to_create(&solicit.app, service, is_new);
         if shared + each == 0 {
             return Ok(solicit.clone());
         }
@@ -58,6 +58,17 @@ impl Agent {
         env.write_and_apply(Kind::VOLUME, &id.hex(), None, Urgency::Now);
         self.set_volume_size(env, *id, 0);
         volumes::set_missing(env, id, false);
+        self.unused_volumes.remove(id);
+    }
+
+    /// Notes that a user has just created or restored a volume.
+    pub(in crate::brain) fn mark_unused(&mut self, id: VolumeId) {
+        self.unused_volumes.insert(id);
+    }
+
+    /// Whether a volume is known to have had no task.
+    pub(in crate::brain) fn is_unused(&self, id: &VolumeId) -> bool {
+        self.unused_volumes.contains(id)
     }
 
     /// A live claim that uses a volume.

@@ -117,6 +117,7 @@ pub(in crate::brain) fn unfreeze(env: &mut Env) {
 
 fn member_changed(env: &mut Env, peer: PeerId, state: membership::State) {
     env.liveness_changed(&peer);
+    env.signal(Signal::Verdict(peer));
     if state >= membership::State::Down {
         env.signal(Signal::MachineDown(peer));
     }

@@ -18,7 +18,7 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 use self::write_shares::WriteShares;
 use self::writer::{Durable, Writer};
 use crate::base::ids::PeerId;
-use crate::base::injected_bug::InjectedBug;
+use crate::base::injected_bug::{CopyBug, InjectedBug};
 use crate::base::time::Now;
 use crate::brain::{Config, later};
 use crate::effect::{BadInput, Effect, Note, Output, Reply};
@@ -46,6 +46,7 @@ pub(super) struct Context {
     retired: bool,
     /// Bugs that the simulator injected.
     planted: BTreeSet<InjectedBug>,
+    copy_bug: Option<CopyBug>,
     /// The user whose request is being handled.
     user: Option<String>,
     /// The namespace of that request, which pays for its writes.
@@ -69,6 +70,7 @@ impl Context {
             payer: None,
             write_shares: WriteShares::default(),
             planted: BTreeSet::new(),
+            copy_bug: None,
             config,
         }
     }
@@ -103,6 +105,15 @@ impl Context {
     /// Whether the simulator injected this bug.
     pub(super) fn has(&self, plant: InjectedBug) -> bool {
         self.planted.contains(&plant)
+    }
+
+    /// Like [`Context::has`], for block volumes.
+    pub(super) fn has_copy_bug(&self, bug: CopyBug) -> bool {
+        self.copy_bug == Some(bug)
+    }
+
+    pub(super) fn inject_copy_bug(&mut self, bug: CopyBug) {
+        self.copy_bug = Some(bug);
     }
 
     /// Sets the time of the next event. Monotonic time never moves backwards.

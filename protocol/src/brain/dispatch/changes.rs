@@ -15,6 +15,7 @@ impl Brain {
                     self.steward.observe(&mut self.env, &applied);
                     self.frameworks.observe(&applied);
                     self.moves.observe(&self.env.cx, &applied);
+                    self.copies.observe(&self.env, &applied);
                 }
                 Change::Signal(signal) => self.signalled(signal),
             }
@@ -35,6 +36,7 @@ impl Brain {
             Signal::Removed => self.agent.stop_everything(&mut self.env),
             Signal::Slept => self.steward.settle_again(&mut self.env),
             Signal::AwardConfirmed(bid) => self.steward.send_award_now(&self.env.cx, &bid),
+            Signal::Verdict(peer) => self.copies.machine_changed(now_ms, &peer),
             Signal::MachineDown(peer) => self.identity.machine_down(now_ms, &peer),
         }
     }

@@ -33,12 +33,18 @@ impl Brain {
             Event::VitalsSigned { counter, signature } => self.gossip.report_signed(&mut self.env, counter, signature),
             Event::Task { claim, report } => self.agent.reported(&mut self.env, claim, report),
             Event::Silent { claim } => self.agent.mark_silent(&claim),
-            Event::Prepared { job, result } => self.agent.job_finished(&mut self.env, job, result),
+            Event::Prepared { job, result } => {
+                self.copies.job_finished(&mut self.env, job, result.is_ok());
+                self.agent.job_finished(&mut self.env, job, result);
+            }
             Event::TasksFound => self.tasks_found(),
             Event::Lease { claim, word } => self.agent.handle_lease(&mut self.env, claim, word),
             Event::Rights { namespace, result } => self.agent.handle_rights(&mut self.env, &namespace, result),
             Event::Permits { name, result } => self.agent.handle_permits(&mut self.env, &name, result),
-            Event::Transfer { id, report } => self.moves.handle_transfer(&mut self.env, id, report),
+            Event::Transfer { id, report } => {
+                self.copies.handle_transfer(&self.env, id, &report);
+                self.moves.handle_transfer(&mut self.env, id, report);
+            }
             Event::Measured { load_millis, images, disk_full } => {
                 self.agent.measured(&mut self.env, load_millis, images, disk_full)
             }
@@ -50,6 +56,7 @@ impl Brain {
     /// Resumes this machine's tasks once the executor has reported them, unless the daemon is unsure of its identity.
     pub(super) fn tasks_found(&mut self) {
         if !self.identity.defers_tasks() {
+            self.copies.start(&mut self.env, &mut self.agent);
             self.agent.resume_tasks(&mut self.env);
             self.deliver_changes();
             self.cluster.switch_on(&mut self.env, &mut self.agent);

@@ -110,6 +110,7 @@ impl Brain {
         for frame in durable.frames {
             self.gossip.push(&mut self.env.cx, &self.env.peers, &frame, &me);
         }
+        self.copies.send_orders(&mut self.env, &self.agent);
         self.env.cx.emit_all(durable.held);
         self.gossip.track_tombstones(&self.env.cx, &durable.stored);
         self.requests.handle_durable(&mut self.env, &self.gossip, &durable.stored);

@@ -86,7 +86,7 @@ impl Brain {
                     brought,
                 )
             }
-            Request::VolumeMake { name } => resources::volume_make(env, id, &scope.namespace, &name),
+            Request::VolumeMake { name } => resources::volume_make(env, &mut self.agent, id, &scope.namespace, &name),
             Request::VolumeRemove { id: volume, force } => {
                 resources::volume_remove(env, &mut self.agent, id, &scope.namespace, &volume, force)
             }

@@ -36,6 +36,8 @@ pub(in crate::brain) enum Signal {
     Slept,
     /// The failure detector declared a machine down or gone.
     MachineDown(PeerId),
+    /// The failure detector has a new verdict about a machine.
+    Verdict(PeerId),
     /// A second peer has confirmed the journal entry for this award of a framework's tasks.
     AwardConfirmed(BidId),
 }

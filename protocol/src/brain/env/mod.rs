@@ -46,6 +46,8 @@ pub(crate) struct Env {
     pub(super) peers: Peers,
     pub(super) assignment: Assignment,
     pub(super) standing: Standing,
+    /// The only voter of the lock group, as the driver has reported it.
+    pub(crate) sole_voter: Option<PeerId>,
     accounts: Option<Accounts>,
     event_log: EventLog,
     /// The changes that the components have not seen yet. It is empty between two steps.
@@ -71,6 +73,7 @@ impl Env {
             peers: Peers::new(members),
             assignment: Assignment::new(cx.now()),
             standing: Standing::default(),
+            sole_voter: None,
             accounts: None,
             event_log: EventLog::default(),
             changes: VecDeque::new(),

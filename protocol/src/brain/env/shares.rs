@@ -78,6 +78,7 @@ impl Accounts {
             Applied::Volume { .. } | Applied::VolumeSize { .. } | Applied::Image { .. } | Applied::Departure { .. } => {
                 self.has_stored = false;
             }
+            Applied::Copy { is_turn, has_new_bytes, .. } => self.has_stored &= !(is_turn | has_new_bytes),
             Applied::Namespace { name } => {
                 self.has_stored = false;
                 let mut quota = state.index().namespaces.get(name).map(|one| one.quota.clone()).unwrap_or_default();

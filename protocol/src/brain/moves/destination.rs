@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::blocks::new_copy_bytes;
 use super::group::desired_service;
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::env::Env;
@@ -42,8 +43,13 @@ pub(super) fn unfit_as_target(env: &Env, steward: &Steward, record: &VolumeMove,
         return Some(reason.to_string());
     }
     let free = machine.capacity.free(index.used(peer), DISK_BYTES).saturating_sub(volumes::expected_bytes(env, peer));
-    if record.size() > free {
-        let (size, free) = (format::amount(DISK_BYTES, record.size()), format::amount(DISK_BYTES, free));
+    let copy_bytes = new_copy_bytes(env, record, peer);
+    if let Some(reason) = env.state.lacks_copy_support(peer).filter(|_| copy_bytes > 0) {
+        return Some(format!("it cannot store a copy: {reason}"));
+    }
+    let size = record.size().saturating_add(copy_bytes);
+    if size > free {
+        let (size, free) = (format::amount(DISK_BYTES, size), format::amount(DISK_BYTES, free));
         return Some(format!("the move reserves {size} of disk, and {free} is unreserved"));
     }
     services_of(env, record).into_iter().find_map(|(service, count)| {
@@ -95,8 +101,15 @@ pub(super) fn choose_target(env: &Env, steward: &Steward, record: &VolumeMove) -
         }
         let is_full = machine.capacity.lacks(index.used(&peer), &need).is_some();
         let crowding: Vec<Vec<u32>> = spreads.iter().map(|spread| spread.at(&peer, &machine.labels)).collect();
-        let rank =
-            (is_full, crowding, index.volumes.of(&peer).count() + volumes::expected_on(env, &peer).count(), peer);
+        // A machine that has the copies already would only take over, and the source would keep its own.
+        let has_copies = record.volumes.iter().any(|one| one.is_block) && new_copy_bytes(env, record, &peer) == 0;
+        let rank = (
+            is_full,
+            has_copies,
+            crowding,
+            index.volumes.of(&peer).count() + volumes::expected_on(env, &peer).count(),
+            peer,
+        );
         best = best.into_iter().chain([rank]).min();
     }
     match best {

@@ -5,37 +5,21 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::ids::{AppId, ClaimId, TaskId};
+use crate::base::ids::{ClaimId, TaskId};
 use crate::brain::agent::Agent;
 use crate::brain::env::Env;
-use crate::brain::volumes;
+use crate::brain::volumes::{self, is_bound, tasks_tied_to};
 use crate::effect::RequestError;
-use crate::ledger::Document;
 use crate::market::bidder::LocalClaim;
+use crate::model::ServiceSpec;
 use crate::model::namespace::unqualify;
 use crate::model::volume_move::{MOVED_TASKS_MAX, MOVED_VOLUMES_MAX, MovedVolume, VolumeMove};
-use crate::model::{AppSpec, Mode, ServiceSpec};
 use crate::steward::array;
 
 /// The volumes and the desired tasks of a move.
 pub(super) struct Group {
     pub volumes: Vec<MovedVolume>,
     pub tasks: Vec<TaskId>,
-}
-
-/// The services that share a network namespace with `service`, including itself.
-pub(crate) fn family<'a>(
-    spec: &'a AppSpec,
-    service: &'a ServiceSpec,
-) -> impl Iterator<Item = (&'a String, &'a ServiceSpec)> {
-    let owner = spec.network_owner(service);
-    spec.services.iter().filter(move |(_, other)| std::ptr::eq(spec.network_owner(other), owner))
-}
-
-/// Whether a task has this volume only because it runs on `machine`. It gets another one on any other machine.
-pub(crate) fn is_bound(task: &TaskId, service: &ServiceSpec, volume: &str, machine: &str) -> bool {
-    let has = |machine| service.container.mounts.replica_names(task, machine).iter().any(|(name, _)| name == volume);
-    has(Some(machine)) && (service.mode == Mode::Global || !has(None))
 }
 
 /// The group of one of this machine's volumes, by its stored name.
@@ -56,8 +40,10 @@ pub(super) fn group_of(env: &Env, agent: &Agent, first: &str) -> Result<Group, R
             Some(_) => continue,
             None => {}
         }
-        let size = env.state.index().volumes.size(&me, &volume.id);
-        volumes.push(MovedVolume { id: volume.id, name: name.clone(), made_at: volume.made_at, size });
+        // The copy of a block volume reserves its own space.
+        let is_block = env.state.index().volumes.copies.get(&volume.id).is_some();
+        let size = if is_block { 0 } else { env.state.index().volumes.size(&me, &volume.id) };
+        volumes.push(MovedVolume { id: volume.id, name: name.clone(), made_at: volume.made_at, size, is_block });
         let mut related: Vec<String> = Vec::new();
         for (task, service) in tied {
             let names = service.container.mounts.task_names(&task, &machine);
@@ -79,29 +65,6 @@ pub(super) fn group_of(env: &Env, agent: &Agent, first: &str) -> Result<Group, R
         }
     }
     Ok(Group { volumes, tasks: tasks.into_iter().collect() })
-}
-
-/// The tasks that mount a volume or share a network namespace with one that does. They include those that a
-/// scale-down has removed, because a scale-up needs their volumes on one machine again.
-pub(crate) fn tasks_tied_to<'a>(env: &'a Env, volume: &str) -> Vec<(TaskId, &'a ServiceSpec)> {
-    // Single runs and the tasks of frameworks count only while they run.
-    let is_deployed = |app: &AppId, document: &Document| {
-        app.namespace == unqualify(volume).0 && !(app.is_framework() || document.deleted || document.spec.single_run)
-    };
-    let mut found = Vec::new();
-    for (app, document) in env.state.documents().iter().filter(|(app, document)| is_deployed(app, document)) {
-        for (name, service) in &document.spec.services {
-            let slots: Vec<String> = match service.container.mounts.names(app).any(|(one, _)| one == volume) {
-                true => array::slots(None, service.replicas.clamp(1, MOVED_TASKS_MAX as u32 + 1)).collect(),
-                false => env.state.slots_mounting((app, name, service), u32::MAX, volume),
-            };
-            for slot in slots {
-                let task = |name: &String| TaskId { app: app.clone(), service: name.clone(), slot: slot.clone() };
-                found.extend(family(&document.spec, service).map(|(name, member)| (task(name), member)));
-            }
-        }
-    }
-    found
 }
 
 /// The current specification of a task's service, unless it was removed.

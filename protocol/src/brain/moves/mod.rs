@@ -2,10 +2,12 @@
 //! writable copy.
 //!
 //! - `group`: finds the volumes and tasks that must move together.
+//! - `blocks`: follows the block volumes of a move, whose copies the component `copies` builds and drops.
 //! - `destination`: checks and chooses the target.
 //! - `source`: leads a move from its request to the deletion of the old data.
 //! - `target`: accepts a move, prepares its tasks and adopts the copies.
 
+mod blocks;
 mod destination;
 mod group;
 mod source;
@@ -19,9 +21,9 @@ use crate::brain::context::Context;
 use crate::brain::env::Env;
 use crate::brain::state::{Applied, ClaimChange};
 use crate::brain::steward::Steward;
+pub(crate) use crate::brain::volumes::{family, is_bound, tasks_tied_to};
 use crate::effect::Effect;
 use crate::model::volume_move::{Transfer, TransferReport};
-pub(crate) use group::{family, is_bound, tasks_tied_to};
 pub(crate) use target::expected_copy;
 
 /// The interval at which unfinished moves are evaluated again, in ms.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::blocks::{check_copies, copy_progress, has_switched_over};
 use super::destination::{choose_target, unfit_as_target};
 use super::group::{desired_service, group_of, users_of};
 use super::{Moves, REVIEW_MS};
@@ -129,6 +130,10 @@ impl Moves {
         if let Some(volume) = record.volumes.iter().find(|volume| volumes::is_missing(env, &volume.name)) {
             return denied(format!("the data of volume {} is missing", unqualify(&volume.name).1));
         }
+        let is_converted = |name: &str| volumes::conversion_of(env, name).is_some_and(|one| one.is_running());
+        if let Some(volume) = record.volumes.iter().find(|volume| is_converted(&volume.name)) {
+            return denied(format!("volume {} is being converted", unqualify(&volume.name).1));
+        }
         if env.changed_hardware().is_some() {
             return denied("the hardware of the volume's machine changed and is not confirmed".into());
         }
@@ -239,8 +244,12 @@ impl Moves {
         let holds =
             |name: &str, id| volumes::holder(env, name).is_some_and(|(holder, held)| (holder, held.id) == (me, id));
         if let Some(volume) = record.volumes.iter().find(|volume| !holds(&volume.name, volume.id)) {
-            return Err(format!("volume {} was released", unqualify(&volume.name).1));
+            let happened = if volume.is_block { "has failed over or was released" } else { "was released" };
+            return Err(format!("volume {} {happened}", unqualify(&volume.name).1));
         }
+        let is_new = record.phase == MovePhase::Copying
+            && self.outgoing.get(&id).is_some_and(|outgoing| env.cx.now().ms <= outgoing.since_ms + ANSWER_MS);
+        check_copies(env, record, is_new)?;
         match env.state.index().volumes.moves.answer(&(me, id)).map(|arrival| &arrival.state) {
             Some(ArrivalState::Refused(reason)) => Err(format!("{target} refused: {reason}")),
             _ => Ok(()),
@@ -261,6 +270,7 @@ impl Moves {
             return Ok(());
         };
         let answer = env.state.index().volumes.moves.answer(&(env.cx.me(), id)).map(|arrival| &arrival.state);
+        let copied = copy_progress(env, record);
         match record.phase {
             MovePhase::Copying if answer.is_none() && now > since_ms + ANSWER_MS => {
                 return Err(format!("{target} did not answer within {} s", ANSWER_MS / 1_000));
@@ -268,6 +278,9 @@ impl Moves {
             MovePhase::Copying if answer.is_none() || pass_ms.is_some() => {}
             MovePhase::Copying if passes == 0 || took_ms > LONG_PASS_MS && passes < PASSES_MAX => {
                 self.start_pass(env, id, record, false);
+            }
+            MovePhase::Copying if copied.is_some() => {
+                self.outgoing.entry(id).and_modify(|outgoing| outgoing.progress = copied.unwrap_or_default());
             }
             // The tasks must not be down while a pass that is not the last one runs.
             MovePhase::Waiting if pass_ms.is_some() => {}
@@ -305,7 +318,7 @@ impl Moves {
     fn start_pass(&mut self, env: &mut Env, id: MoveId, record: &VolumeMove, is_last: bool) {
         let now = env.cx.now().ms;
         self.outgoing.entry(id).and_modify(|outgoing| outgoing.pass_ms = Some(now));
-        let volumes = record.volumes.iter().map(|volume| volume.id).collect();
+        let volumes = record.plain().map(|volume| volume.id).collect();
         env.cx.hold(Effect::Transfer { id, transfer: Transfer::Copy { to: record.to, volumes, is_last } });
     }
 
@@ -353,25 +366,27 @@ impl Moves {
         if index.departed.contains_key(&record.to) {
             return Err(format!("{target} was removed, so the data from before the move is in use again"));
         }
+        let waited_ms = now.saturating_sub(self.deletable_ms.get(&id).copied().unwrap_or(now));
+        let is_switched = has_switched_over(env, record, waited_ms)?;
         let key = RecordKey { kind: Kind::ARRIVAL, id: id.hex().into() };
         let adopted_seq = match index.volumes.moves.answer(&(env.cx.me(), id)).map(|arrival| &arrival.state) {
             Some(ArrivalState::Lost(reason)) => return Err(format!("{target} lost its copy: {reason}")),
             // If the target has died, the data here may be the only copy that is left.
-            Some(ArrivalState::Adopted) if is_alive => {
+            Some(ArrivalState::Adopted) if is_alive && is_switched => {
                 env.state.ledger().get(&record.to, &key).map_or(0, |stored| stored.record.seq)
             }
             _ => return Ok(()),
         };
         volumes::set_phase(env, id, &VolumeMove { adopted_seq, ..record.clone() }, MovePhase::Deleting, None);
         self.deletable_ms.remove(&id);
-        record.volumes.iter().for_each(|volume| agent.erase_volume(env, &volume.id));
+        record.plain().for_each(|volume| agent.erase_volume(env, &volume.id));
         let name = unqualify(record.name()).1;
         env.note_in(record.namespace(), "volume", name, format!("volume {name} moved to {target}"));
         Ok(())
     }
 
     fn delete_old_data(&mut self, env: &mut Env, id: MoveId, record: &VolumeMove) {
-        let volumes = record.volumes.iter().map(|volume| volume.id).collect();
+        let volumes = record.plain().map(|volume| volume.id).collect();
         if self.run_deletion(env, id, Transfer::Delete { volumes, keep_complete: false }) {
             volumes::write_move(env, id, &VolumeMove { phase: MovePhase::Done, ..record.clone() });
         }

@@ -137,7 +137,7 @@ impl Moves {
         if env.changed_hardware().is_some() {
             return;
         }
-        let copies: Vec<VolumeId> = record.volumes.iter().map(|one| copy_id(&arrival.from, &id, &one.id)).collect();
+        let copies: Vec<VolumeId> = record.plain().map(|one| copy_id(&arrival.from, &id, &one.id)).collect();
         let checked = match copies == arrival.copies {
             true => self.run_job(env, id, Transfer::Check { copies: copies.clone() }),
             false => Some(Err("it never accepted these volumes".into())),
@@ -147,7 +147,7 @@ impl Moves {
             Some(Err(reason)) => return write_arrival(env, id, arrival, ArrivalState::Lost(bounded_reason(&reason))),
             Some(Ok(())) => {}
         }
-        for (moved, copy) in record.volumes.iter().zip(copies) {
+        for (moved, copy) in record.plain().zip(copies) {
             let original = Volume { id: moved.id, name: moved.name.clone(), made_at: moved.made_at, given_up: false };
             let given_up = !env.state.index().volumes.counts(&original);
             // The older of two volumes wins their name, so every peer that knows both prefers the copy.
@@ -161,8 +161,14 @@ impl Moves {
     }
 }
 
-/// The ID and the stored name of the copy that `from` may write for one of its volumes now.
+/// The ID and the stored name of the copy that `from` may write for one of its volumes now. A conversion is a
+/// move from this machine to itself.
 pub(crate) fn expected_copy(env: &Env, from: &PeerId, id: &MoveId, volume: &VolumeId) -> Option<(VolumeId, String)> {
+    if *from == env.cx.me() {
+        let conversion = env.state.index().volumes.copies.conversion(from, volume);
+        let conversion = conversion.filter(|conversion| conversion.transfer == *id && conversion.is_running())?;
+        return Some((conversion.to, conversion.name.clone()));
+    }
     let (moves, key) = (&env.state.index().volumes.moves, (*from, *id));
     let record = moves.get(&key).filter(|record| record.to == env.cx.me() && record.phase.is_reversible())?;
     let is_open = |arrival: &&Arrival| matches!(arrival.state, ArrivalState::Accepted | ArrivalState::Ready);
@@ -183,7 +189,7 @@ fn answer_move(env: &mut Env, agent: &Agent, steward: &Steward, from: PeerId, id
     if open >= 2 * ARRIVALS_MAX || volumes.moves.arrivals(&me).any(|(known, _)| known == id) {
         return;
     }
-    let copies: Vec<VolumeId> = record.volumes.iter().map(|volume| copy_id(&from, &id, &volume.id)).collect();
+    let copies: Vec<VolumeId> = record.plain().map(|volume| copy_id(&from, &id, &volume.id)).collect();
     let is_adopted = volumes.of(&me).any(|volume| copies.contains(&volume.id));
     if record.phase == MovePhase::HandedOver {
         // A repair of the ledger has lost the earlier answer. The copies on the disk decide.

@@ -35,7 +35,7 @@ use crate::brain::context::{Context, Urgency};
 use crate::brain::edits::Purpose;
 use crate::brain::env::{Env, Signal};
 use crate::brain::gossip::Gossip;
-use crate::brain::{edits, resources, steward};
+use crate::brain::{copies, edits, resources, steward};
 use crate::effect::{Effect, Reply, RequestError};
 use crate::ledger::budget::{CHANGED_BYTES_MAX, HELD_BYTES_MAX};
 use crate::ledger::change::change_id;
@@ -173,6 +173,7 @@ impl Requests {
         if let Some(clash) = env.state.volume_options_clash(&app, &spec) {
             return Err(RequestError::Invalid(clash));
         }
+        copies::check_sizes(env, &app, &spec)?;
         if let Some(fault) = spec.dependency_fault() {
             return Err(RequestError::Invalid(fault.message));
         }

@@ -44,7 +44,7 @@ impl ResourceState {
     }
 }
 
-/// Records a volume that is on the disk, unless it has just been removed or a move is responsible for its directory.
+/// Records a volume that is on the disk, unless it has just been removed or a move or the copies are responsible for it.
 fn record_found(env: &mut Env, volume: &Volume) {
     let (me, index) = (env.cx.me(), &env.state.index().volumes);
     let key = RecordKey { kind: Kind::VOLUME, id: volume.id.hex().into() };
@@ -52,7 +52,9 @@ fn record_found(env: &mut Env, volume: &Volume) {
     let is_accounted_for = env.state.ledger().get(&me, &key).is_some()
         || env.cx.writer().is_writing(&key)
         || index.moves.of_source(me).any(|(_, record)| record.phase.has_moved() && record.has(&volume.id))
-        || index.moves.arrivals(&me).any(|(_, arrival)| arrival.copies.contains(&volume.id));
+        || index.moves.arrivals(&me).any(|(_, arrival)| arrival.copies.contains(&volume.id))
+        || index.copies.get(&volume.id).is_some()
+        || index.copies.conversions(me).any(|(_, conversion)| conversion.to == volume.id);
     if is_accounted_for || volume.fault().is_some() || volumes::volume_room(env, unqualify(&volume.name).0) == 0 {
         return;
     }
@@ -63,7 +65,10 @@ fn record_found(env: &mut Env, volume: &Volume) {
 
 fn record_missing(env: &mut Env, missing: &BTreeSet<VolumeId>) {
     let (me, index) = (env.cx.me(), &env.state.index().volumes);
-    let has_changed = |volume: &&Volume| missing.contains(&volume.id) != index.missing.has(&me, &volume.id);
+    // The copy of a block volume reports its own files.
+    let has_changed = |volume: &&Volume| {
+        index.copies.get(&volume.id).is_none() && missing.contains(&volume.id) != index.missing.has(&me, &volume.id)
+    };
     for volume in index.of(&me).filter(has_changed).cloned().collect::<Vec<_>>() {
         let is_missing = missing.contains(&volume.id);
         volumes::set_missing(env, &volume.id, is_missing);

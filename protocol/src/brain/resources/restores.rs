@@ -3,13 +3,17 @@
 //! The data comes first. One commit then creates the volume, releases the one that it replaces and ends the wait of a
 //! restored cluster. No task can therefore start on an empty volume in between, and a failed restore leaves no record.
 
+use std::collections::BTreeSet;
+
 use super::awaited::settle_awaited;
 use crate::base::codec::encode;
-use crate::base::ids::VolumeId;
+use crate::base::ids::{PeerId, VolumeId};
+use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::volumes::{self, volume_limit};
 use crate::effect::{Effect, Reply, RequestError};
+use crate::ledger::index::copies::BlockVolume;
 use crate::ledger::record::Kind;
 use crate::membership::State;
 use crate::model::Volume;
@@ -18,13 +22,20 @@ use crate::model::namespace::{qualify, unqualify};
 use crate::model::volume::{Released, whole_name_fault};
 
 /// Makes this machine's data with the ID `id` the active volume of its name, and lets the volume's tasks start.
-pub(in crate::brain) fn volume_restored(env: &mut Env, request: u64, scope: &Scope, name: &str, id: VolumeId) {
+pub(in crate::brain) fn volume_restored(
+    env: &mut Env,
+    agent: &mut Agent,
+    request: u64,
+    scope: &Scope,
+    name: &str,
+    id: VolumeId,
+) {
     let (me, stored) = (env.cx.me(), qualify(&scope.namespace, name));
     let is_active = volumes::holder(env, &stored).is_some_and(|(holder, held)| (holder, held.id) == (me, id));
     let recorded = match whole_name_fault(name) {
         Some(fault) => Err(RequestError::Invalid(fault)),
         None if is_active => Ok(Vec::new()),
-        None => record(env, &stored, id),
+        None => record(env, &stored, id).inspect(|_| agent.mark_unused(id)),
     };
     let replaced = match recorded {
         Ok(replaced) => replaced,
@@ -51,10 +62,17 @@ fn record(env: &mut Env, stored: &str, id: VolumeId) -> Result<Vec<String>, Requ
     let others = index.volumes.iter().filter(|(owner, volume)| {
         volume.name == stored && index.volumes.counts(volume) && !index.departed.contains_key(*owner)
     });
+    // The primary stands for all copies of a block volume.
+    let primary = |owner: &PeerId, id| index.volumes.copies.get(id).map_or(*owner, BlockVolume::primary);
+    let others: BTreeSet<(PeerId, VolumeId)> = others.map(|(owner, one)| (primary(owner, &one.id), one.id)).collect();
     let released: Vec<Released> =
-        others.map(|(holder, volume)| Released { id: volume.id, name: stored.into(), holder: *holder, at }).collect();
+        others.into_iter().map(|(holder, id)| Released { id, name: stored.into(), holder, at }).collect();
     let is_usable = |one: &&Released| {
-        env.peers.members().state(&one.holder) <= State::Suspect && !index.volumes.missing.has(&one.holder, &one.id)
+        let is_missing = match index.volumes.copies.get(&one.id) {
+            Some(_) => volumes::is_missing(env, stored),
+            None => index.volumes.missing.has(&one.holder, &one.id),
+        };
+        env.peers.members().state(&one.holder) <= State::Suspect && !is_missing
     };
     if let Some(up) = released.iter().find(is_usable) {
         let machine = env.state.machine_name(&up.holder);

@@ -2,7 +2,7 @@
 
 use super::awaited::settle_awaited;
 use crate::base::codec::encode;
-use crate::base::ids::VolumeId;
+use crate::base::ids::{PeerId, VolumeId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
@@ -12,6 +12,8 @@ use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::membership::State;
 use crate::model::Volume;
+use crate::model::copies::{CopyReport, Role};
+use crate::model::copy_records::CopyRecord;
 use crate::model::namespace::{cli_for, qualify, unqualify};
 use crate::model::volume::{Released, whole_name_fault};
 
@@ -27,6 +29,8 @@ pub(in crate::brain) fn volumes_tick(env: &mut Env, agent: &mut Agent) {
         let why = match holder {
             Some((_, id)) if id == volume.id => continue,
             _ if env.cx.has(InjectedBug::ForgetVolumes) => continue,
+            // The view of a secondary may lag, so only the primary decides that a block volume has lost its name.
+            _ if is_left_to_primary(env, &volume) => continue,
             // Its copy has taken the name, and the move deletes it.
             _ if volumes::move_of(env, &volume.id).is_some_and(|(_, one)| !one.phase.is_reversible()) => continue,
             Some((holder, _)) if env.state.index().volumes.counts(&volume) => {
@@ -51,9 +55,16 @@ pub(in crate::brain) fn volumes_tick(env: &mut Env, agent: &mut Agent) {
     }
 }
 
+fn is_left_to_primary(env: &Env, volume: &Volume) -> bool {
+    let index = &env.state.index().volumes;
+    let block = index.copies.get(&volume.id);
+    block.is_some_and(|block| block.is_removed() || block.primary() != env.cx.me() && index.counts(volume))
+}
+
 /// Creates a volume on this machine, unless it is already here.
 pub(in crate::brain) fn volume_make(
     env: &mut Env,
+    agent: &mut Agent,
     request: u64,
     namespace: &str,
     name: &str,
@@ -83,7 +94,7 @@ pub(in crate::brain) fn volume_make(
                     volume_limit(namespace)
                 ))
             };
-            volumes::make_volume(env, &stored).ok_or_else(full)?
+            volumes::make_volume(env, &stored).inspect(|volume| agent.mark_unused(volume.id)).ok_or_else(full)?
         }
     };
     env.cx.reply_when_durable(request, Reply::Volume(volume));
@@ -91,6 +102,8 @@ pub(in crate::brain) fn volume_make(
 }
 
 /// Removes an unused volume from this machine. With `force`, it is removed even if an app refers to it.
+///
+/// A block volume is removed with all its copies. While its primary is unreachable, any machine can do that.
 pub(in crate::brain) fn volume_remove(
     env: &mut Env,
     agent: &mut Agent,
@@ -99,8 +112,13 @@ pub(in crate::brain) fn volume_remove(
     id: &VolumeId,
     force: bool,
 ) -> Result<(), RequestError> {
-    let found = env.state.index().volumes.of(&env.cx.me()).find(|volume| volume.id == *id).cloned();
-    let found = found.filter(|volume| unqualify(&volume.name).0 == namespace);
+    let (me, index) = (env.cx.me(), &env.state.index().volumes);
+    let is_block = index.copies.get(id).is_some();
+    let may_remove = |(owner, volume): &(PeerId, &Volume)| {
+        index.is_listed(owner, volume) && (*owner == me || env.peers.members().state(owner) > State::Suspect)
+    };
+    let found = if is_block { index.of_block(id).filter(may_remove) } else { index.get(&me, id).map(|one| (me, one)) };
+    let found = found.map(|(_, volume)| volume.clone()).filter(|volume| unqualify(&volume.name).0 == namespace);
     let volume = found.ok_or_else(|| RequestError::NotFound(format!("volume {} on this machine", id.hex())))?;
     let name = unqualify(&volume.name).1;
     if let Some((_, record)) = volumes::move_of(env, id) {
@@ -112,7 +130,7 @@ pub(in crate::brain) fn volume_remove(
         return Err(RequestError::Denied(format!("volume {name} is in use by {task}; stop that task first")));
     }
     if !force
-        && volumes::volume_counts(env, &env.cx.me(), &volume)
+        && volumes::holder(env, &volume.name).is_some_and(|(owner, held)| held.id == *id && (is_block || owner == me))
         && let services = env.state.services_with(&volume.name)
         && !services.is_empty()
     {
@@ -120,7 +138,17 @@ pub(in crate::brain) fn volume_remove(
         let hint = "remove that service first, or use --force";
         return Err(RequestError::Denied(format!("volume {name} is referenced by {service}; {hint}")));
     }
-    agent.erase_volume(env, id);
+    if is_block {
+        let none = || CopyRecord {
+            is_dropped: true,
+            report: CopyReport { role: Role::Deleted, ..CopyReport::default() },
+            ..CopyRecord::default()
+        };
+        let record = volumes::own_copy(env, id).cloned().unwrap_or_else(none);
+        volumes::write_copy(env, id, &CopyRecord { removed_at: Some(env.cx.now().wall), ..record });
+    } else {
+        agent.erase_volume(env, id);
+    }
     volumes::note_volume(env, &volume.name, &format!("was removed{}", env.cx.by_user()));
     env.cx.reply_when_durable(request, Reply::Volume(volume));
     Ok(())
@@ -147,6 +175,13 @@ pub(in crate::brain) fn volume_release(
         let hint = format!("remove it with `{cli} volume rm {name}`, or save it with `{cli} volume backup {name}`");
         return Err(RequestError::Denied(format!(
             "cannot release volume {name}: it is on {machine}, which is up; {hint}"
+        )));
+    }
+    if let Some(survivor) = volumes::survivor_of(env, &id) {
+        let (cli, survivor) = (cli_for(namespace), env.state.machine_name(&survivor));
+        return Err(RequestError::Denied(format!(
+            "cannot release volume {name}: {survivor} is up and has a copy in sync; continue with it by `{cli} volume \
+             promote {name}`, or delete all copies with `{cli} volume rm {name}`"
         )));
     }
     let released = Released { id, name: stored.clone(), holder, at: env.cx.now().wall };

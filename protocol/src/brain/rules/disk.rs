@@ -8,6 +8,7 @@ use crate::base::ids::{AppId, PeerId};
 use crate::brain::env::Env;
 use crate::brain::volumes;
 use crate::membership::State;
+use crate::model::copy_records::Layout;
 use crate::model::disk_use::{DiskUse, STOPS_MAX, StoppedService};
 use crate::model::format::amount;
 use crate::model::resources::DISK_BYTES;
@@ -59,32 +60,40 @@ pub(crate) fn has_volume_quota(env: &Env, namespace: &str) -> bool {
     env.state.index().disk_limit(namespace).is_some() || is_promised()
 }
 
+/// Whether any volume of a service reserves disk space.
+pub(crate) fn has_sizes(service: &ServiceSpec) -> bool {
+    !service.container.mounts.sizes.is_empty() || volumes::declared_blocks(service).next().is_some()
+}
+
 /// Returns a function from a slot of a service to the sizes of its volumes. It omits the volumes that are named after
-/// a machine that is not chosen yet.
+/// a machine that is not chosen yet. A new block volume counts with all its copies.
 pub(crate) fn volume_sizes<'a>(
     env: &'a Env,
     (app, name, spec): (&'a AppId, &'a str, &'a ServiceSpec),
 ) -> impl Fn(&str) -> VolumeSizes + 'a {
     let mounts = &spec.container.mounts;
-    let is_tied = spec.mode == Mode::Global && mounts.sized().any(|(volume, _)| volume.is_template());
+    let is_tied = spec.mode == Mode::Global && has_sizes(spec) && mounts.has_per_replica();
     let machines = if is_tied { machine_slots(env, app, name, spec) } else { BTreeMap::new() };
     move |slot: &str| {
         let (task, machine) = (task_of(app, name, slot), machines.get(slot).map(|peer| env.state.machine_name(peer)));
         let known: Vec<(String, bool)> =
             mounts.names(app).chain(mounts.replica_names(&task, machine.as_deref())).collect();
-        let mut sizes: VolumeSizes = mounts.task_sizes(&task, machine.as_deref().unwrap_or_default()).collect();
+        let machine = machine.unwrap_or_default();
+        let mut sizes: VolumeSizes = mounts.task_sizes(&task, &machine).collect();
+        sizes
+            .extend(volumes::new_blocks(env, spec, &task, &machine).into_iter().map(|(name, one)| (name, one.bytes())));
         sizes.retain(|volume, _| known.iter().any(|(one, _)| one == volume));
         sizes
     }
 }
 
-/// The bytes by which these sizes exceed those that the volumes have now.
+/// The bytes by which these sizes exceed those that the volumes have now. A block volume grows apart from its tasks.
 pub(crate) fn volume_growth(env: &Env, sizes: &VolumeSizes) -> u64 {
     let growth = |(name, size): (&String, &u64)| {
         let held = volumes::holder(env, name).map(|(owner, volume)| env.state.index().volumes.size(&owner, &volume.id));
         size.saturating_sub(held.unwrap_or(0))
     };
-    sizes.iter().map(growth).fold(0, u64::saturating_add)
+    sizes.iter().filter(|(name, _)| volumes::block_named(env, name).is_none()).map(growth).fold(0, u64::saturating_add)
 }
 
 /// Why a namespace cannot reserve `growth` more bytes for volumes, together with `task_bytes` for their task. A volume
@@ -117,13 +126,16 @@ pub(crate) fn disk_hold(
 ) -> Option<String> {
     let (app, _, spec) = service;
     let mounts = &spec.container.mounts;
-    if mounts.sizes.is_empty() || !has_volume_quota(env, &app.namespace) {
+    if !has_sizes(spec) || !has_volume_quota(env, &app.namespace) {
         return overuse_hold(env, service);
     }
     let shared = mounts.sized().filter(|(volume, _)| !volume.is_template());
+    let blocks = volumes::declared_blocks(spec)
+        .filter(|(volume, ..)| !volume.is_template() && volumes::holder(env, &volume.stored(app)).is_none())
+        .map(|(volume, options, size)| (volume, Layout::first(options, size).bytes()));
     let sizes: VolumeSizes = match slot {
         Some(slot) => volume_sizes(env, service)(slot),
-        None => shared.map(|(volume, size)| (volume.stored(app), size)).collect(),
+        None => shared.chain(blocks).map(|(volume, size)| (volume.stored(app), size)).collect(),
     };
     overuse_hold(env, service).or_else(|| volume_hold(env, &app.namespace, volume_growth(env, &sizes), task_bytes))
 }

@@ -1,6 +1,7 @@
 //! Finds the reason why a machine cannot take a task, whatever its free capacity.
 
 use super::architecture::unmet_architecture;
+use super::copies::unfit_for_copies;
 use super::policy::{forbidden_by_policy, unfit_for_namespace};
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::env::Env;
@@ -48,6 +49,9 @@ pub(crate) fn passed_over(
         return Some(FilterReason::Unfit(DeclineReason::Forbidden(ask.into())));
     }
     if let Some(reason) = volumes::astray(env, peer, service.container.mounts.names(app)) {
+        return Some(FilterReason::Unfit(reason));
+    }
+    if let Some(reason) = unfit_for_copies(env, app, peer, service) {
         return Some(FilterReason::Unfit(reason));
     }
     if let Some(reason) = unfit_for_shared_network(env, app, peer, machine, service) {

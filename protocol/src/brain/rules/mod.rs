@@ -2,6 +2,7 @@
 //!
 //! - `filter`: why a machine cannot take a task.
 //! - `architecture`, `policy`: the parts of that filter for CPU architectures and for the policies of namespaces.
+//! - `copies`: the machines that can store, take over and serve a block volume.
 //! - `disk`: the disk quota that keeps a task or its volumes from being placed.
 //! - `slots`: the slots that a service needs, and the machines that they are tied to.
 //! - `terms`: the contents of solicitations and awards.
@@ -13,6 +14,7 @@
 
 mod architecture;
 mod budgets;
+mod copies;
 mod disk;
 mod filter;
 mod images;
@@ -25,8 +27,10 @@ mod terms;
 
 pub(super) use budgets::{budget_for, fits_budget};
 pub(crate) use budgets::{budget_of, down_slots};
+pub(crate) use copies::CopyGroup;
+pub(super) use copies::{preferred_primary, unfit_for_copies};
 pub(super) use disk::{VolumeSizes, has_volume_quota, overuse_hold, volume_growth, volume_hold, volume_sizes};
-pub(crate) use disk::{disk_excess, disk_hold, disk_used};
+pub(crate) use disk::{disk_excess, disk_hold, disk_used, has_sizes};
 pub(crate) use filter::passed_over;
 pub(super) use filter::{home_app, running_on, unfit_for_shared_network};
 pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable, stranded_image};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::base::ids::{AppId, MoveId, PeerId, TokenId};
+use crate::base::ids::{AppId, MoveId, PeerId, TokenId, VolumeId};
 use crate::ledger::record::RecordKey;
 use crate::model::Claim;
 use crate::model::volume_move::VolumeMove;
@@ -109,6 +109,18 @@ pub(in crate::brain) enum Applied {
         source: Option<PeerId>,
         record: Option<Arc<VolumeMove>>,
     },
+    /// A copy of a block volume. `is_turn` means that its primary has changed, or has begun or ceased to serve.
+    Copy {
+        id: VolumeId,
+        is_turn: bool,
+        has_new_bytes: bool,
+    },
+    /// The conversion of the volume with this stored name.
+    Conversion {
+        name: String,
+    },
+    /// Whether a machine can store copies.
+    CopySupport,
     /// Whether a restored cluster awaits the data of a volume.
     AwaitedVolume {
         name: String,

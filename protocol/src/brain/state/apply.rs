@@ -121,6 +121,12 @@ impl State {
             Kind::VOLUME_SIZE => self.read_volume_size(cx, owner, id, bytes),
             Kind::MISSING_VOLUME => self.read_missing_volume(cx, owner, id, bytes.is_some()),
             Kind::ANONYMOUS_VOLUME => self.read_anonymous_volume(cx, owner, id, bytes.is_some()),
+            Kind::COPY => self.read_copy(cx, owner, id, bytes),
+            Kind::NO_COPIES => {
+                self.index.volumes.copies.set_unsupported(owner, checked(cx, owner, bytes, |_: &String| true)?);
+                Some(Applied::CopySupport)
+            }
+            Kind::CONVERSION => self.read_conversion(cx, owner, id, bytes),
             Kind::VOLUME_MOVE => self.read_move(cx, owner, id, bytes),
             Kind::ARRIVAL => self.read_arrival(cx, owner, id, bytes),
             Kind::RELEASE => self.read_release(cx, owner, id, bytes),

@@ -14,6 +14,7 @@ use crate::model::hardware::HardwareRecord;
 use crate::model::rollout::Progress;
 use crate::model::{Mode, ServiceSpec};
 use crate::steward::array;
+use crate::wire::PROTOCOL_POOL;
 
 /// The maximum number of machines that one message names.
 const NAMES_MAX: usize = 10;
@@ -37,6 +38,12 @@ impl State {
     /// Whether a peer has published that it supports a protocol version.
     pub(crate) fn supports(&self, peer: &PeerId, protocol: u32) -> bool {
         self.index.machines.get(peer).is_some_and(|machine| machine.protocol >= protocol)
+    }
+
+    /// Why a machine cannot store copies of block volumes, if it cannot.
+    pub(crate) fn lacks_copy_support(&self, peer: &PeerId) -> Option<&str> {
+        let upgrade = || (!self.supports(peer, PROTOCOL_POOL)).then_some("its peer needs an upgrade");
+        self.index.volumes.copies.unsupported(peer).or_else(upgrade)
     }
 
     /// The members that do not support a protocol version, including those that are down.

@@ -1,4 +1,4 @@
-//! Applies the records about volumes, their sizes and their moves.
+//! Applies the records about volumes, their sizes, their copies and their moves.
 
 use std::sync::Arc;
 
@@ -8,8 +8,10 @@ use super::apply::{checked, unreadable};
 use crate::base::ids::{MoveId, PeerId, VolumeId};
 use crate::brain::context::Context;
 use crate::ledger::index::awaited::AwaitedVolume;
+use crate::ledger::index::copies::BlockVolume;
 use crate::model::Volume;
 use crate::model::backup_record::BackupRecord;
+use crate::model::copy_records::{Conversion, CopyRecord};
 use crate::model::namespace::stored_fault;
 use crate::model::volume::{Released, SIZE_BYTES_MAX, whole_name_fault};
 use crate::model::volume_move::{Arrival, MOVED_VOLUMES_MAX, VolumeMove};
@@ -100,6 +102,37 @@ impl State {
     ) -> Option<Applied> {
         self.index.volumes.anonymous.set(owner, VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?, exists);
         None
+    }
+
+    pub(super) fn read_copy(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let id = VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?;
+        let record = checked(cx, owner, value, CopyRecord::is_valid)?;
+        let copies = &mut self.index.volumes.copies;
+        let summary =
+            |block: &BlockVolume| ((block.primary(), block.is_serving(), block.is_removed()), block.quota_bytes());
+        let before = copies.get(&id).map(summary).unzip();
+        copies.set(owner, id, record);
+        let after = copies.get(&id).map(summary).unzip();
+        Some(Applied::Copy { id, is_turn: before.0 != after.0, has_new_bytes: before.1 != after.1 })
+    }
+
+    pub(super) fn read_conversion(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let id = VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?;
+        let after = checked(cx, owner, value, Conversion::is_valid)?;
+        let before = self.index.volumes.copies.set_conversion(owner, id, after.clone());
+        Some(Applied::Conversion { name: after.or(before)?.name })
     }
 
     pub(super) fn read_move(

@@ -167,6 +167,12 @@ impl Steward {
                     unmet = Some(crowded.to_string());
                     continue;
                 }
+                Some(FilterReason::Unfit(reason @ DeclineReason::Unsupported(_)))
+                    if volumes::declared_blocks(service).next().is_some() =>
+                {
+                    unmet = Some(reason.to_string());
+                    continue;
+                }
                 Some(_) => continue,
             }
             let vitals = env.state.index().vitals.get(&peer);

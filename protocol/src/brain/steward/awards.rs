@@ -9,12 +9,12 @@ use super::status::log_placement;
 use crate::base::ids::{AppId, BidId, PeerId};
 use crate::brain::env::Env;
 use crate::brain::journals::Journals;
-use crate::brain::rules;
+use crate::brain::{rules, volumes};
 use crate::effect::Effect;
 use crate::market::auction::{AWARD_RETRY_MS, Outstanding};
 use crate::membership::{Loss, State};
-use crate::model::ServiceSpec;
 use crate::model::app::SERVICE_LOST_AFTER_MS;
+use crate::model::{Claim, ServiceSpec};
 use crate::wire::Message;
 use crate::wire::market::{Award, AwardResult, NackReason, Slot};
 
@@ -161,5 +161,12 @@ fn is_lost(env: &Env, out: &Outstanding) -> bool {
         State::Left => SERVICE_LOST_AFTER_MS,
         _ => lost_after_ms(env, &out.app, &out.service),
     };
-    env.peers.members().loss(env.cx.now(), &out.machine, after_ms) == Loss::Lost
+    match env.peers.members().loss(env.cx.now(), &out.machine, after_ms) {
+        Loss::No => false,
+        Loss::Lost => true,
+        Loss::Waits { .. } | Loss::Held { .. } => out.award.slots.iter().all(|slot| {
+            let claim = Claim { task: rules::task_of(&out.app, &out.service, &slot.slot), ..Claim::default() };
+            volumes::is_fenced(env, &out.machine, &claim)
+        }),
+    }
 }

@@ -41,7 +41,7 @@ impl Steward {
     /// For each missing slot, the quota that its volumes would exceed. The list is empty if no quota applies.
     fn volume_holds(&self, env: &Env, service: (&AppId, &str, &ServiceSpec), plan: &Plan) -> Vec<Option<String>> {
         let (app, _, spec) = service;
-        if spec.container.mounts.sizes.is_empty() || !rules::has_volume_quota(env, &app.namespace) {
+        if !rules::has_sizes(spec) || !rules::has_volume_quota(env, &app.namespace) {
             return Vec::new();
         }
         let (sizes_of, task_bytes) = (rules::volume_sizes(env, service), spec.need().get(DISK_BYTES));
@@ -70,7 +70,7 @@ impl Steward {
         let mut sizes = VolumeSizes::new();
         for (app, name, slots) in asked.chain(awarded).filter(|(app, ..)| app.namespace == namespace) {
             let spec = env.state.documents().get(app).and_then(|document| document.spec.services.get(name));
-            let Some(spec) = spec.filter(|spec| !spec.container.mounts.sizes.is_empty()) else { continue };
+            let Some(spec) = spec.filter(|spec| rules::has_sizes(spec)) else { continue };
             let sizes_of = rules::volume_sizes(env, (app, name.as_str(), spec));
             sizes.extend(slots.iter().flat_map(|slot| sizes_of(&slot.slot)));
         }

@@ -21,6 +21,7 @@
 //! - `runs`: selects the finished single runs to remove, and postpones their outcomes under load.
 //! - `explain`: reports the reasons for placement decisions.
 //! - `timings`: the durations of auctions and of waits for placement.
+//! - `failovers`: places tasks without delay when their block volume has a new primary.
 //! - `volumes`: holds back the tasks whose volumes are not available yet.
 
 mod auctions;
@@ -30,6 +31,7 @@ mod batching;
 mod dependencies;
 mod disk;
 mod explain;
+mod failovers;
 mod frameworks;
 mod migration;
 mod pacing;
@@ -426,6 +428,11 @@ impl Steward {
                 self.drop_accepted_awards(env, owner);
             }
             Applied::Secret => self.retry_failed_preparations(env.cx.now().ms),
+            Applied::Copy { id, is_turn: true, .. } => {
+                let volume = env.state.index().volumes.of_block(id);
+                volume.into_iter().for_each(|(_, volume)| self.retry_with_volume(env, &volume.name));
+            }
+            Applied::Conversion { name } => self.retry_with_volume(env, name),
             // Other apps may be waiting for this volume.
             Applied::Volume { is_shared: true } => {
                 std::mem::take(&mut self.awaiting_volume).into_keys().for_each(|app| env.dirty.mark_app(app));

@@ -7,7 +7,7 @@ use super::frameworks::preferences;
 use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
-use crate::brain::volumes;
+use crate::brain::{rules, volumes};
 use crate::market::auction::{Auction, BIDS_MS};
 use crate::market::penalties::Penalties;
 use crate::model::ClaimState;
@@ -35,7 +35,7 @@ impl Steward {
                     penalties.insert(machine, -1);
                 }
             }
-            if let Some(machine) = prepared {
+            if let Some(machine) = prepared.or_else(|| rules::preferred_primary(env, app, name)) {
                 penalties.entry(machine).or_insert(-1);
             }
             (!penalties.is_empty()).then(|| (slot.clone(), penalties))
@@ -44,9 +44,10 @@ impl Steward {
     }
 }
 
-/// The machines that keep anonymous volumes of these slots.
+/// The machines that keep anonymous volumes of these slots, or should create their block volume.
 pub(super) fn data_holders(env: &Env, app: &AppId, name: &str, slots: &[Slot]) -> BTreeSet<PeerId> {
-    slots.iter().flat_map(|slot| volumes::anonymous_holders(env, app, name, &slot.slot)).collect()
+    let holders = slots.iter().flat_map(|slot| volumes::anonymous_holders(env, app, name, &slot.slot));
+    holders.chain(rules::preferred_primary(env, app, name)).collect()
 }
 
 /// Whether an auction must not close early, because one of those machines has not responded.

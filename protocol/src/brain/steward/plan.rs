@@ -476,6 +476,10 @@ impl ClusterState for Surroundings<'_> {
         volumes::is_away_from_volumes(self.env, machine, claim)
     }
 
+    fn fenced(&self, machine: &PeerId, claim: &Claim) -> bool {
+        volumes::is_fenced(self.env, machine, claim)
+    }
+
     fn draining(&self, machine: &PeerId) -> bool {
         self.env.state.is_draining(machine)
     }

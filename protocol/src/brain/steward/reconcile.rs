@@ -40,7 +40,7 @@ impl Steward {
         if let Some(until) = stewarded.settle_until {
             if now.ms < until {
                 self.timers.schedule(app, until);
-                return;
+                return self.follow_failovers(env, app);
             }
             stewarded.settle_until = None;
         }

@@ -4,12 +4,16 @@
 //! are durable before the task starts. A machine that is down still holds its volumes. If a name was created twice
 //! during a partition, immutable facts decide the winner, and no data is deleted.
 //!
+//! - `blocks`: the records of block volumes, and what they mean for tasks.
+//! - `ties`: the tasks and volumes that must share a machine.
 //! - `transit`: the records of moves, and what they mean for tasks.
 //! - `presence`: missing volumes, and the machines that keep anonymous ones.
 //! - `renaming`: the volumes that are named after their machine.
 
+mod blocks;
 mod presence;
 mod renaming;
+mod ties;
 mod transit;
 
 use std::collections::BTreeMap;
@@ -21,14 +25,18 @@ use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::ledger::record::Kind;
 use crate::model::app::NAMESPACE;
+use crate::model::copy_records::Layout;
 use crate::model::namespace::unqualify;
 use crate::model::resources::DISK_BYTES;
-use crate::model::volume::Mounts;
+use crate::model::volume::Named;
 use crate::model::{Claim, Resources, ServiceSpec, Volume, pool};
 use crate::wire::market::DeclineReason;
+pub(crate) use blocks::{block_named, conversion_of, declared_blocks, survivor_of};
+pub(super) use blocks::{is_converting, is_fenced, is_mounted_here, new_blocks, own_copy, write_copy};
 pub(crate) use presence::{anonymous_holders, is_missing};
 pub(super) use presence::{set_missing, unavailable};
 pub(super) use renaming::follow_machine_name;
+pub(crate) use ties::{Ties, family, is_bound, tasks_tied_to, ties_of};
 pub(crate) use transit::transit_of;
 pub(super) use transit::{
     expected_bytes, expected_on, freeze, is_stopping_for, move_of, own_move, set_phase, write_move,
@@ -139,9 +147,11 @@ pub(super) fn new_volume_bytes(env: &Env, sizes: &BTreeMap<String, u64>) -> u64 
 }
 
 /// The disk space for the volumes that a service's next task creates: once for all tasks, and for each new replica.
-pub(super) fn bytes_to_create(app: &AppId, mounts: &Mounts, is_new: impl Fn(&str) -> bool) -> (u64, u64) {
+pub(super) fn bytes_to_create(app: &AppId, service: &ServiceSpec, is_new: impl Fn(&str) -> bool) -> (u64, u64) {
     let (mut shared, mut each) = (0, 0);
-    for (name, size) in mounts.sized().filter(|(name, _)| is_new(&name.stored(app))) {
+    let blocks = declared_blocks(service).map(|(name, options, size)| (name, Layout::first(options, size).size));
+    let sizes: BTreeMap<&Named, u64> = service.container.mounts.sized().chain(blocks).collect();
+    for (name, size) in sizes.into_iter().filter(|(name, _)| is_new(&name.stored(app))) {
         *(if name.is_template() { &mut each } else { &mut shared }) += size;
     }
     (shared, each)
@@ -149,7 +159,7 @@ pub(super) fn bytes_to_create(app: &AppId, mounts: &Mounts, is_new: impl Fn(&str
 
 /// The resources that a machine needs for a service's task, including the volumes that the task may create.
 pub(super) fn need_with_volumes(env: &Env, app: &AppId, service: &ServiceSpec) -> Resources {
-    let (shared, each) = bytes_to_create(app, &service.container.mounts, |name| holder(env, name).is_none());
+    let (shared, each) = bytes_to_create(app, service, |name| holder(env, name).is_none());
     let mut need = service.need();
     if shared + each > 0 {
         need.set(DISK_BYTES, need.get(DISK_BYTES).saturating_add(shared + each));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::LedgerIndex;
+use super::copies::BlockVolume;
 use crate::base::ids::PeerId;
 use crate::model::disk_use::DiskUse;
 use crate::model::namespace::unqualify;
@@ -52,14 +53,14 @@ impl LedgerIndex {
     }
 
     /// By namespace, the sum of its volumes' sizes in bytes. A released volume does not count, and one that is moving
-    /// counts once.
+    /// counts once. A block volume counts with all its copies and snapshots.
     pub(crate) fn volume_bytes(&self) -> BTreeMap<&str, u64> {
         let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
         for (owner, volume, size) in self.volumes.sized() {
             let holder = self.volumes.holder(&volume.name, |peer| self.departed.contains_key(peer));
             if holder.is_some_and(|(holder, held)| (holder, held.id) == (owner, volume.id)) {
                 let sum = sums.entry(unqualify(&volume.name).0).or_default();
-                *sum = sum.saturating_add(size);
+                *sum = sum.saturating_add(self.volumes.copies.get(&volume.id).map_or(size, BlockVolume::quota_bytes));
             }
         }
         sums

@@ -7,6 +7,7 @@ pub(crate) mod awaited;
 pub(crate) mod backups;
 mod changes;
 pub(crate) mod cluster_backups;
+pub(crate) mod copies;
 mod disk_use;
 mod ended_runs;
 pub(crate) mod evictions;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::awaited::AwaitedVolumes;
 use super::backups::BackupRecords;
+use super::copies::{BlockVolume, Copies};
 use super::volume_moves::VolumeMoves;
 use super::volume_sets::VolumeSet;
 use crate::base::ids::{PeerId, VolumeId};
@@ -21,6 +22,8 @@ pub struct Volumes {
     pub(crate) awaited: AwaitedVolumes,
     pub(crate) moves: VolumeMoves,
     pub(crate) backups: BackupRecords,
+    /// The copies of block volumes. Each machine with a copy also has a `volume` record with the same ID.
+    pub(crate) copies: Copies,
     /// The volumes whose machines cannot find their data.
     pub(crate) missing: VolumeSet,
     /// The anonymous volumes that machines keep for replicas.
@@ -78,15 +81,43 @@ impl Volumes {
     }
 
     /// Resolves a name to its volume and machine. Volumes of departed machines are ignored.
+    ///
+    /// The machine of a block volume is its primary. That may have departed, as long as another copy's machine has not.
     pub fn holder(&self, name: &str, departed: impl Fn(&PeerId) -> bool) -> Option<(PeerId, &Volume)> {
         let all = self.names.get(name)?.iter().filter_map(|key| Some((key.0, self.held.get(key)?)));
         let counts = |(owner, volume): &(PeerId, &Volume)| self.counts(volume) && !departed(owner);
-        all.filter(counts).min_by_key(|(owner, volume)| (volume.made_at, *owner, volume.id))
+        let (owner, volume) = all.filter(counts).min_by_key(|(owner, volume)| (volume.made_at, *owner, volume.id))?;
+        let primary = self.copies.get(&volume.id).map_or(owner, BlockVolume::primary);
+        Some((primary, self.get(&primary, &volume.id).unwrap_or(volume)))
     }
 
-    /// Whether the volume has not been released.
+    /// One machine's record of a volume.
+    pub(crate) fn get(&self, owner: &PeerId, id: &VolumeId) -> Option<&Volume> {
+        self.held.get(&(*owner, *id))
+    }
+
+    /// The record of a block volume: its primary's, or else that of another copy.
+    pub(crate) fn of_block(&self, id: &VolumeId) -> Option<(PeerId, &Volume)> {
+        let block = self.copies.get(id)?;
+        let mut owners = [block.primary()].into_iter().chain(block.copies().map(|(owner, _)| owner));
+        owners.find_map(|owner| Some((owner, self.get(&owner, id)?)))
+    }
+
+    /// Whether a record stands for its volume. That is true of one record of a block volume, until it is removed.
+    pub(crate) fn is_listed(&self, owner: &PeerId, volume: &Volume) -> bool {
+        let is_first = || self.of_block(&volume.id).is_some_and(|(first, _)| first == *owner);
+        self.copies.get(&volume.id).is_none_or(|block| !block.is_removed() && is_first())
+    }
+
+    /// Whether the volume has not been released. One copy gives up a block volume for all.
     pub fn counts(&self, volume: &Volume) -> bool {
-        !volume.given_up && !self.released.contains_key(&volume.id)
+        let has_ended = |block: &BlockVolume| {
+            let mut records = block.copies().filter_map(|(owner, _)| self.get(&owner, &volume.id));
+            block.is_removed() || records.any(|record| record.given_up)
+        };
+        !volume.given_up
+            && !self.released.contains_key(&volume.id)
+            && !self.copies.get(&volume.id).is_some_and(has_ended)
     }
 
     /// The volumes of one machine.

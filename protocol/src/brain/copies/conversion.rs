@@ -1,0 +1,470 @@
+//! Converts a volume whose kind differs from the declared one. That is a move to the same machine under a new ID.
+//!
+//! The data is copied while the tasks run. They then stop for the last pass, and one commit gives the new volume the
+//! name and gives up the old one. Until then a failure or a restart of this peer only discards the new volume.
+
+use std::collections::BTreeSet;
+
+use super::layout::GROW_PERCENT;
+use super::users::{Cause, stop_users, unfinished_work, users_of};
+use super::{BUSY_MS, Copies, Demand, log, may_declare};
+use crate::base::codec::encode;
+use crate::base::ids::{MoveId, VolumeId};
+use crate::brain::agent::Agent;
+use crate::brain::context::Urgency;
+use crate::brain::env::Env;
+use crate::brain::rules::{self, CopyGroup};
+use crate::brain::volumes::{self, volume_limit};
+use crate::effect::Effect;
+use crate::ledger::record::Kind;
+use crate::membership::State;
+use crate::model::copies::Fault;
+use crate::model::copy_records::{Conversion, ConversionPhase, CopyRecord, Layout};
+use crate::model::format::amount;
+use crate::model::namespace::unqualify;
+use crate::model::options::DeclaredVolume;
+use crate::model::resources::DISK_BYTES;
+use crate::model::volume_move::{Transfer, TransferReport, bounded_reason, copy_id};
+use crate::model::{Claim, Volume};
+use crate::steward::array;
+use crate::steward::slot::serves;
+
+/// The maximum number of transfers at once. A last pass does not wait, because its tasks are down.
+const TRANSFERS_MAX: usize = 4;
+/// How long the block volume may take to be mounted, in ms.
+const MOUNT_MS: u64 = 90_000;
+/// How long a conversion may wait for its tasks to finish or stop, in ms. No task starts meanwhile.
+const WAIT_MS: u64 = 600_000;
+/// How long it waits for other replicas that are down, in ms.
+const REPLICAS_MS: u64 = 120_000;
+/// How long a transfer may be without progress, in ms.
+const STUCK_MS: u64 = 300_000;
+/// A pass that is longer or older than this leaves many changes behind, so another precedes the stop, in ms.
+const LONG_PASS_MS: u64 = 20_000;
+const PASSES_MAX: u32 = 4;
+/// The delay after the first failure, in ms. It is four times as long after each further one, up to the maximum.
+const RETRY_MS: u64 = 60_000;
+const RETRY_MS_MAX: u64 = 86_400_000;
+/// A volume younger than this that no task has used is deleted after its conversion, in ms.
+const FRESH_MS: u64 = 600_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Job {
+    Pass,
+    LastPass,
+    Check,
+    Delete,
+}
+
+/// This run's memory of one conversion. Times are monotonic, in ms.
+#[derive(Debug, Default)]
+pub(super) struct Attempt {
+    /// `None` if an earlier run of this peer began the conversion.
+    transfer: Option<MoveId>,
+    is_fresh: bool,
+    /// The start of the current wait.
+    since_ms: u64,
+    /// The driver's current job, its start, and its result once it has ended.
+    job: Option<(Job, u64, Option<Result<(), String>>)>,
+    passes: u32,
+    /// The start of the latest finished pass.
+    passed_ms: u64,
+    /// The bytes that the current pass has read and their total, and when that last changed.
+    progress: (u64, u64),
+    progressed_ms: u64,
+    /// Whether the data that is no longer needed has been deleted.
+    is_clean: bool,
+}
+
+impl Attempt {
+    fn start(&mut self, env: &mut Env, id: MoveId, job: Job, transfer: Transfer) {
+        (self.transfer, self.job, self.progressed_ms) = (Some(id), Some((job, env.cx.now().ms, None)), env.cx.now().ms);
+        env.cx.hold(Effect::Transfer { id, transfer });
+    }
+
+    /// Deletes a plain volume's directory. Returns whether that is done. A failure leaves it for the user.
+    fn delete(&mut self, env: &mut Env, id: MoveId, volume: VolumeId) -> bool {
+        match &self.job {
+            _ if self.is_clean => {}
+            Some((Job::Delete, _, result)) => self.is_clean = result.is_some(),
+            // A cancelled pass may still report under the conversion's own ID.
+            _ => self.start(
+                env,
+                MoveId(id.0.map(|byte| !byte)),
+                Job::Delete,
+                Transfer::Delete { volumes: vec![volume], keep_complete: false },
+            ),
+        }
+        self.is_clean
+    }
+}
+
+impl Copies {
+    /// Handles the driver's report about a transfer, which may be another component's.
+    pub(in crate::brain) fn handle_transfer(&mut self, env: &Env, id: MoveId, report: &TransferReport) {
+        let Some(attempt) = self.attempts.values_mut().find(|attempt| attempt.transfer == Some(id)) else { return };
+        match (report, &mut attempt.job) {
+            (TransferReport::Progress { done, total }, _) if attempt.progress != (*done, *total) => {
+                (attempt.progress, attempt.progressed_ms) = ((*done, *total), env.cx.now().ms);
+            }
+            (TransferReport::Ended(ended), Some((.., result))) => {
+                *result = Some(ended.clone());
+                self.review.by(0);
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn review_conversions(&mut self, env: &mut Env, agent: &mut Agent) {
+        let (me, index) = (env.cx.me(), &env.state.index().volumes);
+        let may_differ = |volume: &&Volume| {
+            index.copies.get(&volume.id).is_some() || self.declaring.iter().any(|app| may_declare(app, &volume.name))
+        };
+        let recorded = index.copies.conversions(me).map(|(id, _)| id);
+        let ids: BTreeSet<VolumeId> =
+            index.of(&me).filter(may_differ).map(|volume| volume.id).chain(recorded).collect();
+        for id in ids.into_iter().filter(|_| env.changed_hardware().is_none()).collect::<Vec<_>>() {
+            let mut attempt = self.attempts.remove(&id).unwrap_or_default();
+            self.review_conversion(env, agent, id, &mut attempt);
+            if let Some(conversion) = env.state.index().volumes.copies.conversion(&me, &id) {
+                self.attempts.insert(id, attempt);
+                if conversion.is_running() {
+                    self.review.by(env.cx.now().ms + BUSY_MS);
+                }
+            }
+        }
+    }
+
+    fn review_conversion(&mut self, env: &mut Env, agent: &mut Agent, id: VolumeId, attempt: &mut Attempt) {
+        let (me, index) = (env.cx.me(), &env.state.index().volumes);
+        let (record, is_block) = (index.copies.conversion(&me, &id).cloned(), index.copies.get(&id).is_some());
+        let volume = index.get(&me, &id).filter(|volume| volumes::volume_counts(env, &me, volume)).cloned();
+        let demand = volume.as_ref().map(|volume| self.demand(env, &volume.name));
+        let declared = demand.as_ref().and_then(|demand| demand.declared.as_ref());
+        let declared = declared.filter(|declared| (declared.options.copies > 0) != is_block);
+        let job = volume.as_ref().zip(demand.as_deref()).zip(declared);
+        let job = job.map(|((volume, demand), declared)| Work { volume, demand, declared });
+        match record {
+            None => job.into_iter().for_each(|job| job.begin(env, agent, attempt, None)),
+            Some(record) if record.phase == ConversionPhase::Deleting => {
+                if attempt.delete(env, record.transfer, id) {
+                    write_conversion(env, &id, None);
+                }
+            }
+            Some(record) if record.is_running() => match job.filter(|job| job.goal() == record.goal) {
+                Some(job) => {
+                    let result = self.advance(env, agent, &job, attempt, &record);
+                    result.unwrap_or_else(|reason| job.fail(env, attempt, record, &reason));
+                }
+                None => abandon(env, &id, attempt, record, "the volume or its options changed", 0),
+            },
+            Some(record) if discard(env, agent, attempt, &record) => match (job, &record.phase) {
+                (None, _) => write_conversion(env, &id, None),
+                (Some(job), ConversionPhase::Failed { again_at, .. }) if job.goal() == record.goal => {
+                    match again_at.saturating_sub(env.cx.now().wall) {
+                        // The clock may have been set back.
+                        left_ms @ 1..=RETRY_MS_MAX => self.review.by(env.cx.now().ms + left_ms),
+                        _ => job.begin(env, agent, attempt, Some(&record)),
+                    }
+                }
+                (Some(job), _) => job.begin(env, agent, attempt, Some(&Conversion { failures: 0, ..record })),
+            },
+            Some(_) => {}
+        }
+    }
+
+    /// Takes the next step of a running conversion. An error is the reason for its failure.
+    fn advance(
+        &self,
+        env: &mut Env,
+        agent: &mut Agent,
+        work: &Work<'_>,
+        attempt: &mut Attempt,
+        record: &Conversion,
+    ) -> Result<(), String> {
+        let (me, now, id, ties) = (env.cx.me(), env.cx.now().ms, work.volume.id, &work.demand.ties);
+        if attempt.transfer != Some(record.transfer) {
+            return Err("the peer restarted".into());
+        }
+        if !work.is_mounted(env, attempt, record)? {
+            return Ok(());
+        }
+        if let Some(size) = work.outgrown_size(env, attempt, record) {
+            if work.declared.size > 0 {
+                return Err(format!("its data does not fit in {}; raise its size", amount(DISK_BYTES, size)));
+            }
+            let record = Conversion { bytes: attempt.progress.1, ..record.clone() };
+            abandon(env, &id, attempt, record, "its data needs more than the default size", 0);
+            return Ok(());
+        }
+        match attempt.job.take() {
+            Some((job, began_ms, None)) if now < attempt.progressed_ms + STUCK_MS => {
+                attempt.job = Some((job, began_ms, None));
+                return Ok(());
+            }
+            Some((.., None)) => return Err(format!("the copy made no progress for {} minutes", STUCK_MS / 60_000)),
+            Some((.., Some(Err(reason)))) => return Err(reason),
+            Some((Job::LastPass, ..)) => {
+                attempt.start(env, record.transfer, Job::Check, Transfer::Check { copies: vec![record.to] });
+                return Ok(());
+            }
+            Some((Job::Check, ..)) => {
+                work.commit(env, agent, attempt, record);
+                return Ok(());
+            }
+            Some((_, began_ms, _)) => {
+                (attempt.passes, attempt.passed_ms, attempt.since_ms) = (attempt.passes + 1, began_ms, now)
+            }
+            None => {}
+        }
+        let pass = |is_last| Transfer::Copy { to: me, volumes: vec![id], is_last };
+        let awaited;
+        if record.phase == ConversionPhase::Copying {
+            let users = users_of(agent, &id, ties);
+            let is_sibling_behind =
+                ties.volumes.iter().filter_map(|name| volumes::holder(env, name)).any(|(_, other)| {
+                    let is_running = volumes::conversion_of(env, &other.name).is_some_and(Conversion::is_running);
+                    is_running && self.attempts.get(&other.id).is_some_and(|other| other.passes == 0)
+                });
+            if !users.is_empty() && attempt.passes > 0 && (is_sibling_behind || work.awaits_turn(env, &users)) {
+                attempt.since_ms = now;
+                return Ok(());
+            }
+            awaited = unfinished_work(env, &users).or_else(|| work.other_copies(env));
+            let awaits_replicas = now < attempt.since_ms + REPLICAS_MS && has_replicas_down(env, &users);
+            let is_stale = attempt.passes < PASSES_MAX && now > attempt.passed_ms + LONG_PASS_MS;
+            let is_ready = awaited.is_none() && !awaits_replicas;
+            if !users.is_empty() && (attempt.passes == 0 || is_ready && is_stale) {
+                if self.attempts.values().filter(|other| matches!(other.job, Some((Job::Pass, ..)))).count()
+                    < TRANSFERS_MAX
+                {
+                    attempt.start(env, record.transfer, Job::Pass, pass(false));
+                }
+                attempt.since_ms = now;
+                return Ok(());
+            }
+            if is_ready {
+                write_conversion(env, &id, Some(&Conversion { phase: ConversionPhase::Stopping, ..record.clone() }));
+                attempt.since_ms = now;
+            }
+        } else {
+            awaited = stop_users(env, agent, &id, ties, Cause::Conversion);
+            if awaited.is_none() {
+                attempt.start(env, record.transfer, Job::LastPass, pass(true));
+            }
+        }
+        match awaited.filter(|_| now > attempt.since_ms + WAIT_MS) {
+            Some(awaited) => Err(format!("it waited {} minutes for {awaited}", WAIT_MS / 60_000)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// One of this machine's volumes that is declared as the other kind.
+struct Work<'a> {
+    volume: &'a Volume,
+    demand: &'a Demand,
+    declared: &'a DeclaredVolume,
+}
+
+impl Work<'_> {
+    fn goal(&self) -> (u8, u64) {
+        (self.declared.options.copies, self.declared.size)
+    }
+
+    fn is_to_block(&self) -> bool {
+        self.declared.options.copies > 0
+    }
+
+    fn log(&self, env: &mut Env, happened: &str) {
+        log(env, &self.demand.ties, &self.volume.name, happened);
+    }
+
+    fn kind(&self) -> &'static str {
+        if self.is_to_block() { "a block volume" } else { "a plain volume" }
+    }
+
+    /// Begins an attempt, or records why none is possible now. `earlier` is the one that has failed.
+    fn begin(&self, env: &mut Env, agent: &mut Agent, attempt: &mut Attempt, earlier: Option<&Conversion>) {
+        let (me, now, Volume { id, name, .. }) = (env.cx.me(), env.cx.now(), self.volume);
+        if env.state.is_awaited(name) || volumes::is_missing(env, name) || volumes::move_of(env, id).is_some() {
+            return;
+        }
+        let (failures, bytes) = earlier.map_or((0, 0), |earlier| (earlier.failures, earlier.bytes));
+        let mut layout = Layout { reached: 1, ..Layout::first(&self.declared.options, self.declared.size) };
+        while layout.grows && bytes > layout.size / 100 * GROW_PERCENT && layout.size < u64::MAX / 4 {
+            layout.size *= 2;
+        }
+        let (size, charged) = if self.is_to_block() { (layout.size, layout.bytes()) } else { (self.declared.size, 0) };
+        env.accounts_tick();
+        let obstacle = self.obstacle(env, agent, size, charged).map(|reason| bounded_reason(&reason));
+        let transfer =
+            earlier.filter(|_| obstacle.is_some()).map_or_else(|| MoveId(env.cx.draw16()), |one| one.transfer);
+        let (to, phase) = (copy_id(&me, &transfer, id), ConversionPhase::Copying);
+        let record = Conversion { name: name.clone(), transfer, to, goal: self.goal(), phase, failures, bytes };
+        if let Some(reason) = obstacle {
+            // These checks are cheap, so each review repeats them.
+            let record =
+                Conversion { phase: ConversionPhase::Failed { reason: reason.clone(), again_at: 0 }, ..record };
+            attempt.is_clean = true;
+            if earlier != Some(&record) {
+                write_conversion(env, id, Some(&record));
+                self.log(env, &format!("cannot become {}: {reason}", self.kind()));
+            }
+            return;
+        }
+        let is_fresh = agent.is_unused(id) && now.wall.saturating_sub(self.volume.made_at) < FRESH_MS;
+        *attempt = Attempt { transfer: Some(transfer), is_fresh, since_ms: now.ms, ..Attempt::default() };
+        write_conversion(env, id, Some(&record));
+        agent.set_volume_size(env, to, size);
+        if self.is_to_block() {
+            volumes::write_copy(env, &to, &CopyRecord::first(me, layout));
+        }
+        self.log(env, &format!("is being converted to {}", self.kind()));
+    }
+
+    /// Why this machine cannot create a volume of `size` bytes that counts as `charged` against the quota.
+    fn obstacle(&self, env: &Env, agent: &Agent, size: u64, charged: u64) -> Option<String> {
+        let (me, namespace, ties) = (env.cx.me(), unqualify(&self.volume.name).0, &self.demand.ties);
+        let (here, growth) =
+            (env.state.machine_name(&me), charged.saturating_sub(env.state.index().volumes.size(&me, &self.volume.id)));
+        if let Some(reason) = env.state.lacks_copy_support(&me).filter(|_| self.is_to_block()) {
+            Some(format!("{here} cannot store a copy, because {reason}; move the volume to another machine"))
+        } else if agent.is_disk_full() {
+            Some(format!("the disk of {here} is nearly full"))
+        } else if size > agent.unreserved_disk(env) {
+            Some(format!("{here} lacks {} of unreserved disk space", amount(DISK_BYTES, size)))
+        } else if rules::volume_hold(env, namespace, growth, 0).is_some() {
+            Some(format!("its copies need {}, which exceeds the namespace's disk quota", amount(DISK_BYTES, charged)))
+        } else if volumes::volume_room(env, namespace) == 0 {
+            Some(format!("it would exceed the limit of {}", volume_limit(namespace)))
+        } else {
+            CopyGroup::of(env, ties).budget_conflict().filter(|_| !users_of(agent, &self.volume.id, ties).is_empty())
+        }
+    }
+
+    /// Whether the block volume, which is the old or the new one, is mounted. Fails if it will not be.
+    fn is_mounted(&self, env: &Env, attempt: &Attempt, record: &Conversion) -> Result<bool, String> {
+        let id = if self.is_to_block() { record.to } else { self.volume.id };
+        let report = &volumes::own_copy(env, &id).ok_or("its copy is gone")?.report;
+        let is_new = attempt.job.is_none() && attempt.passes == 0 && env.cx.now().ms < attempt.since_ms + MOUNT_MS;
+        match (&report.fault, &report.blocked) {
+            (Some(Fault::DiskFull), _) => Err("the disk is full".into()),
+            (Some(Fault::Missing), _) => Err("the files of its copy are missing".into()),
+            (Some(Fault::Failed(reason)), _) => Err(reason.clone()),
+            _ if report.is_mounted || is_new => Ok(report.is_mounted),
+            (_, Some(reason)) => Err(format!("its copy is not mounted: {reason}")),
+            _ => Err("its copy is not mounted".into()),
+        }
+    }
+
+    /// The size of the new block volume, if the data is too large for it.
+    fn outgrown_size(&self, env: &Env, attempt: &Attempt, record: &Conversion) -> Option<u64> {
+        let Layout { size, grows, .. } = volumes::own_copy(env, &record.to)?.layout;
+        (attempt.progress.1 > if grows { size / 100 * GROW_PERCENT } else { size }).then_some(size)
+    }
+
+    /// Describes the wait for the other copies of a block volume to leave its register. One of them could otherwise
+    /// take over without knowing of the conversion.
+    fn other_copies(&self, env: &Env) -> Option<String> {
+        let register = env.state.index().volumes.copies.get(&self.volume.id)?.register()?;
+        (register.in_sync.len() > 1).then(|| "its other copies to be dropped, which needs the lock group".into())
+    }
+
+    /// Whether an earlier replica of these tasks is still to be converted. The replicas restart one at a time.
+    fn awaits_turn(&self, env: &Env, users: &[&Claim]) -> bool {
+        let is_pending = |name: &String| {
+            let is_failed = volumes::conversion_of(env, name).is_some_and(|one| !one.is_running());
+            volumes::holder(env, name).is_some_and(|(holder, _)| env.peers.members().state(&holder) == State::Alive)
+                && volumes::block_named(env, name).is_some() != self.is_to_block()
+                && !(is_failed || volumes::is_missing(env, name) || env.state.is_awaited(name))
+                && !self.demand.ties.volumes.contains(name)
+        };
+        users.iter().any(|Claim { task, .. }| {
+            let service = env.state.documents().get(&task.app).and_then(|one| one.spec.services.get(&task.service));
+            let mut names = service.into_iter().flat_map(|service| service.container.mounts.templates());
+            let Some(template) = names.find(|name| name.filled(task, "").stored(&task.app) == self.volume.name) else {
+                return false;
+            };
+            let mut earlier = array::slots(None, task.slot.parse::<u32>().unwrap_or(0).saturating_sub(1));
+            earlier.any(|slot| {
+                is_pending(&template.filled(&rules::task_of(&task.app, &task.service, &slot), "").stored(&task.app))
+            })
+        })
+    }
+
+    /// Gives the name to the new volume. The older of two volumes wins it, so every peer that knows both agrees.
+    fn commit(&self, env: &mut Env, agent: &mut Agent, attempt: &mut Attempt, record: &Conversion) {
+        let (old, is_fresh) = (self.volume, attempt.is_fresh);
+        volumes::write_volume(env, &Volume { id: record.to, made_at: old.made_at.saturating_sub(1), ..old.clone() });
+        env.cx.hold(Effect::Transfer { id: record.transfer, transfer: Transfer::Cancel });
+        *attempt = Attempt::default();
+        if is_fresh {
+            agent.erase_volume(env, &old.id);
+            write_conversion(env, &old.id, Some(&Conversion { phase: ConversionPhase::Deleting, ..record.clone() }));
+            attempt.delete(env, record.transfer, old.id);
+            return self.log(env, &format!("is now {}", self.kind()));
+        }
+        volumes::write_volume(env, &Volume { given_up: true, ..old.clone() });
+        write_conversion(env, &old.id, None);
+        let cli = crate::model::namespace::cli_for(unqualify(&old.name).0);
+        self.log(
+            env,
+            &format!("is now {}; its old data stays until you run `{cli} volume rm {}`", self.kind(), old.id.hex()),
+        );
+    }
+
+    fn fail(&self, env: &mut Env, attempt: &mut Attempt, record: Conversion, reason: &str) {
+        let delay_ms = RETRY_MS.saturating_mul(1 << (2 * record.failures.min(8))).min(RETRY_MS_MAX);
+        let (record, again_at) =
+            (Conversion { failures: record.failures.saturating_add(1), ..record }, env.cx.now().wall + delay_ms);
+        abandon(env, &self.volume.id, attempt, record, reason, again_at);
+        let (reason, minutes) = (bounded_reason(reason), delay_ms / 60_000);
+        self.log(
+            env,
+            &format!(
+                "did not become {}: {reason}; it stays as it is, and the next attempt is in {minutes} min",
+                self.kind()
+            ),
+        );
+    }
+}
+
+/// Whether a replica of these tasks does not serve, apart from the tasks themselves.
+fn has_replicas_down(env: &Env, users: &[&Claim]) -> bool {
+    users.iter().any(|Claim { task, .. }| {
+        let service = env.state.documents().get(&task.app).and_then(|one| one.spec.services.get(&task.service));
+        let replicas = service
+            .filter(|one| one.container.mounts.has_per_replica() && !one.is_batch())
+            .map_or(0, |one| one.replicas);
+        let slots = env.state.index().slots(&task.app, &task.service).into_iter().flatten();
+        let mut others = slots.filter(|(slot, _)| **slot != task.slot && array::is_own(slot, replicas));
+        others.any(|(_, entries)| !entries.iter().any(serves))
+    })
+}
+
+/// Ends an attempt, so that tasks start on the old volume again.
+fn abandon(env: &mut Env, id: &VolumeId, attempt: &mut Attempt, record: Conversion, reason: &str, again_at: u64) {
+    let phase = ConversionPhase::Failed { reason: bounded_reason(reason), again_at };
+    write_conversion(env, id, Some(&Conversion { phase, ..record.clone() }));
+    env.cx.hold(Effect::Transfer { id: record.transfer, transfer: Transfer::Cancel });
+    *attempt = Attempt::default();
+}
+
+/// Deletes the new volume of a failed attempt. Returns whether it is gone.
+fn discard(env: &mut Env, agent: &mut Agent, attempt: &mut Attempt, record: &Conversion) -> bool {
+    // A repair of the ledger can bring back a record from before the commit.
+    if env.state.index().volumes.get(&env.cx.me(), &record.to).is_some() {
+        return true;
+    }
+    if let Some(copy) = volumes::own_copy(env, &record.to).cloned() {
+        volumes::write_copy(env, &record.to, &CopyRecord { is_dropped: true, ..copy });
+        return false;
+    }
+    agent.set_volume_size(env, record.to, 0);
+    record.goal.0 > 0 || attempt.delete(env, record.transfer, record.to)
+}
+
+fn write_conversion(env: &mut Env, id: &VolumeId, record: Option<&Conversion>) {
+    env.write_and_apply(Kind::CONVERSION, &id.hex(), record.map(encode), Urgency::Now);
+}

@@ -1,0 +1,101 @@
+//! A secondary's decision to take over from the primary.
+//!
+//! The secondaries rank themselves, and each waits for the turns of those before it. An order is always safe: the copy
+//! promotes itself only if the register names it as in sync, and only once it no longer hears the primary.
+
+use super::own::Subject;
+use super::{Review, SOON_MS};
+use crate::brain::env::Env;
+use crate::brain::rules::CopyGroup;
+use crate::ledger::index::copies::BlockVolume;
+use crate::membership::State;
+use crate::model::copies::{Intent, Role};
+use crate::model::copy_records::CopyRecord;
+
+/// How long the primary's machine may be suspect before a copy is ordered to take over, in ms. A live one refutes sooner.
+const SUSPECT_MS: u64 = 1_000;
+/// How long a copy waits while it still hears the primary, in ms. Only the daemon is gone then, and it may return.
+const PATIENCE_MS: u64 = 30_000;
+/// The same after a shutdown, for which the primary may be handing over, in ms.
+const SHUTDOWN_MS: u64 = 3_000;
+/// How long a copy may follow no primary although the primary's record shows no problem, in ms. That machine may hang
+/// or be unable to write records.
+const ORPHANED_MS: u64 = 15_000;
+/// How long each secondary has before the next one tries too, in ms.
+const TURN_MS: u64 = 4_000;
+
+/// A secondary's timers. Times are monotonic, in ms.
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    /// The epoch whose primary has failed, and since when.
+    failed: Option<(u64, u64)>,
+    orphaned_ms: Option<u64>,
+}
+
+impl Timers {
+    /// What this machine's copy should do about the primary. `record` is its record.
+    pub(super) fn decide(
+        &mut self,
+        env: &Env,
+        review: &mut Review,
+        subject: &Subject<'_>,
+        record: &CopyRecord,
+    ) -> Intent {
+        let (me, now, block) = (env.cx.me(), env.cx.now().ms, subject.block);
+        let (epoch, group) = (block.epoch(), CopyGroup::of(env, &subject.demand.ties));
+        let patience_ms = self.failure(env, review, &group, block, record);
+        if let Some(asked) = record.promotion {
+            // A primary that works stops its tasks and hands over.
+            let primary = block.copy(&block.primary()).filter(|_| patience_ms.is_none());
+            if !primary.is_some_and(|primary| primary.report.is_mounted || primary.switches_to.is_some()) {
+                return Intent::Promote { epoch, patience_ms: 0, accept_data_loss: asked.accept_data_loss };
+            }
+        }
+        let Some(patience_ms) = patience_ms.filter(|_| group.pinned_by(block).is_none()) else {
+            self.failed = None;
+            return Intent::Keep;
+        };
+        let since_ms = self.failed.filter(|(failed, _)| *failed == epoch).map_or(now, |(_, since_ms)| since_ms);
+        self.failed = Some((epoch, since_ms));
+        let turn = group.successors(block).iter().position(|peer| *peer == me);
+        match turn.is_some_and(|turn| review.is_due(env, since_ms + turn as u64 * TURN_MS)) {
+            true if block.is_formatted() => Intent::Promote { epoch, patience_ms, accept_data_loss: false },
+            // The register lets a copy finish a creation only if the volume has never been mounted.
+            true => Intent::Create,
+            false => Intent::Keep,
+        }
+    }
+
+    /// If the primary has failed, returns how long this copy should wait while it still hears it, in ms.
+    fn failure(
+        &mut self,
+        env: &Env,
+        review: &mut Review,
+        group: &CopyGroup<'_>,
+        block: &BlockVolume,
+        record: &CopyRecord,
+    ) -> Option<u64> {
+        let (me, now, primary, members) = (env.cx.me(), env.cx.now().ms, block.primary(), env.peers.members());
+        let report = block.copy(&primary).map(|record| &record.report);
+        let is_unaware = report.is_some_and(|one| one.is_mounted && one.blocked.is_none() && !one.silent.contains(&me));
+        let is_orphaned = is_unaware && record.report.role == Role::Waiting && block.is_usable(&me);
+        self.orphaned_ms = is_orphaned.then(|| self.orphaned_ms.unwrap_or(now));
+        if env.state.index().departed.contains_key(&primary) || report.is_some_and(|report| report.fault.is_some()) {
+            return Some(0);
+        }
+        if env.state.is_switched_off(&primary) && !env.state.is_draining(&me) {
+            if !group.runs_on(&primary) {
+                return Some(SHUTDOWN_MS);
+            }
+            review.by(now + SOON_MS);
+        }
+        let is_gone = match members.state(&primary) {
+            State::Down => true,
+            State::Suspect => review.is_due(env, members.since(&primary).unwrap_or(now) + SUSPECT_MS),
+            // The record of a machine that this peer does not know yet may be on its way.
+            State::Alive | State::Left => false,
+        };
+        let is_abandoned = self.orphaned_ms.is_some_and(|since_ms| review.is_due(env, since_ms + ORPHANED_MS));
+        (is_gone || is_abandoned).then_some(PATIENCE_MS)
+    }
+}

@@ -1,0 +1,74 @@
+//! Queries about the copies of block volumes: which machine would take over, and why a machine gets no copy.
+
+use super::View;
+use crate::base::ids::{PeerId, VolumeId};
+use crate::brain::rules::CopyGroup;
+use crate::brain::{copies, volumes};
+use crate::effect::RequestError;
+use crate::ledger::index::copies::BlockVolume;
+use crate::model::copies::CopyReport;
+use crate::model::namespace::{qualify, unqualify};
+
+impl View<'_> {
+    /// Whether a volume has copies. That includes one that a conversion is filling.
+    pub fn is_block_volume(&self, id: &VolumeId) -> bool {
+        self.brain.index().volumes.copies.get(id).is_some()
+    }
+
+    /// The published report of every copy in the cluster, with its volume and its machine.
+    pub fn copy_reports(&self) -> Vec<(VolumeId, PeerId, CopyReport)> {
+        let blocks = self.brain.index().volumes.copies.iter();
+        blocks.flat_map(|(id, block)| block.copies().map(|(peer, record)| (*id, peer, record.report.clone()))).collect()
+    }
+
+    /// The machine that would take over from a block volume's primary. `None` if no other copy is in sync on a machine
+    /// that is up, or if a plain volume keeps the tasks with the primary.
+    pub fn successor(&self, id: &VolumeId) -> Option<PeerId> {
+        self.with_group(id, |group, block| {
+            let first = group.successors(block).first().copied();
+            first.filter(|peer| block.is_usable(peer) && group.pinned_by(block).is_none())
+        })?
+    }
+
+    /// The name of the volume that keeps the tasks of a block volume on its primary.
+    pub fn pinning_volume(&self, id: &VolumeId) -> Option<String> {
+        self.with_group(id, |group, block| group.pinned_by(block).map(|name| unqualify(name).1.to_string()))?
+    }
+
+    /// The machines that cannot get a copy of a block volume, each with the reason.
+    pub fn copy_obstacles(&self, id: &VolumeId) -> Vec<(PeerId, String)> {
+        let found = self.with_group(id, |group, block| {
+            let machines = self.brain.index().machines.keys();
+            let others = machines.filter(|peer| !self.has_departed(peer) && block.copy(peer).is_none());
+            others.filter_map(|peer| Some((*peer, group.obstacle(block.layout().size, peer)?))).collect()
+        });
+        found.unwrap_or_default()
+    }
+
+    /// Checks the promotion of a copy. Returns the machine that must get [`crate::event::ClientRequest::PromoteCopy`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the volume has no such copy, or if the promotion would lose writes or could not be used by the tasks.
+    pub fn plan_promotion(
+        &self,
+        name: &str,
+        machine: Option<PeerId>,
+        accept_data_loss: bool,
+    ) -> Result<PeerId, RequestError> {
+        copies::plan_promotion(&self.brain.env, &qualify(self.namespace, name), machine, accept_data_loss)
+    }
+
+    /// Whether a drain of `peer` would switch the block volume with this stored name over to another machine.
+    pub(super) fn switches_away(&self, name: &str, peer: &PeerId) -> bool {
+        let volume = volumes::block_named(&self.brain.env, name).filter(|(_, block)| block.primary() == *peer);
+        let home = volume.and_then(|(volume, _)| self.with_group(&volume.id, |group, _| group.home(Some(peer)))?);
+        home.is_some_and(|home| home != *peer)
+    }
+
+    fn with_group<T>(&self, id: &VolumeId, read: impl FnOnce(&CopyGroup<'_>, &BlockVolume) -> T) -> Option<T> {
+        let (env, index) = (&self.brain.env, &self.brain.index().volumes);
+        let ties = volumes::ties_of(env, &index.of_block(id)?.1.name);
+        Some(read(&CopyGroup::of(env, &ties), index.copies.get(id)?))
+    }
+}
