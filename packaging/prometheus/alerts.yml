@@ -63,6 +63,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last scheduled run of {{ $labels.app }}.{{ $labels.service }} failed. See `rialto --namespace {{ $labels.namespace }} status`."
+      - alert: RialtoVolumeBackupFailing
+        expr: max by (job, namespace, volume) (rialto_volume_backup_failed) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of volume {{ $labels.volume }} fails. See `rialto --namespace {{ $labels.namespace }} status`."
+      - alert: RialtoVolumeBackupOverdue
+        expr: max by (job, namespace, volume) (rialto_volume_backup_overdue) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of volume {{ $labels.volume }} is overdue. See `rialto --namespace {{ $labels.namespace }} status`."
       - alert: RialtoTaskUnhealthy
         expr: max by (job, namespace, app, service, task) (rialto_task_healthy) == 0
         for: 5m

@@ -277,6 +277,29 @@ tests:
             exp_annotations:
               summary: "The last scheduled run of shop.dump failed. See `rialto --namespace team status`."
 
+  - name: a backup fails, and is then overdue
+    interval: 1m
+    input_series:
+      - series: 'rialto_volume_backup_failed{job="rialto", instance="m1", namespace="team", volume="shop/data"}'
+        values: 1x80
+      - series: 'rialto_volume_backup_overdue{job="rialto", instance="m1", namespace="team", volume="shop/data"}'
+        values: 0x59 1x20
+    alert_rule_test:
+      - {alertname: RialtoVolumeBackupFailing, eval_time: 7m}
+      - alertname: RialtoVolumeBackupFailing
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {job: rialto, namespace: team, volume: shop/data, severity: warning}
+            exp_annotations:
+              summary: "The backup of volume shop/data fails. See `rialto --namespace team status`."
+      - {alertname: RialtoVolumeBackupOverdue, eval_time: 60m}
+      - alertname: RialtoVolumeBackupOverdue
+        eval_time: 71m
+        exp_alerts:
+          - exp_labels: {job: rialto, namespace: team, volume: shop/data, severity: warning}
+            exp_annotations:
+              summary: "The backup of volume shop/data is overdue. See `rialto --namespace team status`."
+
   - name: clients' mistakes are not errors
     interval: 1m
     input_series:

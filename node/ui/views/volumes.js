@@ -9,6 +9,7 @@ import { can, session } from "../core/session.js";
 import { empty } from "../core/states.js";
 import { table } from "../core/table.js";
 import { action, badge, card, facts, pageHeader, time } from "../core/widgets.js";
+import { backupState } from "../workloads/backups.js";
 import { copyList, mirrorState, scrubButton } from "../workloads/copies.js";
 import { isActive, loadMoves, moveButton, moveTable } from "../workloads/moves.js";
 import { confirmRemoval } from "../workloads/remove.js";
@@ -97,6 +98,7 @@ export function volumes({ root, signal }) {
         sort: (row) => row.machine,
         cell: (row) => (row.mirror ? copyList(row.mirror) : machineLink(row.machine)),
       },
+      { title: "Backup", class: "wide", cell: (row) => backupState(row.backup) },
       { title: "Used by", class: "wide", cell: (row) => serviceLinks(row.services) },
       { title: "Created", class: "wide", sort: (row) => row.made_at, cell: (row) => time(row.made_at) },
       { title: "", class: "actions", cell: actions },
