@@ -122,6 +122,7 @@ model: setup
 
 soak: upgrade package-test guest guest-hosts faults model
 	$(MAKE) fuzz FUZZ_SECONDS=600
+	@scripts/setup soak
 	$(call release,yardstick sim locks-sim)
 	RIALTO_MUTATIONS=1000000 cargo test --workspace --test compose -- mutations --nocapture
 	RIALTO_COMPOSE_SEEDS=1..5000 cargo test --workspace --test compose_oracle generated

@@ -97,6 +97,7 @@ mod lab_stateful;
 mod lab_terminal;
 mod lab_tls;
 mod lab_tokens;
+mod lab_volume_backups;
 mod lab_volume_moves;
 mod lab_volume_presence;
 mod lab_volumes;

@@ -51,6 +51,7 @@ mod stored_data;
 mod strict;
 mod subnets;
 mod tokens;
+mod volume_backups;
 mod volume_moves;
 mod volume_presence;
 mod volumes;

@@ -1,0 +1,87 @@
+//! Tests that the schedule and the repository of a volume's backups outlive its peer, its machine and its cluster.
+
+use rialto_protocol::base::ids::VolumeId;
+use rialto_protocol::effect::{Reply, RequestError};
+use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::model::access::Scope;
+use rialto_protocol::model::backup_record::{BackupEvent, StoredBackup};
+use rialto_protocol::model::namespace::Namespace;
+use rialto_protocol::model::protection::BackupPolicy;
+use rialto_protocol::model::volume::Named;
+use rialto_sim::test_cluster::TestCluster;
+
+use super::restores::{deployed, home};
+
+const VOLUME: &str = "shop/data";
+
+fn submit(cluster: &mut TestCluster, machine: usize, request: ClientRequest) -> Result<Reply, RequestError> {
+    let ticket = 1_000 + cluster.world.now_ms();
+    cluster.world.submit(machine, ticket, request);
+    cluster.run(2_000);
+    cluster.world.answers.iter().find(|answer| answer.ticket == ticket).expect("a reply").reply.clone()
+}
+
+fn report(cluster: &mut TestCluster, machine: usize, event: BackupEvent) -> Result<Reply, RequestError> {
+    submit(cluster, machine, ClientRequest::VolumeBackup { name: VOLUME.into(), event })
+}
+
+fn started() -> BackupEvent {
+    BackupEvent::Started { to: "/b".into(), is_retry: false }
+}
+
+fn warnings(cluster: &TestCluster, at: usize) -> String {
+    cluster.view(at).typed_status().status.warnings.concat()
+}
+
+#[test]
+fn the_record_of_a_backup_outlives_its_peer_its_machine_and_its_cluster() {
+    let mut cluster = deployed(3, "volumes: ['data:/data', 'tmp:/tmp']", "data: {}, tmp: {x-rialto: {backup: false}}");
+    let (holder, mut policy, mut namespace) = (home(&cluster), BackupPolicy::default(), Namespace::new("default"));
+    let other = (holder + 1) % 3;
+    assert!(cluster.view(holder).own_backup_jobs().unwrap().is_empty() && !cluster.view(other).needs_restic());
+    (policy.to, policy.schedule) = ("/b".into(), "*/10 * * * *".into());
+    policy.secret = Some(Named::Shared { name: "key".into(), external: true });
+    namespace.backup = Some(policy);
+    submit(&mut cluster, other, Request::SetNamespace(namespace).into()).unwrap();
+    let jobs = cluster.view(holder).own_backup_jobs().unwrap();
+    assert_eq!(jobs.iter().map(|job| job.volume.name.as_str()).collect::<Vec<_>>(), [VOLUME], "`tmp` has opted out");
+
+    let due_in_ms = |cluster: &TestCluster, at| cluster.view(at).backup_job(VOLUME).unwrap().due_in_ms;
+    cluster.run(due_in_ms(&cluster, holder) + 1_000);
+    assert_eq!(due_in_ms(&cluster, holder), 0);
+    assert!(report(&mut cluster, other, started()).is_err(), "only the holder reports");
+    report(&mut cluster, holder, started()).unwrap();
+    let mut stored = StoredBackup::default();
+    (stored.id, stored.to, stored.secret) = ("0123abcd".into(), "/b".into(), "key".into());
+    report(&mut cluster, holder, BackupEvent::Succeeded(stored)).unwrap();
+    assert!(due_in_ms(&cluster, holder) > 500_000);
+
+    // A restarted peer finds its unfinished attempt, and retries after a pause.
+    report(&mut cluster, holder, started()).unwrap();
+    cluster.world.crash(holder, false);
+    cluster.world.start(holder);
+    cluster.run(5_000);
+    assert!(cluster.view(holder).backup_job(VOLUME).unwrap().is_unfinished);
+    report(&mut cluster, holder, BackupEvent::Failed("no\nroute".into())).unwrap();
+    assert!((1..=60_000).contains(&due_in_ms(&cluster, holder)));
+    assert!(warnings(&cluster, other).contains("the backup of volume shop/data failed"));
+    assert!(warnings(&cluster, other).contains("no route"));
+
+    // The volume's successor on another machine continues the record.
+    cluster.world.crash(holder, true);
+    cluster.wait("the loss", 60_000, |cluster| cluster.view(other).members_seen() == 2);
+    cluster.run(10_000);
+    assert_eq!(cluster.view(other).monitored_backups(|_| true).len(), 1);
+    let source = cluster.view(other).backup_source(VOLUME).unwrap();
+    assert_eq!((source.repository.to_string(), source.last.is_some()), ("/b/default/shop/data".into(), true));
+    let (scope, id) = (Scope::administrator("ada"), VolumeId([1; 16]));
+    submit(&mut cluster, other, ClientRequest::VolumeRestored { scope, name: VOLUME.into(), id }).unwrap();
+    report(&mut cluster, other, started()).unwrap();
+    assert_eq!(cluster.view(other).backup_source(VOLUME), Some(source.clone()));
+
+    let backup = cluster.view(other).backup();
+    cluster.world = cluster.world.restore(&backup, 2, 1, 30_000);
+    cluster.run(5_000);
+    assert_eq!(cluster.view(0).backup_source(VOLUME), Some(source));
+    assert!(cluster.view(0).needs_restic() && cluster.view(0).backup_job(VOLUME).is_err(), "it is awaited");
+}
