@@ -56,7 +56,7 @@ pub use scheduling::{Explain, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use top::{Top, TopOrder};
 pub use ui::Ui;
-pub use volumes::{MoveVolume, OneVolume, Secret, Volume};
+pub use volumes::{MoveVolume, OneVolume, PromoteVolume, Secret, Volume};
 
 /// Run containers on a masterless cluster. Every command works through any peer.
 #[derive(Debug, Parser)]

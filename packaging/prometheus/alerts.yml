@@ -126,6 +126,12 @@ groups:
 
   - name: rialto-peers
     rules:
+      - alert: RialtoVolumeDegraded
+        expr: min by (job, namespace, volume) (rialto_volume_copies_in_sync - rialto_volume_copies) < 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Volume {{ $labels.volume }} lacks copies. See `rialto --namespace {{ $labels.namespace }} status`."
       - alert: RialtoSlowCommits
         expr: histogram_quantile(0.99, rate(rialto_ledger_commit_duration_seconds_bucket[5m])) > 0.5
         for: 10m

@@ -2,6 +2,21 @@
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
+  - interval: 1m
+    input_series:
+      - series: 'rialto_volume_copies{job="rialto", instance="m1", namespace="team", volume="shop/data"}'
+        values: 2x40
+      - series: 'rialto_volume_copies_in_sync{job="rialto", instance="m1", namespace="team", volume="shop/data"}'
+        values: 2x15 1x24
+    alert_rule_test:
+      - {alertname: RialtoVolumeDegraded, eval_time: 25m}
+      - alertname: RialtoVolumeDegraded
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {job: rialto, namespace: team, volume: shop/data, severity: warning}
+            exp_annotations:
+              summary: "Volume shop/data lacks copies. See `rialto --namespace team status`."
+
   - name: one peer stops responding, then all
     interval: 1m
     input_series:

@@ -12,8 +12,8 @@ Examples:
   rialto volume backup shop/pgdata > pgdata.tar
   rialto volume restore shop/pgdata pgdata.tar    # also if its machine is lost
 
-A volume is stored on one machine, and the tasks that use it run there. An app's own volume is
-named `APP/NAME`; a volume that apps share is named `NAME`.")]
+The tasks that use a volume run on its machine. A volume with `copies` is mirrored on other
+machines. An app's own volume is named `APP/NAME`; a volume that apps share is named `NAME`.")]
 pub enum Volume {
     /// List volumes and their machines.
     #[command(visible_alias = "list", after_help = "Example:\n  rialto volume ls -o json")]
@@ -70,6 +70,25 @@ move continues if this command is interrupted.")]
     /// List the current moves, and those of the last hour.
     #[command(after_help = "Example:\n  rialto volume moves")]
     Moves,
+    /// Make another copy of a mirrored volume its primary.
+    #[command(after_help = "\
+Examples:
+  rialto volume promote shop/pgdata --machine m3
+  rialto volume promote shop/pgdata --accept-data-loss    # the last in-sync copy is lost
+
+The volume's tasks restart on the copy's machine. A failover needs no command while a copy is in
+sync and the lock group has a quorum.")]
+    Promote(PromoteVolume),
+    /// Verify every block of a block volume's copies, and repair damaged ones.
+    #[command(after_help = "Example:\n  rialto volume scrub shop/pgdata")]
+    Scrub {
+        /// Name or ID of the volume.
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// Return once the scrub has started.
+        #[arg(short, long)]
+        detach: bool,
+    },
     /// Abandon a volume whose machine is down or whose data is missing.
     #[command(after_help = "\
 Example:
@@ -165,6 +184,23 @@ pub struct MoveVolume {
     /// Cancel the volume's move.
     #[arg(long, conflicts_with_all = ["to", "detach"])]
     pub cancel: bool,
+}
+
+/// The arguments of `rialto volume promote`.
+#[derive(Debug, Group)]
+pub struct PromoteVolume {
+    /// Name or ID of the volume.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// Machine whose copy becomes the primary [default: the best one that is up].
+    #[arg(long, value_name = "MACHINE")]
+    pub machine: Option<String>,
+    /// Promote the copy even if it may lack acknowledged writes.
+    #[arg(long)]
+    pub accept_data_loss: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 /// The arguments that select one volume.

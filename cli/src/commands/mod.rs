@@ -64,6 +64,7 @@ mod usage;
 mod version;
 mod volume;
 mod volume_backups;
+mod volume_copies;
 mod volume_move;
 mod volume_restore;
 mod wait;

@@ -26,7 +26,14 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
         }
         Volume::Inspect(OneVolume { name, machine }) => {
             let row = client.volume(&name, machine.as_deref()).await?.data;
-            out.data(&row, || inspected(&row))
+            let listed = client.volume_list().await?.data.volumes.into_iter().find(|volume| volume.row.id == row.id);
+            match listed.filter(|volume| volume.mirror.is_some()) {
+                Some(mut volume) => {
+                    volume.row = row;
+                    out.data(&volume, || inspected(&volume.row, volume.mirror.as_ref()))
+                }
+                None => out.data(&row, || inspected(&row, None)),
+            }
         }
         Volume::Create { name, machine } => {
             let row = client.make_volume(&name, machine.as_deref()).await?.data;
@@ -48,6 +55,8 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
         }
         Volume::Move(arguments) => super::volume_move::move_volume(client, out, arguments).await,
         Volume::Moves => super::volume_move::list(client, out).await,
+        Volume::Promote(arguments) => super::volume_copies::promote(client, out, arguments).await,
+        Volume::Scrub { name, detach } => super::volume_copies::scrub(client, out, &name, detach).await,
         Volume::Release { name, yes } => {
             Removal::of(ObjectKind::Volume, &name).warn(client).await?;
             if prompt::is_interactive() && !yes {
@@ -133,12 +142,12 @@ fn rows(volumes: &[VolumeDetails]) -> String {
     table::table(&titles, &[], &volumes.iter().map(cells).collect::<Vec<Vec<String>>>())
 }
 
-fn inspected(row: &VolumeRow) -> String {
+fn inspected(row: &VolumeRow, mirror: Option<&MirrorStatus>) -> String {
     let mut lines = vec![
         format!("name      {}", row.name),
         format!("id        {}", row.id),
         format!("machine   {}", row.machine),
-        format!("state     {}", state(row)),
+        format!("state     {}", mirror.map_or(state(row), |mirror| &mirror.state)),
         format!("created   {}", row.made_at),
         format!("services  {}", if row.services.is_empty() { "none".into() } else { row.services.join(", ") }),
     ];
@@ -146,5 +155,6 @@ fn inspected(row: &VolumeRow) -> String {
         lines.push(format!("size      {} in {}", human::bytes(bytes), human::count(files, "file")));
     }
     lines.extend(row.path.as_ref().map(|path| format!("path      {path}")));
+    lines.extend(mirror.into_iter().flat_map(super::volume_copies::inspected));
     lines.join("\n") + "\n"
 }

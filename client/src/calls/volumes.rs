@@ -2,8 +2,8 @@
 
 use hyper::Method;
 use rialto_protocol::api::{
-    Envelope, VolumeBackupLine, VolumeBackups, VolumeBody, VolumeList, VolumeMoveBody, VolumeMoveRow, VolumeMoves,
-    VolumeRow, Volumes,
+    Envelope, PromoteBody, VolumeBackupLine, VolumeBackups, VolumeBody, VolumeDetails, VolumeList, VolumeMoveBody,
+    VolumeMoveRow, VolumeMoves, VolumeRow, Volumes,
 };
 
 use super::{Query, escaped};
@@ -61,6 +61,16 @@ impl Client {
     pub async fn volume_backups(&self, name: &str) -> Result<Envelope<VolumeBackups>, Error> {
         let path = format!("/v1/volumes/{}/backups", escaped(name));
         self.call_json(Call::get(path).waiting(crate::session::REPOSITORY_TIME)).await
+    }
+
+    /// Asks a copy of a block volume to become its primary (`POST /v1/volumes/{name}/promote`).
+    pub async fn promote_volume(&self, name: &str, body: &PromoteBody) -> Result<Envelope<VolumeDetails>, Error> {
+        self.call_json(Call::with(Method::POST, format!("/v1/volumes/{}/promote", escaped(name)), body)).await
+    }
+
+    /// Starts to verify the copies of a block volume (`POST /v1/volumes/{name}/scrub`).
+    pub async fn scrub_volume(&self, name: &str) -> Result<Envelope<VolumeDetails>, Error> {
+        self.call_json(Call::bare(Method::POST, format!("/v1/volumes/{}/scrub", escaped(name)))).await
     }
 
     /// Starts to move a volume (`POST /v1/volumes/{name}/move`). Without `to`, the volume's machine chooses the target.

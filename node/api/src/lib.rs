@@ -58,6 +58,7 @@ mod http;
 mod images;
 mod locks;
 mod metrics;
+mod mirrors;
 mod namespaces;
 mod openapi;
 mod pools;

@@ -31,6 +31,7 @@ impl View<'_> {
 
     fn remarks_within(&self, reach: Reach) -> Vec<String> {
         let mut remarks = self.volume_remarks(reach);
+        remarks.extend(self.mirror_remarks(reach));
         let held = self.held_back(reach);
         if held > 0 {
             remarks.extend(self.hold_detail(held).map(|detail| hold_warning(&detail)));

@@ -30,6 +30,7 @@ mod images;
 mod invitations;
 mod lookup;
 mod machines;
+mod mirror_status;
 pub mod monitoring;
 mod names;
 mod namespaces;

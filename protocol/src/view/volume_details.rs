@@ -2,6 +2,8 @@
 
 use super::View;
 use crate::api::{VolumeDetails, VolumeList, VolumeRow};
+use crate::base::ids::VolumeId;
+use crate::model::namespace::qualify;
 
 impl View<'_> {
     /// Like [`View::volumes`], with details.
@@ -11,6 +13,8 @@ impl View<'_> {
 
     /// Adds the details to a row of [`View::volumes`].
     pub fn volume_details(&self, row: VolumeRow) -> VolumeDetails {
-        VolumeDetails { mirror: None, backup: self.backup_of_row(&row), row }
+        let stored = qualify(self.namespace, &row.name);
+        let mirror = VolumeId::from_hex(&row.id).and_then(|id| self.mirror_status(&id, &stored));
+        VolumeDetails { mirror, backup: self.backup_of_row(&row), row }
     }
 }

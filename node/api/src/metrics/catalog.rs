@@ -109,6 +109,15 @@ catalog! {
             "1 if a scheduled backup is more than an hour late";
     }
 
+    "Block volumes", "Each peer that has a copy of a volume reports that volume." {
+        VOLUME_COPIES: GAUGE "rialto_volume_copies" [namespace, volume] "Copies that the volume should have";
+        VOLUME_COPIES_IN_SYNC: GAUGE "rialto_volume_copies_in_sync" [namespace, volume]
+            "Copies that are in sync on machines that are up";
+        VOLUME_BLOCKED: GAUGE "rialto_volume_blocked" [namespace, volume] "1 while nothing can write to the volume";
+        VOLUME_SIZE: GAUGE "rialto_volume_size_bytes" [namespace, volume] "The limit of the volume";
+        VOLUME_USED: GAUGE "rialto_volume_used_bytes" [namespace, volume] "Space that the volume's file system uses";
+    }
+
     "Namespaces",
     "Every peer reports the whole cluster, except in `rialto_namespace_used`. `resource` is `cpu_millis`, `memory_bytes`, \
      `disk_bytes`, `gpu_milli` or the name of a countable resource." {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rialto_protocol::api::UsageRow;
+use rialto_protocol::api::{MIRROR_BLOCKED, MirrorStatus, UsageRow};
 use rialto_protocol::model::Claim;
+use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::resources::DISK_BYTES;
 use rialto_protocol::view::monitoring::ServiceCounts;
 
@@ -23,9 +24,11 @@ pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>
         // A task that keeps crashing has no live claim for most of the time.
         let claims = [view.own_live_claims(), view.own_restarting_claims()].concat();
         let claims: Vec<_> = claims.into_iter().map(|claim| (view.own_restarts(&claim), claim)).collect();
-        (view.usage(is_meant).namespaces, view.stewarded_services(is_meant), claims, now.wall)
+        let mut mirrors = view.own_mirrors();
+        mirrors.retain(|(stored, _)| is_meant(unqualify(stored).0));
+        (view.usage(is_meant).namespaces, view.stewarded_services(is_meant), claims, mirrors, now.wall)
     });
-    let (namespaces, services, claims, wall) = state.await.ok_or_else(Problem::going_down)?;
+    let (namespaces, services, claims, mirrors, wall) = state.await.ok_or_else(Problem::going_down)?;
     let mut claims_of: BTreeMap<String, Vec<(u32, Arc<Claim>)>> = BTreeMap::new();
     for (restarts, claim) in claims {
         claims_of.entry(claim.task.app.namespace.clone()).or_default().push((restarts, claim));
@@ -41,7 +44,17 @@ pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>
         }
     }
     services.iter().for_each(|service| collect_service(scrape, service));
+    mirrors.iter().for_each(|(stored, mirror)| collect_mirror(scrape, stored, mirror));
     Ok(())
+}
+
+fn collect_mirror(scrape: &mut Scrape, stored: &str, mirror: &MirrorStatus) {
+    let labels: [&str; 2] = unqualify(stored).into();
+    scrape.add(&metric::VOLUME_COPIES, &labels, mirror.wanted.into());
+    scrape.add(&metric::VOLUME_COPIES_IN_SYNC, &labels, mirror.in_sync() as f64);
+    scrape.add_flag(&metric::VOLUME_BLOCKED, &labels, mirror.state == MIRROR_BLOCKED);
+    scrape.add(&metric::VOLUME_SIZE, &labels, mirror.size as f64);
+    scrape.add(&metric::VOLUME_USED, &labels, mirror.used as f64);
 }
 
 fn collect_quota(scrape: &mut Scrape, row: &UsageRow) {

@@ -457,6 +457,14 @@ fn volume_routes() -> Section {
                 "Start to move a volume. The response does not wait for the \
              [move](apps/volumes.md#moving-a-volume) to end.",
             ),
+        post("/v1/volumes/{name}/promote", DEPLOYER, crate::mirrors::promote)
+            .for_peers()
+            .returns::<Reply<rialto_protocol::api::VolumeDetails>>()
+            .about("Ask a copy of a block volume to become its primary. The epoch rises when it has."),
+        post("/v1/volumes/{name}/scrub", DEPLOYER, crate::mirrors::scrub)
+            .for_peers()
+            .returns::<Reply<rialto_protocol::api::VolumeDetails>>()
+            .about("Start to verify the checksums of a block volume's copies."),
         get("/v1/volume-moves", VIEWER, volume_moves::list).about("List the current and recent moves."),
         get("/v1/volume-moves/{id}", VIEWER, volume_moves::one)
             .for_peers()

@@ -163,8 +163,10 @@ const EXPECTED: &str = "
     GET    /v1/volumes/{name}/copy            deployer peer
     GET    /v1/volumes/{name}/dumps/{id}      deployer
     POST   /v1/volumes/{name}/move            deployer peer
+    POST   /v1/volumes/{name}/promote         deployer peer
     POST   /v1/volumes/{name}/release         deployer
     GET    /v1/volumes/{name}/restore         deployer peer
+    POST   /v1/volumes/{name}/scrub           deployer peer
     GET    /v1/whoami                         user
 ";
 

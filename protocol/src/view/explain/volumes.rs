@@ -79,12 +79,15 @@ impl View<'_> {
             if let Some(reason) = self.transit_reason(&stored) {
                 return Some(reason);
             }
-            let Some((holder, _)) = volumes::holder(&self.brain.env, &stored) else {
+            let Some((holder, volume)) = volumes::holder(&self.brain.env, &stored) else {
                 if is_external {
                     return Some(format!("volume {name} does not exist; create it with `{cli} volume create {name}`"));
                 }
                 continue;
             };
+            if let Some(reason) = self.blocked_reason(&volume.id, &stored) {
+                return Some(format!("volume {name} is blocked: {reason}"));
+            }
             let machine = self.brain.state().machine_name(&holder);
             if self.brain.members().state(&holder) == State::Down {
                 let since = self.brain.members().since(&holder).map_or(0, |since| self.now.ms.saturating_sub(since));
@@ -149,12 +152,9 @@ impl View<'_> {
     pub(crate) fn held_by_volumes(&self, app: &AppId, spec: &ServiceSpec) -> Vec<String> {
         let said = spec.container.mounts.names(app).map(|(stored, _)| {
             match (volumes::holder(&self.brain.env, &stored), unqualify(&stored).1) {
-                (Some((holder, _)), name) => {
-                    format!(
-                        "volume {name} is on {}, so the tasks run only there",
-                        self.brain.state().machine_name(&holder)
-                    )
-                }
+                (Some((holder, volume)), name) => self.held_by_copies(volume).unwrap_or_else(|| {
+                    format!("volume {name} is on {}, so the tasks run only there", self.name_of(&holder))
+                }),
                 (None, name) => {
                     format!("volume {name} is created where the first task starts, and all tasks run there")
                 }
@@ -227,11 +227,13 @@ impl View<'_> {
     }
 
     /// The volumes of the view's namespace. A namespace can be removed while departed machines have volumes of it, so a
-    /// later one of that name sees none on departed machines.
+    /// later one of that name sees none on departed machines. A block volume appears once, on its primary's machine.
     fn visible_volumes(&self) -> impl Iterator<Item = (&PeerId, &Volume)> {
         let is_first = self.incarnation_of(self.namespace) == 0;
         self.brain.index().volumes.iter().filter(move |(owner, volume)| {
-            self.local_name(&volume.name).is_some() && (is_first || !self.has_departed(owner))
+            self.local_name(&volume.name).is_some()
+                && (is_first || !self.has_departed(owner))
+                && self.brain.index().volumes.is_listed(owner, volume)
         })
     }
 

@@ -1,0 +1,246 @@
+//! The state of block volumes as users see it: each copy, and a message for each problem.
+
+use super::{Reach, View};
+use crate::api::{
+    COPY_IN_SYNC, CopyRow, MIRROR_BLOCKED, MIRROR_DEGRADED, MIRROR_HEALTHY, MIRROR_RESYNCING, MirrorStatus, ScrubRow,
+    listed,
+};
+use crate::base::ids::{PeerId, VolumeId};
+use crate::base::time::rfc3339;
+use crate::brain::volumes;
+use crate::ledger::index::copies::BlockVolume;
+use crate::membership::State;
+use crate::model::Volume;
+use crate::model::copies::{CopyReport, Fault};
+use crate::model::copy_records::ConversionPhase;
+use crate::model::format::count;
+use crate::model::namespace::{cli_for, unqualify};
+
+/// The maximum number of messages about block volumes in one status.
+const REMARKS_MAX: usize = 20;
+/// The maximum number of machines for which a message says why they get no copy.
+const OBSTACLES_MAX: usize = 3;
+
+impl View<'_> {
+    /// The state of the volume with this ID and stored name. `None` unless it is a block volume that is in use.
+    pub(super) fn mirror_status(&self, id: &VolumeId, stored: &str) -> Option<MirrorStatus> {
+        let block = self.brain.index().volumes.copies.get(id)?;
+        volumes::holder(&self.brain.env, stored).filter(|(_, volume)| volume.id == *id)?;
+        let (primary, layout) = (block.primary(), block.layout());
+        let members = block.copies().filter(|(machine, _)| !self.has_departed(machine));
+        let mut copies: Vec<CopyRow> =
+            members.map(|(machine, record)| self.copy_row(block, &machine, &record.report)).collect();
+        copies.sort_by(|one, other| (!one.is_primary, &one.machine).cmp(&(!other.is_primary, &other.machine)));
+        let mut status = MirrorStatus {
+            wanted: layout.wanted,
+            epoch: block.epoch(),
+            size: layout.size,
+            used: block.copy(&primary).map_or(0, |record| record.report.used),
+            copies,
+            ..MirrorStatus::default()
+        };
+        let (state, problem) = self.mirror_state(id, stored, block, &status);
+        status.state = state.into();
+        let problems = problem.into_iter().chain(minor_problems(stored, block, &status));
+        status.problems = problems.map(|problem| format!("volume {} {problem}", unqualify(stored).1)).collect();
+        Some(status)
+    }
+
+    fn copy_row(&self, block: &BlockVolume, machine: &PeerId, report: &CopyReport) -> CopyRow {
+        let primary = block.copy(&block.primary()).map(|record| &record.report);
+        let percent = primary.and_then(|primary| primary.resyncing.get(machine)).copied();
+        let state = match &report.fault {
+            _ if self.is_copy_down(machine) => "down",
+            Some(Fault::DiskFull) => "disk full",
+            Some(Fault::Missing) => "missing",
+            Some(Fault::Failed(_)) => "failed",
+            None if primary.is_some_and(|primary| primary.silent.contains(machine)) => "silent",
+            None if percent.is_some() => MIRROR_RESYNCING,
+            None if block.is_in_sync(machine) => COPY_IN_SYNC,
+            None => "behind",
+        };
+        let scrub = Some(report.scrub).filter(|scrub| scrub.began_at > 0).map(|scrub| ScrubRow {
+            began_at: rfc3339(scrub.began_at),
+            percent: scrub.percent,
+            repaired: scrub.repaired,
+            damaged: scrub.damaged,
+        });
+        CopyRow {
+            machine: self.name_of(machine),
+            is_primary: *machine == block.primary(),
+            state: state.into(),
+            percent: percent.filter(|_| state == MIRROR_RESYNCING),
+            is_outdated: report.is_outdated,
+            scrub,
+        }
+    }
+
+    fn is_copy_down(&self, machine: &PeerId) -> bool {
+        self.brain.members().state(machine) > State::Suspect
+    }
+
+    /// The volume's state, and what to say about it after the volume's name.
+    fn mirror_state(
+        &self,
+        id: &VolumeId,
+        stored: &str,
+        block: &BlockVolume,
+        status: &MirrorStatus,
+    ) -> (&'static str, Option<String>) {
+        if let Some(reason) = self.blocked_reason(id, stored) {
+            return (MIRROR_BLOCKED, Some(format!("is blocked: {reason}")));
+        }
+        let mut catching_up = status.copies.iter().filter_map(|copy| Some((&copy.machine, copy.percent?)));
+        if let Some((machine, percent)) = catching_up.next() {
+            return (MIRROR_RESYNCING, Some(format!("is resyncing its copy on {machine} ({percent}%)")));
+        }
+        if status.in_sync() >= usize::from(status.wanted) {
+            return (MIRROR_HEALTHY, None);
+        }
+        let mut text = format!("is degraded, with {} of {} copies in sync", status.in_sync(), status.wanted);
+        for (machine, record) in block.copies().filter(|(machine, _)| !self.has_departed(machine)) {
+            let row = self.copy_row(block, &machine, &record.report);
+            if row.state != COPY_IN_SYNC {
+                text += &format!("; {}", copy_problem(&row, &record.report));
+            }
+        }
+        if status.copies.len() < usize::from(status.wanted) {
+            let obstacles = self.copy_obstacles(id);
+            if obstacles.is_empty() && self.members_seen() as usize <= status.copies.len() {
+                text += "; no other machine is up";
+            }
+            for (machine, why) in obstacles.into_iter().take(OBSTACLES_MAX) {
+                text += &format!("; {} gets no copy: {why}", self.name_of(&machine));
+            }
+        }
+        (MIRROR_DEGRADED, Some(text))
+    }
+
+    /// Why nothing can write to a block volume now, with the way out. `None` for a plain volume.
+    pub(crate) fn blocked_reason(&self, id: &VolumeId, stored: &str) -> Option<String> {
+        let block = self.brain.index().volumes.copies.get(id)?;
+        let (primary, machine) = (block.primary(), self.name_of(&block.primary()));
+        let cause = match block.copy(&primary).map(|record| &record.report) {
+            _ if self.has_departed(&primary) => format!("{machine} was removed"),
+            None => format!("{machine} no longer has a copy"),
+            Some(report) if self.is_copy_down(&primary) || report.fault.is_some() => {
+                copy_problem(&self.copy_row(block, &primary, report), report)
+            }
+            Some(CopyReport { blocked: Some(reason), .. }) => return Some(reason.clone()),
+            Some(_) if block.is_serving() => return None,
+            Some(_) => return Some(format!("{machine} has not mounted it yet")),
+        };
+        Some(format!("{cause}; {}", self.takeover(id, stored, block)))
+    }
+
+    /// What becomes of a volume whose primary cannot serve.
+    fn takeover(&self, id: &VolumeId, stored: &str, block: &BlockVolume) -> String {
+        let (name, cli) = (unqualify(stored).1, cli_for(unqualify(stored).0));
+        if let Some(successor) = self.successor(id) {
+            let machine = self.name_of(&successor);
+            return match block.copy(&successor).and_then(|record| record.report.blocked.as_ref()) {
+                Some(reason) => format!("the copy on {machine} cannot take over: {reason}"),
+                None => format!("the copy on {machine} takes over"),
+            };
+        }
+        let mut others = block.copies().filter(|(machine, record)| {
+            *machine != block.primary() && !self.is_copy_down(machine) && record.report.is_formatted
+        });
+        match (others.next(), self.pinning_volume(id)) {
+            (Some(_), Some(plain)) => {
+                format!("no copy takes over, because its tasks also need volume {}", unqualify(&plain).1)
+            }
+            (Some((behind, _)), None) => format!(
+                "no copy that is up is in sync; `{cli} volume promote {name} --accept-data-loss` continues with the \
+                 older data on {}",
+                self.name_of(&behind)
+            ),
+            (None, _) => {
+                format!("no other copy is up; `{cli} volume restore {name} --from ID` continues from a backup")
+            }
+        }
+    }
+
+    /// The block volumes of which this machine has a copy, in all namespaces, each with its stored name.
+    pub fn own_mirrors(&self) -> Vec<(String, MirrorStatus)> {
+        let status = |volume: &Volume| Some((volume.name.clone(), self.mirror_status(&volume.id, &volume.name)?));
+        self.brain.index().volumes.of(&self.brain.me()).filter_map(status).collect()
+    }
+
+    /// Messages about the problems of block volumes, and about failed conversions.
+    pub(super) fn mirror_remarks(&self, reach: Reach) -> Vec<String> {
+        let index = &self.brain.index().volumes;
+        let is_shown = |(owner, volume): &(&PeerId, &Volume)| {
+            let is_relevant =
+                index.copies.get(&volume.id).is_some() || index.copies.conversion(owner, &volume.id).is_some();
+            is_relevant
+                && self.only(reach).is_none_or(|only| unqualify(&volume.name).0 == only)
+                && volumes::volume_counts(&self.brain.env, owner, volume)
+        };
+        let problems = |(owner, volume): (&PeerId, &Volume)| {
+            let (namespace, name) = unqualify(&volume.name);
+            let mut problems = self.mirror_status(&volume.id, &volume.name).unwrap_or_default().problems;
+            if let Some(ConversionPhase::Failed { reason, again_at }) =
+                index.copies.conversion(owner, &volume.id).map(|conversion| &conversion.phase)
+            {
+                let again = rfc3339(*again_at);
+                problems.push(format!("volume {name} was not converted: {reason}; the next attempt is at {again}"));
+            }
+            let titled = format!("volume {}", self.titled(namespace, name.into()));
+            let plain = format!("volume {name}");
+            problems.iter().map(|problem| problem.replacen(&plain, &titled, 1)).collect::<Vec<_>>()
+        };
+        index.iter().filter(is_shown).flat_map(problems).take(REMARKS_MAX).collect()
+    }
+
+    /// Says where a block volume lets its tasks run, and which machines get no copy. `None` for a plain volume.
+    pub(crate) fn held_by_copies(&self, volume: &Volume) -> Option<String> {
+        let status = self.mirror_status(&volume.id, &volume.name)?;
+        let (name, copies) = (unqualify(&volume.name).1, status.copies_text());
+        let mut text = format!("volume {name} has its copies on {copies}, and the tasks run with the first");
+        for (machine, why) in self.copy_obstacles(&volume.id).into_iter().take(OBSTACLES_MAX) {
+            text += &format!("; {} gets no copy: {why}", self.name_of(&machine));
+        }
+        Some(text)
+    }
+}
+
+/// Describes a copy that is not in sync.
+fn copy_problem(row: &CopyRow, report: &CopyReport) -> String {
+    let machine = &row.machine;
+    match (row.state.as_str(), &report.fault) {
+        ("down", _) => format!("{machine} is down"),
+        (_, Some(Fault::DiskFull)) => format!("the disk of {machine} is full"),
+        (_, Some(Fault::Missing)) => format!("the files of the copy on {machine} are missing"),
+        (_, Some(Fault::Failed(reason))) => format!("the copy on {machine} has failed: {reason}"),
+        ("silent", None) => format!("the copy on {machine} does not answer"),
+        (_, None) => format!("the copy on {machine} is behind"),
+    }
+}
+
+/// What to say after a volume's name about the problems that do not change its state.
+fn minor_problems(stored: &str, block: &BlockVolume, status: &MirrorStatus) -> Vec<String> {
+    let (name, cli) = (unqualify(stored).1, cli_for(unqualify(stored).0));
+    let mut problems = Vec::from_iter(block.layout().hold.clone());
+    for copy in &status.copies {
+        if let Some(scrub) = copy.scrub.as_ref().filter(|scrub| scrub.damaged > 0) {
+            problems.push(format!(
+                "has {} on {} that no copy could repair; `{cli} volume restore {name} --from ID` continues from a backup",
+                count(scrub.damaged, "damaged block"),
+                copy.machine
+            ));
+        }
+    }
+    let outdated = listed(status.copies.iter().filter(|copy| copy.is_outdated).map(|copy| copy.machine.clone()));
+    if !outdated.is_empty() {
+        problems.push(format!("has an outdated process on {outdated}; the next start of its task replaces it"));
+    }
+    let has_wal = block.copy(&block.primary()).is_some_and(|record| record.report.has_sqlite_wal);
+    if has_wal && !block.layout().sync_always && status.wanted > 1 {
+        problems.push(
+            "holds an SQLite WAL; with synchronous=NORMAL its last commits survive a failover only under `sync: always`"
+                .into(),
+        );
+    }
+    problems
+}
