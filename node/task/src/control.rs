@@ -20,6 +20,9 @@ pub const CHECK_FLAG: &str = "--check";
 /// link. That work occupies the kernel for milliseconds, and would delay the report of the exit.
 pub const TEARDOWN_DELAY: Duration = Duration::from_millis(5);
 
+/// The longest time for which a shim keeps its task frozen.
+pub const FREEZE_MAX: Duration = Duration::from_secs(5);
+
 /// The maximum line length in either direction.
 pub const LINE_BYTES_MAX: usize = 64 << 10;
 
@@ -53,6 +56,11 @@ pub enum Request {
     Attach,
     /// Requests the task's socket for the Docker API. `done` carries its descriptor as ancillary data.
     DockerSocket,
+    /// Begins to freeze the task. The shim thaws it after [`FREEZE_MAX`], when the connection closes, and before it
+    /// stops the task. The response is `state` if the task is not running.
+    Freeze,
+    /// Thaws the task. The response is `done` only if it has stayed frozen since this connection's `freeze`.
+    Thaw,
     #[serde(other)]
     Unknown,
 }

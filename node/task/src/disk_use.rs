@@ -8,16 +8,17 @@ use std::path::Path;
 use rialto_node_base::host::free_bytes;
 use rialto_node_base::sys::tree_size::tree_size;
 use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::disk_use::{DiskMeasurement, DiskTargets, written_file_id};
+use rialto_protocol::model::disk_use::{DiskMeasurement, DiskTargets, snapshots_id, written_file_id};
 use rialto_protocol::model::volume_scan::anonymous_id;
 
 use crate::anonymous::AnonymousVolumes;
 use crate::caches::Caches;
 use crate::dir::{SHIPPED_PREFIX, TaskDir};
+use crate::snapshots;
 use crate::volumes::{DATA, VOLUMES};
 
 /// The task directories and the image stores, relative to the data directory.
-const TASKS: &str = "executor/tasks";
+pub(crate) const TASKS: &str = "executor/tasks";
 const IMAGES: &str = "executor/images";
 
 /// Measures one namespace's data in a data directory. It reads every directory entry, so it may take long. Data that
@@ -29,6 +30,9 @@ pub fn measure(data: &Path, namespace: &str, targets: &DiskTargets) -> DiskMeasu
     }
     for volume in &targets.volumes {
         measured.volumes.insert(*volume, bytes_in(&data.join(VOLUMES).join(volume.hex()).join(DATA)));
+        // They have a key of their own, so that no task is blamed for them.
+        let bytes = snapshots::lasting_bytes(&data.join(VOLUMES).join(volume.hex()));
+        measured.volumes.extend((bytes > 0).then(|| (snapshots_id(volume), bytes)));
     }
     let anonymous = AnonymousVolumes::at(data);
     for task in anonymous.tasks().iter().filter(|task| task.app.namespace == namespace) {

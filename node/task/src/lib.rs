@@ -17,7 +17,8 @@
 //! | `host_image` | The host directories that the image `host` shows |
 //! | `devices`, `cdi` | Device assignment; GPUs and their drivers from CDI specifications |
 //! | `passwd`, `userns` | Users of an image; user namespace remapping |
-//! | `transfer` | Copies a volume to another machine |
+//! | `transfer` | Copies a volume to another machine or directory |
+//! | `snapshots`, `freeze` | The snapshots of plain volumes; pauses their tasks for the last pass |
 
 pub mod anonymous;
 pub mod backup_source;
@@ -28,11 +29,13 @@ pub mod devices;
 pub mod dir;
 pub mod disk_use;
 pub mod fork_request;
+pub mod freeze;
 pub mod host_image;
 pub mod log_file;
 pub mod mounts;
 pub mod passwd;
 pub mod presence;
+pub mod snapshots;
 pub mod start_gate;
 pub mod transfer;
 pub mod userns;

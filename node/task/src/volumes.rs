@@ -8,6 +8,7 @@
 //! | `lock`, `starting`, `restore.lock` | Locks for using, preparing and restoring or moving the volume |
 //! | `filling`, `restoring` | New content that replaces `data` once it is complete |
 //! | `arriving` | The incomplete copy of a volume that is moving to this machine. It becomes `data` |
+//! | `snapshots` | The [snapshots](crate::snapshots) of a plain volume |
 //! | `leaving` | Marks a deletion in progress |
 //!
 //! Cleanup deletes a volume's data only if it has the `leaving` mark and the ledger no longer has the volume.
@@ -22,7 +23,6 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use rialto_node_base::reserve;
-use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_node_base::sys::tree_size::tree_size;
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::namespace::{cli_for, namespace_fault, unqualify};
@@ -30,14 +30,17 @@ use rialto_protocol::model::volume::whole_name_fault;
 
 use super::mounts::clear;
 use super::presence::lock_marks;
+use super::snapshots;
 
 /// The `rialtod enter` flag that replaces the task directory. The volume's directory, the task that uses it and
 /// the bytes by which a restore may grow it follow. The last two may be empty.
 pub const VOLUME_FLAG: &str = "--volume";
+/// Like [`VOLUME_FLAG`], for a session that can only read. The snapshot's directory follows.
+pub const SNAPSHOT_FLAG: &str = "--snapshot";
 /// The store's directory in the data directory.
 pub(crate) const VOLUMES: &str = "volumes";
 /// A directory gets this prefix before it is deleted, so that a crash cannot leave a partial volume.
-const GOING: &str = "going-";
+pub(crate) const GOING: &str = "going-";
 /// The deletion mark. It is written first; then the ledger record is removed, and then the directory.
 pub(crate) const LEAVING: &str = "leaving";
 /// The directory that tasks see.
@@ -75,7 +78,7 @@ impl VolumeStore {
         for name in names {
             let path = self.0.join(&name);
             let done = match VolumeId::from_hex(&name) {
-                _ if name.starts_with(GOING) => remove_tree(&path),
+                _ if name.starts_with(GOING) => snapshots::remove_volume(&path),
                 Some(id) if path.join(LEAVING).exists() => match known.contains(&id) {
                     true => self.mark(id, false),
                     false => self.remove(id),
@@ -84,7 +87,7 @@ impl VolumeStore {
                     if let Some(warning) = self.unrecorded_warning(id, &known) {
                         tracing::warn!("{warning}");
                     }
-                    settle(&path)
+                    settle(&path).and(snapshots::settle(&path))
                 }
                 None => Ok(()),
             };
@@ -128,6 +131,11 @@ impl VolumeStore {
 
     pub(crate) fn dir(&self, id: VolumeId) -> PathBuf {
         self.0.join(id.hex())
+    }
+
+    /// The name of a volume's directory during its deletion.
+    pub(crate) fn going(&self, id: VolumeId) -> PathBuf {
+        self.0.join(format!("{GOING}{}", id.hex()))
     }
 
     /// Returns the directory that contains the volume's `data`, which is created if it never existed. Missing data stays
@@ -196,7 +204,7 @@ impl VolumeStore {
 
     /// Deletes the volume and its content.
     pub fn remove(&self, id: VolumeId) -> io::Result<()> {
-        let going = self.0.join(format!("{GOING}{}", id.hex()));
+        let going = self.going(id);
         let marking = lock_marks();
         let renamed =
             self.unmark(id).and_then(|()| reserve::for_deletion(&self.0, || fs::rename(self.dir(id), &going)));
@@ -204,7 +212,7 @@ impl VolumeStore {
         match renamed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
-            Ok(()) => reserve::for_deletion(&self.0, || remove_tree(&going)),
+            Ok(()) => reserve::for_deletion(&self.0, || snapshots::remove_volume(&going)),
         }
     }
 

@@ -29,7 +29,7 @@ pub struct DiskMeasurement {
     /// The data that is deleted with each task, such as its writable layer.
     pub tasks: BTreeMap<ClaimId, u64>,
     /// The data that outlives tasks: named volumes, the [anonymous](super::volume_scan::anonymous_id) volumes of
-    /// replicas, [written files](written_file_id) and [caches](cache_id).
+    /// replicas, [written files](written_file_id), [caches](cache_id) and [snapshots](snapshots_id).
     pub volumes: BTreeMap<VolumeId, u64>,
 }
 
@@ -51,6 +51,12 @@ pub fn written_file_id(name: &str) -> VolumeId {
 /// Identifies a namespace's caches that have this [key](super::options::Cache::key), whatever their images are.
 pub fn cache_id(key: &str) -> VolumeId {
     let hash = blake3::derive_key("rialto cache 1", key.as_bytes());
+    VolumeId(std::array::from_fn(|at| hash[at]))
+}
+
+/// Identifies the snapshots of a plain volume.
+pub fn snapshots_id(volume: &VolumeId) -> VolumeId {
+    let hash = blake3::derive_key("rialto snapshots 1", &volume.0);
     VolumeId(std::array::from_fn(|at| hash[at]))
 }
 

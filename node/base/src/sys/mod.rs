@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `cgroup` | The cgroup hierarchies |
 //! | `delegation` | The cgroup subtree that systemd provides for tasks |
+//! | `freezer` | Pauses the processes of a cgroup |
 //! | `load` | The CPU and the memory that the host's processes use |
 //! | `process` | Process identity, pidfds and clocks |
 //! | `probe`, `kernel` | Checks that this host can run containers |
@@ -12,6 +13,7 @@
 
 pub mod cgroup;
 pub mod delegation;
+pub mod freezer;
 pub mod kernel;
 pub mod load;
 pub mod probe;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_task::dir::{Image, Plan};
+use rialto_node_task::freeze::was_frozen_since;
 use rialto_protocol::api::session::{Decoder, Exec, Frame, Open};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::Health;
@@ -134,11 +135,16 @@ pub fn watch(
                 () = sleep_until(next) => {}
                 () = sender.closed() => return,
             }
-            let counts = begun.elapsed() >= check.start_period;
+            let (counts, tried_at) = (begun.elapsed() >= check.start_period, std::time::Instant::now());
             let tried = tokio::select! {
                 tried = try_once(&background, claim, &plan, &check) => tried,
                 () = sender.closed() => return,
             };
+            // A task cannot answer while it is paused for a snapshot.
+            if tried.is_err() && was_frozen_since(&dir, tried_at) {
+                next = Instant::now() + first_wait(&check, state.health);
+                continue;
+            }
             let now = state.after(tried.is_ok(), counts, check.retries);
             if now.health != state.health {
                 if let Err(error) = dir.write_health(now.health) {

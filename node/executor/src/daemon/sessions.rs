@@ -13,7 +13,7 @@ use std::sync::{Arc, LazyLock};
 use rialto_node_base::pool::Pool;
 use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::control::CHECK_FLAG;
-use rialto_node_task::volumes::{VOLUME_FLAG, VolumeStore};
+use rialto_node_task::volumes::{SNAPSHOT_FLAG, VOLUME_FLAG, VolumeStore};
 use rialto_protocol::base::ids::{ClaimId, TaskId, VolumeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -92,6 +92,12 @@ impl Sessions {
         // A volume that no task has used yet has no directory, so create it.
         let dir = self.0.volumes.around(id, name)?;
         spawn(&self.0, &[VOLUME_FLAG.as_ref(), dir.as_os_str(), user.unwrap_or_default().as_ref(), room.as_ref()])
+    }
+
+    /// Starts a process that serves one read of an open snapshot, and returns a connection to it.
+    #[doc(hidden)]
+    pub fn copy_snapshot(&self, root: &std::path::Path) -> io::Result<UnixStream> {
+        spawn(&self.0, &[SNAPSHOT_FLAG.as_ref(), root.as_os_str()])
     }
 
     /// The stores of the named and the anonymous volumes.

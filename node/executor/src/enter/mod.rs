@@ -37,7 +37,7 @@ use rialto_node_task::control::CHECK_FLAG;
 use rialto_node_task::dir::{Plan, ShimInfo, TaskDir};
 use rialto_node_task::passwd::User;
 use rialto_node_task::userns;
-use rialto_node_task::volumes::VOLUME_FLAG;
+use rialto_node_task::volumes::{SNAPSHOT_FLAG, VOLUME_FLAG};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Failed, Frame, Open};
 
@@ -71,6 +71,7 @@ pub fn enter_main(mut args: impl Iterator<Item = OsString>) -> ! {
             let room = args.next().and_then(|room| room.to_str()?.parse().ok());
             volume::serve(dir.as_ref(), &user.to_string_lossy(), room, &mut connection)
         }
+        (_, Some(snapshot)) if dir == SNAPSHOT_FLAG => volume::serve_snapshot(snapshot.as_ref(), &mut connection),
         (_, flag) => serve(&TaskDir::at(dir), flag.is_some_and(|flag| flag == CHECK_FLAG), &mut connection),
     };
     let last = match served {

@@ -44,6 +44,18 @@ pub fn serve(volume: &Path, user: &str, room: Option<u64>, connection: &mut Conn
     Ok(0)
 }
 
+/// Serves one read of a snapshot, which the daemon keeps meanwhile. `snapshot` is the directory that contains `data`.
+pub fn serve_snapshot(snapshot: &Path, connection: &mut Connection) -> Result<i32, Failed> {
+    let data = File::open(snapshot.join(DATA)).map_err(broken("cannot access the snapshot"))?;
+    match connection.receive_first() {
+        Ok(Frame::Open(Open::Read { path })) if path == "/" => {
+            copy::read_whole(&data, connection, || Ok(())).map(|()| 0)
+        }
+        Ok(_) => Err(failed(ErrorCode::Invalid, "a snapshot can only be read, and only as a whole; use the path /")),
+        Err(error) => Err(failed(ErrorCode::Invalid, error.to_string())),
+    }
+}
+
 /// Checks that `data` is still the volume's content. A deletion or a restore renames that directory and then empties
 /// it, and a backup skips the files that vanish.
 fn require_current(volume: &Path, data: &File) -> Result<(), Failed> {

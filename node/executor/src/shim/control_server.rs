@@ -3,10 +3,13 @@
 use std::io::{self, IoSlice, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::time::Instant;
 
 use nix::sys::socket::{ControlMessage, MsgFlags, getsockopt, sendmsg, sockopt::PeerCredentials};
 use rialto_node_task::control::{LINE_BYTES_MAX, Request, Response, State, line};
 use rialto_node_task::dir::VERSION;
+
+use super::freeze::Pause;
 
 /// The connection limit. It is well above the number of daemons and log followers in normal use.
 const CLIENTS_MAX: usize = 128;
@@ -22,6 +25,7 @@ pub struct ControlServer {
     pub stop_requested: bool,
     /// The task's socket for the Docker API. The daemon accepts its connections.
     pub docker_socket: Option<UnixListener>,
+    pub pause: Pause,
 }
 
 struct ControlClient {
@@ -32,6 +36,8 @@ struct ControlClient {
     awaits: Option<u64>,
     /// The client has requested to attach to the task's streams.
     attaches: bool,
+    /// The deadline of the pause that the client has begun.
+    pause: Option<Instant>,
     gone: bool,
 }
 
@@ -51,6 +57,7 @@ impl ControlServer {
             over: false,
             stop_requested: false,
             docker_socket: None,
+            pause: Pause::default(),
         }
     }
 
@@ -92,6 +99,7 @@ impl ControlServer {
                     watches: false,
                     awaits: None,
                     attaches: false,
+                    pause: None,
                     gone: false,
                 });
             }
@@ -107,11 +115,17 @@ impl ControlServer {
                     client.pass(socket);
                     continue;
                 }
-                actions.extend(client.respond(request, &self.state));
+                actions.extend(client.respond(request, &self.state, &mut self.pause));
             }
             client.notify_output(log_end);
         }
         self.clients.retain(|client| !client.gone);
+        let is_wanted =
+            |deadline| deadline > Instant::now() && self.clients.iter().any(|one| one.pause == Some(deadline));
+        let is_signalled = actions.iter().any(|action| !matches!(action, Action::Renew { .. }));
+        if self.over || is_signalled || !self.pause.deadline().is_some_and(is_wanted) {
+            self.pause.end();
+        }
         self.stop_requested |= actions.iter().any(|action| matches!(action, Action::Stop { .. }));
         actions
     }
@@ -156,7 +170,7 @@ impl ControlClient {
         lines.map(|line| serde_json::from_slice(line).unwrap_or(Request::Unknown)).collect()
     }
 
-    fn respond(&mut self, request: Request, state: &State) -> Option<Action> {
+    fn respond(&mut self, request: Request, state: &State, pause: &mut Pause) -> Option<Action> {
         let ended = matches!(state, State::Ended { .. });
         let (response, action) = match request {
             Request::Hello { version } => (Response::Hello { version: version.min(VERSION) }, None),
@@ -179,6 +193,16 @@ impl ControlClient {
             Request::Kill { signal } if (1..=64).contains(&signal) => (Response::Done, Some(Action::Kill { signal })),
             Request::Kill { signal } => (Response::Refused { reason: format!("invalid signal number {signal}") }, None),
             Request::DockerSocket => (Response::Refused { reason: "the task has no Docker socket".into() }, None),
+            Request::Freeze if matches!(state, State::Running { .. }) => {
+                let begun = pause.begin().map(|deadline| self.pause = Some(deadline));
+                (begun.map_or_else(|error| Response::Refused { reason: error.to_string() }, |()| Response::Done), None)
+            }
+            Request::Freeze => (Response::State { state: state.clone() }, None),
+            // The caller ends a pause that no client wants.
+            Request::Thaw => match self.pause.take().is_some_and(|own| Some(own) == pause.deadline()) {
+                true => (Response::Done, None),
+                false => (Response::Refused { reason: "the task was thawed earlier".into() }, None),
+            },
             Request::Unknown => {
                 (Response::Refused { reason: "the task's shim does not support this request".into() }, None)
             }

@@ -1,5 +1,5 @@
 //! The shim's event loop. One `poll` waits for the task's exit, its output, clients, the lease timer and the end of a
-//! grace period.
+//! grace period or a pause.
 
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ impl EventLoop<'_> {
         let (mut expired, mut stopped) = (false, false);
         let mut kill_at: Option<Instant> = None;
         loop {
-            let (ended, output) = self.wait(kill_at);
+            let (ended, output) = self.wait(kill_at.into_iter().chain(self.control.pause.deadline()).min());
             if output || ended {
                 // All writers die with the first process, so the remaining output is finite.
                 let attached = &mut self.attached;
@@ -71,7 +71,12 @@ impl EventLoop<'_> {
                 self.attached.send_exit(code);
                 return (code, expired);
             }
-            match self.lease.as_mut().map_or(Due::Nothing, LeaseTimer::due) {
+            let due = self.lease.as_mut().map_or(Due::Nothing, LeaseTimer::due);
+            // With cgroup v1, not even SIGKILL ends a frozen process.
+            if due != Due::Nothing || kill_at.is_some_and(|deadline| deadline <= Instant::now()) {
+                self.control.pause.end();
+            }
+            match due {
                 Due::Nothing => {}
                 Due::Stop => {
                     // Ignore the returned deadline: the lease timer decides when to kill the task.
@@ -91,7 +96,7 @@ impl EventLoop<'_> {
     }
 
     /// Waits for any event. Returns whether the task has exited and whether output may be available.
-    fn wait(&self, kill_at: Option<Instant>) -> (bool, bool) {
+    fn wait(&self, until: Option<Instant>) -> (bool, bool) {
         let watched = std::iter::once(self.pidfd.0.as_fd()).chain(self.outputs.fds()).chain(self.control.fds());
         let watched: Vec<BorrowedFd> = watched.chain(self.lease.as_ref().map(LeaseTimer::fd)).collect();
         let mut fds: Vec<PollFd> = watched.into_iter().map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
@@ -101,7 +106,7 @@ impl EventLoop<'_> {
             flags.set(PollFlags::POLLOUT, writes);
             PollFd::new(fd, flags)
         }));
-        let timeout = kill_at.map_or(PollTimeout::NONE, |deadline| {
+        let timeout = until.map_or(PollTimeout::NONE, |deadline| {
             let left = deadline.saturating_duration_since(Instant::now()).as_millis();
             // Round up: waking early would only cause another wait.
             PollTimeout::try_from(left.saturating_add(1).min(60_000) as i32).unwrap_or(PollTimeout::MAX)

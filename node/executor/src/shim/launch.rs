@@ -62,6 +62,7 @@ impl Task {
     pub fn run(self, plan: &Plan, control: &mut ControlServer, hierarchies: &Hierarchies) -> (i32, bool) {
         let Task { init, pidfd, outputs, attached, lease, held } = self;
         let (has_init, stop_signal) = (plan.has_init(), plan.stop_signal());
+        control.pause.container = Some((plan.cgroup.clone(), init.as_raw()));
         let ended = EventLoop { init, pidfd: &pidfd, has_init, stop_signal, outputs, attached, control, lease }.run();
         // Without a PID namespace of their own, the other processes outlive the first.
         if plan.container.host_namespaces.contains(&HostNamespace::Pid) {

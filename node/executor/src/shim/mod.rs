@@ -14,12 +14,14 @@
 //! | `control_server` | Serves the control socket |
 //! | `attach` | Serves attached clients |
 //! | `output` | Copies the task's output to its log |
+//! | `freeze` | Pauses the task for a snapshot |
 //! | `lease` | Stops the task when its lease expires |
 
 mod attach;
 mod control_server;
 mod event_loop;
 mod fork_server;
+mod freeze;
 mod launch;
 mod lease;
 mod output;

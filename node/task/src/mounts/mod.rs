@@ -42,6 +42,7 @@ use super::userns::{Remap, Users, outside};
 use super::volumes::VolumeStore;
 pub use populate::{clear, set_metadata};
 pub use volume_lock::{Held, alone};
+pub(crate) use volume_lock::{bar_starts, reading};
 
 /// The size limit of the secrets that a shim reads.
 const SECRETS_BYTES_MAX: u64 = 16 << 20;

@@ -62,6 +62,16 @@ pub fn shared(volume: &Path, ready: impl FnOnce() -> io::Result<()>) -> io::Resu
     held.share()
 }
 
+/// Takes a shared lock on a directory that needs no preparation.
+pub(crate) fn reading(volume: &Path) -> io::Result<Held> {
+    lock(volume, LOCK, FlockArg::LockShared).map(Held)
+}
+
+/// Keeps further tasks from mounting a volume. Fails with `WouldBlock` while one is preparing it.
+pub(crate) fn bar_starts(volume: &Path) -> io::Result<Held> {
+    lock(volume, PREPARE_LOCK, FlockArg::LockExclusiveNonblock).map(Held)
+}
+
 fn lock(volume: &Path, name: &str, how: FlockArg) -> io::Result<Flock<File>> {
     Flock::lock(open(volume, name)?, how).map_err(|(_, errno)| errno.into())
 }

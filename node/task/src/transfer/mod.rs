@@ -10,11 +10,13 @@
 //! | `link` | Carries batches over a stream, with heartbeats in both directions |
 //! | `send`, `send_file` | Reads the source's tree, which a task may change meanwhile |
 //! | `receive` | Applies the steps to the target's copy |
+//! | `local` | Connects the two sides directly, for a snapshot |
 //! | `entry` | Opens directory entries without following links, and reads and sets their metadata |
 
 mod entry;
 mod format;
 mod link;
+mod local;
 mod receive;
 mod send;
 mod send_file;
@@ -31,6 +33,7 @@ use rialto_protocol::base::ids::VolumeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
+pub(crate) use self::local::LocalCopy;
 use crate::mounts;
 use crate::volumes::{DATA, VolumeStore, lock_restore};
 

@@ -49,6 +49,8 @@ struct Receiver {
     parents: Vec<ByteBuf>,
     file: Option<OpenFile>,
     is_last: bool,
+    /// Whether the sender is in this process. No block can then be damaged on its way, and tasks wait for the last pass.
+    is_local: bool,
     /// The bytes that were written since the last check of the free space.
     unchecked: u64,
     buffer: Vec<u8>,
@@ -70,23 +72,34 @@ pub fn pass(store: &VolumeStore, id: VolumeId, name: &str, queue: mpsc::Receiver
 fn fill(dir: &Path, mut queue: mpsc::Receiver<Batch>) -> io::Result<()> {
     let arriving = dir.join(ARRIVING);
     fs::create_dir_all(&arriving)?;
-    let root = open_dir(&arriving)?;
-    let levels = vec![Level { dir: root.try_clone()?, named: HashSet::new() }];
-    let mut receiver =
-        Receiver { root, levels, parents: Vec::new(), file: None, is_last: false, unchecked: 0, buffer: Vec::new() };
-    while !receiver.levels.is_empty() {
-        let batch = queue.blocking_recv().ok_or_else(|| io::Error::other("the connection was lost"))?;
-        let (mut steps, mut data) = (&batch.steps[..], &batch.data[..]);
-        while !steps.is_empty() {
-            receiver.apply(next_step(&mut steps)?, &mut data)?;
-        }
-    }
+    let next = || queue.blocking_recv().ok_or_else(|| io::Error::other("the connection was lost"));
+    let receiver = apply_pass(&arriving, false, next)?;
     syncfs(&receiver.root)?;
     if receiver.is_last {
         fs::rename(arriving, dir.join(DATA))?;
         File::open(dir)?.sync_all()?;
     }
     Ok(())
+}
+
+/// Receives a pass from this process into the directory `root`. The caller makes the copy durable.
+pub fn local_pass(root: &Path, next: impl FnMut() -> io::Result<Batch>) -> io::Result<()> {
+    apply_pass(root, true, next).map(drop)
+}
+
+fn apply_pass(root: &Path, is_local: bool, mut next: impl FnMut() -> io::Result<Batch>) -> io::Result<Receiver> {
+    let root = open_dir(root)?;
+    let levels = vec![Level { dir: root.try_clone()?, named: HashSet::new() }];
+    let (parents, buffer) = (Vec::new(), Vec::new());
+    let mut receiver = Receiver { root, levels, parents, file: None, is_last: false, is_local, unchecked: 0, buffer };
+    while !receiver.levels.is_empty() {
+        let batch = next()?;
+        let (mut steps, mut data) = (&batch.steps[..], &batch.data[..]);
+        while !steps.is_empty() {
+            receiver.apply(next_step(&mut steps)?, &mut data)?;
+        }
+    }
+    Ok(receiver)
 }
 
 fn differs() -> io::Error {
@@ -114,7 +127,7 @@ impl Receiver {
             (Step::Link { name, .. } | Step::Symlink { name, .. } | Step::Special { name, .. }, _) => name.clone(),
         };
         self.change(step, data).map_err(|error| match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => io::Error::other("the target's disk is full"),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => self.full(""),
             _ => with_path(&self.parents, &name, error),
         })
     }
@@ -213,13 +226,16 @@ impl Receiver {
         open.skip_to(offset)?;
         open.end = offset + length as u64;
         let Some(bytes) = bytes else {
+            if self.is_local {
+                return Ok(());
+            }
             if self.buffer.len() < length {
                 self.buffer = vec![0; length];
             }
             open.file.read_exact_at(&mut self.buffer[..length], offset)?;
             return if Hash::of(&self.buffer[..length]) == hash { Ok(()) } else { Err(differs()) };
         };
-        if Hash::of(bytes) != hash {
+        if !self.is_local && Hash::of(bytes) != hash {
             return Err(differs());
         }
         open.file.write_all_at(bytes, offset)?;
@@ -232,7 +248,9 @@ impl Receiver {
             return Ok(());
         }
         self.unchecked = 0;
-        self.file.iter().try_for_each(|open| write_back(&open.file, false))?;
+        if !(self.is_local && self.is_last) {
+            self.file.iter().try_for_each(|open| write_back(&open.file, false))?;
+        }
         self.require_space(0).map_err(|_| io::ErrorKind::StorageFull.into())
     }
 
@@ -244,9 +262,12 @@ impl Receiver {
             return Ok(());
         }
         let (needed, free) = (bytes.div_ceil(1 << 20), free.unwrap_or(0) >> 20);
-        Err(io::Error::other(format!(
-            "the target's disk is full: the copy needs {needed} MiB, and {free} MiB are free"
-        )))
+        Err(self.full(&format!(": the copy needs {needed} MiB, and {free} MiB are free")))
+    }
+
+    fn full(&self, details: &str) -> io::Error {
+        let owner = if self.is_local { "machine" } else { "target" };
+        io::Error::new(io::ErrorKind::StorageFull, format!("the {owner}'s disk is full{details}"))
     }
 }
 

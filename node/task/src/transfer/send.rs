@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::fcntl::readlinkat;
-use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
+use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
 use serde_bytes::ByteBuf;
 use tokio::sync::mpsc;
 
@@ -121,7 +121,9 @@ pub fn pass(
     read: &AtomicU64,
 ) -> io::Result<u64> {
     let (root, read_before) = (open_dir(root)?, read.load(Ordering::Relaxed));
-    let (block_bytes, tracks_changes) = (sent.block_bytes, fstatfs(&root)?.filesystem_type() != TMPFS_MAGIC);
+    // Neither file system cleans a file's mapped pages on request.
+    let tracks_changes = ![TMPFS_MAGIC, OVERLAYFS_SUPER_MAGIC].contains(&fstatfs(&root)?.filesystem_type());
+    let block_bytes = sent.block_bytes;
     let output =
         Output { block_bytes, tracks_changes, is_last, batch: Batch::default(), steps: 0, filled: 0, batches, read };
     let before = std::mem::take(&mut sent.files);

@@ -244,6 +244,8 @@ fn serves_another_dir(shim: Process, dir: &TaskDir) -> bool {
 
 /// Kills every process left in a task's cgroup and removes the cgroup.
 fn clear_cgroup(hierarchies: &Hierarchies, cgroup: &str) {
+    // The shim may have died during a snapshot.
+    rialto_node_base::sys::freezer::release(hierarchies, cgroup);
     for pid in hierarchies.processes(cgroup) {
         Pidfd::of(pid).iter().for_each(Pidfd::kill);
     }

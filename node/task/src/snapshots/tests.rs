@@ -1,0 +1,102 @@
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+use rialto_protocol::model::disk_use::DiskTargets;
+use tempfile::TempDir;
+
+use super::*;
+
+const ID: VolumeId = VolumeId([1; 16]);
+const NAME: &str = "shop/data";
+
+/// A store whose only volume has one file.
+fn with_data() -> (TempDir, VolumeStore) {
+    let data = tempfile::tempdir().unwrap();
+    let store = VolumeStore::open(data.path()).unwrap();
+    fs::write(store.make(ID, NAME).unwrap().join("rows"), [1; 100_000]).unwrap();
+    (data, store)
+}
+
+fn take(store: &VolumeStore, number: u32, room: Option<u64>, is_wanted: &dyn Fn() -> bool) -> io::Result<Snapshot> {
+    let draft = Snapshot::new(number, 0, Origin::Request);
+    store.take_snapshot((ID, NAME), draft, room, &Progress::default(), is_wanted)
+}
+
+fn rows(reader: &SnapshotReader) -> Vec<u8> {
+    fs::read(reader.path().join("data/rows")).unwrap()
+}
+
+#[test]
+fn a_snapshot_keeps_its_contents_and_counts_as_used_space() {
+    let (data, store) = with_data();
+    let first = take(&store, 1, None, &|| true).unwrap();
+    fs::write(store.data(ID).join("rows"), "2").unwrap();
+    let second = take(&store, 2, None, &|| true).unwrap();
+    assert_eq!(store.snapshots(ID), [first.clone(), second.clone()]);
+    let [old, new] = [&first, &second].map(|snapshot| store.open_snapshot(ID, &snapshot.id).unwrap().1);
+    assert_eq!((rows(&old), rows(&new)), (vec![1; 100_000], b"2".to_vec()));
+
+    let mut targets = DiskTargets::default();
+    targets.volumes.insert(ID);
+    let measured = crate::disk_use::measure(data.path(), "default", &targets);
+    assert_eq!(measured.bytes(), measured.volumes[&ID] + first.bytes + second.bytes);
+
+    assert_eq!(store.delete_snapshot(ID, &first.id, || ()).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+    drop(old);
+    store.delete_snapshot(ID, &first.id, || ()).unwrap();
+    assert_eq!(store.open_snapshot(ID, &first.id).unwrap_err().kind(), io::ErrorKind::NotFound);
+    assert_eq!((store.snapshots(ID), entries(&store.dir(ID)).count()), (vec![second], 1));
+}
+
+#[test]
+fn a_change_just_before_the_last_pass_is_copied() {
+    let (_data, store) = with_data();
+    // The wait for the pause asks last while tasks can still start.
+    let version = Cell::new(1);
+    let write = || {
+        if mounts::bar_starts(&store.dir(ID)).is_ok() {
+            version.set(version.get() + 1);
+            fs::write(store.data(ID).join("rows"), [version.get(); 100_000]).unwrap();
+        }
+        true
+    };
+    let snapshot = take(&store, 1, None, &write).unwrap();
+    assert!(version.get() > 2);
+    assert_eq!(rows(&store.open_snapshot(ID, &snapshot.id).unwrap().1), [version.get(); 100_000]);
+}
+
+#[test]
+fn a_failure_or_a_crash_leaves_nothing_behind() {
+    let (_data, store) = with_data();
+    assert_eq!(take(&store, 1, Some(1), &|| true).unwrap_err().kind(), io::ErrorKind::QuotaExceeded);
+    let in_last_pass = || mounts::bar_starts(&store.dir(ID)).is_err();
+    assert_eq!(take(&store, 1, None, &|| !in_last_pass()).unwrap_err().kind(), io::ErrorKind::Interrupted);
+    assert_eq!(entries(&store.dir(ID)).count(), 0);
+
+    let kept = take(&store, 1, None, &|| true).unwrap();
+    for name in ["new-snap-00000002", "going-snap-00000003"] {
+        fs::create_dir_all(store.dir(ID).join(SNAPSHOTS).join(name).join(DATA)).unwrap();
+    }
+    assert_eq!(store.snapshots(ID), [kept]);
+    store.sweep(|| Some(BTreeSet::from([ID]))).unwrap();
+    assert_eq!((entries(&store.dir(ID)).count(), store.snapshots(ID).len()), (1, 1));
+}
+
+#[test]
+fn a_removed_volume_keeps_only_the_snapshots_that_are_being_read() {
+    let (_data, store) = with_data();
+    let [_, read] = [1, 2].map(|number| take(&store, number, None, &|| true).unwrap());
+    let (_, reader) = store.open_snapshot(ID, &read.id).unwrap();
+    store.remove(ID).unwrap();
+    let left: Vec<_> = complete(&store.going(ID)).collect();
+    assert!(matches!(&left[..], [(snapshot, dir)] if *snapshot == read && dir.join("data/rows").exists()));
+    assert!(!store.going(ID).join(DATA).exists());
+    assert_eq!(take(&store, 3, None, &|| true).unwrap_err().kind(), io::ErrorKind::NotFound);
+    assert!(!store.dir(ID).exists(), "a snapshot does not bring the volume back");
+    drop(reader);
+    let began = Instant::now();
+    while store.going(ID).exists() {
+        assert!(began.elapsed() < Duration::from_secs(60), "the last reader completes the deletion");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
