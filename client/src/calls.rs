@@ -9,6 +9,7 @@ mod images;
 mod locks;
 mod rights;
 mod secrets;
+mod snapshots;
 mod tasks;
 mod volumes;
 

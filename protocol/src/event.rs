@@ -13,6 +13,7 @@ use crate::model::listeners::Listeners;
 use crate::model::namespace::Namespace;
 use crate::model::network::OverflowSetting;
 use crate::model::secret::{Seal, Secret};
+use crate::model::snapshots::SnapshotRecord;
 use crate::model::tls::TlsListener;
 use crate::model::token::{Authority, Grant, TokenBody};
 use crate::model::volume_move::TransferReport;
@@ -44,6 +45,11 @@ pub enum Input {
     DiskMeasured {
         namespace: String,
         measured: DiskMeasurement,
+    },
+    /// The snapshots of one of this machine's volumes have changed, or the result of its schedule.
+    Snapshots {
+        volume: VolumeId,
+        record: Box<SnapshotRecord>,
     },
     /// The bytes that are left on the data directory's disk.
     DiskFree(u64),

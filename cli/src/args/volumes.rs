@@ -148,12 +148,38 @@ Examples:
         #[arg(long, value_name = "ID", default_value = "latest")]
         from: String,
     },
-    /// Replace the contents of a volume with a tar archive or a directory.
+    /// Take a snapshot of a volume, or delete one.
+    #[command(after_help = "\
+Examples:
+  rialto volume snapshot shop/pgdata
+  rialto volume snapshot shop/pgdata --delete snap-1f0c9a2e
+
+The snapshot shows the volume at one moment, also while a database writes to it. It stays until you
+delete it. That of a plain volume needs as much space as the volume, and pauses its tasks for up to
+5 seconds. The command prints the snapshot's ID.")]
+    Snapshot {
+        /// Name or ID of the volume.
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// Delete this snapshot instead of taking one. Can be repeated.
+        #[arg(long, value_name = "ID")]
+        delete: Vec<String>,
+    },
+    /// List the snapshots of a volume.
+    #[command(after_help = "Example:\n  rialto volume snapshots shop/pgdata")]
+    Snapshots {
+        /// Name or ID of the volume.
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Replace the contents of a volume with a snapshot, a backup, a tar archive or a directory.
     #[command(after_help = "\
 Examples:
   rialto volume restore shop/pgdata pgdata.tar
   zstd -d < pgdata.tar.zst | rialto volume restore shop/pgdata -
   rialto volume restore shop/dir-uploads ./uploads
+  rialto volume restore shop/pgdata --from snap-1f0c9a2e
+  rialto volume restore test/pgdata --from latest --from-volume shop/pgdata
 
 The contents are replaced atomically once the whole archive has arrived, so an interrupted restore
 changes nothing. No task may use the volume, and the restore waits for one that is stopping.
@@ -166,7 +192,23 @@ machine that suits its tasks best. The tasks start there with the restored data.
         /// Archive or directory to read, or `-` for stdin.
         #[arg(value_name = "FILE|-", default_value = "-")]
         file: PathBuf,
+        #[command(flatten)]
+        source: RestoreSource,
     },
+}
+
+/// The arguments of `rialto volume restore` that select a snapshot or a backup.
+#[derive(Debug, Group)]
+pub struct RestoreSource {
+    /// ID of the snapshot or backup to restore, or `latest` for the newest backup.
+    #[arg(long, value_name = "ID", conflicts_with = "file")]
+    pub from: Option<String>,
+    /// Volume that the backup was taken from [default: the restored one].
+    #[arg(long, value_name = "NAME", requires = "from")]
+    pub from_volume: Option<String>,
+    /// Namespace of that volume or snapshot [default: the restored volume's].
+    #[arg(long, value_name = "NAMESPACE", requires = "from")]
+    pub from_namespace: Option<String>,
 }
 
 /// The arguments of `rialto volume move`.

@@ -67,6 +67,7 @@ mod volume_backups;
 mod volume_copies;
 mod volume_move;
 mod volume_restore;
+mod volume_snapshots;
 mod wait;
 mod watch;
 

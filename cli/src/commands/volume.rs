@@ -5,11 +5,12 @@ use std::path::Path;
 
 use rialto_client::Client;
 use rialto_protocol::api::session::Open;
-use rialto_protocol::api::{MirrorStatus, ObjectKind, VOLUME_AWAITED, VolumeDetails, VolumeRow};
+use rialto_protocol::api::{MirrorStatus, ObjectKind, RestoreBody, VOLUME_AWAITED, VolumeDetails, VolumeRow};
 
 use super::backup::Target;
 use super::cp::receive;
 use super::in_use::Removal;
+use super::volume_snapshots;
 use crate::args::{OneVolume, Volume};
 use crate::exit::Failure;
 use crate::output::{Output, report};
@@ -80,7 +81,18 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
         Volume::Backup { volume, file, .. } => backup(client, &volume, &file).await,
         Volume::Backups { name } => super::volume_backups::list(client, out, &name).await,
         Volume::Dump { name, from } => super::volume_backups::dump(client, &name, &from).await,
-        Volume::Restore { volume, file } => super::volume_restore::restore(client, &volume, &file).await,
+        Volume::Snapshot { name, delete } if delete.is_empty() => volume_snapshots::take(client, out, &name).await,
+        Volume::Snapshot { name, delete } => volume_snapshots::delete(client, out, &name, &delete).await,
+        Volume::Snapshots { name } => volume_snapshots::list(client, out, &name).await,
+        Volume::Restore { volume, file, source } => match source.from {
+            Some(from) => {
+                let mut body = RestoreBody::new(from);
+                (body.from_volume, body.from_namespace) = (source.from_volume, source.from_namespace);
+                body.machine = volume.machine;
+                volume_snapshots::restore(client, &volume.name, &body).await
+            }
+            None => super::volume_restore::restore(client, &volume, &file).await,
+        },
     }
 }
 
@@ -128,6 +140,7 @@ const COLUMNS: &[Column] = &[
     ("STATE", |volume| Some(volume.mirror.as_ref().map_or(state(&volume.row), |mirror| &mirror.state).into())),
     ("COPIES", |volume| volume.mirror.as_ref().map(MirrorStatus::copies_text)),
     ("BACKUP", |volume| volume.backup.as_ref().map(super::volume_backups::summary)),
+    ("SNAPSHOTS", |volume| volume.snapshots.as_ref().map(volume_snapshots::summary)),
     ("SERVICES", |volume| Some(volume.row.services.join(", "))),
 ];
 

@@ -28,7 +28,7 @@ pub async fn move_volume(client: &Client, out: Output, arguments: MoveVolume) ->
         row
     } else {
         let row = client.move_volume(&name, to.as_deref()).await?.data;
-        report(format!("moving {}", route(&row)));
+        announce(client, &row).await;
         if detach { row } else { follow(client, row).await? }
     };
     out.data(&row, String::new)
@@ -97,7 +97,7 @@ async fn move_all(client: &Client, machine: &str, tried: &mut BTreeSet<String>) 
                 Err(error) if error.code() == Some(ErrorCode::Invalid) => report(format!("not moved: {error}")),
                 started => {
                     let row = started?;
-                    report(format!("moving {}", route(&row)));
+                    announce(&client, &row).await;
                     let moved = follow(&client, row).await?.volumes;
                     tried.extend(there.iter().filter(|one| moved.contains(&one.name)).map(|one| one.id.clone()));
                 }
@@ -105,6 +105,18 @@ async fn move_all(client: &Client, machine: &str, tried: &mut BTreeSet<String>) 
         }
     }
     Ok(())
+}
+
+/// Reports a move that has started, and warns about the snapshots that it deletes at its end.
+async fn announce(client: &Client, row: &VolumeMoveRow) {
+    report(format!("moving {}", route(row)));
+    let volumes = client.volume_list().await.map(|list| list.data.volumes).unwrap_or_default();
+    for volume in volumes.iter().filter(|one| one.row.state == ACTIVE[0] && row.volumes.contains(&one.row.name)) {
+        if let Some(snapshots) = volume.snapshots.as_ref().filter(|all| all.count > 0 && volume.mirror.is_none()) {
+            let (name, count) = (&volume.row.name, human::count(snapshots.count.into(), "scheduled snapshot"));
+            report(format!("warning: the move ends by deleting {count} of volume {name} from {}", row.from));
+        }
+    }
 }
 
 fn is_reversible(row: &VolumeMoveRow) -> bool {

@@ -98,7 +98,7 @@ async fn ready(reader: &mut SessionReader) -> Result<String, Failure> {
 }
 
 /// Lets the connected peer learn of the volume, so that the next restore can choose its machine accordingly.
-async fn wait_until_listed(client: &Client, name: &str, machine: &str) {
+pub(super) async fn wait_until_listed(client: &Client, name: &str, machine: &str) {
     let (began, is_id) = (Instant::now(), rialto_protocol::base::ids::VolumeId::from_hex(name).is_some());
     let is_it = |row: &VolumeRow| row.name == name && row.machine == machine && row.state == HERE;
     while !is_id && began.elapsed() < SPREAD_TIME {

@@ -39,6 +39,7 @@
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `volume_restores` | Restores of volumes, also of those whose machine is down |
 //! | `volume_backups` | Backups of volumes to restic repositories, and their schedules |
+//! | `volume_snapshots` | Snapshots of volumes |
 //! | `docker` | The read-only part of the Docker Engine API |
 //! | `volumes`, `volume_moves`, `volume_removal`, `secrets` | Volumes, their moves and removal, and secrets |
 
@@ -72,6 +73,7 @@ mod volume_backups;
 mod volume_moves;
 mod volume_removal;
 mod volume_restores;
+mod volume_snapshots;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -82,6 +84,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::middleware::from_fn_with_state;
 use axum::{Json, Router};
+use rialto_node_backups::snapshots::Snapshots;
 use rialto_node_base::identity::Identity as PeerKey;
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::PullElection;
@@ -167,12 +170,13 @@ pub struct State {
 pub struct Setup {
     state: State,
     token_key: Option<PeerKey>,
+    snapshots: Option<Snapshots>,
     backs_up_cluster: bool,
 }
 
 impl From<State> for Setup {
     fn from(state: State) -> Self {
-        Self { state, token_key: None, backs_up_cluster: false }
+        Self { state, token_key: None, snapshots: None, backs_up_cluster: false }
     }
 }
 
@@ -180,6 +184,12 @@ impl Setup {
     /// Lets the API create tokens. `key` must be the peer's identity.
     pub fn signing_tokens(self, key: PeerKey) -> Self {
         Self { token_key: Some(key), ..self }
+    }
+
+    /// Lets the API take, read and delete the snapshots of this machine's volumes.
+    #[doc(hidden)]
+    pub fn with_snapshots(self, snapshots: Option<Snapshots>) -> Self {
+        Self { snapshots, ..self }
     }
 
     /// Lets the peer take the cluster's scheduled backups and recover volumes, until [`State::closing`] is cancelled.
@@ -191,6 +201,8 @@ impl Setup {
 /// The peer's [`State`] plus the API's own state.
 struct Api {
     state: State,
+    /// `None` if this machine runs no containers.
+    snapshots: Option<Snapshots>,
     watches: Watches,
     terminals: tasks::terminal::Terminals,
     meter: usage::Meter,
@@ -278,12 +290,13 @@ pub fn router(state: State) -> Router {
 }
 
 /// Like [`router`], with the dependencies that [`State`] lacks.
-pub fn router_with(Setup { state, token_key, backs_up_cluster }: Setup) -> Router {
+pub fn router_with(Setup { state, token_key, snapshots, backs_up_cluster }: Setup) -> Router {
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
     let api = Arc::new(Api {
         state,
+        snapshots,
         watches,
         terminals: Default::default(),
         meter: usage::Meter::default(),

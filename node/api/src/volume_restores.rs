@@ -3,6 +3,8 @@
 //! The volume's machine serves the session. For a new volume, it extracts the archive first and records the volume last,
 //! so no task sees it empty. Until then the directory has the deletion mark, and a crash leaves nothing behind.
 
+pub(crate) mod from;
+
 use std::future::pending;
 use std::io;
 use std::time::Duration;
@@ -58,13 +60,7 @@ pub async fn restore(
 ) -> Result<Response, Problem> {
     require_upgrade(&request)?;
     let permit = api.follower()?;
-    let (began, is_forwarded) = (Instant::now(), matches!(identity, Identity::Peer(_)));
-    let plan = loop {
-        match plan(&api, name.clone(), machine.clone()).await {
-            Err(_) if is_forwarded && began.elapsed() < CATCH_UP_TIME => sleep(POLL_INTERVAL).await,
-            planned => break planned?,
-        }
-    };
+    let plan = catching_up(identity, || plan(&api, name.clone(), machine.clone())).await?;
     let remote: Box<dyn Duplex> = if plan.peer == api.me {
         let (outer, inner) = duplex(FRAME_BYTES_MAX);
         let volume = destination(&api, &plan).await?;
@@ -75,6 +71,21 @@ pub async fn restore(
         open_remote(&api, &plan).await?
     };
     Ok(bridge(&api, identity, permit, request, remote))
+}
+
+/// Repeats a failed lookup for a while if the request comes from a peer, which may know more than this one.
+pub(crate) async fn catching_up<T, F>(identity: Identity, look_up: impl Fn() -> F) -> Result<T, Problem>
+where
+    F: Future<Output = Result<T, Problem>>,
+{
+    let (began, is_forwarded) = (Instant::now(), matches!(identity, Identity::Peer(_)));
+    loop {
+        match look_up().await {
+            Err(_) if is_forwarded && began.elapsed() < CATCH_UP_TIME => {}
+            found => return found,
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 async fn plan(api: &Shared, name: String, machine: Option<String>) -> Result<RestorePlan, Problem> {

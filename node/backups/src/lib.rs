@@ -1,3 +1,4 @@
 //! Snapshots of volumes, and backups to restic repositories.
 
 pub mod restic;
+pub mod snapshots;

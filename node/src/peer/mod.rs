@@ -16,6 +16,7 @@ use rialto_locks::node_id;
 use rialto_locks_service::LogError;
 use rialto_node_api as api;
 use rialto_node_api::{Forward, LocalInfo};
+use rialto_node_backups::snapshots::Snapshots;
 use rialto_node_base::identity::{ClusterMembership, Identity, IdentityError};
 use rialto_node_base::invitation::TokenError;
 use rialto_node_base::verify::verify;
@@ -333,6 +334,11 @@ impl Peer {
             tokio::spawn(services::sibling_hosts::run(sessions.clone(), handle.clone()));
             tokio::spawn(services::cpu_monitor::run(sessions.clone(), handle.clone(), brain_events.clone()));
         }
+        let snapshots = sessions.as_ref().map(|sessions| Snapshots::new(sessions.volume_stores().0));
+        if let Some(snapshots) = snapshots.clone() {
+            let schedules = services::snapshots::run(snapshots, handle.clone(), brain_inputs.clone());
+            tokio::spawn(closing.clone().run_until_cancelled_owned(schedules));
+        }
         listeners.start_tls(&handle, &secrets, warnings.clone(), &closing).await;
         let workload_sockets = sessions.as_ref().and_then(|sessions| sessions.workload_sockets());
         let logs = LogsForApi { store: logs, described, handle: handle.clone() };
@@ -359,7 +365,9 @@ impl Peer {
             token: listeners.token(),
             closing: closing.clone(),
         };
-        let router = api::router_with(api::Setup::from(state).signing_tokens(token_key).backing_up_cluster());
+        let router = api::router_with(
+            api::Setup::from(state).signing_tokens(token_key).with_snapshots(snapshots).backing_up_cluster(),
+        );
         tokio::spawn(adapters::network::carry(
             mesh.clone(),
             mesh_events,

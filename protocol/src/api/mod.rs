@@ -31,6 +31,7 @@ mod typed;
 mod usage;
 mod volume_backups;
 mod volume_moves;
+mod volume_snapshots;
 mod volumes;
 
 use std::borrow::Cow;
@@ -63,6 +64,7 @@ pub use typed::{HoldWarning, TypedHistory, TypedRevision, TypedStatus};
 pub use usage::*;
 pub use volume_backups::*;
 pub use volume_moves::*;
+pub use volume_snapshots::*;
 pub use volumes::*;
 
 /// The maximum number of objects that one message names.

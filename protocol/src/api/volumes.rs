@@ -43,6 +43,9 @@ pub struct VolumeDetails {
     /// The copies of a block volume. `machine` is then that of its primary copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<MirrorStatus>,
+    /// Absent if the volume has no snapshot, and none has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<super::SnapshotSummary>,
     /// The scheduled backup, if the volume has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<super::VolumeBackupStatus>,

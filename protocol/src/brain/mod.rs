@@ -270,6 +270,10 @@ impl Brain {
                 copies::scrub(&mut self.env, id, &scope, &name);
                 Event::Woke
             }
+            Input::Snapshots { volume, record } => {
+                volumes::publish_snapshots(&mut self.env, volume, &record);
+                Event::Woke
+            }
             Input::DiskFree(bytes) => {
                 self.agent.free_space_measured(&mut self.env, bytes);
                 Event::Woke

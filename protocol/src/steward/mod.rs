@@ -10,6 +10,7 @@
 //!   `last_run`: the result of a schedule's latest run.
 //! - `backups`: when the backup of a volume is due, retried or overdue.
 //! - `cluster_backup`: the time and the machine of the cluster's next backup.
+//! - [`snapshots`]: when a volume gets its next snapshot, and which ones go.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement.
 //! - [`graph`]: dependencies between services. `ordered`: the order in which replicas start.
 
@@ -29,5 +30,6 @@ pub(crate) mod readiness;
 pub mod reconcile;
 pub mod rollout;
 pub(crate) mod slot;
+pub mod snapshots;
 mod surplus;
 pub(crate) mod unhealthy;

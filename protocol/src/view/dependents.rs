@@ -124,14 +124,14 @@ impl View<'_> {
     }
 
     /// The services that mount a volume, and a warning about those that would with more replicas. A released volume
-    /// has neither.
+    /// has neither. Another warning is about the volume's snapshots.
     pub fn volume_dependents(&self, id: &VolumeId) -> Dependents {
         let mut volumes = self.brain.index().volumes.iter();
         let found =
             volumes.find(|(owner, volume)| volume.id == *id && volumes::volume_counts(&self.brain.env, owner, volume));
         let Some((stored, name)) = found.and_then(|(_, volume)| Some((&volume.name, self.local_name(&volume.name)?)))
         else {
-            return Dependents::default();
+            return Dependents { warnings: self.snapshot_loss(id).into_iter().collect(), ..Dependents::default() };
         };
         let mounts = |one: &Active<'_>, replicas: u32| {
             self.brain.state().mounts_volume((one.app, one.name, one.spec), replicas, stored)
@@ -151,7 +151,7 @@ impl View<'_> {
                 listed(stopped)
             )
         });
-        Dependents { warnings: warning.into_iter().collect(), ..users }
+        Dependents { warnings: warning.into_iter().chain(self.snapshot_loss(id)).collect(), ..users }
     }
 
     /// The services of other apps that share a network or a volume with an app.

@@ -194,6 +194,7 @@ impl View<'_> {
                 .chain(self.job_warnings(reach))
                 .chain(self.drain_warnings(reach))
                 .chain(self.disk_limit_warnings(reach))
+                .chain(self.snapshot_warnings(reach))
                 .chain(self.cluster_backup_warnings(reach))
                 .chain(self.namesakes())
                 .chain(self.floods())

@@ -94,6 +94,7 @@ pub use task_service::TaskService;
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
 pub use volume_backups::{BackupJob, BackupSource};
+pub use volume_snapshots::{SnapshotAt, SnapshotDuty};
 
 pub use crate::ledger::index::token_checker::{TokenChecker, TokenFault};
 

@@ -15,6 +15,6 @@ impl View<'_> {
     pub fn volume_details(&self, row: VolumeRow) -> VolumeDetails {
         let stored = qualify(self.namespace, &row.name);
         let mirror = VolumeId::from_hex(&row.id).and_then(|id| self.mirror_status(&id, &stored));
-        VolumeDetails { mirror, backup: self.backup_of_row(&row), row }
+        VolumeDetails { mirror, snapshots: self.snapshot_summary(&row), backup: self.backup_of_row(&row), row }
     }
 }

@@ -11,6 +11,7 @@ use rialto_node_base::pool::Pool;
 use rialto_protocol::api::{ErrorCode, listed};
 use rialto_protocol::model::access::Role;
 use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::namespace::namespace_fault;
 
 use super::caller::{Caller, Credential, take_namespace};
 use super::connection::Connection;
@@ -94,6 +95,15 @@ pub async fn authorize(State(authorizer): State<Arc<Authorizer>>, mut request: R
         return response;
     }
     lifetime::limit(caller, authorizer.validity.clone(), next.run(request)).await
+}
+
+/// Admits the caller of a request to a second namespace, in which it needs at least `role`.
+pub async fn admit_to(validity: &Validity, caller: &Caller, namespace: &str, role: Role) -> Result<Caller, Problem> {
+    if let Some(message) = namespace_fault(namespace) {
+        return Err(Problem::invalid(message).at("namespace"));
+    }
+    let (authority, ended) = (caller.authority.clone(), caller.ended.clone());
+    admit(validity, Credential { authority, namespace: Some(namespace.into()), ended }, Access::Namespace(role)).await
 }
 
 /// Takes the request's credential, with the namespace that the request names.

@@ -3,7 +3,8 @@
 use axum::Json;
 use rialto_protocol::api::{
     AppEvent, AppEvents, Changed, ClusterBackupStatus, Envelope, EventRow, Events, Explanation, FrameworkEvent,
-    ImageDetail, LockLine, LockQueue, LogLine, Overview, PullLine, TaskRow, VolumeMoveRow, VolumeRow,
+    ImageDetail, LockLine, LockQueue, LogLine, Overview, PullLine, SnapshotRow, TaskRow, TransferLine, VolumeMoveRow,
+    VolumeRow,
 };
 use rialto_protocol::model::access::Role;
 
@@ -14,7 +15,7 @@ use crate::http::authorize::Access;
 use crate::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, PrometheusText, ServerSentEvents, Session};
 use crate::{
     apps, cluster, dashboard, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi, secrets,
-    tasks, tokens, usage, volume_moves, volumes,
+    tasks, tokens, usage, volume_moves, volume_snapshots, volumes,
 };
 
 /// Needs no credentials.
@@ -450,6 +451,27 @@ fn volume_routes() -> Section {
         get("/v1/volumes/{name}/dumps/{id}", DEPLOYER, crate::volume_backups::download_dump)
             .returns::<Session>()
             .about("Read a backup that holds a dump. `{id}` can be `latest`. The session reads the path `/`."),
+        post("/v1/volumes/{name}/restore", DEPLOYER, crate::volume_restores::from::restore)
+            .for_peers()
+            .returns::<Ndjson<TransferLine>>()
+            .about(
+                "Restore a volume from a snapshot or a backup. The rules of a \
+                 [restore](apps/volumes.md#backup-and-restore) apply. It is abandoned if the client leaves.",
+            ),
+        get("/v1/volumes/{name}/snapshots", VIEWER, volume_snapshots::list)
+            .about("List a volume's snapshots. The list includes those of released volumes with that name."),
+        post("/v1/volumes/{name}/snapshots", DEPLOYER, volume_snapshots::take)
+            .for_peers()
+            .returns::<Ndjson<TransferLine>>()
+            .about("Take a [snapshot](apps/backups.md#snapshots). It is abandoned if the client leaves."),
+        get("/v1/volumes/{name}/snapshots/{id}", DEPLOYER, volume_snapshots::copy)
+            .for_peers()
+            .returns::<Session>()
+            .about("Read a snapshot. The session reads the path `/` as a tar archive."),
+        delete("/v1/volumes/{name}/snapshots/{id}", DEPLOYER, volume_snapshots::delete)
+            .for_peers()
+            .returns::<Reply<SnapshotRow>>()
+            .about("Delete a snapshot. Nothing may be reading it."),
         post("/v1/volumes/{name}/move", DEPLOYER, volume_moves::start)
             .for_peers()
             .returns::<Reply<VolumeMoveRow>>()

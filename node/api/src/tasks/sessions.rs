@@ -58,6 +58,11 @@ pub trait Containers: Send + Sync + 'static {
     ) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
         self.copy_volume(volume, user)
     }
+    /// Connects to a process that serves one read of the open snapshot in the directory `root`.
+    #[doc(hidden)]
+    fn copy_snapshot(&self, _root: &std::path::Path) -> io::Result<Box<dyn Duplex>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Creates the directory of a volume that has no record yet. It has the deletion mark from the start, so that it is
     /// not mistaken for a volume that the ledger has lost.
     #[doc(hidden)]

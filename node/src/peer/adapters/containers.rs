@@ -48,6 +48,10 @@ impl api::Containers for ContainersForApi {
         async move { Ok(Box::new(opened?) as Box<dyn Duplex>) }.boxed()
     }
 
+    fn copy_snapshot(&self, root: &std::path::Path) -> io::Result<Box<dyn Duplex>> {
+        Ok(Box::new(self.sessions()?.copy_snapshot(root)?))
+    }
+
     fn stage_volume(&self, volume: &Volume) -> BoxFuture<'_, io::Result<()>> {
         let (id, name) = (volume.id, volume.name.clone());
         async move {

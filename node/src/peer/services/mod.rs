@@ -12,6 +12,7 @@
 //! - `sibling_hosts` keeps `/etc/hosts` of the tasks on the host network up to date.
 //! - `volume_moves` copies and deletes the data of volumes that move.
 //! - `volume_scan` reports missing and unrecorded volumes, and deletes obsolete anonymous ones.
+//! - `snapshots` takes and deletes the scheduled snapshots of volumes, and reports all snapshots to the brain.
 //! - `secrets` encrypts secrets and distributes their keys.
 //! - `tls` issues or reloads the certificates of the TLS listener.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
@@ -43,6 +44,7 @@ pub mod secrets;
 pub mod shipped;
 mod short_names;
 pub mod sibling_hosts;
+pub mod snapshots;
 pub mod task_network;
 pub mod tls;
 pub mod volume_moves;

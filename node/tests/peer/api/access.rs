@@ -167,6 +167,11 @@ const EXPECTED: &str = "
     POST   /v1/volumes/{name}/release         deployer
     GET    /v1/volumes/{name}/restore         deployer peer
     POST   /v1/volumes/{name}/scrub           deployer peer
+    POST   /v1/volumes/{name}/restore         deployer peer
+    GET    /v1/volumes/{name}/snapshots       viewer
+    POST   /v1/volumes/{name}/snapshots       deployer peer
+    GET    /v1/volumes/{name}/snapshots/{id}  deployer peer
+    DELETE /v1/volumes/{name}/snapshots/{id}  deployer peer
     GET    /v1/whoami                         user
 ";
 

@@ -55,6 +55,7 @@ impl Agent {
 
     /// Deletes the records of one of this machine's volumes.
     pub(in crate::brain) fn erase_volume(&mut self, env: &mut Env, id: &VolumeId) {
+        volumes::forget_snapshots(env, *id);
         env.write_and_apply(Kind::VOLUME, &id.hex(), None, Urgency::Now);
         self.set_volume_size(env, *id, 0);
         volumes::set_missing(env, id, false);

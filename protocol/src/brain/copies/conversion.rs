@@ -395,7 +395,8 @@ impl Work<'_> {
 
     /// Gives the name to the new volume. The older of two volumes wins it, so every peer that knows both agrees.
     fn commit(&self, env: &mut Env, agent: &mut Agent, attempt: &mut Attempt, record: &Conversion) {
-        let (old, is_fresh) = (self.volume, attempt.is_fresh);
+        let has_snapshots = env.state.index().volumes.snapshots.contains_key(&(self.volume.id, env.cx.me()));
+        let (old, is_fresh) = (self.volume, attempt.is_fresh && !has_snapshots);
         volumes::write_volume(env, &Volume { id: record.to, made_at: old.made_at.saturating_sub(1), ..old.clone() });
         env.cx.hold(Effect::Transfer { id: record.transfer, transfer: Transfer::Cancel });
         *attempt = Attempt::default();

@@ -197,6 +197,7 @@ impl OwnCopy {
         record.is_dropped = true;
         volumes::write_copy(env, &id, &record);
         if env.state.index().volumes.get(&env.cx.me(), &id).is_some() {
+            volumes::forget_snapshots(env, id);
             env.write_and_apply(Kind::VOLUME, &id.hex(), None, Urgency::Now);
         }
         let is_alone = block.copies().all(|(peer, _)| peer == env.cx.me());

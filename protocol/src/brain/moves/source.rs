@@ -134,6 +134,9 @@ impl Moves {
         if let Some(volume) = record.volumes.iter().find(|volume| is_converted(&volume.name)) {
             return denied(format!("volume {} is being converted", unqualify(&volume.name).1));
         }
+        if let Some(reason) = volumes::snapshots_in_the_way(env, record) {
+            return denied(reason);
+        }
         if env.changed_hardware().is_some() {
             return denied("the hardware of the volume's machine changed and is not confirmed".into());
         }
@@ -252,7 +255,7 @@ impl Moves {
         check_copies(env, record, is_new)?;
         match env.state.index().volumes.moves.answer(&(me, id)).map(|arrival| &arrival.state) {
             Some(ArrivalState::Refused(reason)) => Err(format!("{target} refused: {reason}")),
-            _ => Ok(()),
+            _ => volumes::snapshots_in_the_way(env, record).map_or(Ok(()), Err),
         }
     }
 

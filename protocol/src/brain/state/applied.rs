@@ -96,6 +96,8 @@ pub(in crate::brain) enum Applied {
         before: u64,
         size: u64,
     },
+    /// The snapshots of a volume, or the failure of its schedule.
+    Snapshots,
     /// A move from the machine `owner`. `record` is the last version if the move was deleted.
     VolumeMove {
         owner: PeerId,

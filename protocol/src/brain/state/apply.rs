@@ -119,6 +119,7 @@ impl State {
             }
             Kind::VOLUME => self.read_volume(cx, owner, id, bytes),
             Kind::VOLUME_SIZE => self.read_volume_size(cx, owner, id, bytes),
+            Kind::SNAPSHOTS => self.read_snapshots(cx, owner, id, bytes),
             Kind::MISSING_VOLUME => self.read_missing_volume(cx, owner, id, bytes.is_some()),
             Kind::ANONYMOUS_VOLUME => self.read_anonymous_volume(cx, owner, id, bytes.is_some()),
             Kind::COPY => self.read_copy(cx, owner, id, bytes),

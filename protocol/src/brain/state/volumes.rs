@@ -13,6 +13,7 @@ use crate::model::Volume;
 use crate::model::backup_record::BackupRecord;
 use crate::model::copy_records::{Conversion, CopyRecord};
 use crate::model::namespace::stored_fault;
+use crate::model::snapshots::SnapshotRecord;
 use crate::model::volume::{Released, SIZE_BYTES_MAX, whole_name_fault};
 use crate::model::volume_move::{Arrival, MOVED_VOLUMES_MAX, VolumeMove};
 
@@ -79,6 +80,21 @@ impl State {
         let id = VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?;
         let size = checked(cx, owner, value, |size: &u64| *size <= SIZE_BYTES_MAX)?.unwrap_or(0);
         Some(Applied::VolumeSize { owner, before: self.index.volume_size(owner, id, size), size })
+    }
+
+    pub(super) fn read_snapshots(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let key = (VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?, owner);
+        match checked(cx, owner, value, SnapshotRecord::is_valid)? {
+            Some(record) => self.index.volumes.snapshots.insert(key, record),
+            None => self.index.volumes.snapshots.remove(&key),
+        };
+        Some(Applied::Snapshots)
     }
 
     pub(super) fn read_missing_volume(

@@ -8,11 +8,13 @@
 //! - `ties`: the tasks and volumes that must share a machine.
 //! - `transit`: the records of moves, and what they mean for tasks.
 //! - `presence`: missing volumes, and the machines that keep anonymous ones.
+//! - `snapshots`: the records of snapshots, and what a move or a removal does to them.
 //! - `renaming`: the volumes that are named after their machine.
 
 mod blocks;
 mod presence;
 mod renaming;
+mod snapshots;
 mod ties;
 mod transit;
 
@@ -36,6 +38,7 @@ pub(super) use blocks::{is_converting, is_fenced, is_mounted_here, new_blocks, o
 pub(crate) use presence::{anonymous_holders, is_missing};
 pub(super) use presence::{set_missing, unavailable};
 pub(super) use renaming::follow_machine_name;
+pub(super) use snapshots::{forget_snapshots, publish_snapshots, snapshots_in_the_way};
 pub(crate) use ties::{Ties, family, is_bound, tasks_tied_to, ties_of};
 pub(crate) use transit::transit_of;
 pub(super) use transit::{

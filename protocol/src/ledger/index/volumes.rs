@@ -9,6 +9,7 @@ use super::volume_moves::VolumeMoves;
 use super::volume_sets::VolumeSet;
 use crate::base::ids::{PeerId, VolumeId};
 use crate::model::Volume;
+use crate::model::snapshots::SnapshotRecord;
 use crate::model::volume::Released;
 
 /// All volumes in the ledger.
@@ -28,6 +29,8 @@ pub struct Volumes {
     pub(crate) missing: VolumeSet,
     /// The anonymous volumes that machines keep for replicas.
     pub(crate) anonymous: VolumeSet,
+    /// The `snapshots` records.
+    pub(crate) snapshots: BTreeMap<(VolumeId, PeerId), SnapshotRecord>,
     /// The disk space that volumes reserve, in bytes.
     sizes: BTreeMap<(PeerId, VolumeId), u64>,
 }
