@@ -4,8 +4,8 @@ use super::blocks::{self, BLOCK_BYTES, Blocks};
 use super::{BLOCK, Bug, Disk, Error, File, Layout, Result};
 
 const SUM_BYTES: u64 = 4;
-/// The maximum number of bytes that [`Image::recompute`] reads at once.
-const RECOMPUTE_BYTES: u64 = 1 << 20;
+/// The maximum number of bytes that a pass over a region reads at once.
+const PASS_BYTES: u64 = 1 << 20;
 
 pub fn checksums_length(layout: Layout, size: u64) -> u64 {
     sum_offset(size.next_multiple_of(layout.region))
@@ -33,13 +33,23 @@ impl<D: Disk> Image<D> {
 
     /// Reads a chunk without verifying it.
     pub fn chunk(&self, chunk: u64) -> Result<Blocks> {
-        let (offset, length) = (chunk * self.layout.chunk, self.layout.chunk);
-        if !self.has_content(offset, length)? {
-            return Ok(Blocks::default());
+        let (sums, data) = self.unverified(chunk * self.layout.chunk, self.layout.chunk)?;
+        Ok(Blocks::new(sums, data))
+    }
+
+    /// Passes each chunk of a region to `visit`, with few reads.
+    pub fn visit_region(&self, region: u64, mut visit: impl FnMut(u64, Blocks) -> Result<()>) -> Result<()> {
+        let (chunks, size) = (self.layout.chunks_of(region), self.layout.chunk);
+        for first in chunks.clone().step_by((PASS_BYTES / size) as usize) {
+            let end = chunks.end.min(first + PASS_BYTES / size);
+            let (sums, data) = self.unverified(first * size, (end - first) * size)?;
+            let mut parts = sums.chunks((size / BLOCK) as usize).zip(data.chunks(size as usize));
+            for chunk in first..end {
+                let blocks = parts.next().map(|(sums, data)| Blocks::new(sums.to_vec(), data.to_vec()));
+                visit(chunk, blocks.unwrap_or_default())?;
+            }
         }
-        let mut data = vec![0; length as usize];
-        self.disk.read(File::Image, offset, &mut data)?;
-        Ok(Blocks::new(self.sums(offset, length)?, data))
+        Ok(())
     }
 
     pub fn write(&self, offset: u64, data: &[u8]) -> Result<()> {
@@ -69,12 +79,9 @@ impl<D: Disk> Image<D> {
 
     /// Makes the checksums of a range match its data.
     pub fn recompute(&self, offset: u64, length: u64) -> Result<()> {
-        let mut data = Vec::new();
-        for start in (offset..offset + length).step_by(RECOMPUTE_BYTES as usize) {
-            let length = RECOMPUTE_BYTES.min(offset + length - start);
-            if self.has_content(start, length)? {
-                data.resize(length as usize, 0);
-                self.disk.read(File::Image, start, &mut data)?;
+        for start in (offset..offset + length).step_by(PASS_BYTES as usize) {
+            let (_, data) = self.unverified(start, PASS_BYTES.min(offset + length - start))?;
+            if !data.is_empty() {
                 self.write_sums(start, &blocks::checksums(&data))?;
             }
         }
@@ -92,6 +99,16 @@ impl<D: Disk> Image<D> {
         let data = self.disk.next_data(File::Image, offset)?.map(|start| start / BLOCK * BLOCK);
         let sum = self.disk.next_data(File::Checksums, sum_offset(offset))?.map(|start| start / SUM_BYTES * BLOCK);
         Ok(data.into_iter().chain(sum).min())
+    }
+
+    /// The checksums and the data of a range. Both are empty for a hole.
+    fn unverified(&self, offset: u64, length: u64) -> Result<(Vec<u32>, Vec<u8>)> {
+        if !self.has_content(offset, length)? {
+            return Ok(Default::default());
+        }
+        let mut data = vec![0; length as usize];
+        self.disk.read(File::Image, offset, &mut data)?;
+        Ok((self.sums(offset, length)?, data))
     }
 
     fn after_change(&self, change: Result<()>, offset: u64, sums: &[u32]) -> Result<()> {

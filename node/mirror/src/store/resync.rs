@@ -130,8 +130,8 @@ impl<D: Disk> Store<D> {
     }
 
     /// Lists each view that has its own content on disk, even if that equals the next newer view's.
-    fn stored(&self, chunk: u64) -> Result<Versions<Stored>> {
-        let mut versions = vec![(IMAGE, Stored { layer: None, blocks: self.image.chunk(chunk)? })];
+    fn stored(&self, chunk: u64, image: Blocks) -> Result<Versions<Stored>> {
+        let mut versions = vec![(IMAGE, Stored { layer: None, blocks: image })];
         let mut found = None;
         for (position, layer) in self.metadata.layers.iter().enumerate().rev() {
             if let Some(blocks) = self.layer(position).read(chunk)? {
@@ -144,9 +144,9 @@ impl<D: Disk> Store<D> {
         Ok(versions)
     }
 
-    fn versions(&self, chunk: u64) -> Result<Versions<Blocks>> {
+    fn versions(&self, chunk: u64, image: Blocks) -> Result<Versions<Blocks>> {
         let mut versions: Versions<Blocks> =
-            self.stored(chunk)?.into_iter().map(|(view, own)| (view, own.blocks)).collect();
+            self.stored(chunk, image)?.into_iter().map(|(view, own)| (view, own.blocks)).collect();
         versions.dedup_by(|older, newer| older.1 == newer.1);
         Ok(versions)
     }
@@ -188,13 +188,14 @@ impl<D: Disk> Store<D> {
     pub(super) fn summarise(&self, region: u64) -> Result<Summary> {
         self.check_region(region)?;
         let mut chunks = BTreeMap::new();
-        for chunk in self.layout().chunks_of(region) {
+        self.image.visit_region(region, |chunk, image| {
             let digests: Versions<Digest> =
-                self.versions(chunk)?.iter().map(|(view, blocks)| (*view, Digest::of(blocks))).collect();
+                self.versions(chunk, image)?.iter().map(|(view, blocks)| (*view, Digest::of(blocks))).collect();
             if digests != [(IMAGE, Digest::Zeros)] {
                 chunks.insert(chunk, digests);
             }
-        }
+            Ok(())
+        })?;
         Ok(Summary { region, chunks })
     }
 
@@ -207,7 +208,8 @@ impl<D: Disk> Store<D> {
             let is_known = theirs.is_some_and(|summary| summary.digest(chunk, view).matches(Digest::of(&blocks)));
             (view, (!is_known).then_some(blocks))
         };
-        Ok(Patch { chunk, views: self.views(), versions: self.versions(chunk)?.into_iter().map(omit_known).collect() })
+        let versions = self.versions(chunk, self.image.chunk(chunk)?)?.into_iter().map(omit_known).collect();
+        Ok(Patch { chunk, views: self.views(), versions })
     }
 
     /// The order of the steps keeps a snapshot that was already right intact at every point.
@@ -231,7 +233,7 @@ impl<D: Disk> Store<D> {
         if patch.views != self.views() {
             return Err(Error::Invalid(format!("the patch for chunk {chunk} comes from a copy with other snapshots")));
         }
-        let stored = self.stored(chunk)?;
+        let stored = self.stored(chunk, self.image.chunk(chunk)?)?;
         let own = |view: u64| &version(&stored, view).unwrap_or(&stored[0].1).blocks;
         let resolve = |(view, content): &(u64, Option<Blocks>)| {
             let mut blocks = content.as_ref().unwrap_or_else(|| own(*view)).clone();
@@ -273,12 +275,13 @@ impl<D: Disk> Store<D> {
     pub(super) fn find_damage(&self, region: u64) -> Result<Vec<(u64, u64)>> {
         self.check_region(region)?;
         let mut found = Vec::new();
-        for chunk in self.layout().chunks_of(region) {
-            let count: usize = self.stored(chunk)?.iter().map(|(_, stored)| stored.blocks.damaged().len()).sum();
+        self.image.visit_region(region, |chunk, image| {
+            let count: usize = self.stored(chunk, image)?.iter().map(|(_, stored)| stored.blocks.damaged().len()).sum();
             if count > 0 {
                 found.push((chunk, count as u64));
             }
-        }
+            Ok(())
+        })?;
         Ok(found)
     }
 
@@ -286,7 +289,7 @@ impl<D: Disk> Store<D> {
     pub(super) fn heal_chunk(&mut self, patch: &Patch) -> Result<Healed> {
         self.check_patch(patch)?;
         let (chunk, mut healed) = (patch.chunk, Healed::default());
-        for (view, Stored { layer, mut blocks }) in self.stored(chunk)? {
+        for (view, Stored { layer, mut blocks }) in self.stored(chunk, self.image.chunk(chunk)?)? {
             let needs_proof = view == IMAGE || !patch.views.contains(&view);
             let theirs = version(&patch.versions, view).and_then(Option::as_ref);
             let repaired = theirs.map(|theirs| blocks.repair_from(theirs, needs_proof)).unwrap_or_default();
