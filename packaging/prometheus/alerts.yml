@@ -21,6 +21,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Machines that are down: {{ $value }}. See `rialto machine ls`."
+      - alert: RialtoClusterBackupFailing
+        expr: max by (job) (rialto_cluster_backup_failed + rialto_cluster_backup_overdue) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of the cluster fails or is overdue. See `rialto backups status`."
       - alert: RialtoPartition
         # Prometheus reaches more peers than one of them does.
         expr: count by (job) (rialto_machines_alive) > min by (job) (rialto_machines_alive)

@@ -315,6 +315,22 @@ tests:
             exp_annotations:
               summary: "The backup of volume shop/data is overdue. See `rialto --namespace team status`."
 
+  - name: the backup of the cluster is overdue
+    interval: 1m
+    input_series:
+      - series: 'rialto_cluster_backup_failed{job="rialto", instance="m1"}'
+        values: 0x30
+      - series: 'rialto_cluster_backup_overdue{job="rialto", instance="m1"}'
+        values: 0x9 1x20
+    alert_rule_test:
+      - {alertname: RialtoClusterBackupFailing, eval_time: 15m}
+      - alertname: RialtoClusterBackupFailing
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: rialto, severity: warning}
+            exp_annotations:
+              summary: "The backup of the cluster fails or is overdue. See `rialto backups status`."
+
   - name: clients' mistakes are not errors
     interval: 1m
     input_series:

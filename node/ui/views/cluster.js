@@ -24,7 +24,11 @@ export function cluster({ root, signal }) {
   /** @type {HTMLElement[] | undefined} */
   let details;
   followCluster(root, signal, (data) => {
-    details ??= [keep(usageCharts(signal)), keep(lockGroup(signal)), ...(can("cluster") ? [keep(backupCard(signal))] : [])];
+    details ??= [
+      keep(usageCharts(signal)),
+      keep(lockGroup(signal)),
+      ...(can("cluster") ? [keep(backupCard(signal))] : []),
+    ];
     const actions = [
       can("cluster") && h("a", { class: "button", href: href("/what-if") }, icon("whatif"), "What if"),
       can("deployer") && h("a", { class: "button primary", href: href("/deploy") }, icon("upload"), "Deploy"),
