@@ -6,10 +6,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, Machine, Output, run, run_within, until};
-use rialto_protocol::api::{BACKUP_PASSPHRASE_VARIABLE, ClusterBackupStatus};
+use rialto_protocol::api::{BACKUP_CREDENTIALS_VARIABLE, BACKUP_PASSPHRASE_VARIABLE, ClusterBackupStatus};
 use serde_json::{Value, json};
 
 use crate::lab_examples_guestbook::{curl, deploy_guestbook, prepare_guestbook};
+use crate::lab_volume_backups::servers::Servers;
 use crate::{Permit, TIMEOUT, app_file, exactly, live, permit, wait_for_output};
 
 const PASSPHRASE: &str = "correct horse";
@@ -45,12 +46,13 @@ fn lose_all_and_restore<'a>(lab: &'a mut Lab, peers: usize, target: &str) -> &'a
         // The lab finds its leftovers through the other files.
         let _ = fs::remove_dir_all(lab.machine(at).data().join("volumes"));
     }
-    restore(lab.machine_mut(peers), target);
+    restore(lab.machine_mut(peers), target, "");
     lab.machine(peers)
 }
 
-fn restore(machine: &mut Machine, target: &str) {
-    machine.spawn_with_variables(&["--restore", target], &[(BACKUP_PASSPHRASE_VARIABLE, PASSPHRASE)]).unwrap();
+fn restore(machine: &mut Machine, target: &str, credentials: &str) {
+    let variables = [(BACKUP_PASSPHRASE_VARIABLE, PASSPHRASE), (BACKUP_CREDENTIALS_VARIABLE, credentials)];
+    machine.spawn_with_variables(&["--restore", target], &variables).unwrap();
     let ready = || match (machine.ready(), machine.exit_code()) {
         (Err(error), Some(_)) => panic!("{error}"),
         (ready, _) => ready.map_err(|error| error.to_string()),
@@ -62,9 +64,9 @@ fn exec(machine: &Machine, task: &str, script: &str) -> String {
     machine.done(&["exec", task, "--", "sh", "-c", script]).unwrap().stdout
 }
 
-/// Deploys `book`, whose volume has backups, and `notes`, whose volume has none.
-fn deploy_book(lab: &Lab, target: &str) {
-    lab.import_web(1).unwrap();
+/// Deploys `book`, whose volume has backups, and `notes`, whose volume has none. The machine `at` imports their image.
+fn deploy_book(lab: &Lab, target: &str, at: usize) {
+    lab.import_web(at).unwrap();
     fs::write(lab.folder().join("title.txt"), "shipped\n").unwrap();
     let service = "image: web, command: sleep 3600, stop_grace_period: 1s";
     let book = format!(
@@ -101,7 +103,7 @@ fn bytes_in(dir: &Path) -> u64 {
 #[test]
 fn one_command_brings_back_the_apps_images_and_volumes_of_a_lost_cluster() {
     let Some((_permit, mut lab, target)) = cluster_with_target(2) else { return };
-    deploy_book(&lab, &target);
+    deploy_book(&lab, &target, 1);
     let enabled = slowly(lab.machine(1), PASSPHRASE, &["backups", "enable", &target]).ok().unwrap();
     assert!(enabled.stderr.contains("keep the passphrase"), "{enabled:?}");
     wait_for_output("the age", lab.machine(0), &["status"], |status| {
@@ -126,7 +128,7 @@ fn one_command_brings_back_the_apps_images_and_volumes_of_a_lost_cluster() {
 fn backups_outlive_their_machine_and_a_recovery_outlives_its_faults() {
     let Some((_permit, mut lab, target)) = cluster_with_target(3) else { return };
     let repository = PathBuf::from(format!("{target}/_cluster"));
-    deploy_book(&lab, &target);
+    deploy_book(&lab, &target, 1);
     let enable = ["backups", "enable", &target, "--keep", "2"];
     slowly(lab.machine(0), PASSPHRASE, &enable).ok().unwrap();
     let refused = slowly(lab.machine(0), "another", &enable);
@@ -183,6 +185,33 @@ fn backups_outlive_their_machine_and_a_recovery_outlives_its_faults() {
     assert!(all.len() == 4 && kept.iter().all(|id| all.contains(id)), "{all:?}");
     lab.machine(3).done(&["backups", "disable"]).unwrap();
     assert_eq!(state(lab.machine(3)).policy, None);
+}
+
+#[test]
+#[ignore = "needs Garage and sshd; run by make soak"]
+fn a_lost_cluster_comes_back_from_s3_and_from_sftp() {
+    let Some(_permit) = permit().filter(|_| rialto_test_support::require_program("restic")) else { return };
+    let mut lab = Lab::new(4).unwrap();
+    let Some(servers) = Servers::start(&lab, lab.machine(3)) else { return };
+    lab.found_with(1).unwrap();
+    let keys = lab.folder().join("keys.env").to_string_lossy().into_owned();
+    fs::write(&keys, &servers.secret).unwrap();
+    lab.machine(0).done(&["secret", "set", "keys", &keys]).unwrap();
+    deploy_book(&lab, &servers.s3, 0);
+    // The second restore finds the volume at another target than the cluster's.
+    for (at, target) in [&servers.s3, &servers.sftp].into_iter().enumerate() {
+        slowly(lab.machine(at), PASSPHRASE, &["backups", "enable", target, "--credentials", &keys]).ok().unwrap();
+        lab.die(at).unwrap();
+        let (fresh, unreachable) = (lab.machine_mut(at + 1), target.replace(":3900", ":1").replace(":2222", ":1"));
+        for (target, credentials, code, cause) in [(target, "", 3, "lacks"), (&unreachable, &keys, 1, "cannot reach")] {
+            let variables = [(BACKUP_PASSPHRASE_VARIABLE, PASSPHRASE), (BACKUP_CREDENTIALS_VARIABLE, credentials)];
+            fresh.spawn_with_variables(&["--restore", target], &variables).unwrap();
+            assert_eq!(fresh.wait_for_exit(BACKING_UP).unwrap(), code);
+            assert!(fresh.log().contains(cause) && !fresh.data().join("restoring").exists(), "{}", fresh.log());
+        }
+        restore(fresh, target, &keys);
+        assert_book_is_back(fresh);
+    }
 }
 
 /// Follows "After the loss of all machines" in the example's README.

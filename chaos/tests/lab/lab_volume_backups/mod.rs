@@ -2,7 +2,7 @@
 
 mod databases;
 mod faults;
-mod servers;
+pub mod servers;
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
