@@ -33,7 +33,6 @@ use crate::tasks::command::send;
 use crate::tasks::sessions::{bridge, require_upgrade};
 use crate::volumes::{find, reject_if_forwarded, send_bare};
 pub use job::Jobs;
-#[allow(unused_imports)]
 pub use read::{open_backup, read_backup};
 pub use schedule::run_schedules;
 

@@ -4,6 +4,7 @@
 //! - `recovery` brings back the volumes of a restored cluster.
 
 mod images;
+mod recovery;
 mod run;
 
 use std::sync::Arc;
@@ -120,7 +121,7 @@ pub async fn serve(api: Arc<Api>) {
         if view(&api, |view| view.has_backup_work()).await? {
             record(&api, BackupChange::Restarted).await?;
         }
-        run::serve(&api).await
+        tokio::try_join!(run::serve(&api), recovery::serve(&api))
     };
     // The work fails only if the brain has stopped.
     let _ = api.closing.run_until_cancelled(work).await;
