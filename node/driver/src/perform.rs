@@ -6,7 +6,7 @@ use rialto_protocol::base::ids::AppId;
 use rialto_protocol::ledger::clock_report::clock_report_to_sign;
 use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::wire::Message;
-use rialto_protocol::{Effect, Event};
+use rialto_protocol::{Effect, Event, Output};
 
 use super::{Driver, Ended, clock};
 use crate::store::Job;
@@ -29,6 +29,10 @@ impl Driver {
         let (mut outputs, mut jobs) = (VecDeque::from(std::mem::take(&mut self.outputs)), Vec::new());
         let mut result = Ok(());
         while let Some(output) = outputs.pop_front() {
+            if let Output::Copy { volume, order } = output {
+                self.ports.network.order_copy(volume, *order);
+                continue;
+            }
             let Ok(effect) = output.into_effect() else {
                 // The output may hold a secret, so the log does not show it.
                 tracing::error!("the driver has no port for an output of the brain");

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use rialto_protocol::base::ids::{ClaimId, MoveId, PeerId};
+use rialto_protocol::base::ids::{ClaimId, MoveId, PeerId, VolumeId};
 use rialto_protocol::lease::Need;
 use rialto_protocol::ledger::record::Frame;
 use rialto_protocol::model::TaskSpec;
+use rialto_protocol::model::copies::CopyOrder;
 use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::permits::PermitRequest;
 use rialto_protocol::rights::RightsRequest;
@@ -29,6 +30,8 @@ pub trait Network: Send {
     fn lock_traffic(&self, _allowed: bool) {}
     /// Starts work on the data of a volume move. Its result arrives as an event.
     fn transfer(&self, _id: MoveId, _transfer: Transfer) {}
+    /// Replaces the order for this machine's copy of a block volume. Its reports arrive as inputs.
+    fn order_copy(&self, _volume: VolumeId, _order: CopyOrder) {}
 }
 
 /// Starts and stops tasks. Calls never block; results arrive as events.

@@ -45,6 +45,7 @@ mod enter;
 mod oci;
 mod shim;
 
+pub use daemon::block_volumes::BlockVolumes;
 pub use daemon::config::{Config, HostResources, Unseal};
 pub use daemon::messages::{Command, ExecutorEvent};
 pub use daemon::sessions::Sessions;

@@ -12,6 +12,7 @@ use rialto_protocol::model::disk_use::{DiskMeasurement, DiskTargets, snapshots_i
 use rialto_protocol::model::volume_scan::anonymous_id;
 
 use crate::anonymous::AnonymousVolumes;
+use crate::block::is_block;
 use crate::caches::Caches;
 use crate::dir::{SHIPPED_PREFIX, TaskDir};
 use crate::snapshots;
@@ -28,7 +29,8 @@ pub fn measure(data: &Path, namespace: &str, targets: &DiskTargets) -> DiskMeasu
     for claim in &targets.tasks {
         measured.tasks.insert(*claim, task_bytes(&TaskDir::at(data.join(TASKS).join(claim.hex()))));
     }
-    for volume in &targets.volumes {
+    // A block volume counts with its size.
+    for volume in targets.volumes.iter().filter(|volume| !is_block(&data.join(VOLUMES).join(volume.hex()))) {
         measured.volumes.insert(*volume, bytes_in(&data.join(VOLUMES).join(volume.hex()).join(DATA)));
         // They have a key of their own, so that no task is blamed for them.
         let bytes = snapshots::lasting_bytes(&data.join(VOLUMES).join(volume.hex()));

@@ -11,6 +11,7 @@
 //! | `log_file` | The log format |
 //! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
 //! | `presence`, `anonymous` | Detects missing volumes; keeps the anonymous volumes of replicas |
+//! | `block` | Tells block volumes from plain ones |
 //! | `caches` | Keeps and evicts the caches of tasks |
 //! | `backup_source` | Shows a snapshot to the task that backs it up |
 //! | `disk_use` | Measures the disk space of tasks and volumes |
@@ -22,6 +23,7 @@
 
 pub mod anonymous;
 pub mod backup_source;
+pub mod block;
 pub mod caches;
 pub mod cdi;
 pub mod control;

@@ -21,6 +21,7 @@ use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::volume_scan::VolumeScan;
 use rialto_storage::state_file;
 
+use crate::block;
 use crate::mounts::clear;
 use crate::volumes::{DATA, LEAVING, VolumeStore};
 
@@ -37,7 +38,7 @@ pub(crate) fn lock_marks() -> MutexGuard<'static, ()> {
 /// Whether a volume's directory has its data. Any `data` with files counts, so that an administrator can put a copy there.
 pub fn is_intact(volume: &Path) -> bool {
     let Ok(entries) = fs::read_dir(volume.join(DATA)) else { return false };
-    if entries.flatten().any(|entry| entry.file_name() != "lost+found") {
+    if block::is_block(volume) || entries.flatten().any(|entry| entry.file_name() != "lost+found") {
         return true;
     }
     let (Ok(stamp), Ok(own)) = (fs::read_to_string(volume.join(STAMP)), identity(volume)) else { return false };
@@ -106,19 +107,23 @@ impl VolumeStore {
 
     /// Whether the volume has had a directory, and has none or an empty replacement now.
     pub fn is_missing(&self, id: VolumeId) -> bool {
-        self.is_marked(id) && !is_intact(&self.dir(id))
+        self.is_marked(id) && !self.is_block(id) && !is_intact(&self.dir(id))
     }
 
     /// Fails if the data of the volume with this stored name is missing.
     pub fn require(&self, id: VolumeId, name: &str) -> io::Result<()> {
         let missing = || io::Error::other(format!("the data of volume {} is missing", unqualify(name).1));
-        if self.is_missing(id) { Err(missing()) } else { Ok(()) }
+        if self.is_missing(id) { Err(missing()) } else { block::require_mount(&self.dir(id)) }
     }
 
     /// Marks a volume that has its data, so that it is never created again.
     pub fn hold(&self, id: VolumeId) -> io::Result<()> {
         let _marking = lock_marks();
-        if self.is_marked(id) { Ok(()) } else { self.stamp(id).and_then(|()| self.write_mark(id, None)) }
+        if self.is_marked(id) || self.is_block(id) {
+            Ok(())
+        } else {
+            self.stamp(id).and_then(|()| self.write_mark(id, None))
+        }
     }
 
     /// Makes the stamp name the current directories.
@@ -168,10 +173,10 @@ impl VolumeStore {
     pub fn create_marks(&self, used: &BTreeSet<VolumeId>) -> io::Result<()> {
         let draft = self.marks().with_extension("new");
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&draft)?;
-        for id in ids_in(&self.0).into_iter().filter(|id| self.data(*id).is_dir()) {
+        for id in ids_in(&self.0).into_iter().filter(|id| !self.is_block(*id) && self.data(*id).is_dir()) {
             self.stamp(id)?;
         }
-        for id in used {
+        for id in used.iter().filter(|id| !self.is_block(**id)) {
             File::create(draft.join(id.hex()))?;
         }
         File::open(&draft)?.sync_all()?;
@@ -183,7 +188,7 @@ impl VolumeStore {
     /// volumes that have their data.
     pub fn scan(&self, recorded: &[Volume]) -> VolumeScan {
         let mut scan = VolumeScan::default();
-        for volume in recorded {
+        for volume in recorded.iter().filter(|volume| !self.is_block(volume.id)) {
             let (id, _marking) = (volume.id, lock_marks());
             if self.is_missing(id) {
                 scan.missing.insert(id);
@@ -200,7 +205,7 @@ impl VolumeStore {
         for volume in recorded {
             others.remove(&volume.id);
         }
-        for id in others {
+        for id in others.into_iter().filter(|id| !self.is_block(*id)) {
             let (dir, _marking) = (self.dir(id), lock_marks());
             if self.is_removed(id) || dir.join(LEAVING).exists() {
                 continue;

@@ -28,6 +28,7 @@ use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::namespace::{cli_for, namespace_fault, unqualify};
 use rialto_protocol::model::volume::whole_name_fault;
 
+use super::block;
 use super::mounts::clear;
 use super::presence::lock_marks;
 use super::snapshots;
@@ -79,6 +80,7 @@ impl VolumeStore {
             let path = self.0.join(&name);
             let done = match VolumeId::from_hex(&name) {
                 _ if name.starts_with(GOING) => snapshots::remove_volume(&path),
+                Some(id) if self.is_block(id) => Ok(()),
                 Some(id) if path.join(LEAVING).exists() => match known.contains(&id) {
                     true => self.mark(id, false),
                     false => self.remove(id),
@@ -114,7 +116,7 @@ impl VolumeStore {
     /// Names the directory and the remedy if a volume has data but no record, as after a repair of the ledger.
     fn unrecorded_warning(&self, id: VolumeId, known: &BTreeSet<VolumeId>) -> Option<String> {
         let dir = self.dir(id);
-        if known.contains(&id) || dir.join(LEAVING).exists() || !self.data(id).is_dir() {
+        if known.contains(&id) || self.is_block(id) || dir.join(LEAVING).exists() || !self.data(id).is_dir() {
             return None;
         }
         let stored = fs::read_to_string(dir.join("name")).unwrap_or_default();
@@ -149,12 +151,15 @@ impl VolumeStore {
 
     /// The namespace of a volume that has a directory, and otherwise the default one.
     pub fn namespace_of(&self, id: VolumeId) -> String {
-        let stored = fs::read_to_string(self.dir(id).join("name")).unwrap_or_default();
-        unqualify(stored.trim_end()).0.into()
+        let stored = (!self.is_block(id)).then(|| fs::read_to_string(self.dir(id).join("name")).ok());
+        unqualify(stored.flatten().unwrap_or_default().trim_end()).0.into()
     }
 
     /// Sets or clears the deletion mark.
     pub fn mark(&self, id: VolumeId, leaving: bool) -> io::Result<()> {
+        if self.is_block(id) {
+            return Ok(());
+        }
         let (mark, _marking) = (self.dir(id).join(LEAVING), lock_marks());
         reserve::for_deletion(self.0.parent().unwrap_or(&self.0), || self.set_removed(id, leaving))?;
         match leaving {
@@ -174,7 +179,7 @@ impl VolumeStore {
     pub fn make(&self, id: VolumeId, name: &str) -> io::Result<PathBuf> {
         self.require(id, name)?;
         let data = self.data(id);
-        if !data.is_dir() {
+        if !self.is_block(id) && !data.is_dir() {
             self.make_empty(id, name)?;
             fs::DirBuilder::new().recursive(true).mode(0o755).create(&data)?;
         }
@@ -184,12 +189,18 @@ impl VolumeStore {
     /// Creates the volume's directory without `data`, and returns it.
     pub fn make_empty(&self, id: VolumeId, name: &str) -> io::Result<PathBuf> {
         let dir = self.dir(id);
+        if self.is_block(id) {
+            return block::require_mount(&dir).map(|()| dir);
+        }
         fs::DirBuilder::new().recursive(true).mode(0o711).create(&dir)?;
         fs::write(dir.join("name"), format!("{name}\n")).map(|()| dir)
     }
 
     /// Deletes a volume or a copy once no pass of a move uses it. `keep_complete` spares a copy that was verified.
     pub fn discard(&self, id: VolumeId, keep_complete: bool) -> io::Result<()> {
+        if self.is_block(id) {
+            return Ok(());
+        }
         for _ in 0..DISCARD_TRIES {
             match lock_restore(&self.dir(id)) {
                 Ok(Some(_lock)) if keep_complete && self.data(id).is_dir() => return Ok(()),
@@ -202,8 +213,11 @@ impl VolumeStore {
         Err(io::Error::other("the volume is still locked"))
     }
 
-    /// Deletes the volume and its content.
+    /// Deletes a plain volume and its content.
     pub fn remove(&self, id: VolumeId) -> io::Result<()> {
+        if self.is_block(id) {
+            return Ok(());
+        }
         let going = self.going(id);
         let marking = lock_marks();
         let renamed =
@@ -223,7 +237,7 @@ impl VolumeStore {
 }
 
 /// Deletes the remains of a restore, unless it is still running.
-fn settle(volume: &Path) -> io::Result<()> {
+pub(crate) fn settle(volume: &Path) -> io::Result<()> {
     let staging = volume.join(RESTORING);
     if !staging.exists() {
         return Ok(());
@@ -236,6 +250,7 @@ fn settle(volume: &Path) -> io::Result<()> {
 
 /// Tries to take the restore lock. Returns `None` if another process holds it.
 pub fn lock_restore(volume: &Path) -> io::Result<Option<Flock<fs::File>>> {
+    block::require_mount(volume)?;
     let lock = fs::File::options().create(true).append(true).open(volume.join("restore.lock"))?;
     match Flock::lock(lock, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => Ok(Some(lock)),

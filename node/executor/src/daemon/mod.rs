@@ -5,6 +5,7 @@
 //! | `config`, `messages` | Settings, commands and events |
 //! | `supervisor` | One job per task: prepares the image, starts the shim, follows it to the exit |
 //! | `prepare` | Obtains a replacement's image, secrets and mounts ahead of its start |
+//! | `block_volumes` | Waits for the mounts of block volumes |
 //! | `task_table` | The phase, last report and stop request of each task |
 //! | `shipped`, `written_file` | Mounts the content that ships with an app; the copy of a file that tasks write to |
 //! | `fork_client` | Starts shims through the fork server |
@@ -20,6 +21,7 @@
 //! | `null` | An executor that runs nothing |
 
 mod adopt;
+pub(super) mod block_volumes;
 pub(super) mod config;
 pub mod deadlines;
 mod docker_socket;

@@ -88,7 +88,8 @@ impl Sessions {
         user: Option<&str>,
         room: Option<u64>,
     ) -> io::Result<UnixStream> {
-        let room = room.map(|bytes| bytes.to_string()).unwrap_or_default();
+        // A block volume's size is its limit, and counts already.
+        let room = room.filter(|_| !self.0.volumes.is_block(id)).map(|bytes| bytes.to_string()).unwrap_or_default();
         // A volume that no task has used yet has no directory, so create it.
         let dir = self.0.volumes.around(id, name)?;
         spawn(&self.0, &[VOLUME_FLAG.as_ref(), dir.as_os_str(), user.unwrap_or_default().as_ref(), room.as_ref()])

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use rialto_node_base::pool::{Permit, Pool};
@@ -32,6 +32,7 @@ use tracing::warn;
 
 use self::images::TaskImages;
 use super::adopt::conclude;
+use super::block_volumes::BlockVolumes;
 use super::config::Config;
 use super::etc::HostEtc;
 use super::fork_client::ForkClient;
@@ -65,6 +66,7 @@ pub(super) struct Supervisor {
     pub images: Images,
     pub volumes: VolumeStore,
     pub anonymous: AnonymousVolumes,
+    pub block_volumes: OnceLock<Box<dyn BlockVolumes>>,
     /// Notified when a start may have created a volume or found one missing.
     pub volumes_used: Notify,
     /// The devices assigned to each task. An assignment is recorded here before the task's plan is written.
@@ -80,7 +82,7 @@ pub(super) struct Supervisor {
     etc: HostEtc,
     shims: ForkClient,
     /// Limits each namespace's concurrent starts. More would only compete for the same CPUs.
-    starts: Pool,
+    pub starts: Pool,
     /// Cancelled when the executor is dropped. Jobs end then, but containers keep running.
     pub quit: CancellationToken,
     /// Keeps the descriptor that `config.shim` refers to open.
@@ -131,6 +133,7 @@ impl Supervisor {
         Ok(Self {
             etc,
             anonymous: AnonymousVolumes::at(&config.data),
+            block_volumes: OnceLock::new(),
             volumes_used: Notify::new(),
             parent_cgroups: ParentCgroups::new(hierarchies.clone(), &config.prefix),
             shims: ForkClient::new(config.shim.clone(), &config.data.join(TASKS), quit.clone()),
@@ -158,6 +161,11 @@ impl Supervisor {
 
     pub fn tasks(&self) -> PathBuf {
         self.config.data.join(TASKS)
+    }
+
+    /// The cgroup of a task, from the root of a hierarchy.
+    pub fn cgroup(&self, claim: ClaimId) -> String {
+        format!("/{}/{}", self.config.prefix.trim_matches('/'), claim.hex())
     }
 
     fn bench(&self) -> PathBuf {
@@ -237,8 +245,13 @@ impl Supervisor {
     ) {
         let ordered = Instant::now();
         self.emit(ExecutorEvent::Task { claim, report: TaskReport::Starting }).await;
-        let ready = tokio::select! {
-            ready = async { self.admit(claim, &spec).await?; self.prepare(&spec).await } => ready,
+        let prepared = async {
+            self.admit(claim, &spec).await?;
+            let (images, leases, secrets, permit) = self.prepare(&spec).await?;
+            Ok((images, leases, secrets, self.attach_volumes(claim, &spec, permit).await?))
+        };
+        let ready: Result<_, String> = tokio::select! {
+            ready = prepared => ready,
             _ = stop_requests.wait_for(|request| request.stop_by.is_some()) => Err("the task was stopped before it started".into()),
         };
         let launched = match ready {

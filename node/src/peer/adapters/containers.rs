@@ -42,10 +42,13 @@ impl api::Containers for ContainersForApi {
         user: Option<String>,
         room: Option<u64>,
     ) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
-        let opened = self
-            .sessions()
-            .and_then(|sessions| sessions.copy_volume_within(volume.id, &volume.name, user.as_deref(), room));
-        async move { Ok(Box::new(opened?) as Box<dyn Duplex>) }.boxed()
+        let (id, name) = (volume.id, volume.name.clone());
+        async move {
+            let sessions = self.sessions()?;
+            sessions.wait_for_volume(id).await?;
+            Ok(Box::new(sessions.copy_volume_within(id, &name, user.as_deref(), room)?) as Box<dyn Duplex>)
+        }
+        .boxed()
     }
 
     fn copy_snapshot(&self, root: &std::path::Path) -> io::Result<Box<dyn Duplex>> {

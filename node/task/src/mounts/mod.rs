@@ -36,10 +36,11 @@ use rialto_protocol::steward::array::anonymous_owner;
 use serde::{Deserialize, Serialize};
 
 use super::anonymous::AnonymousVolumes;
+use super::block;
 use super::dir::{Image, Plan, TaskDir};
 use super::passwd::User;
 use super::userns::{Remap, Users, outside};
-use super::volumes::VolumeStore;
+use super::volumes::{VolumeStore, settle};
 pub use populate::{clear, set_metadata};
 pub use volume_lock::{Held, alone};
 pub(crate) use volume_lock::{bar_starts, reading};
@@ -219,6 +220,11 @@ pub fn lay(
         let subpath = subpaths.get(at).filter(|_| *source == Source::Volume);
         if *source == Source::Volume {
             let volume = from.parent().ok_or(io::ErrorKind::InvalidInput)?;
+            block::require_mount(volume).map_err(|error| context("cannot prepare the volume at", error))?;
+            if block::is_block(volume) {
+                // No sweep deletes the remains of a restore here. The task may need their space, but can run without.
+                let _ = settle(volume);
+            }
             let ready = || if *fill && subpath.is_none() { populate::fill(root, at, from, plan.remap) } else { Ok(()) };
             held.push(
                 volume_lock::shared(volume, ready).map_err(|error| context("cannot prepare the volume at", error))?,

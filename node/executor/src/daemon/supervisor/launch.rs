@@ -175,7 +175,7 @@ impl Supervisor {
         Plan {
             version: VERSION,
             claim: claim.hex(),
-            cgroup: format!("/{}/{}", self.config.prefix.trim_matches('/'), claim.hex()),
+            cgroup: self.cgroup(claim),
             hostname: String::new(),
             image,
             step_images: Vec::new(),
