@@ -59,19 +59,28 @@ struct Receiver {
 /// Receives a pass into the copy with this ID. A failure deletes the copy, unless another pass has it.
 pub fn pass(store: &VolumeStore, id: VolumeId, name: &str, queue: mpsc::Receiver<Batch>) -> io::Result<()> {
     let dir = store.make_empty(id, name)?;
-    let lock = lock_restore(&dir)?.filter(|_| !dir.join(DATA).exists());
+    // A new block volume has an empty `data`, which the last pass replaces.
+    let is_block = store.is_block(id);
+    let is_new = || fs::read_dir(dir.join(DATA)).map_or(true, |mut entries| is_block && entries.next().is_none());
+    let lock = lock_restore(&dir)?.filter(|_| is_new());
     let _lock = lock.ok_or_else(|| malformed("another pass has written this copy"))?;
     let result = fill(&dir, queue);
     if result.is_err() {
         // The brain deletes the copy too, once it learns of the failure. A full disk should not wait for that.
         let _ = store.remove(id);
     }
-    result
+    result.map_err(|error| match error.kind() {
+        io::ErrorKind::StorageFull if is_block => io::Error::other("its data does not fit; raise its size"),
+        _ => error,
+    })
 }
 
 fn fill(dir: &Path, mut queue: mpsc::Receiver<Batch>) -> io::Result<()> {
     let arriving = dir.join(ARRIVING);
-    fs::create_dir_all(&arriving)?;
+    // The parent may be a mount point, which only its copy creates.
+    if !arriving.is_dir() {
+        fs::create_dir(&arriving)?;
+    }
     let next = || queue.blocking_recv().ok_or_else(|| io::Error::other("the connection was lost"));
     let receiver = apply_pass(&arriving, false, next)?;
     syncfs(&receiver.root)?;
