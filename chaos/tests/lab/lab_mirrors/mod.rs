@@ -1,6 +1,7 @@
 //! Databases on mirrored volumes keep every acknowledged commit when their machine dies.
 
 mod databases;
+mod faults;
 
 use std::time::{Duration, Instant};
 
@@ -14,13 +15,17 @@ use databases::{Databases, VOLUMES};
 const OUTSIDE: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(150);
 
-/// Waits until the cluster can lose any machine. Returns the index of the one that runs PostgreSQL.
-fn settle(lab: &Lab) -> usize {
+fn wait_for_voters(lab: &Lab) {
     let votes = || match lab.machine(0).api::<Envelope<Locks>>("/v1/locks") {
         Ok(locks) if locks.data.voters.len() == 3 && locks.data.quorum => Ok(()),
         other => Err(format!("{other:?}")),
     };
     until("three voters", PATIENCE, votes).unwrap();
+}
+
+/// Waits until the cluster can lose any machine. Returns the index of the one that runs PostgreSQL.
+fn settle(lab: &Lab) -> usize {
+    wait_for_voters(lab);
     let mut primary = String::new();
     for machine in &lab.machines()[..OUTSIDE] {
         machine.sees(3, PATIENCE).unwrap();
