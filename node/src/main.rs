@@ -1,6 +1,6 @@
 //! The entry point of `rialtod`. Under the name `rialto` it is the CLI. Otherwise it selects a role: a task's shim, a
-//! container session, a forecast, the generator of the manual page and completions, a stop request to a running peer, a
-//! request to join a cluster, or the peer itself.
+//! container session, a volume's copy, a forecast, the generator of the manual page and completions, a stop request to a
+//! running peer, a request to join a cluster, or the peer itself.
 
 mod allocator;
 
@@ -45,6 +45,9 @@ fn main() -> ExitCode {
     }
     if role.as_ref().is_some_and(|role| role == "enter") {
         executor::enter_main(args);
+    }
+    if role.as_ref().is_some_and(|role| role == "volume") {
+        rialto_node_block::volume_main(args);
     }
     if role.as_ref().is_some_and(|role| role == "foresee") {
         return rialto_node::foresee::main();

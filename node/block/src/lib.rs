@@ -1,4 +1,29 @@
 //! Block volumes on a real machine: the process of each copy, and the daemon's access to those processes.
+//!
+//! | Module | Runs in | Purpose |
+//! |---|---|---|
+//! | `copies` | The daemon | Starts, adopts and replaces the processes, and accepts their connections |
+//! | `process` | `rialtod volume` | Drives the state machine of `rialto-node-mirror` |
+//! | [`frontend`] | `rialtod volume` | Shows the volume as a mounted file system |
+//! | [`disk`] | `rialtod volume` | The files of the store |
+//! | `control`, `greeting` | Both | The protocol between the two, and the first bytes on the network |
+//! | `layout`, `tasks` | Both | A copy's directory, and the tasks that use its volume |
 
+mod control;
+mod copies;
 pub mod disk;
 pub mod frontend;
+mod greeting;
+mod layout;
+mod process;
+mod tasks;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use copies::{Copies, Daemon, MountedSnapshot, Settings, end_orphans};
+pub use process::volume_main;
+
+/// A panic ends a copy's process, and the daemon's values are valid after each statement.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,98 @@
+//! Accepts the connections of other machines' copies, and hands each to the process of its volume.
+
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, warn};
+
+use super::connection;
+use crate::control::{self, Request};
+use crate::greeting;
+use crate::layout::Layout;
+
+/// The number of connections that may owe their greeting. A further one displaces the oldest.
+const STRANGERS_MAX: usize = 64;
+const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+const BIND_PAUSE: Duration = Duration::from_secs(2);
+/// The pause after a failed `accept`, for example without free descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The bound port, or the reason why there is none.
+pub(super) type Port = Result<u16, String>;
+
+/// Listens until it is dropped.
+pub(super) struct Listener {
+    pub port: watch::Receiver<Option<Port>>,
+    task: JoinHandle<()>,
+}
+
+impl Listener {
+    pub fn start(runtime: &tokio::runtime::Handle, address: SocketAddr, data: PathBuf) -> Self {
+        let (announce, port) = watch::channel(None);
+        Self { port, task: runtime.spawn(listen(address, data, announce)) }
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn listen(address: SocketAddr, data: PathBuf, port: watch::Sender<Option<Port>>) {
+    let listener = loop {
+        let bound = TcpListener::bind(address).await.and_then(|bound| Ok((bound.local_addr()?.port(), bound)));
+        match bound {
+            Ok((number, listener)) => {
+                port.send_replace(Some(Ok(number)));
+                break listener;
+            }
+            Err(error) => {
+                let reason = format!("cannot listen for other copies on {address}: {error}");
+                if port.send_replace(Some(Err(reason.clone()))).is_none() {
+                    warn!("{reason}");
+                }
+                sleep(BIND_PAUSE).await;
+            }
+        }
+    };
+    let mut strangers: VecDeque<JoinHandle<()>> = VecDeque::new();
+    loop {
+        let Ok((stream, sender)) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        strangers.retain(|task| !task.is_finished());
+        if strangers.len() == STRANGERS_MAX {
+            strangers.pop_front().inspect(|oldest| oldest.abort());
+        }
+        let data = data.clone();
+        strangers.push_back(tokio::spawn(async move {
+            if let Ok(Err(error)) = timeout(GREETING_TIMEOUT, hand_over(stream, data)).await {
+                debug!(%sender, %error, "refused a connection to a copy");
+            }
+        }));
+    }
+}
+
+async fn hand_over(mut stream: TcpStream, data: PathBuf) -> io::Result<()> {
+    let mut bytes = [0; greeting::LENGTH];
+    stream.read_exact(&mut bytes).await?;
+    let (volume, from) = greeting::decode(&bytes).ok_or(io::ErrorKind::InvalidData)?;
+    let control = connection::connect(&Layout::new(&data, volume)).await?;
+    let (request, socket) = (control::encode(&Request::Link { from }), [stream.as_raw_fd()]);
+    // The buffer of a new connection has room for the request.
+    let (rights, flags) = ([ControlMessage::ScmRights(&socket)], MsgFlags::MSG_NOSIGNAL);
+    sendmsg::<()>(control.as_raw_fd(), &[IoSlice::new(&request)], &rights, flags, None)?;
+    Ok(())
+}

@@ -1,0 +1,347 @@
+//! Mounts the volume when the state machine says so, looks after the mount, and knows who uses it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, TryLockError};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use rialto_node_mirror::{Input, Reply, Request, Step};
+use tracing::{info, warn};
+
+use super::device::{Image, Snapshot};
+use super::engine::{Queue, State};
+use super::{Driver, fail};
+use crate::control::EXIT_MISSING;
+use crate::frontend::{self, Mounted, Options};
+use crate::layout::Layout;
+use crate::lock;
+use crate::tasks::{self, Tasks};
+
+const CHECK_PERIOD: Duration = Duration::from_millis(500);
+const TRIM_PERIOD: Duration = Duration::from_secs(24 * 3600);
+/// The first trim comes sooner, so that a machine that restarts daily has one too.
+const FIRST_TRIM: Duration = Duration::from_secs(3600);
+/// The searches for SQLite's files begin at the first period, and double up to the second.
+const SEARCH_PERIODS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(3600));
+/// How long a task may take from its attachment to its first process.
+const START_TIME_MAX: Duration = Duration::from_secs(60);
+/// How long another user may take to lock the volume.
+const LOCK_TIME_MAX: Duration = Duration::from_secs(3);
+/// How long a request waits for the volume to be mounted or released. The daemon repeats the former.
+const PATIENCE: Duration = Duration::from_secs(1);
+const SNAPSHOT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(10);
+/// The lock files that the users of a volume hold in its root.
+const LOCKS: [&str; 2] = ["lock", "restore.lock"];
+
+pub(super) struct Front {
+    pub steps: Queue<Step>,
+    tasks: Tasks,
+    /// Its holder may wait for the device, so nothing on the path of a request takes it.
+    mount: Mutex<Option<Mount>>,
+    users: Mutex<Users>,
+}
+
+struct Mount {
+    mounted: Mounted,
+    options: Options,
+    /// The size to which only a new mount can grow the file system.
+    pending_size: Option<u64>,
+    next_trim: Instant,
+    next_search: Instant,
+    search_period: Duration,
+}
+
+#[derive(Default)]
+struct Users {
+    /// The tasks that have no process yet, by cgroup.
+    starting: BTreeMap<String, Starting>,
+    /// The cgroups of the other tasks, in case their list on the disk is deleted.
+    started: BTreeSet<String>,
+    /// When a user that is no task last got the volume.
+    opened: Option<Instant>,
+    /// The snapshot of each mount.
+    snapshots: BTreeMap<u64, u64>,
+    last_mount: u64,
+    is_exiting: bool,
+    must_force: bool,
+}
+
+struct Starting {
+    since: Instant,
+    /// Whether it may have bound a mount that has gone since.
+    is_doomed: bool,
+}
+
+impl Front {
+    pub fn new(layout: &Layout) -> Self {
+        Self { steps: Queue::new(), tasks: Tasks::of(layout), mount: Mutex::default(), users: Mutex::default() }
+    }
+
+    /// Kills the running tasks now, and the starting ones when they appear.
+    pub fn kill_tasks(&self) {
+        lock(&self.users).starting.values_mut().for_each(|task| task.is_doomed = true);
+        self.tasks.kill();
+    }
+
+    fn check_starting_tasks(&self) {
+        let Users { starting, started, .. } = &mut *lock(&self.users);
+        starting.retain(|cgroup, task| {
+            let has_started = tasks::is_running(cgroup);
+            if has_started {
+                started.retain(|other| tasks::is_running(other));
+                started.insert(cgroup.clone());
+            }
+            if has_started && task.is_doomed {
+                tasks::kill(cgroup);
+            }
+            !has_started && task.since.elapsed() < START_TIME_MAX
+        });
+    }
+
+    /// A task that came and went between two checks still counts as starting, but only while it could lock the volume.
+    fn is_used(&self, mount: &Mount) -> bool {
+        let users = lock(&self.users);
+        let mut given = users.starting.values().map(|task| task.since).chain(users.opened);
+        if given.any(|since| since.elapsed() < LOCK_TIME_MAX) {
+            return true;
+        }
+        drop(users);
+        let is_held = |file: File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+        let is_locked = || {
+            mount.mounted.with_root(|root| Ok(LOCKS.iter().any(|name| File::open(root.join(name)).is_ok_and(is_held))))
+        };
+        self.tasks.are_running() || is_locked().unwrap_or(false)
+    }
+
+    /// The shim of a task that has just ended holds its lock for a moment longer.
+    fn becomes_unused(&self, mount: &Mount) -> bool {
+        !self.tasks.are_running() && wait_for(PATIENCE, || !self.is_used(mount))
+    }
+}
+
+impl Driver {
+    /// `own_lock` is the process's lock file.
+    pub fn run_front(&'static self, own_lock: &File) {
+        loop {
+            // No daemon could reach the process any more, and its writes would be lost.
+            if own_lock.metadata().is_ok_and(|file| file.nlink() == 0) {
+                let users = lock(&self.front.users);
+                users.started.iter().chain(users.starting.keys()).for_each(|cgroup| tasks::kill(cgroup));
+                fail(EXIT_MISSING, "the copy's directory was deleted");
+            }
+            let step = self.front.steps.pop(CHECK_PERIOD);
+            self.front.check_starting_tasks();
+            let mut mount = lock(&self.front.mount);
+            if let Some(step) = step {
+                let result = self.take_step(step, &mut mount).map_err(|error| error.to_string());
+                self.measure(mount.as_ref());
+                self.input(Input::Stepped(result));
+            } else {
+                self.look_after(&mut mount);
+                self.measure(mount.as_ref());
+            }
+        }
+    }
+
+    fn take_step(&'static self, step: Step, mount: &mut Option<Mount>) -> io::Result<()> {
+        match step {
+            Step::Format { size } => self.mount(size, true)?.mounted.unmount(),
+            Step::Mount { size } => {
+                *mount = Some(self.mount(size, false)?);
+                info!("mounted the volume");
+                Ok(())
+            }
+            Step::Grow { size } => {
+                let mount = mount.as_mut().ok_or(io::ErrorKind::NotConnected)?;
+                mount.pending_size = Some(size);
+                if mount.mounted.grow(size)? {
+                    (mount.options.size, mount.pending_size) = (size, None);
+                } else {
+                    info!("without CAP_SYS_RESOURCE, the volume grows when its task restarts or it is nearly full");
+                }
+                Ok(())
+            }
+            Step::Unmount { is_forced } => {
+                let must_force = lock(&self.front.users).must_force;
+                if !is_forced && !must_force && mount.as_ref().is_some_and(|mount| self.front.is_used(mount)) {
+                    return Err(io::Error::new(io::ErrorKind::ResourceBusy, "the volume is in use"));
+                }
+                self.unmount(mount);
+                info!("unmounted the volume");
+                Ok(())
+            }
+            _ => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    fn mount(&'static self, size: u64, format: bool) -> io::Result<Mount> {
+        let options = Options { size, format, sync: self.engine.is_sync_always(), ..Options::default() };
+        let mounted = frontend::mount(Arc::new(Image(self)), &self.layout.mount_point(), options)?;
+        let (now, search_period) = (Instant::now(), SEARCH_PERIODS.0);
+        let (next_trim, next_search) = (now + FIRST_TRIM, now + search_period);
+        Ok(Mount { mounted, options, pending_size: None, next_trim, next_search, search_period })
+    }
+
+    /// No task may outlive its mount.
+    fn unmount(&self, mount: &mut Option<Mount>) {
+        self.front.kill_tasks();
+        if let Some(Err(error)) = mount.take().map(|mount| mount.mounted.unmount()) {
+            warn!(%error, "the volume was unmounted without its last unflushed writes");
+        }
+    }
+
+    /// Grows the file system where the kernel refuses to grow a mounted one.
+    fn mount_again(&'static self, mount: &mut Option<Mount>, size: u64) {
+        self.unmount(mount);
+        match self.mount(size, false) {
+            Ok(grown) => *mount = Some(grown),
+            Err(error) => {
+                warn!(%error, "cannot mount the grown volume");
+                self.input(Input::Remount);
+            }
+        }
+    }
+
+    fn look_after(&'static self, slot: &mut Option<Mount>) {
+        let Some(mount) = slot else { return };
+        if mount.mounted.has_failed() {
+            return self.input(Input::Remount);
+        }
+        if let Some(size) = mount.pending_size {
+            let is_nearly_full = mount.mounted.usage().is_ok_and(|usage| usage.available < usage.used / 20);
+            if is_nearly_full || !self.front.is_used(mount) {
+                return self.mount_again(slot, size);
+            }
+        }
+        if let Err(error) = self.apply_sync(mount) {
+            warn!(%error, "cannot change the mount option `sync`");
+            return self.input(Input::Remount);
+        }
+        let now = Instant::now();
+        if now >= mount.next_search {
+            mount.search_period = (mount.search_period * 2).min(SEARCH_PERIODS.1);
+            mount.next_search = now + mount.search_period;
+            let has_sqlite_wal = mount.mounted.has_sqlite_wal();
+            self.outbox.reports(|reports| reports.has_sqlite_wal = has_sqlite_wal);
+        }
+        if now >= mount.next_trim {
+            mount.next_trim = now + TRIM_PERIOD;
+            mount.mounted.trim().unwrap_or_else(|error| warn!(%error, "cannot trim the volume"));
+        }
+    }
+
+    fn apply_sync(&self, mount: &mut Mount) -> io::Result<()> {
+        let sync = self.engine.is_sync_always();
+        if sync != mount.options.sync {
+            mount.mounted.set_sync(sync)?;
+            mount.options.sync = sync;
+        }
+        Ok(())
+    }
+
+    fn measure(&self, mount: Option<&Mount>) {
+        if let Some(Ok(usage)) = mount.map(|mount| mount.mounted.usage()) {
+            self.outbox.reports(|reports| reports.used = usage.used);
+        }
+    }
+
+    fn is_serving(&self) -> bool {
+        self.outbox.reports(|reports| reports.state().is_some_and(|state| state.is_mounted))
+            && !lock(&self.front.users).is_exiting
+    }
+
+    /// Gives the mounted volume to a user. `cgroup` is that of a starting task.
+    pub fn attach(&'static self, cgroup: Option<String>) -> io::Result<()> {
+        wait_for(PATIENCE, || self.is_serving());
+        let mut slot = lock(&self.front.mount);
+        let growing = slot.as_ref().and_then(|mount| Some((mount, mount.pending_size?)));
+        if let Some((_, size)) = growing.filter(|(mount, _)| self.is_serving() && self.front.becomes_unused(mount)) {
+            self.mount_again(&mut slot, size);
+        }
+        let mount = slot.as_mut().filter(|mount| self.is_serving() && !mount.mounted.has_failed());
+        let mount = mount.ok_or_else(not_mounted)?;
+        self.apply_sync(mount)?;
+        let Some(cgroup) = cgroup else {
+            lock(&self.front.users).opened = Some(Instant::now());
+            return Ok(());
+        };
+        self.front.tasks.add(&cgroup)?;
+        lock(&self.front.users).starting.insert(cgroup, Starting { since: Instant::now(), is_doomed: false });
+        (mount.search_period, mount.next_search) = (SEARCH_PERIODS.0, Instant::now() + SEARCH_PERIODS.0);
+        self.announce_task();
+        Ok(())
+    }
+
+    /// Begins to end the process.
+    pub fn exit(&'static self, if_unused: bool) -> io::Result<()> {
+        if if_unused {
+            let mount = lock(&self.front.mount);
+            let has_snapshots = !lock(&self.front.users).snapshots.is_empty();
+            if has_snapshots || mount.as_ref().is_some_and(|mount| !self.front.becomes_unused(mount)) {
+                return Err(io::Error::new(io::ErrorKind::ResourceBusy, "the volume is in use"));
+            }
+            lock(&self.front.users).is_exiting = true;
+        }
+        let mut users = lock(&self.front.users);
+        (users.is_exiting, users.must_force) = (true, true);
+        drop(users);
+        self.step(State::exit);
+        Ok(())
+    }
+
+    /// The file system is frozen meanwhile, so the snapshot has all completed writes and needs no journal replay.
+    pub fn snapshot(&'static self, label: String) -> io::Result<u64> {
+        let mount = lock(&self.front.mount);
+        let create = || self.call(Request::CreateSnapshot { label });
+        match mount.as_ref().ok_or_else(not_mounted)?.mounted.while_frozen(create)?? {
+            Reply::Snapshot(id) => Ok(id),
+            _ => Err(io::Error::other("the snapshot has no ID")),
+        }
+    }
+
+    pub fn delete_snapshot(&'static self, id: u64) -> io::Result<()> {
+        let is_released = || !lock(&self.front.users).snapshots.values().any(|mounted| *mounted == id);
+        if !wait_for(SNAPSHOT_RELEASE_TIMEOUT, is_released) {
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, "a backup or a restore is reading the snapshot"));
+        }
+        self.call(Request::DeleteSnapshot { id }).map(drop)
+    }
+
+    /// Mounts a snapshot while `hold` runs, and then serves it until no task reads it. `hold` gets the mount's name.
+    pub fn with_snapshot(&'static self, id: u64, hold: impl FnOnce(&str)) -> io::Result<()> {
+        let size = self.engine.snapshot_size(id).ok_or_else(|| io::Error::other("the snapshot does not exist"))?;
+        let mut users = lock(&self.front.users);
+        users.last_mount += 1;
+        let number = users.last_mount;
+        users.snapshots.insert(number, id);
+        drop(users);
+        let (name, options) = (number.to_string(), Options { size, read_only: true, ..Options::default() });
+        let mounted =
+            frontend::mount(Arc::new(Snapshot { copy: self, id }), &self.layout.mounts().join(&name), options);
+        let served = mounted.map(|mounted| {
+            hold(&name);
+            mounted.unmount_when_unused();
+        });
+        lock(&self.front.users).snapshots.remove(&number);
+        served
+    }
+}
+
+fn not_mounted() -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, "this machine's copy does not serve the volume")
+}
+
+/// Returns whether the condition became true in time.
+fn wait_for(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
+    while !condition() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        std::thread::sleep(POLL);
+    }
+    true
+}

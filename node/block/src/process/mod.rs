@@ -1,0 +1,146 @@
+//! `rialtod volume DIR PEER SIZE CGROUP`: the process of one copy. It outlives the daemon.
+//!
+//! The thread that receives an event also steps the state machine and carries out its outputs, so a request changes
+//! threads only to wait for a sync.
+//!
+//! | Module | Threads | Purpose |
+//! |---|---|---|
+//! | `engine` | The timer, one for flushes and one for checkpoints | The state machine and its outputs |
+//! | `device` | Those of the front end | Reads, writes and flushes |
+//! | `links`, `link`, `identity` | Two for each link | Connections to the other copies |
+//! | `front` | One | The mount and its users |
+//! | `server` | One, and one for each connection | The control socket |
+//! | `outbox`, `reports` | One while a daemon runs | Messages to the daemon |
+//! | `protection` | | Keeps the process working when memory is short |
+
+mod device;
+mod engine;
+mod front;
+mod identity;
+mod link;
+mod links;
+mod outbox;
+mod protection;
+mod reports;
+mod server;
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+use std::sync::Arc;
+
+use nix::libc;
+use rialto_node_base::identity::random;
+use rialto_node_mirror::store::{self, Store};
+use rialto_protocol::base::ids::PeerId;
+
+use crate::control::{EXIT_FULL, EXIT_MISSING};
+use crate::disk::FileDisk;
+use crate::layout::{Layout, sync_parent};
+use engine::Engine;
+use front::Front;
+use identity::Identity;
+use links::Links;
+use outbox::Outbox;
+
+const STACK_BYTES: usize = 1 << 20;
+
+/// The parts of the process. They live until it exits.
+struct Driver {
+    layout: Layout,
+    engine: Engine,
+    links: Links,
+    front: Front,
+    outbox: Arc<Outbox>,
+}
+
+/// Runs the process of a copy and exits. `args` are the arguments after `volume`.
+///
+/// Call it before the process starts a second thread.
+pub fn volume_main(args: impl Iterator<Item = OsString>) -> ! {
+    let args: Vec<OsString> = args.collect();
+    let parse = || {
+        let [dir, peer, size, cgroup] = &args[..] else { return None };
+        let (peer, size) = (PeerId::from_hex(peer.to_str()?)?, size.to_str()?.parse().ok()?);
+        Some((Layout::of_dir(Path::new(dir))?, peer, size, cgroup.to_str()?))
+    };
+    let Some((layout, peer, size, cgroup)) = parse() else {
+        fail(2, "rialtod volume is an internal command that the daemon starts with the directory of a copy");
+    };
+    // The other threads must not continue with a state that a panic has left.
+    std::panic::set_hook(Box::new(|panic| fail(1, panic)));
+    let Err(error) = run(layout, peer, size, cgroup);
+    let code = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(store::Error::Missing) => EXIT_MISSING,
+        Some(store::Error::Full) => EXIT_FULL,
+        _ if error.kind() == io::ErrorKind::StorageFull => EXIT_FULL,
+        _ => 1,
+    };
+    fail(code, format_args!("cannot open the copy: {error}"))
+}
+
+fn run(layout: Layout, peer: PeerId, size: u64, cgroup: &str) -> io::Result<std::convert::Infallible> {
+    // SAFETY: nothing in this process has opened a descriptor above 2 yet.
+    unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
+    let (listener, lock) = take_descriptors()?;
+    let outbox = Outbox::for_logs();
+    protection::apply(cgroup)?;
+    layout.set_process()?;
+    let store = open_store(&layout, size)?;
+    let identity = Identity::open(&layout.dir())?;
+    outbox.reports(|reports| reports.set_fingerprint(identity.fingerprint()));
+    let engine = Engine::new(peer, store, u64::from_le_bytes(random()?))?;
+    let (links, front) = (Links::new(peer, identity), Front::new(&layout));
+    let copy: &'static Driver = Box::leak(Box::new(Driver { layout, engine, links, front, outbox }));
+    spawn("volume-flush", || copy.run_syncs(true))?;
+    spawn("volume-settle", || copy.run_syncs(false))?;
+    spawn("volume-front", move || copy.run_front(&lock))?;
+    spawn("volume-control", move || copy.serve(&listener))?;
+    copy.run_timer()
+}
+
+/// Takes the control socket and the lock from descriptors 0 and 1, so that child processes do not inherit them.
+fn take_descriptors() -> io::Result<(UnixListener, File)> {
+    let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+    listener.local_addr()?;
+    let lock = io::stdout().as_fd().try_clone_to_owned()?;
+    let null = File::options().read(true).write(true).open("/dev/null")?;
+    nix::unistd::dup2_stdin(&null)?;
+    nix::unistd::dup2_stdout(&null)?;
+    Ok((listener, lock.into()))
+}
+
+/// Creates the store only if this machine has never had the copy. The mark is durable before the store gets data.
+fn open_store(layout: &Layout, size: u64) -> io::Result<Store<FileDisk>> {
+    let (disk, mark) = (FileDisk::open(&layout.dir()).map_err(io::Error::other)?, layout.mark());
+    let is_marked = mark.try_exists()?;
+    let store = match Store::open(disk.clone(), None) {
+        Err(store::Error::Missing) if !is_marked => {
+            Store::create(disk, store::Layout::STANDARD, size.next_multiple_of(store::BLOCK), &[], None)
+        }
+        opened => opened,
+    };
+    let store = store.map_err(io::Error::other)?;
+    if !is_marked {
+        layout.dir().ancestors().take(3).try_for_each(sync_parent)?;
+        mark.parent().map_or(Ok(()), fs::create_dir_all)?;
+        File::create(&mark)?.sync_all()?;
+        mark.ancestors().take(2).try_for_each(sync_parent)?;
+    }
+    Ok(store)
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    std::thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(work).map(drop)
+}
+
+/// Exits at once. The daemon shows the reason to users.
+fn fail(code: i32, reason: impl std::fmt::Display) -> ! {
+    // `eprintln!` would panic on a full disk.
+    let _ = io::Write::write_all(&mut io::stderr(), format!("{reason}\n").as_bytes());
+    // SAFETY: the call takes only an integer.
+    unsafe { libc::_exit(code) }
+}

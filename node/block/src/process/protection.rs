@@ -1,0 +1,58 @@
+//! Detaches the process from the daemon, and keeps it working when memory is short.
+//!
+//! The kernel frees memory by writing to the volume, so this process must neither wait for such writes nor be killed for
+//! memory. Two of the measures need `CAP_SYS_RESOURCE`, which a peer in a container may lack.
+
+use std::fs;
+use std::io;
+
+use nix::libc;
+use nix::sys::mman::{MlockAllFlags, mlockall};
+use rialto_node_base::sys::cgroup::Hierarchies;
+use rialto_node_base::sys::delegation;
+use tracing::{info, warn};
+
+/// From `linux/prctl.h`.
+const PR_SET_IO_FLUSHER: libc::c_int = 57;
+
+/// Later threads inherit all of it.
+pub(super) fn apply(cgroup: &str) -> io::Result<()> {
+    let _ = nix::unistd::setsid();
+    let _ = nix::sys::prctl::set_name(c"rialto-volume");
+    // SAFETY: the call takes only an integer.
+    unsafe { libc::umask(0o022) };
+    if let Err(error) = join(&Hierarchies::find()?, cgroup) {
+        warn!(%error, "the copy's process stays in the daemon's cgroup");
+    }
+    let [on, unused]: [libc::c_ulong; 2] = [1, 0];
+    // SAFETY: the call takes only integers.
+    let is_flusher = unsafe { libc::prctl(PR_SET_IO_FLUSHER, on, unused, unused, unused) } == 0;
+    // Only the pages that the process touches are locked.
+    let on_fault = MlockAllFlags::from_bits_retain(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT);
+    let measures = [
+        ("PR_SET_IO_FLUSHER", is_flusher),
+        ("protection from the OOM killer", fs::write("/proc/self/oom_score_adj", "-1000").is_ok()),
+        ("locked memory", may_lock_all() && mlockall(on_fault).is_ok()),
+    ];
+    let refused: Vec<&str> = measures.into_iter().filter(|(_, is_applied)| !is_applied).map(|(name, _)| name).collect();
+    if !refused.is_empty() {
+        info!("the copy's process lacks the capabilities for {}", refused.join(" and "));
+    }
+    Ok(())
+}
+
+/// Under a limit on locked memory, allocations would fail later.
+fn may_lock_all() -> bool {
+    /// From `linux/capability.h`.
+    const CAP_IPC_LOCK: u32 = 14;
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    rialto_node_base::sys::process::mask(&status, "CapEff").is_some_and(|held| held & (1 << CAP_IPC_LOCK) != 0)
+}
+
+fn join(hierarchies: &Hierarchies, cgroup: &str) -> io::Result<()> {
+    delegation::enter(hierarchies, cgroup)?;
+    hierarchies.hold(cgroup)?;
+    // A new cpuset of cgroup v1 has no CPUs, and so takes no process.
+    let mut paths = hierarchies.paths(cgroup).filter(|path| !path.join("cpuset.effective_cpus").exists());
+    paths.try_for_each(|path| fs::write(path.join("cgroup.procs"), "0"))
+}

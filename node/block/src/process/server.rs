@@ -1,0 +1,122 @@
+//! Serves the control socket. Only root can reach it.
+
+use std::io::{self, IoSliceMut, Read, Write};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+use rialto_node_mirror::Input;
+use rialto_protocol::base::codec::{self, DecodeError};
+use serde::de::DeserializeOwned;
+use tracing::warn;
+
+use super::{Driver, spawn};
+use crate::control::{self, Command, Notice, PREFIX, Program, Request, Response, VERSION};
+
+const CONNECTIONS_MAX: usize = 256;
+/// The pause after a failed `accept`, for example without free descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+impl Driver {
+    pub fn serve(&'static self, listener: &UnixListener) {
+        static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
+        loop {
+            let Ok((stream, _)) = listener.accept() else {
+                std::thread::sleep(ACCEPT_PAUSE);
+                continue;
+            };
+            let serve = move || {
+                // An error means that the other side has gone.
+                let _ = self.serve_connection(&Arc::new(stream));
+                CONNECTIONS.fetch_sub(1, Ordering::Relaxed);
+            };
+            if CONNECTIONS.fetch_add(1, Ordering::Relaxed) >= CONNECTIONS_MAX || spawn("volume-serve", serve).is_err() {
+                CONNECTIONS.fetch_sub(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn serve_connection(&'static self, stream: &Arc<UnixStream>) -> io::Result<()> {
+        let (first, socket) = first_byte(stream)?;
+        let mut input = first.chain(&**stream);
+        let respond = |response: io::Result<Response>| {
+            (&**stream).write_all(&control::encode(&response.unwrap_or_else(|error| Response::refusal(&error))))
+        };
+        let Ok(request) = receive(&mut input)? else {
+            return respond(Err(io::Error::other("the copy's process is too old for this; restart the volume's task")));
+        };
+        match request {
+            Request::Watch { version } => {
+                let hello = Notice::Hello { version: version.min(VERSION), program: own_program()? };
+                (&**stream).write_all(&control::encode(&hello))?;
+                self.outbox.begin(stream);
+                let ended = self.watch(stream, &mut input);
+                self.outbox.end(stream);
+                ended
+            }
+            Request::Link { from } => self.accept(from, socket.ok_or(io::ErrorKind::InvalidInput)?.into()),
+            Request::Attach { cgroup } => respond(self.attach(cgroup).map(|()| Response::Done)),
+            Request::Snapshot { label } => respond(self.snapshot(label).map(|id| Response::Snapshot { id })),
+            Request::DeleteSnapshot { id } => respond(self.delete_snapshot(id).map(|()| Response::Done)),
+            Request::MountSnapshot { id } => {
+                let hold = |name: &str| {
+                    let _ = respond(Ok(Response::Mounted { name: name.into() }));
+                    let _ = io::copy(&mut input, &mut io::sink());
+                };
+                self.with_snapshot(id, hold).or_else(|error| respond(Err(error)))
+            }
+            Request::Exit { if_unused } => respond(self.exit(if_unused).map(|()| Response::Done)),
+        }
+    }
+
+    fn watch(&'static self, stream: &Arc<UnixStream>, input: &mut impl Read) -> io::Result<()> {
+        let writer = stream.clone();
+        spawn("volume-report", move || {
+            let _ = self.outbox.write_to(&writer);
+            self.outbox.end(&writer);
+        })?;
+        loop {
+            match receive(input)? {
+                Ok(Command::Order(order)) => {
+                    self.links.set_members(&order.others);
+                    self.step(|state| state.order(*order));
+                }
+                Ok(Command::Register { id, reply: Some(reply) }) => self.input(Input::Register { id, reply }),
+                Ok(Command::Register { reply: None, .. }) => {}
+                Err(error) => warn!(%error, "the copy's process is too old for an order; restart the volume's task"),
+            }
+        }
+    }
+}
+
+fn own_program() -> io::Result<Program> {
+    Program::at(Path::new("/proc/self/exe"))
+}
+
+/// Reads the first byte of a connection, and the descriptor that comes with it.
+fn first_byte(stream: &UnixStream) -> io::Result<(io::Cursor<[u8; 1]>, Option<OwnedFd>)> {
+    let (mut byte, mut space) = ([0], nix::cmsg_space!(RawFd));
+    let mut parts = [IoSliceMut::new(&mut byte)];
+    let message = recvmsg::<()>(stream.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
+    let mut descriptors = Vec::new();
+    for control in message.cmsgs()? {
+        if let ControlMessageOwned::ScmRights(rights) = control {
+            // SAFETY: the kernel has just created these descriptors.
+            descriptors.extend(rights.into_iter().map(|descriptor| unsafe { OwnedFd::from_raw_fd(descriptor) }));
+        }
+    }
+    Ok((io::Cursor::new(byte), descriptors.pop()))
+}
+
+/// The inner error means that a newer daemon has sent the message.
+fn receive<T: DeserializeOwned>(input: &mut impl Read) -> io::Result<Result<T, DecodeError>> {
+    let mut prefix = [0; PREFIX];
+    input.read_exact(&mut prefix)?;
+    let mut message = vec![0; control::length(prefix)?];
+    input.read_exact(&mut message)?;
+    Ok(codec::decode(&message))
+}
