@@ -95,6 +95,7 @@ impl World {
 
     fn renew(&mut self, machine: usize) {
         self.separate_twins(machine);
+        self.blocks.erase(machine);
         let id = rialto_protocol::base::ids::PeerId(self.rng.bytes());
         let target = &mut self.machines[machine];
         self.trace.line(self.now_us, || format!("m{machine} lost the identity {} and is now {id}", target.id));

@@ -302,7 +302,7 @@ impl World {
         self.perform_lease_actions(machine, claim, acts);
     }
 
-    fn lock_voters(&self) -> Vec<usize> {
+    pub(super) fn lock_voters(&self) -> Vec<usize> {
         let votes = |at: &usize| self.machines[*at].joined && self.machines[*at].belongs();
         (0..self.machines.len()).filter(votes).collect()
     }

@@ -13,11 +13,12 @@
 //! | The phase of disruption budgets, also as a run of its own | [`disruptions`] |
 //! | The phase of volume moves, also as a run of its own | [`volume_moves`] |
 //! | The phase of ordered stops, also as a run of its own | [`stop_order`] |
-//! | The common part of those four phases | `phase` |
+//! | The phase of block volumes, also as a run of its own | [`mirrors`] |
+//! | The common part of those five phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `transactions` |
-//! | Simulated parts | [`machine`], [`disk`], [`disk_use`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
+//! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
 //! | Inputs | [`workload`], `tenants`, `ranges`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
 //! | Output | [`trace`], `trace_format` |
@@ -26,6 +27,7 @@
 mod autoscaling;
 mod clones;
 mod contention;
+mod copies;
 mod corruption;
 mod deploys;
 pub mod disk;
@@ -45,6 +47,7 @@ mod joining;
 mod leases;
 mod links;
 pub mod machine;
+pub mod mirrors;
 pub mod network;
 pub mod oracle;
 pub mod parallel;

@@ -23,6 +23,11 @@ use crate::world::{Response, SimEvent, World};
 impl World {
     pub(super) fn perform(&mut self, machine: usize, outputs: Vec<Output>) {
         for output in outputs {
+            if let Output::Copy { volume, order } = output {
+                self.trace.mix_bytes(&volume.0);
+                self.order_copy(machine, volume, *order);
+                continue;
+            }
             let effect = output.into_effect().expect("the simulator performs every output");
             self.trace.mix_effect(&effect);
             if self.trace.print {
@@ -41,9 +46,10 @@ impl World {
                 Effect::Members { peers } => self.members(machine, peers.iter().map(|(peer, _)| *peer)),
                 Effect::Prepare { job, spec } => self.prepare(machine, job, &spec),
                 Effect::Discard { .. } => {}
-                Effect::Start { claim, spec } => self.start_container(machine, claim, spec),
+                Effect::Start { claim, spec } => self.attach(machine, claim, spec),
                 Effect::Stop { claim, grace_ms } => {
                     if self.plant != Some(InjectedBug::IgnoreStops) {
+                        self.detach(machine, claim);
                         let todo = self.machines[machine].executor.stop(claim, grace_ms);
                         self.container_todo(machine, claim, todo);
                     }
@@ -268,7 +274,12 @@ impl World {
         }
     }
 
-    fn start_container(&mut self, machine: usize, claim: ClaimId, spec: Arc<rialto_protocol::model::TaskSpec>) {
+    pub(super) fn start_container(
+        &mut self,
+        machine: usize,
+        claim: ClaimId,
+        spec: Arc<rialto_protocol::model::TaskSpec>,
+    ) {
         let wall = self.machines[machine].wall(self.now_us);
         let task = spec.task.clone();
         let attempt = spec.attempt;
@@ -303,7 +314,7 @@ impl World {
         self.container_todo(machine, claim, todo);
     }
 
-    fn container_todo(&mut self, machine: usize, claim: ClaimId, todo: Todo) {
+    pub(super) fn container_todo(&mut self, machine: usize, claim: ClaimId, todo: Todo) {
         if let Some(report) = todo.report {
             self.feed_soon(machine, 300, Event::Task { claim, report });
         }

@@ -13,7 +13,7 @@ use crate::rng::SimRng;
 use crate::world::World;
 
 /// The ticket of requests whose response is ignored.
-const IGNORED: u64 = u64::MAX;
+pub(crate) const IGNORED: u64 = u64::MAX;
 
 /// A phase in progress. `S` is the state of its feature.
 pub(crate) struct Phase<'a, S> {

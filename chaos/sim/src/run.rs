@@ -218,6 +218,9 @@ pub fn run(settings: &Settings) -> Outcome {
             } else if run.world.promises.is_kept() {
                 run.end_contention();
                 run.world.exercise_stop_order(*seed);
+                if run.world.promises.is_kept() && SimRng::new(*seed, "has mirrors").chance(0.5) {
+                    run.world.exercise_mirrors(*seed);
+                }
             }
         }
     }

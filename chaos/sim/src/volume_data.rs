@@ -1,7 +1,8 @@
 //! The data of volumes, and the driver's side of their moves.
 //!
 //! A volume's content is a version number. A task raises it when it starts, and again when it ends, as a server does that
-//! flushes its buffers. Only the volumes of a tracked app have content. Transfers of other volumes always succeed.
+//! flushes its buffers. Only the volumes of a tracked app have content. Transfers of other volumes always succeed. All
+//! copies of a block volume share one content, which only the tasks on its primary change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +12,12 @@ use rialto_protocol::model::volume_move::{Transfer, TransferReport};
 use rialto_protocol::model::volume_scan::VolumeScan;
 use rialto_protocol::{Event, Input};
 
+use crate::copies::BlockVolumes;
 use crate::invariants::{MOVED_DATA, ONE_WRITER, settles};
 use crate::world::{SimEvent, World};
+
+/// Stands for the machine in the key of a block volume's content.
+const MIRRORED: usize = usize::MAX;
 
 /// One directory in a machine's volume store.
 #[derive(Clone, Debug)]
@@ -44,10 +49,10 @@ impl VolumeData {
     }
 
     /// Has a task write to its volumes. Fails if one of them lacks an earlier write.
-    fn write(&mut self, machine: usize, spec: &TaskSpec) -> Result<(), String> {
+    fn write(&mut self, machine: usize, spec: &TaskSpec, blocks: &BlockVolumes) -> Result<(), String> {
         for (name, id) in spec.volumes.iter().filter(|_| self.app.as_ref() == Some(&spec.task.app.name)) {
             let empty = || Stored { name: name.clone(), version: 0, is_complete: true };
-            let stored = self.stored.entry((machine, *id)).or_insert_with(empty);
+            let stored = self.stored.entry(key(blocks, machine, *id)).or_insert_with(empty);
             let latest = self.latest.entry(name.clone()).or_default();
             if (stored.version, stored.is_complete) != (*latest, true) {
                 return Err(format!("{} on m{machine} uses {stored:?}, but the last write was {latest}", spec.task));
@@ -74,6 +79,10 @@ impl VolumeData {
     }
 }
 
+fn key(blocks: &BlockVolumes, machine: usize, id: VolumeId) -> (usize, VolumeId) {
+    (if blocks.has(&id) { MIRRORED } else { machine }, id)
+}
+
 impl World {
     /// Tells a running brain what its machine's disks hold.
     pub fn report_volumes(&mut self, machine: usize, scan: VolumeScan) {
@@ -86,17 +95,18 @@ impl World {
 
     /// Checks the volumes of a container that starts or ends, and has it write to them.
     pub(super) fn write_volumes(&mut self, machine: usize, spec: &TaskSpec) {
-        if self.volume_data.app.as_ref() != Some(&spec.task.app.name) {
+        if self.volume_data.app.as_ref() != Some(&spec.task.app.name) || self.is_fenced(machine, spec) {
             return;
         }
         for (other, there) in self.machines.iter().enumerate().filter(|(other, _)| *other != machine) {
-            let mut names = there.executor.live.values().flat_map(|container| container.spec.volumes.keys());
-            if let Some(name) = names.find(|name| spec.volumes.contains_key(*name)) {
+            let writers = there.executor.live.values().filter(|container| !self.is_fenced(other, &container.spec));
+            let mut names = writers.flat_map(|container| container.spec.volumes.keys());
+            if let Some(name) = names.find(|name| spec.volumes.contains_key(*name)).cloned() {
                 let text = format!("tasks on m{machine} and m{other} both write to volume {name}");
                 self.promises.broken(ONE_WRITER, self.now_us / 1000, text);
             }
         }
-        let result = self.volume_data.write(machine, spec);
+        let result = self.volume_data.write(machine, spec, &self.blocks);
         self.promises.judge(MOVED_DATA, self.now_ms(), result);
     }
 
@@ -105,7 +115,8 @@ impl World {
         let (versions, mean_us) = match &transfer {
             Transfer::Cancel => return self.volume_data.cancelled.extend([id]),
             Transfer::Copy { volumes, is_last, .. } => {
-                let version = |id: &VolumeId| Some(self.volume_data.stored.get(&(machine, *id))?.version);
+                let version =
+                    |id: &VolumeId| Some(self.volume_data.stored.get(&key(&self.blocks, machine, *id))?.version);
                 (volumes.iter().map(version).collect(), if *is_last { 300_000 } else { 1_000_000 })
             }
             Transfer::Check { .. } | Transfer::Delete { .. } => (Vec::new(), 100_000),
@@ -166,11 +177,13 @@ impl World {
         let (copy, name) = view.expected_copy(&self.machines[source].id, &id, volume).ok_or("it is not expected")?;
         let failing = self.volume_data.failing;
         if self.rng.chance(failing) {
-            self.volume_data.stored.remove(&(target, copy));
+            self.volume_data.stored.remove(&key(&self.blocks, target, copy));
             return Err("the target's disk is full");
         }
         if let Some(version) = version {
-            self.volume_data.stored.insert((target, copy), Stored { name, version, is_complete: is_last });
+            self.volume_data
+                .stored
+                .insert(key(&self.blocks, target, copy), Stored { name, version, is_complete: is_last });
         }
         if self.rng.chance(failing) { Err("the response was lost") } else { Ok(()) }
     }

@@ -14,6 +14,7 @@ use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Event, FORGET_AFTER_MS};
 
 use crate::clones::Clones;
+use crate::copies::BlockVolumes;
 use crate::corruption::Corruption;
 use crate::executor::ContainerStep;
 use crate::injected_bug::InjectedBug;
@@ -45,6 +46,8 @@ pub(super) enum SimEvent {
     Transaction { request: crate::transactions::LockTransaction, reply_to: Option<(usize, u64)> },
     /// A step of a volume move ends. `versions` are the contents that a pass has read.
     Transfer { machine: usize, process: u64, id: MoveId, transfer: Transfer, versions: Vec<Option<u64>> },
+    /// The copies of block volumes take a step.
+    Copies,
     /// A brain's deadline is reached.
     Wake { machine: usize, process: u64, due_ms: u64 },
     /// A message arrives.
@@ -129,6 +132,7 @@ pub struct World {
     /// The model of the lock group.
     pub locks: LockGroup,
     pub(super) volume_data: VolumeData,
+    pub(super) blocks: BlockVolumes,
     pub answers: VecDeque<Response>,
     /// The durable records of each change, by change ID. Several peers may have received and written the same change.
     pub(super) changes: HashMap<String, Vec<Arc<Stored>>>,
@@ -164,6 +168,7 @@ impl World {
             promises: Invariants::new(machines.len()),
             locks: LockGroup::default(),
             volume_data: VolumeData::default(),
+            blocks: BlockVolumes::default(),
             machines,
             at,
             clones: Clones::default(),
@@ -240,6 +245,7 @@ impl World {
             SimEvent::Transfer { machine, process, id, transfer, versions } => {
                 self.end_transfer((machine, process), id, transfer, &versions);
             }
+            SimEvent::Copies => self.step_copies(),
             SimEvent::Wake { machine, process, due_ms } => self.wake(machine, process, due_ms),
             SimEvent::Deliver { from, to, process, message } => self.deliver(from, to, process, message),
             SimEvent::Durable { machine, process, number } => self.durable(machine, process, number),
@@ -418,6 +424,7 @@ impl World {
             self.request(machine, Requester::Driver, Request::SetOverflow(setting));
         }
         self.request(machine, Requester::Driver, Request::Describe(description));
+        self.adopt_copies(machine);
         let mut at_us = self.now_us;
         for (claim, report) in self.machines[machine].executor.found() {
             at_us += self.rng.between(100, 3_000);

@@ -7,6 +7,7 @@ use rialto_protocol::api::listed;
 use rialto_protocol::base::codec;
 use rialto_protocol::base::ids::{AppId, PeerId};
 use rialto_protocol::event::Description;
+use rialto_protocol::ledger::index::Admission;
 use rialto_protocol::ledger::record::{Kind, Proof, RecordKey, Stored};
 use rialto_protocol::ledger::{ChangeValue, Document};
 use rialto_protocol::model::network::OverflowSetting;
@@ -67,6 +68,7 @@ pub fn restore_world(snapshot: &Snapshot, new_machines: &[NewMachines], seed: u6
     }
     let mut world = World::of(seed, machines, snapshot.cluster);
     world.minority_hold_ms = snapshot.minority_hold_ms;
+    world.blocks.voter = oldest(snapshot, &described).and_then(|peer| world.machine_of(&peer));
     let records: Vec<Arc<Stored>> = snapshot.records.iter().map(|stored| Arc::new(resigned(&world, stored))).collect();
     let mut own: BTreeMap<PeerId, Vec<&Arc<Stored>>> = BTreeMap::new();
     records.iter().for_each(|stored| own.entry(stored.record.owner).or_default().push(stored));
@@ -79,7 +81,7 @@ pub fn restore_world(snapshot: &Snapshot, new_machines: &[NewMachines], seed: u6
         first.disk.records.extend(records.iter().map(entry));
         first.disk.owners.extend(snapshot.owners.iter().map(|(owner, complete, floor)| (*owner, (*complete, *floor))));
     }
-    let on_volumes = [Kind::VOLUME, Kind::RELEASE, Kind::DEPARTURE];
+    let on_volumes = [Kind::VOLUME, Kind::COPY, Kind::RELEASE, Kind::DEPARTURE];
     let watched: Vec<_> = records.iter().filter(|stored| on_volumes.contains(&stored.record.key.kind)).collect();
     for machine in world.machines.iter_mut().filter(|machine| !machine.dead) {
         // The volume invariant reads these records from each disk.
@@ -90,6 +92,15 @@ pub fn restore_world(snapshot: &Snapshot, new_machines: &[NewMachines], seed: u6
         machine.executor.endless = true;
     }
     Ok(world)
+}
+
+/// The member that was admitted first. A snapshot does not name the only voter of two machines, but it is usually that one.
+fn oldest(snapshot: &Snapshot, members: &BTreeMap<PeerId, Described>) -> Option<PeerId> {
+    let records = snapshot.records.iter().map(|stored| &stored.record).filter(|one| one.key.kind == Kind::ADMISSION);
+    let admissions = records.filter_map(|record| codec::decode::<Admission>(record.value.as_deref()?).ok());
+    let first =
+        admissions.filter(|one| members.contains_key(&one.peer)).min_by_key(|one| (one.nonce.is_none(), one.at));
+    first.map(|admission| admission.peer)
 }
 
 fn entry(stored: &Arc<Stored>) -> ((PeerId, RecordKey), Arc<Stored>) {

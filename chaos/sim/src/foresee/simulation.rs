@@ -76,6 +76,7 @@ impl Simulation {
         // All machines start from the same ledger, so they share one parsed copy.
         let first = members.first().copied();
         members.iter().for_each(|at| world.start_like(*at, first.filter(|first| first != at)));
+        first.into_iter().for_each(|first| world.restore_copies(first));
         miss_voters(&mut world, members.len());
         restore_hard_limits(&mut world);
         let initial = read_view(&world, Placement::of).unwrap_or_default();

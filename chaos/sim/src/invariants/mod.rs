@@ -14,7 +14,7 @@
 //! | Rollouts | [`rollout`], [`rollout_ends`] |
 //!
 //! The module `clones` checks [`ONE_IDENTITY`], `frameworks` checks [`FRAMEWORKS`], and `stop_order` checks
-//! [`STOP_ORDER`]. [`history`] records the container runs on which several checks rely.
+//! [`STOP_ORDER`]. `copies` checks [`PRIMARY_ONLY`] and [`COPIES_KEPT`]. [`history`] records the container runs on which several checks rely.
 
 pub mod acknowledged;
 pub mod addresses;
@@ -106,6 +106,10 @@ pub const VOLUMES: &str = "volumes-pinned";
 pub const ONE_WRITER: &str = "one-writer";
 /// A volume that moves keeps every write, and always has a complete copy.
 pub const MOVED_DATA: &str = "moved-data";
+/// No task starts on a copy of a block volume that is not the primary.
+pub const PRIMARY_ONLY: &str = "primary-only";
+/// No copy is deleted while the register names it as in sync, so the last such copy never is.
+pub const COPIES_KEPT: &str = "copies-kept";
 /// No task starts before its dependencies are met.
 pub const GRAPH: &str = "graph-order";
 /// No task is stopped before its dependents, and no sidecar before its owner.

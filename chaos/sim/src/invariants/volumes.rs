@@ -49,15 +49,22 @@ impl Volumes {
             records().filter_map(|record| read::<Released>(record, Kind::RELEASE)).map(|one| one.id).collect();
         let has_departed =
             |peer: &PeerId| records().any(|record| record.key.kind == Kind::DEPARTURE && *record.key.id == peer.hex());
+        // The register decides where a block volume is, and the module `copies` checks that.
+        let is_block =
+            |id: &VolumeId| records().any(|record| record.key.kind == Kind::COPY && *record.key.id == id.hex());
         let known = |owner: &PeerId, id: &VolumeId| {
             let heard = self.heard.get(&machine).and_then(|heard| heard.get(&(*owner, *id)));
             *owner == me || heard.is_some_and(|heard_ms| heard_ms + KNOWN_MS <= now_ms)
         };
-        for name in spec.volumes.keys() {
+        for (name, _) in spec.volumes.iter().filter(|(_, id)| !is_block(id)) {
             let volumes = records().filter_map(|record| Some((record.owner, read::<Volume>(record, Kind::VOLUME)?)));
             let counts = |(owner, volume): &(PeerId, Volume)| {
                 let given_up = volume.given_up || released.contains(&volume.id);
-                volume.name == *name && !given_up && known(owner, &volume.id) && !has_departed(owner)
+                volume.name == *name
+                    && !given_up
+                    && known(owner, &volume.id)
+                    && !has_departed(owner)
+                    && !is_block(&volume.id)
             };
             let holder = volumes.filter(counts).min_by_key(|(owner, volume)| (volume.made_at, *owner, volume.id));
             if let Some((owner, _)) = holder

@@ -26,6 +26,8 @@ mod local_paths;
 mod losses;
 mod market;
 mod membership;
+mod mirror_changes;
+mod mirrors;
 mod mixed_versions;
 mod one_off;
 mod order;
