@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::base::ids::{MoveId, PeerId, VolumeId};
 use rialto_protocol::model::TaskSpec;
+use rialto_protocol::model::snapshots::SnapshotRecord;
 use rialto_protocol::model::volume_move::{Transfer, TransferReport};
 use rialto_protocol::model::volume_scan::VolumeScan;
 use rialto_protocol::{Event, Input};
@@ -84,6 +85,15 @@ fn key(blocks: &BlockVolumes, machine: usize, id: VolumeId) -> (usize, VolumeId)
 }
 
 impl World {
+    /// Tells a machine's brain about the snapshots of one of its volumes, as the daemon's scheduler does.
+    pub fn report_snapshots(&mut self, machine: usize, volume: VolumeId, record: SnapshotRecord) {
+        let now = self.machines[machine].now(self.now_us);
+        let Some(brain) = self.machines[machine].brain.as_mut() else { return };
+        let outputs = brain.step(now, Input::Snapshots { volume, record: Box::new(record) });
+        self.perform(machine, outputs);
+        self.arm(machine);
+    }
+
     /// Tells a running brain what its machine's disks hold.
     pub fn report_volumes(&mut self, machine: usize, scan: VolumeScan) {
         let now = self.machines[machine].now(self.now_us);

@@ -91,6 +91,7 @@ mod lab_restart;
 mod lab_restores;
 mod lab_run;
 mod lab_singleton;
+mod lab_snapshots;
 mod lab_soak;
 mod lab_start;
 mod lab_stateful;

@@ -56,5 +56,6 @@ mod tokens;
 mod volume_backups;
 mod volume_moves;
 mod volume_presence;
+mod volume_snapshots;
 mod volumes;
 mod write_shares;
