@@ -1,5 +1,5 @@
-// An app that the CLI deployed: its definition, a terminal, its setup, Stop and Start, and moves of its volume. The
-// tests build on each other.
+// An app that the CLI deployed: its definition, a terminal, its setup, Stop and Start, and snapshots and moves of its
+// volume. The tests build on each other.
 
 import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
@@ -205,6 +205,27 @@ test("a deployer stops and starts a service and the app", async (t) => {
   await header.getByText("stopped", { exact: true }).waitFor();
   await press(header, "Start");
   await page.getByText("4 of 4 tasks ready").waitFor();
+});
+
+test("a deployer takes a snapshot, restores it into a new volume and deletes it", async (t) => {
+  t.after(() => cli("volume", "rm", "--yes", "copy"));
+  await until(() => inTask("true").then(() => true));
+  const { page } = await open(t, { path: `/volumes?namespace=${NAMESPACE}` });
+  const row = page.getByRole("row", { name: /depot\/data/ });
+  await press(row, "Snapshots");
+  const dialog = page.getByRole("dialog", { name: "Snapshots of depot/data" });
+  await press(dialog, "Take a snapshot");
+  await press(dialog, "Restore");
+  const restore = page.getByRole("dialog", { name: /^Restore the snapshot/ });
+  await restore.getByLabel("Into the volume").fill("copy");
+  await press(restore, "Restore");
+  await restore.waitFor({ state: "detached" });
+  await until(async () => /^copy /m.test(await cli("volume", "ls")));
+  await page.getByText("1 snapshot").waitFor();
+  await dialog.getByRole("button", { name: /^Delete snap-/ }).click();
+  await press(page.getByRole("dialog", { name: /^Delete the snapshot/ }), "Delete");
+  await dialog.getByText("No snapshots").waitFor();
+  await page.getByText("1 snapshot").waitFor({ state: "detached" });
 });
 
 test("an administrator moves a volume from its page and from the drain dialog", async (t) => {

@@ -13,6 +13,7 @@ import { backupState } from "../workloads/backups.js";
 import { copyList, mirrorState, scrubButton } from "../workloads/copies.js";
 import { isActive, loadMoves, moveButton, moveTable } from "../workloads/moves.js";
 import { confirmRemoval } from "../workloads/remove.js";
+import { snapshotState, snapshotsButton } from "../workloads/snapshots.js";
 import { machineLink } from "../workloads/tasks.js";
 import { serviceLinks } from "../workloads/users.js";
 
@@ -78,6 +79,7 @@ export function volumes({ root, signal }) {
       : row.state !== "gone" && [
           can("deployer") && row.state === "here" && !moving.has(row.name) && moveButton(row),
           can("deployer") && row.mirror && scrubButton(row),
+          snapshotsButton(row),
           action("Measure", () => inspect(row), { small: true }),
           can("deployer") && action("", () => remove(row), { small: true, icon: "trash", title: `Remove ${row.name}` }),
         ];
@@ -98,6 +100,7 @@ export function volumes({ root, signal }) {
         sort: (row) => row.machine,
         cell: (row) => (row.mirror ? copyList(row.mirror) : machineLink(row.machine)),
       },
+      { title: "Snapshots", class: "wide", cell: snapshotState },
       { title: "Backup", class: "wide", cell: (row) => backupState(row.backup) },
       { title: "Used by", class: "wide", cell: (row) => serviceLinks(row.services) },
       { title: "Created", class: "wide", sort: (row) => row.made_at, cell: (row) => time(row.made_at) },
