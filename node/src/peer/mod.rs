@@ -334,7 +334,7 @@ impl Peer {
             tokio::spawn(services::sibling_hosts::run(sessions.clone(), handle.clone()));
             tokio::spawn(services::cpu_monitor::run(sessions.clone(), handle.clone(), brain_events.clone()));
         }
-        let snapshots = sessions.as_ref().map(|sessions| Snapshots::new(sessions.volume_stores().0));
+        let snapshots = sessions.as_ref().map(|sessions| Snapshots::new(sessions.volume_stores().0, None));
         if let Some(snapshots) = snapshots.clone() {
             let schedules = services::snapshots::run(snapshots, handle.clone(), brain_inputs.clone());
             tokio::spawn(closing.clone().run_until_cancelled_owned(schedules));

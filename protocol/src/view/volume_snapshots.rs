@@ -45,8 +45,8 @@ pub struct SnapshotDuty {
     pub obstacle: Option<String>,
     /// This machine's record.
     pub published: SnapshotRecord,
-    /// The IDs of all snapshots that the ledger lists, so that the duty changes with those of a block volume too.
-    pub listed: Vec<String>,
+    /// All snapshots that the ledger lists, including those of a block volume.
+    pub listed: Vec<Snapshot>,
 }
 
 /// Describes a snapshot for the API.
@@ -228,7 +228,7 @@ impl View<'_> {
                 policy: declared.and_then(|declared| declared.options.snapshots),
                 obstacle: self.snapshot_obstacle(volume),
                 published: index.snapshots.get(&(volume.id, me)).cloned().unwrap_or_default(),
-                listed: self.all_snapshots(volume.id).into_iter().map(|snapshot| snapshot.id).collect(),
+                listed: self.all_snapshots(volume.id),
             }
         };
         index.of(&me).map(duty).collect()

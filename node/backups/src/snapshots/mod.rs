@@ -11,8 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use rialto_node_base::pool::Pool;
 use rialto_node_base::sys::process::wall_ms;
+use rialto_node_block::{Copies, MountedSnapshot};
 pub use rialto_node_task::snapshots::Progress;
-use rialto_node_task::snapshots::SnapshotReader;
+use rialto_node_task::snapshots::{SnapshotReader, no_room, no_such_snapshot};
 use rialto_node_task::transfer::on_thread;
 use rialto_node_task::volumes::{DATA, VolumeStore};
 use rialto_protocol::base::ids::VolumeId;
@@ -30,6 +31,7 @@ pub struct Snapshots(Arc<Shared>);
 
 struct Shared {
     store: VolumeStore,
+    copies: Option<Copies>,
     /// A volume takes one snapshot at a time.
     turns: Mutex<BTreeMap<VolumeId, Weak<Turn<()>>>>,
     copying: Pool,
@@ -49,6 +51,7 @@ pub struct OpenSnapshot {
 
 enum Root {
     Plain(SnapshotReader),
+    Block(MountedSnapshot),
 }
 
 /// Keeps the snapshot of a backup from being deleted as a leftover.
@@ -69,6 +72,7 @@ impl OpenSnapshot {
     pub fn root(&self) -> &Path {
         match &self.root {
             Root::Plain(reader) => reader.path(),
+            Root::Block(mounted) => mounted.path(),
         }
     }
 
@@ -88,19 +92,27 @@ fn draft(origin: Origin) -> Snapshot {
 }
 
 impl Snapshots {
-    pub fn new(store: VolumeStore) -> Self {
+    /// `copies` is `None` on a machine without block volumes.
+    pub fn new(store: VolumeStore, copies: Option<Copies>) -> Self {
         let (turns, needed, changed) = Default::default();
-        Self(Arc::new(Shared { store, turns, copying: Pool::new(COPYING_MAX), needed, changed }))
+        Self(Arc::new(Shared { store, copies, turns, copying: Pool::new(COPYING_MAX), needed, changed }))
+    }
+
+    fn copies_of(&self, volume: VolumeId) -> Option<&Copies> {
+        self.0.copies.as_ref().filter(|copies| copies.has(volume) || self.0.store.is_block(volume))
     }
 
     /// Whether a volume has nothing to copy, because no task has used it yet. This blocks.
     pub fn is_unused(&self, volume: VolumeId) -> bool {
-        !self.0.store.data(volume).exists()
+        self.copies_of(volume).is_none() && !self.0.store.data(volume).exists()
     }
 
     /// A volume's snapshots, oldest first. This blocks.
     pub fn list(&self, volume: VolumeId) -> Vec<Snapshot> {
-        self.0.store.snapshots(volume)
+        match self.copies_of(volume) {
+            Some(copies) => block_snapshots(copies, volume).map(|(_, snapshot)| snapshot).collect(),
+            None => self.0.store.snapshots(volume),
+        }
     }
 
     /// Whether a snapshot was taken for a backup that has ended, so that it should be deleted.
@@ -151,18 +163,26 @@ impl Snapshots {
             let message = format!("it already has {count} such snapshots, which is the limit; delete one first");
             return Err(io::Error::new(io::ErrorKind::QuotaExceeded, message));
         }
-        let permit = self.0.copying.take(unqualify(&name).0).await;
-        // The thread's clone does not count, so that it notices a dropped future.
-        let (wanted, this) = (Arc::new(()), self.clone());
-        let is_wanted = Arc::downgrade(&wanted);
-        let take = move || {
-            let _held = (turn, permit);
-            let is_wanted = || is_wanted.strong_count() > 0;
-            let taken = this.0.store.take_snapshot((id, &name), draft, room, &progress, &is_wanted);
-            this.0.changed.notify_one();
-            taken
+        let taken = match self.copies_of(id) {
+            Some(_) if room == Some(0) => Err(no_room()),
+            Some(copies) => take_block(copies, id, draft).await,
+            None => {
+                let permit = self.0.copying.take(unqualify(&name).0).await;
+                // The thread's clone does not count, so that it notices a dropped future.
+                let (wanted, this) = (Arc::new(()), self.clone());
+                let is_wanted = Arc::downgrade(&wanted);
+                let take = move || {
+                    let _held = (turn, permit);
+                    let is_wanted = || is_wanted.strong_count() > 0;
+                    let taken = this.0.store.take_snapshot((id, &name), draft, room, &progress, &is_wanted);
+                    this.0.changed.notify_one();
+                    taken
+                };
+                on_thread(take).await
+            }
         };
-        on_thread(take).await
+        self.0.changed.notify_one();
+        taken
     }
 
     fn turn_of(&self, volume: VolumeId) -> Arc<Turn<()>> {
@@ -175,18 +195,57 @@ impl Snapshots {
 
     /// Opens a snapshot for reading. An unknown ID fails with [`io::ErrorKind::NotFound`].
     pub async fn open(&self, volume: VolumeId, id: &str) -> io::Result<OpenSnapshot> {
-        let (store, id) = (self.0.store.clone(), id.to_owned());
-        let (snapshot, reader) = on_thread(move || store.open_snapshot(volume, &id)).await?;
-        let root = Root::Plain(reader);
+        let (snapshot, root) = match self.copies_of(volume) {
+            Some(copies) => {
+                let (number, snapshot) = find_block(copies, volume, id)?;
+                (snapshot, Root::Block(copies.mount_snapshot(volume, number).await?))
+            }
+            None => {
+                let (store, id) = (self.0.store.clone(), id.to_owned());
+                let (snapshot, reader) = on_thread(move || store.open_snapshot(volume, &id)).await?;
+                (snapshot, Root::Plain(reader))
+            }
+        };
         Ok(OpenSnapshot { snapshot, root, _need: None })
     }
 
     /// Deletes a snapshot. An unknown ID fails with [`io::ErrorKind::NotFound`], and a snapshot that is open with
     /// [`io::ErrorKind::ResourceBusy`].
     pub async fn delete(&self, volume: VolumeId, id: &str) -> io::Result<()> {
-        let (this, id) = (self.clone(), id.to_owned());
-        on_thread(move || this.0.store.delete_snapshot(volume, &id, || this.0.changed.notify_one())).await?;
+        match self.copies_of(volume) {
+            Some(copies) => copies.delete_snapshot(volume, find_block(copies, volume, id)?.0).await?,
+            None => {
+                let (this, id) = (self.clone(), id.to_owned());
+                on_thread(move || this.0.store.delete_snapshot(volume, &id, || this.0.changed.notify_one())).await?;
+            }
+        }
         self.0.changed.notify_one();
         Ok(())
     }
+}
+
+/// The snapshots in a copy's last report, each with its number there.
+fn block_snapshots(copies: &Copies, volume: VolumeId) -> impl Iterator<Item = (u64, Snapshot)> + use<> {
+    let reported = copies.report(volume).map(|report| report.snapshots).unwrap_or_default();
+    reported.into_iter().filter_map(|block| Some((block.id, Snapshot::of_block(&block)?)))
+}
+
+fn find_block(copies: &Copies, volume: VolumeId, id: &str) -> io::Result<(u64, Snapshot)> {
+    block_snapshots(copies, volume).find(|(_, snapshot)| snapshot.id == id).ok_or_else(|| no_such_snapshot(id))
+}
+
+/// Takes a snapshot of a block volume, and waits until the copy reports it.
+async fn take_block(copies: &Copies, volume: VolumeId, mut snapshot: Snapshot) -> io::Result<Snapshot> {
+    const LOOKUPS_MAX: u32 = 500;
+    const LOOKUP_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
+    copies.mounted(volume).await?;
+    snapshot.taken_at = wall_ms();
+    copies.snapshot(volume, &snapshot.label()).await?;
+    for _ in 0..LOOKUPS_MAX {
+        if find_block(copies, volume, &snapshot.id).is_ok() {
+            break;
+        }
+        tokio::time::sleep(LOOKUP_PAUSE).await;
+    }
+    Ok(snapshot)
 }

@@ -129,7 +129,9 @@ impl Scheduler {
         let delete_at = self.memories.get(&id).map_or(0, |memory| memory.delete_at).min(now + DELETE_AGAIN_MS);
         let delete_at = (!doomed.is_empty()).then_some(delete_at);
         let policy = duty.policy.as_ref().filter(|_| duty.obstacle.is_none());
-        let take_at = policy.and_then(|policy| next_snapshot(policy, listed, (duty.volume.made_at, failed_at), now));
+        // A copy reports nothing just after the start of this peer, and the ledger lags behind a new snapshot.
+        let known = [listed, &duty.listed].concat();
+        let take_at = policy.and_then(|policy| next_snapshot(policy, &known, (duty.volume.made_at, failed_at), now));
         let take_at = take_at.map(|at| if is_unused && at <= now { now + LOOK_AGAIN_MS } else { at });
         if delete_at.is_some_and(|at| at <= now) {
             self.jobs.spawn(async move { (id, delete(&snapshots, id, doomed).await) });
