@@ -9,6 +9,7 @@ mod framework_driver;
 mod images;
 mod lab_autoscale;
 mod lab_backup;
+mod lab_block_volumes;
 mod lab_bootstrap;
 mod lab_clients;
 mod lab_clones;
