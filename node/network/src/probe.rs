@@ -107,12 +107,19 @@ pub struct Member {
     name: String,
     /// The addresses that its peer advertises.
     addresses: Vec<SocketAddr>,
+    /// The port of its copies of block volumes, while it has any.
+    volume_port: Option<u16>,
     host: Host,
 }
 
 impl Member {
     pub fn new(peer: PeerId, name: String, addresses: &[String], host: Host) -> Self {
-        Self { peer, name, addresses: addresses.iter().filter_map(|address| address.parse().ok()).collect(), host }
+        let addresses = addresses.iter().filter_map(|address| address.parse().ok()).collect();
+        Self { peer, name, addresses, volume_port: None, host }
+    }
+
+    pub fn with_volume_port(self, volume_port: Option<u16>) -> Self {
+        Self { volume_port, ..self }
     }
 
     pub fn peer(&self) -> PeerId {

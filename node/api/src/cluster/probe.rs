@@ -155,12 +155,16 @@ async fn coordinate(api: &Shared) -> Result<Vec<ProbeCheck>, Problem> {
     let (count, subnets) = (machines.len(), machines.iter().map(|machine| machine.subnet).collect());
     let doubtful = api.network.as_ref().map(|network| network.routing_faults().silent).unwrap_or_default();
     sample(&mut machines, api.me, &doubtful, uuid::Uuid::now_v7().as_bytes());
+    let copies = api.read(|view| view.copy_reports()).await?;
     let (plan, started) = start(api, range, &machines, &subnets).await?;
     let (mut members, mut names, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
     for (machine, started) in machines.iter().zip(started) {
         match started {
             Ok(Progress::Started(host)) => {
-                members.push(Member::new(machine.peer, machine.name.clone(), &machine.addresses, host));
+                let mut own = copies.iter().filter(|(_, peer, _)| *peer == machine.peer);
+                let volume_port = own.find_map(|(.., report)| Some(report.contact?.port));
+                let member = Member::new(machine.peer, machine.name.clone(), &machine.addresses, host);
+                members.push(member.with_volume_port(volume_port));
                 names.push(machine.name.as_str());
             }
             Ok(_) => skipped.push((machine.name.as_str(), "the addresses or ports of its probe are in use".into())),

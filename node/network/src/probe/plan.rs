@@ -236,6 +236,9 @@ pub fn attempts(plan: &Plan, members: &[Member]) -> Vec<Attempt> {
             if let Some(peer) = other.addresses.iter().find(|address| address.ip() == via) {
                 add(Kind::PeerPort, Origin::Machine, &[from, to], via, peer.port());
             }
+            if let Some(port) = other.volume_port {
+                add(Kind::PeerPort, Origin::Machine, &[from, to], via, port);
+            }
             // Tasks have no IPv6.
             let origin = if via.is_ipv4() { Origin::Probe } else { Origin::Machine };
             add(Kind::ProbePort, origin, &[from, to], via, theirs.port);
