@@ -213,7 +213,8 @@ fn stop_other(data: &Path) -> anyhow::Result<()> {
     println!("no peer is running in {}; nothing to stop", data.display());
     let failed = "cannot stop the tasks that an earlier peer left running";
     if orphans(data).context(failed)?.is_empty() {
-        return Ok(());
+        // The copies of block volumes run without tasks too.
+        return wait_for(end_orphans(data))?.context(failed);
     }
     if is_unusable {
         // No peer will start here again to stop them.

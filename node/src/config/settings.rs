@@ -2,11 +2,16 @@
 //!
 //! A new setting needs a field in `Added`, a row in its `VARIABLES` and `KEYS`, and a field in [`Settings`].
 
+use std::net::SocketAddr;
+
 use clap::Parser;
 use serde::Deserialize;
 
 use super::layer::{Addition, Layers, Variable};
 use super::{Config, ConfigError, Environment, Flags, default_config};
+
+/// The distance of the default volume port from the peer port. Many peers serve their API one port above that.
+const VOLUME_PORT_OFFSET: u16 = 10;
 
 /// The released configuration of a peer, and the settings that it has no field for.
 #[derive(Clone, Debug)]
@@ -15,34 +20,51 @@ pub struct Settings {
     pub config: Config,
     /// The log filter from `RIALTO_LOG`.
     pub(crate) log_filter: Option<String>,
+    /// The port for the copies of block volumes on other machines. `None` selects the default.
+    pub volume_port: Option<u16>,
 }
 
 impl Settings {
     /// Reads the flags, the variables and the file. `args` starts with the program name.
     pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Self, ConfigError> {
-        let (config, Added {}) = read(args, environment)?;
-        Ok(Self { config, log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE) })
+        let (config, Added { volume_port }) = read(args, environment)?;
+        Ok(Self { config, log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE), volume_port })
+    }
+
+    /// The address at which the copies on other machines connect. If the kernel chooses the peer port, it also chooses
+    /// this one.
+    pub(crate) fn volume_listen(&self) -> SocketAddr {
+        let default = match self.config.listen.port() {
+            0 => 0,
+            port => port.checked_add(VOLUME_PORT_OFFSET).unwrap_or_else(|| port - VOLUME_PORT_OFFSET),
+        };
+        SocketAddr::new(self.config.listen.ip(), self.volume_port.unwrap_or(default))
     }
 }
 
 /// Gives every other setting its default.
 impl From<Config> for Settings {
     fn from(config: Config) -> Self {
-        Self { config, log_filter: None }
+        Self { config, log_filter: None, volume_port: None }
     }
 }
 
 /// The flags, variables and keys from one source that are newer than protocol 3.
 #[derive(Debug, Default, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
-pub(super) struct Added {}
+pub(super) struct Added {
+    /// Port to listen on for the copies of mirrored volumes, while this machine has one [default: 10 above the port of
+    /// --listen]
+    #[arg(long, value_name = "PORT")]
+    volume_port: Option<u16>,
+}
 
 impl Addition for Added {
-    const VARIABLES: &[Variable] = &[];
-    const KEYS: &[&str] = &[];
+    const VARIABLES: &[Variable] = &[("VOLUME_PORT", "volume-port", false)];
+    const KEYS: &[&str] = &["volume-port"];
 
-    fn or(self, _lower: Self) -> Self {
-        Self {}
+    fn or(self, lower: Self) -> Self {
+        Self { volume_port: self.volume_port.or(lower.volume_port) }
     }
 }
 
@@ -96,6 +118,21 @@ mod tests {
         assert_eq!(read_example("", None, file), Ok(("a".into(), Some(1))));
         assert_eq!(read_example("", Some("2"), file), Ok(("a".into(), Some(2))));
         assert_eq!(read_example("--relay-count 3 --name b", Some("2"), file), Ok(("b".into(), Some(3))));
+    }
+
+    #[test]
+    fn the_volume_port_follows_the_peer_port_unless_it_is_set() {
+        let environment = Environment { variable: &|_| None, is_root: true, host_name: "host".into() };
+        for (flags, expected) in [
+            ("--listen 10.0.0.1:7400", "10.0.0.1:7410"),
+            ("--listen [::1]:0", "[::1]:0"),
+            ("--listen 10.0.0.1:65535", "10.0.0.1:65525"),
+            ("--listen 10.0.0.1:7400 --volume-port 81", "10.0.0.1:81"),
+        ] {
+            let args: Vec<String> =
+                format!("rialtod --config /dev/null {flags}").split(' ').map(String::from).collect();
+            assert_eq!(Settings::read(&args, &environment).unwrap().volume_listen().to_string(), expected);
+        }
     }
 
     #[test]

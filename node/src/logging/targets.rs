@@ -4,12 +4,15 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 /// Each module and its released target. A module comes before the crate that contains it.
-const TARGETS: [(&str, &str); 17] = [
+const TARGETS: [(&str, &str); 20] = [
     ("rialto_node_api::backup", "rialto_node::backup"),
     ("rialto_node_api::certificates", "rialto_node::certificates"),
     ("rialto_node_api", "rialto_node::api"),
     ("rialto_node_base::sys", "rialto_node::executor::sys"),
     ("rialto_node_base", "rialto_node"),
+    ("rialto_node_backups", "rialto_node::backups"),
+    ("rialto_node_block", "rialto_node::block"),
+    ("rialto_node_mirror", "rialto_node::mirror"),
     ("rialto_node_dns", "rialto_node::dns"),
     ("rialto_node_driver::events", "rialto_node::events"),
     ("rialto_node_driver::handle", "rialto_node::handle"),

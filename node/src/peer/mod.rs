@@ -8,6 +8,7 @@ mod lifecycle;
 mod services;
 mod warnings;
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use rialto_node_backups::snapshots::Snapshots;
 use rialto_node_base::identity::{ClusterMembership, Identity, IdentityError};
 use rialto_node_base::invitation::TokenError;
 use rialto_node_base::verify::verify;
+use rialto_node_block::Copies;
 use rialto_node_driver as driver;
 use rialto_node_driver::Ended;
 use rialto_node_driver::counters::Counters;
@@ -61,6 +63,7 @@ use lifecycle::progress::Progress;
 pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
 use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown};
+use services::copies::CopyService;
 use services::host_monitor::Describe;
 use services::image_retention::ImageRetention;
 use services::image_stores::ImageStores;
@@ -131,6 +134,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     let mut signals = Signals::listen().map_err(PeerError::Signals)?;
     let warnings = Warnings::default();
     let progress = Progress::watch("verifying or repairing the data directory");
+    let volume_listen = settings.volume_listen();
     let config = settings.config.with_detected_gpus();
     config.cdi_gpus.warnings().iter().for_each(|sentence| warnings::warn(&warnings, sentence.clone()));
     integrity::check_identity(&data_dir, &warnings)?;
@@ -193,7 +197,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         membership.save(data_dir.path())?;
     }
     let ledger = ledger.map_or_else(|| Store::open(&data_dir.file(LEDGER_FILE)), Ok)?;
-    let sockets = Sockets { mesh, mesh_events, listeners, warnings };
+    let sockets = Sockets { mesh, mesh_events, listeners, volume_listen, warnings };
     progress.begin("loading the ledger, and setting up containers and their network");
     let peer = Peer::start(config, data_dir, identity, membership, ledger, sockets).await?;
     drop(progress);
@@ -206,6 +210,8 @@ struct Sockets {
     mesh: Mesh,
     mesh_events: mpsc::Receiver<MeshNotice>,
     listeners: Listeners,
+    /// It is opened only while the machine has copies of block volumes.
+    volume_listen: SocketAddr,
     warnings: Warnings,
 }
 
@@ -238,6 +244,8 @@ struct Peer {
     handle: Handle,
     mesh: Mesh,
     leases: LeaseManager,
+    /// Present if the machine runs containers.
+    copies: Option<Copies>,
     /// Stops the listeners and background services.
     closing: CancellationToken,
     /// Tracks the listeners' tasks.
@@ -254,7 +262,7 @@ impl Peer {
         identity: Identity,
         membership: ClusterMembership,
         (store, restored): (Store, Restored),
-        Sockets { mesh, mesh_events, mut listeners, warnings }: Sockets,
+        Sockets { mesh, mesh_events, mut listeners, volume_listen, warnings }: Sockets,
     ) -> Result<Self, PeerError> {
         let me = identity.peer();
         let brain = bootstrap::brain_config(&config, &identity, &membership)?;
@@ -273,12 +281,14 @@ impl Peer {
         images.iter().for_each(|images| images.coordinate_with(by_mesh.clone()));
         let token_key = identity.clone();
         let peers = Arc::new(Forward::new(Opener(mesh.clone())));
-        let transfers = Transfers::new(data_dir.path().into(), peers.clone(), handle.clone(), &brain_events);
+        let copy_service = CopyService::start(data_dir.path(), me, volume_listen, sessions.as_ref());
+        let copies = copy_service.copies.clone();
+        let transfers = Transfers::new(me, data_dir.path().into(), peers.clone(), handle.clone(), &brain_events);
         let ports = Ports {
             me,
             sign: Arc::new(move |bytes| identity.sign(bytes)),
             verify: Box::new(verify),
-            network: Box::new(Net::new(mesh.clone(), transfers)),
+            network: Box::new(Net::new(mesh.clone(), transfers, copies.clone())),
             tasks,
             leases: Arc::new(leases.clone()),
             events: events.clone(),
@@ -301,7 +311,9 @@ impl Peer {
         bootstrap::log_changed_hardware(me, &config.name, &handle).await;
         tokio::spawn(bootstrap::warn_on_removal(me, data_dir.path().into(), handle.clone(), warnings.clone()));
         let sources = network.as_ref().map(Network::sources).unwrap_or_default();
-        tokio::spawn(services::addresses::follow(listeners.ports(), sources.clone(), handle.clone()));
+        let listening = copies.clone();
+        let of_copies = move || listening.as_ref().filter(|copies| !copies.volumes().is_empty()).map(|_| volume_listen);
+        tokio::spawn(services::addresses::follow(listeners.ports(), of_copies, sources.clone(), handle.clone()));
         listeners.identify_dns_clients(sources.clone());
         let kept = network.clone().map(|network| {
             let (ports, etcd) = (listeners.ports(), etcd.map(|etcd| etcd.port()));
@@ -310,6 +322,7 @@ impl Peer {
         if let Some(sessions) = sessions.clone() {
             services::volume_scan::start(sessions, handle.clone(), brain_inputs.clone()).await;
         }
+        copy_service.report_to(brain_inputs.clone(), &closing).await;
         tokio::spawn(executor::carry(reports, logs.clone(), brain_events.clone()));
 
         let locks =
@@ -321,6 +334,7 @@ impl Peer {
         integrity::record_start(&data_dir);
         if let Some(locks) = &locks {
             locks.monitor(etcd, warnings.clone());
+            copy_service.use_locks(locks, brain_inputs.clone());
         }
         let keeping =
             leases.clone().run(leases_wanted, locks.clone(), deadlines, brain_events.clone(), closing.clone());
@@ -334,7 +348,7 @@ impl Peer {
             tokio::spawn(services::sibling_hosts::run(sessions.clone(), handle.clone()));
             tokio::spawn(services::cpu_monitor::run(sessions.clone(), handle.clone(), brain_events.clone()));
         }
-        let snapshots = sessions.as_ref().map(|sessions| Snapshots::new(sessions.volume_stores().0, None));
+        let snapshots = sessions.as_ref().map(|sessions| Snapshots::new(sessions.volume_stores().0, copies.clone()));
         if let Some(snapshots) = snapshots.clone() {
             let schedules = services::snapshots::run(snapshots, handle.clone(), brain_inputs.clone());
             tokio::spawn(closing.clone().run_until_cancelled_owned(schedules));
@@ -400,7 +414,7 @@ impl Peer {
         tokio::spawn(host_monitor::measure(describe, present, count, handle.clone(), (brain_events, brain_inputs)));
 
         let task_net = network.zip(kept).map(|(network, kept)| TaskNetwork { network, kept, is_idle });
-        let peer = Self { task_net, me, config, data_dir, handle, mesh, leases, closing, serving, stop, ended };
+        let peer = Self { task_net, me, config, data_dir, handle, mesh, leases, copies, closing, serving, stop, ended };
         peer.announce_ready(&membership).await;
         Ok(peer)
     }
@@ -432,6 +446,7 @@ impl Peer {
             let ended = async {
                 shutdown::end_tasks(self.me, &self.handle).await;
                 self.leases.wait_for_revocations().await;
+                shutdown::end_copies(self.copies.as_ref()).await;
             };
             tokio::select! {
                 () = ended => {}
@@ -461,8 +476,9 @@ impl Peer {
             Some(Ended::Stopped) => Ok(()),
             Some(Ended::Retired(reason)) => {
                 // Other machines have replaced these tasks, and no peer will adopt them again.
-                match end_orphans(self.data_dir.path()).await {
+                match shutdown::end_orphaned_tasks(self.data_dir.path()).await {
                     Ok(()) => {
+                        shutdown::end_copies(self.copies.as_ref()).await;
                         if let Some(task_net) = self.task_net {
                             task_net.leave().await;
                         }

@@ -15,6 +15,11 @@ impl View<'_> {
         self.brain.index().volumes.copies.get(id).is_some()
     }
 
+    /// Whether a machine has the record of a copy, even of one that it is deleting.
+    pub fn has_copy_record(&self, id: &VolumeId, machine: &PeerId) -> bool {
+        self.brain.index().volumes.copies.get(id).is_some_and(|block| block.record(machine).is_some())
+    }
+
     /// The published report of every copy in the cluster, with its volume and its machine.
     pub fn copy_reports(&self) -> Vec<(VolumeId, PeerId, CopyReport)> {
         let blocks = self.brain.index().volumes.copies.iter();

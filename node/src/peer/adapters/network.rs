@@ -7,14 +7,16 @@ use axum::Router;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rialto_node_api as api;
+use rialto_node_block::Copies;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::ports::Network;
 use rialto_node_mesh::{Mesh, MeshEvent, MeshNotice, Packet};
 use rialto_protocol::Event;
-use rialto_protocol::base::ids::{MoveId, PeerId};
+use rialto_protocol::base::ids::{MoveId, PeerId, VolumeId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::ledger::record::Frame;
+use rialto_protocol::model::copies::CopyOrder;
 use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::wire::Message;
 use tokio::sync::mpsc;
@@ -39,13 +41,14 @@ impl api::Open for Opener {
 pub struct Net {
     mesh: Mesh,
     transfers: Transfers,
+    copies: Option<Copies>,
     plain: LastFrame,
     packed: LastFrame,
 }
 
 impl Net {
-    pub fn new(mesh: Mesh, transfers: Transfers) -> Self {
-        Self { mesh, transfers, plain: LastFrame::default(), packed: LastFrame::default() }
+    pub fn new(mesh: Mesh, transfers: Transfers, copies: Option<Copies>) -> Self {
+        Self { mesh, transfers, copies, plain: LastFrame::default(), packed: LastFrame::default() }
     }
 }
 
@@ -96,6 +99,12 @@ impl Network for Net {
 
     fn transfer(&self, id: MoveId, transfer: Transfer) {
         self.transfers.start(id, transfer);
+    }
+
+    fn order_copy(&self, volume: VolumeId, order: CopyOrder) {
+        if let Some(copies) = &self.copies {
+            copies.order(volume, order);
+        }
     }
 }
 

@@ -128,7 +128,7 @@ fn containers(
     let private = config.api_tls_files.iter().map(|files| &files.key).chain([&config.socket]);
     let config = executor::Config {
         data: data_dir.path().into(),
-        prefix: format!("{}/{}", parent_cgroup(), &me.hex()[..12]),
+        prefix: cgroup_prefix(me),
         hide: private.filter_map(|file| exposed_directory(file)).collect(),
         network: network.clone(),
         provisions,
@@ -139,6 +139,11 @@ fn containers(
     };
     let executor = Executor::container(config, images, fetch, reports_tx);
     Ok((executor.map_err(|error| format!("cannot start the executor: {error}"))?, network))
+}
+
+/// The parent of the cgroups of this peer's tasks and copies.
+pub fn cgroup_prefix(me: PeerId) -> String {
+    format!("{}/{}", parent_cgroup(), &me.hex()[..12])
 }
 
 /// Opens the task network, if it is configured and the host supports it.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_block::Copies;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor as executor;
@@ -36,6 +37,8 @@ const KILL_MAX: Duration = Duration::from_secs(5);
 const ORPHAN_GRACE_MS: u64 = 10_000;
 /// Timeout for stopping orphaned tasks. It exceeds the time that the executor needs for a stuck shim.
 const ORPHANS_MAX: Duration = Duration::from_secs(30);
+/// The time that a copy gets to flush its volume, and then to die of SIGKILL.
+const UNMOUNT_MAX: Duration = Duration::from_secs(60);
 
 /// Announces that this peer will be back soon, so that its tasks are not replaced meanwhile.
 pub async fn announce_restart(handle: &Handle) {
@@ -86,8 +89,22 @@ async fn rights_returned(handle: &Handle) {
     }
 }
 
-/// Stops the tasks of a data directory that no peer will manage again. Must be called within a tokio runtime.
+/// Unmounts the block volumes and ends the processes of their copies. Their tasks must have stopped.
+pub async fn end_copies(copies: Option<&Copies>) {
+    if let Some(copies) = copies.filter(|copies| !copies.volumes().is_empty()) {
+        extend_timeout(UNMOUNT_MAX);
+        copies.stop_all().await;
+    }
+}
+
+/// Stops the tasks and the copies of a data directory that no peer manages. Must be called within a tokio runtime.
 pub async fn end_orphans(data: &Path) -> io::Result<()> {
+    end_orphaned_tasks(data).await?;
+    let data = std::path::absolute(data)?;
+    Ok(tokio::task::spawn_blocking(move || rialto_node_block::end_orphans(&data)).await?)
+}
+
+pub async fn end_orphaned_tasks(data: &Path) -> io::Result<()> {
     let orphans = orphans(data)?;
     if orphans.is_empty() {
         return Ok(());

@@ -24,15 +24,21 @@ pub fn over_ipv4(listeners: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketA
     listeners.into_iter().filter_map(convert).collect()
 }
 
-/// Runs until the brain stops.
-pub async fn follow(mut listeners: Listeners, sources: Sources, handle: Handle) {
-    let mut published = None;
+/// Runs until the brain stops. `of_copies` returns the listener for the copies of block volumes while there is one.
+pub async fn follow(
+    mut listeners: Listeners,
+    of_copies: impl Fn() -> Option<SocketAddr>,
+    sources: Sources,
+    handle: Handle,
+) {
+    let (mut published, always_closed) = (None, listeners.closed.clone());
     loop {
         let changed = handle.cluster_change();
         let own = machine::interface_addresses(true);
         listeners.addresses =
             own.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None }).collect();
         listeners.addresses.sort_unstable();
+        listeners.closed = [always_closed.clone(), over_ipv4(of_copies())].concat();
         sources.set_own(own.into_iter().collect());
         let has_api = listeners.plain_api.is_some();
         let is_needed = handle.read(move |brain, now| {

@@ -48,6 +48,7 @@ const REPLICA: u8 = b'r';
 pub(super) const CLIENT: u8 = b'c';
 const LIST_VOTERS: u8 = b'w';
 pub(super) const LEASE: u8 = b'k';
+pub(super) const REGISTER: u8 = b'v';
 pub(super) const ETCD_ADDRESS: u8 = b'e';
 /// Precedes the purpose of a stream that belongs to a namespace other than `default`.
 pub(super) const IN_NAMESPACE: u8 = b'n';
@@ -217,6 +218,7 @@ impl Locks {
                 Ok(())
             }
             Ok(LEASE) => self.serve_lease_request(stream).await,
+            Ok(REGISTER) => self.serve_register_request(from, stream).await,
             Ok(IN_NAMESPACE) => self.exchange_in_namespace(stream).await,
             Ok(LIST_VOTERS) => self.send_voters(stream).await,
             Ok(ETCD_ADDRESS) => self.client_urls().send_own(stream).await,

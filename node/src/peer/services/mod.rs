@@ -10,7 +10,8 @@
 //!   ports that confine the tasks of other machines.
 //! - `overflow` reports the overflow range, and any network of the machine that overlaps it.
 //! - `sibling_hosts` keeps `/etc/hosts` of the tasks on the host network up to date.
-//! - `volume_moves` copies and deletes the data of volumes that move.
+//! - `volume_moves` copies and deletes the data of volumes that move or are converted.
+//! - `copies` connects the copies of block volumes to the brain, and `registers` stores their registers in the lock group.
 //! - `volume_scan` reports missing and unrecorded volumes, and deletes obsolete anonymous ones.
 //! - `snapshots` takes and deletes the scheduled snapshots of volumes, and reports all snapshots to the brain.
 //! - `secrets` encrypts secrets and distributes their keys.
@@ -23,6 +24,7 @@
 
 pub mod addresses;
 pub mod cache_eviction;
+pub mod copies;
 pub mod cpu_monitor;
 pub mod disk_monitor;
 mod etcd_clients;
@@ -39,6 +41,7 @@ mod lock_monitor;
 pub mod locks;
 pub mod overflow;
 mod permits;
+mod registers;
 mod rights;
 pub mod secrets;
 pub mod shipped;

@@ -1,4 +1,4 @@
-//! Performs the brain's work on the data of volume moves.
+//! Performs the brain's work on the data of volume moves. A conversion is a move whose target is this machine.
 
 use std::collections::HashMap;
 use std::io;
@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use rialto_node_api::{Peers, open_transfer};
+use rialto_node_api::{Duplex, Peers, open_transfer};
 use rialto_node_driver::handle::Handle;
-use rialto_node_task::transfer::{Source, on_thread};
+use rialto_node_task::transfer::{self, Source, on_thread};
 use rialto_node_task::volumes::VolumeStore;
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::{MoveId, PeerId, VolumeId};
@@ -21,6 +21,8 @@ use tokio::time::sleep;
 
 /// The interval between reports of a pass's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+/// The buffer between the two sides of a conversion, in bytes.
+const PIPE_BYTES: usize = 512 << 10;
 
 /// A move from this machine.
 #[derive(Default)]
@@ -39,6 +41,7 @@ pub struct Transfers {
 
 #[derive(Clone)]
 struct Worker {
+    me: PeerId,
     /// The data directory.
     data: PathBuf,
     peers: Arc<dyn Peers>,
@@ -47,8 +50,8 @@ struct Worker {
 }
 
 impl Transfers {
-    pub fn new(data: PathBuf, peers: Arc<dyn Peers>, handle: Handle, events: &mpsc::Sender<Event>) -> Self {
-        let worker = Worker { data, peers, handle, events: events.downgrade() };
+    pub fn new(me: PeerId, data: PathBuf, peers: Arc<dyn Peers>, handle: Handle, events: &mpsc::Sender<Event>) -> Self {
+        let worker = Worker { me, data, peers, handle, events: events.downgrade() };
         Self { runtime: runtime::Handle::current(), worker, outgoing: Mutex::default() }
     }
 
@@ -127,8 +130,7 @@ impl Worker {
         let send = async {
             let mut sent = Vec::new();
             for (volume, source) in volumes.iter().zip(sources) {
-                let stream = open_transfer(&*self.peers, to, &id, volume).await;
-                let stream = stream.map_err(|problem| io::Error::other(problem.into_body().message))?;
+                let stream = self.connect(id, to, *volume).await?;
                 sent.push(source.send(stream, is_last, read.clone()).await?);
             }
             io::Result::Ok(sent)
@@ -146,6 +148,19 @@ impl Worker {
         };
         *kept.lock().unwrap_or_else(PoisonError::into_inner) = sent;
         Ok(())
+    }
+
+    /// Opens the stream for one pass of a volume.
+    async fn connect(&self, id: MoveId, to: PeerId, volume: VolumeId) -> io::Result<Box<dyn Duplex>> {
+        if to != self.me {
+            let stream = open_transfer(&*self.peers, to, &id, &volume).await;
+            return stream.map_err(|problem| io::Error::other(problem.into_body().message));
+        }
+        let expected = self.handle.read(move |brain, now| brain.view(now).expected_copy(&to, &id, &volume)).await;
+        let (copy, name) = expected.flatten().ok_or_else(|| io::Error::other("the conversion has ended"))?;
+        let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
+        tokio::spawn(transfer::receive(VolumeStore::open(&self.data)?, copy, name, theirs));
+        Ok(Box::new(ours))
     }
 
     async fn open(&self, volumes: Vec<VolumeId>) -> io::Result<Vec<Source>> {
