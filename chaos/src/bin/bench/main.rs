@@ -11,6 +11,7 @@ mod frameworks;
 mod graph;
 mod history;
 mod idle;
+mod mirror;
 mod namespaces;
 mod nomad;
 mod placement;
@@ -28,6 +29,7 @@ mod tenants;
 mod volume_move;
 
 use std::num::NonZeroUsize;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -37,7 +39,7 @@ use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 23] = [
+const PARTS: [&str; 24] = [
     "run",
     "start",
     "place",
@@ -47,6 +49,7 @@ const PARTS: [&str; 23] = [
     "graph",
     "ship",
     "move",
+    "mirror",
     "rest",
     "crowd",
     "death",
@@ -69,8 +72,8 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, rest, crowd, death, exit,
-    /// revoke, names, tenants, namespaces, reclaim, python, framework, framework-memory, nomad, nomad-death.
+    /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, rest, crowd, death,
+    /// exit, revoke, names, tenants, namespaces, reclaim, python, framework, framework-memory, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -85,6 +88,12 @@ struct Arguments {
     /// Measure only this system in the parts nomad and nomad-death.
     #[arg(long, value_name = "SYSTEM")]
     side: Option<nomad::Side>,
+    /// The duration of each run of pgbench and fio in the part mirror.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
+    seconds: u64,
+    /// The directory of `rialtod` and `rialto` for the part mirror [default: that of this program].
+    #[arg(long, value_name = "DIR")]
+    binaries: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -135,6 +144,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("move") {
         volume_move::measure(&mut results, arguments.samples(1, 5))?;
+    }
+    if arguments.wants("mirror") {
+        mirror::measure(&mut results, arguments.samples(1, 5), arguments.seconds, arguments.binaries.as_deref())?;
     }
     if arguments.wants("rest") {
         idle::measure(&mut results, Duration::from_secs(arguments.samples(10, 60) as u64))?;
