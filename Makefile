@@ -12,10 +12,11 @@
 # make macos        type-check the CLI for macOS
 # make guest        cgroup v2, AppArmor and NFS, in a virtual machine (GUEST_ACCEL=kvm if available)
 # make guest-hosts  firewalld, ufw, dnsmasq and Docker beside a peer, in a virtual machine with Debian
+# make guest-volumes  a mirrored volume at memory limits and across power losses, in a virtual machine (GUEST_MINUTES)
 # make fuzz         coverage-guided fuzzing of the parsers, a minute each (FUZZ_SECONDS, FUZZ="TARGET...")
 # make faults       30 minutes of random faults on five real peers (RIALTO_SOAK_MINUTES, RIALTO_SOAK_SEED)
 # make model        an hour of random commands and reboots, checked against a model (RIALTO_MODEL_SEED and more)
-# make soak         the long runs: upgrade, package-test, both guests, faults, model, fuzzing, 10,000 seeds (SEEDS, PEERS) and more
+# make soak         the long runs: upgrade, package-test, the guests, faults, model, fuzzing, 10,000 seeds (SEEDS, PEERS) and more
 #
 # make bench        latency, throughput and idle cost of real peers (BENCH=--quick for a short run)
 # make bench-locks  the lock group compared with etcd (BENCH=--quick for a short run)
@@ -43,7 +44,7 @@ triple = $(shell scripts/cross $(ARCH) target)
 programs = $(if $(filter $(NATIVE_ARCH),$(ARCH)),$(TARGET),$(TARGET_DIR)/$(triple)/release)
 
 .PHONY: build install demo check test lab examples upgrade guest fuzz faults model soak bench bench-locks openb yardstick size
-.PHONY: deb guest-hosts macos package-test setup setup-build setup-demo clean
+.PHONY: deb guest-hosts guest-volumes macos package-test setup setup-build setup-demo clean
 
 build: setup-build
 	cargo build --release -p rialto-node
@@ -107,6 +108,9 @@ guest: setup build
 guest-hosts: setup build
 	chaos/guest/hosts
 
+guest-volumes: setup build
+	chaos/guest/volumes
+
 macos:
 	scripts/check-macos
 
@@ -120,7 +124,7 @@ faults: setup
 model: setup
 	cargo test --workspace --test lab -- --ignored --nocapture lab_model::
 
-soak: upgrade package-test guest guest-hosts faults model
+soak: upgrade package-test guest guest-hosts guest-volumes faults model
 	$(MAKE) fuzz FUZZ_SECONDS=600
 	@scripts/setup soak
 	$(call release,yardstick sim locks-sim)

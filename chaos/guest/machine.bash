@@ -92,10 +92,47 @@ give_busybox() {
   ln -s ../bin/busybox "$1/sbin/modprobe"
 }
 
+# Usage: give_programs ROOT PROGRAM...
+# Copies programs to /usr/bin of a root, with the libraries that they need.
+give_programs() {
+  local root=$1 program library
+  shift
+  for program; do
+    cp -L "$program" "$root/usr/bin/"
+    for library in $(ldd "$program" | grep -o '/[^ ]*'); do
+      mkdir -p "$root${library%/*}"
+      cp -L -n "$library" "$root$library"
+    done
+  done
+}
+
+# Usage: emulate QEMU_OPTION...
+# Runs the guest until it stops, and sets `ended` to the emulator's exit code.
+emulate() {
+  local printer clock
+  ended=0
+  : >"$work/results"
+  "${emulator[@]}" -accel "${GUEST_ACCEL:-tcg}" -M pc -cpu max -m "$MEMORY" \
+    -nodefaults -no-user-config -no-reboot -display none -nic none \
+    -kernel "$packages/kernel/boot/vmlinuz-$release" -initrd "$work/initramfs" \
+    -append "console=ttyS0 quiet panic=-1 random.trust_cpu=on mitigations=off" \
+    -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" "$@" \
+    -serial "file:$work/console" -serial "file:$work/results" </dev/null 2>"$work/emulator" &
+  machine=$!
+  tail -n +1 -f --pid="$machine" -s 0.2 "$work/results" &
+  printer=$!
+  (timeout "$SECONDS_MAX" tail -f --pid="$machine" /dev/null || kill -9 "$machine" 2>/dev/null) &
+  clock=$!
+  wait "$machine" || ended=$?
+  machine=
+  wait "$printer" "$clock" || true
+}
+
 # Usage: boot ROOT QEMU_OPTION...
 # Boots a root and prints what it writes to its second serial port. Fails unless that includes "guest: all held".
+# A guest that stops after the line "guest: losing power" boots again.
 boot() {
-  local early=$work/early printer clock ended=0
+  local early=$work/early ended
   truncate -s "$DISK" "$work/disk"
   mke2fs -q -t ext4 -E root_owner=0:0 -d "$1" "$work/disk"
 
@@ -106,21 +143,8 @@ boot() {
   cp -L "$guest/init" "$early/init"
   (cd "$early" && find . | "$busybox" cpio -o -H newc 2>/dev/null) >"$work/initramfs"
 
-  "${emulator[@]}" -accel "${GUEST_ACCEL:-tcg}" -M pc -cpu max -m "$MEMORY" "${@:2}" \
-    -nodefaults -no-user-config -no-reboot -display none -nic none \
-    -kernel "$packages/kernel/boot/vmlinuz-$release" -initrd "$work/initramfs" \
-    -append "console=ttyS0 quiet panic=-1 random.trust_cpu=on mitigations=off" \
-    -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" \
-    -serial "file:$work/console" -serial "file:$work/results" </dev/null 2>"$work/emulator" &
-  machine=$!
-  : >>"$work/results"
-  tail -n +1 -f --pid="$machine" -s 0.2 "$work/results" &
-  printer=$!
-  (timeout "$SECONDS_MAX" tail -f --pid="$machine" /dev/null || kill -9 "$machine" 2>/dev/null) &
-  clock=$!
-  wait "$machine" || ended=$?
-  machine=
-  wait "$printer" "$clock" || true
+  emulate "${@:2}"
+  while ((ended == 0)) && [[ $(tail -n 1 "$work/results") = 'guest: losing power' ]]; do emulate "${@:2}"; done
 
   if grep -q '^guest: all held' "$work/results"; then
     echo "guest: took $SECONDS s"
