@@ -1,15 +1,64 @@
-//! The memory allocator of `rialtod`. Without this module, the program uses that of the C library.
+//! The memory allocator of `rialtod`: mimalloc, except in the process of a volume's copy.
+//!
+//! That process locks its memory, and its threads sleep with freed buffers. mimalloc could return neither to the kernel.
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use mimalloc::MiMalloc;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
+
+/// It changes only before `main`, while no allocation is alive.
+static USES_C_LIBRARY: AtomicBool = AtomicBool::new(false);
 
 /// The loader calls this function before mimalloc's own constructor touches any memory.
 #[used]
 #[unsafe(link_section = ".init_array.00100")]
 static BEFORE_MAIN: extern "C" fn() = avoid_huge_pages;
 
+/// The loader calls this function after the constructors with a priority, which provide the arguments.
+#[used]
+#[unsafe(link_section = ".init_array")]
+static AFTER_CONSTRUCTORS: extern "C" fn() = choose_allocator;
+
 /// With transparent huge pages, mimalloc holds megabytes more in each shim, and tens of megabytes more in the peer.
 /// Child processes inherit the setting, so it is undone before a user's program starts.
 extern "C" fn avoid_huge_pages() {
     let _ = nix::sys::prctl::set_thp_disable(true);
+}
+
+extern "C" fn choose_allocator() {
+    let is_copy = std::env::args_os().take(2).eq(["rialtod", "volume"]);
+    USES_C_LIBRARY.store(is_copy, Ordering::Relaxed);
+}
+
+struct Allocator;
+
+/// Calls a method of the chosen allocator.
+macro_rules! chosen {
+    ($($call:tt)*) => {
+        // SAFETY: the caller keeps the contract of `GlobalAlloc`, and each block returns to the allocator that gave it.
+        unsafe { if USES_C_LIBRARY.load(Ordering::Relaxed) { System.$($call)* } else { MiMalloc.$($call)* } }
+    };
+}
+
+// SAFETY: both allocators keep the contract.
+unsafe impl GlobalAlloc for Allocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        chosen!(alloc(layout))
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        chosen!(alloc_zeroed(layout))
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        chosen!(dealloc(block, layout))
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        chosen!(realloc(block, layout, size))
+    }
 }

@@ -1,7 +1,5 @@
 //! The volume and its snapshots as devices of the front end.
 
-use std::cell::RefCell;
-
 use bytes::Bytes;
 use rialto_node_mirror::Request;
 use rialto_node_mirror::store::BLOCK;
@@ -9,10 +7,6 @@ use rialto_node_mirror::store::BLOCK;
 use super::Driver;
 use super::engine::Waiter;
 use crate::frontend::{Device, Done, ReadDone};
-
-thread_local! {
-    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-}
 
 pub(super) struct Image(pub &'static Driver);
 
@@ -24,21 +18,18 @@ impl Image {
 
 impl Device for Image {
     fn read(&self, offset: u64, length: usize, done: ReadDone) {
-        BUFFER.with_borrow_mut(|buffer| {
-            let buffer = aligned(buffer, length);
-            match self.0.engine.reader(offset, length).map(|reader| reader.read(offset, buffer)) {
-                Some(Ok(())) => done.ok(buffer),
-                _ => self.0.step(|state| {
-                    state.request(Request::Read { snapshot: None, offset, length }, Waiter::Read(done));
-                }),
+        let (mut buffer, padding) = aligned(length);
+        buffer.resize(padding + length, 0);
+        match self.0.engine.reader(offset, length).map(|reader| reader.read(offset, &mut buffer[padding..])) {
+            Some(Ok(())) => done.ok(&buffer[padding..]),
+            _ => {
+                self.0.step(|state| state.request(Request::Read { snapshot: None, offset, length }, Waiter::Read(done)))
             }
-        });
+        }
     }
 
     fn write(&self, offset: u64, data: &[u8], done: Done) {
-        let mut buffer = Vec::<u8>::with_capacity(data.len() + BLOCK as usize);
-        let padding = buffer.as_ptr().align_offset(BLOCK as usize);
-        buffer.resize(padding, 0);
+        let (mut buffer, padding) = aligned(data.len());
         buffer.extend_from_slice(data);
         self.change(Request::Write { offset, data: Bytes::from(buffer).slice(padding..) }, done);
     }
@@ -52,13 +43,13 @@ impl Device for Image {
     }
 }
 
-/// Direct I/O needs no second copy of a buffer that begins at a page.
-fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
-    if buffer.len() < length + BLOCK as usize {
-        *buffer = vec![0; (length + BLOCK as usize).next_power_of_two()];
-    }
+/// Returns a vector that ends at a page and has room for `length` more bytes, and its length. Direct I/O needs no copy of
+/// such bytes.
+fn aligned(length: usize) -> (Vec<u8>, usize) {
+    let mut buffer = Vec::<u8>::with_capacity(length + BLOCK as usize);
     let padding = buffer.as_ptr().align_offset(BLOCK as usize);
-    &mut buffer[padding..padding + length]
+    buffer.resize(padding, 0);
+    (buffer, padding)
 }
 
 /// It is read-only.

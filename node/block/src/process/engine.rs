@@ -15,6 +15,7 @@ use rialto_protocol::model::copies::{CopyOrder, CopyReport, Fault, Intent, Role}
 use rialto_protocol::model::register::RegisterRequest;
 
 use super::link::Link;
+use super::memory::Memory;
 use super::{Driver, fail};
 use crate::control::Notice;
 use crate::disk::FileDisk;
@@ -225,7 +226,7 @@ impl Driver {
     }
 
     /// Ticks until the process must exit.
-    pub fn run_timer(&'static self) -> ! {
+    pub fn run_timer(&'static self, mut memory: Memory) -> ! {
         let mut failed_since = None;
         loop {
             let pause_ms = self.step(|state| {
@@ -246,6 +247,7 @@ impl Driver {
                 }
                 _ => failed_since = None,
             }
+            memory.trim();
             std::thread::sleep(Duration::from_millis(pause_ms));
         }
     }

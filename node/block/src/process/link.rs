@@ -125,7 +125,7 @@ impl Link {
                     return Err(io::Error::new(io::ErrorKind::InvalidData, "a frame exceeds the size limit"));
                 }
                 if plain.len() < 4 + length {
-                    plain.reserve(4 + length - plain.len());
+                    plain.reserve(4 + length + READ_BYTES - plain.len());
                     break;
                 }
                 frames.push(plain.split_to(4 + length).freeze().slice(4..));
@@ -133,6 +133,10 @@ impl Link {
             if !frames.is_empty() {
                 deliver(&mut frames)?;
                 frames.clear();
+            }
+            if plain.is_empty() {
+                // An idle link keeps no large buffer.
+                plain = BytesMut::new();
             }
             length = match (&self.socket).read(&mut sealed) {
                 Ok(0) => return Ok(()),
@@ -143,6 +147,7 @@ impl Link {
     }
 
     fn decrypt(&self, mut sealed: &[u8], plain: &mut BytesMut) -> io::Result<()> {
+        plain.reserve(sealed.len());
         let tls = &mut lock(&self.session).tls;
         loop {
             let mut available = tls.process_new_packets().map_err(io::Error::other)?.plaintext_bytes_to_read();

@@ -11,7 +11,7 @@
 //! | `front` | One | The mount and its users |
 //! | `server` | One, and one for each connection | The control socket |
 //! | `outbox`, `reports` | One while a daemon runs | Messages to the daemon |
-//! | `protection` | | Keeps the process working when memory is short |
+//! | `protection`, `memory` | | Keeps the process working when memory is short |
 
 mod device;
 mod engine;
@@ -19,6 +19,7 @@ mod front;
 mod identity;
 mod link;
 mod links;
+mod memory;
 mod outbox;
 mod protection;
 mod reports;
@@ -87,7 +88,7 @@ fn run(layout: Layout, peer: PeerId, size: u64, cgroup: &str) -> io::Result<std:
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
     let (listener, lock) = take_descriptors()?;
     let outbox = Outbox::for_logs();
-    protection::apply(cgroup)?;
+    let memory = protection::apply(cgroup)?;
     layout.set_process()?;
     let store = open_store(&layout, size)?;
     let identity = Identity::open(&layout.dir())?;
@@ -99,7 +100,7 @@ fn run(layout: Layout, peer: PeerId, size: u64, cgroup: &str) -> io::Result<std:
     spawn("volume-settle", || copy.run_syncs(false))?;
     spawn("volume-front", move || copy.run_front(&lock))?;
     spawn("volume-control", move || copy.serve(&listener))?;
-    copy.run_timer()
+    copy.run_timer(memory)
 }
 
 /// Takes the control socket and the lock from descriptors 0 and 1, so that child processes do not inherit them.

@@ -7,16 +7,17 @@ use std::fs;
 use std::io;
 
 use nix::libc;
-use nix::sys::mman::{MlockAllFlags, mlockall};
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::delegation;
 use tracing::{info, warn};
+
+use super::memory::Memory;
 
 /// From `linux/prctl.h`.
 const PR_SET_IO_FLUSHER: libc::c_int = 57;
 
 /// Later threads inherit all of it.
-pub(super) fn apply(cgroup: &str) -> io::Result<()> {
+pub(super) fn apply(cgroup: &str) -> io::Result<Memory> {
     let _ = nix::unistd::setsid();
     let _ = nix::sys::prctl::set_name(c"rialto-volume");
     // SAFETY: the call takes only an integer.
@@ -27,26 +28,17 @@ pub(super) fn apply(cgroup: &str) -> io::Result<()> {
     let [on, unused]: [libc::c_ulong; 2] = [1, 0];
     // SAFETY: the call takes only integers.
     let is_flusher = unsafe { libc::prctl(PR_SET_IO_FLUSHER, on, unused, unused, unused) } == 0;
-    // Only the pages that the process touches are locked.
-    let on_fault = MlockAllFlags::from_bits_retain(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT);
+    let memory = Memory::lock();
     let measures = [
         ("PR_SET_IO_FLUSHER", is_flusher),
         ("protection from the OOM killer", fs::write("/proc/self/oom_score_adj", "-1000").is_ok()),
-        ("locked memory", may_lock_all() && mlockall(on_fault).is_ok()),
+        ("locked memory", memory.is_locked),
     ];
     let refused: Vec<&str> = measures.into_iter().filter(|(_, is_applied)| !is_applied).map(|(name, _)| name).collect();
     if !refused.is_empty() {
         info!("the copy's process lacks the capabilities for {}", refused.join(" and "));
     }
-    Ok(())
-}
-
-/// Under a limit on locked memory, allocations would fail later.
-fn may_lock_all() -> bool {
-    /// From `linux/capability.h`.
-    const CAP_IPC_LOCK: u32 = 14;
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    rialto_node_base::sys::process::mask(&status, "CapEff").is_some_and(|held| held & (1 << CAP_IPC_LOCK) != 0)
+    Ok(memory)
 }
 
 fn join(hierarchies: &Hierarchies, cgroup: &str) -> io::Result<()> {
