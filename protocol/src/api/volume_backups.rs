@@ -25,7 +25,7 @@ pub struct VolumeBackupStatus {
     /// The start of the next attempt.
     pub next_at: Option<String>,
     pub running: bool,
-    /// Whether the latest attempt failed, or could not delete the old backups.
+    /// Whether the latest attempt failed or could not delete the old backups, or the settings rule the next one out.
     pub failed: bool,
     /// Whether a scheduled backup is more than an hour late.
     pub overdue: bool,

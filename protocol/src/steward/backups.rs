@@ -10,6 +10,8 @@ const MINUTE_MS: u64 = 60_000;
 const RETRY_PAUSES_MS: [u64; 3] = [MINUTE_MS, 5 * MINUTE_MS, 25 * MINUTE_MS];
 /// A backup is overdue this long after its scheduled time, in addition to the duration of the last one.
 const GRACE_MS: u64 = 60 * MINUTE_MS;
+/// How long a running attempt keeps a backup from being overdue.
+const RUNNING_MS: u64 = 12 * 60 * MINUTE_MS;
 /// How long a volume's retention spares the backups of earlier volumes with its name. A volume that started empty by
 /// mistake would otherwise displace them.
 const PREDECESSORS_MS: u64 = 30 * 24 * 60 * MINUTE_MS;
@@ -54,7 +56,8 @@ impl Timing<'_> {
     /// Whether a scheduled backup should exist by now and does not. `is_holder_up` tells whether a running attempt can
     /// still succeed.
     pub fn is_overdue(&self, is_holder_up: bool) -> bool {
-        if is_holder_up && self.record.is_some_and(|record| record.outcome == Outcome::Running) {
+        let running = self.record.filter(|record| is_holder_up && record.outcome == Outcome::Running);
+        if running.is_some_and(|record| self.now < record.started_at + RUNNING_MS) {
             return false;
         }
         let success = self.record.and_then(|record| record.success.as_ref());
@@ -134,5 +137,6 @@ mod tests {
         record.note(BackupEvent::Started { to: "/b".into(), is_retry: false }, "m1".into(), 11 * DAY);
         let late = timing(Some(&record), 11 * DAY + 5 * HOUR);
         assert!(!late.is_overdue(true) && late.is_overdue(false));
+        assert!(Timing { now: 12 * DAY, ..late }.is_overdue(true), "an attempt that hangs hides nothing");
     }
 }

@@ -202,11 +202,8 @@ impl View<'_> {
         let failure = record.and_then(|record| record.failure.as_ref()).map(|one| (Some(one.at), one.message.as_str()));
         let is_failing = record.is_some_and(|record| record.outcome.is_failing());
         let warning = success.and_then(|one| Some((Some(one.ended_at), one.stored.warning.as_deref()?)));
-        let current = match (&repository, is_failing) {
-            (None, _) => Some((None, NO_TARGET)),
-            (_, true) => failure,
-            (_, false) => warning,
-        };
+        let obstacle = held.and_then(|(holder, _)| self.backup_obstacle(stored, &settings, &holder));
+        let current = failure.filter(|_| is_failing).or(obstacle.as_deref().map(|reason| (None, reason))).or(warning);
         Some(VolumeBackupStatus {
             namespace: namespace.into(),
             volume: name.into(),
@@ -254,6 +251,9 @@ impl View<'_> {
             let last =
                 backup.age_ms.map_or("it has no backup yet".into(), |ms| format!("its last one is {} old", time(ms)));
             match backup.error.as_ref().filter(|_| backup.failed) {
+                Some(error) if backup.failed_at.is_none() => {
+                    format!("the backup of volume {volume} cannot run: {error}")
+                }
                 Some(error) => format!("the backup of volume {volume} failed, and {last}: {error}"),
                 None => format!(
                     "the backup of volume {volume} is overdue, and {last}; `{} volume backup {} --now` starts one",
@@ -300,14 +300,7 @@ impl View<'_> {
         preferred: Option<&str>,
         must_be_here: bool,
     ) -> Result<(PeerId, String), String> {
-        let (index, me, namespace) = (self.brain.index(), self.brain.me(), self.namespace);
-        let asks = Vec::from_iter(repository.directory().map(|path| format!("bind={path}")));
-        if index.namespaces.get(namespace).is_some_and(|own| unallowed(&asks, &own.policy.allow).is_some()) {
-            return Err(format!(
-                "namespace {namespace} does not allow the directory {target}; a cluster administrator can allow it with \
-                 `rialto namespace set {namespace} --allow 'bind={target}/{namespace}/*'`"
-            ));
-        }
+        let (index, me) = (self.brain.index(), self.brain.me());
         let is_usable = |peer: &PeerId, machine: &Machine| {
             machine.executor == Executor::Container
                 && !machine.draining
@@ -318,14 +311,46 @@ impl View<'_> {
         let mut machines: Vec<_> =
             machines.filter(|(peer, one)| if must_be_here { **peer == me } else { is_usable(peer, one) }).collect();
         machines.sort_by_key(|(peer, machine)| (Some(machine.name.as_str()) != preferred, **peer != me));
-        let (_, first) = machines.first().ok_or("no machine that is up can run restic")?;
-        let allowing = machines.iter().find(|(_, machine)| unallowed(&asks, &machine.allows).is_none());
-        allowing.map(|(peer, machine)| (**peer, machine.name.clone())).ok_or_else(|| {
-            let name = &first.name;
+        let refusal = |machine: &Machine| self.directory_refusal(self.namespace, machine, target, repository);
+        match machines.iter().find(|(_, machine)| refusal(machine).is_none()) {
+            Some((peer, machine)) => Ok((**peer, machine.name.clone())),
+            None => Err(machines
+                .first()
+                .and_then(|(_, first)| refusal(first))
+                .unwrap_or_else(|| "no machine that is up can run restic".into())),
+        }
+    }
+
+    /// Why a task of a namespace may not use a repository that is a directory of `machine`.
+    fn directory_refusal(
+        &self,
+        namespace: &str,
+        machine: &Machine,
+        target: &Target,
+        repository: &Target,
+    ) -> Option<String> {
+        let (ask, name) = (format!("bind={}", repository.directory()?), &machine.name);
+        if !self.brain.index().namespaces.get(namespace)?.policy.allows(&ask) {
+            return Some(format!(
+                "namespace {namespace} does not allow the directory {target}; a cluster administrator can allow it with \
+                 `rialto namespace set {namespace} --allow 'bind={target}/{namespace}/*'`"
+            ));
+        }
+        unallowed(&[ask], &machine.allows).map(|_| {
             format!(
                 "{name} does not allow the directory {target}; add \"bind={target}/*\" to 'allow' in its rialtod.toml"
             )
         })
+    }
+
+    /// Why the next backup of a volume on `holder` will fail, if the ledger already shows that.
+    fn backup_obstacle(&self, stored: &str, settings: &Settings, holder: &PeerId) -> Option<String> {
+        let (index, namespace) = (self.brain.index(), unqualify(stored).0);
+        let Some((target, secret)) = settings.destination() else { return Some(NO_TARGET.into()) };
+        if index.secrets.get(&qualify(namespace, &secret)).is_none() {
+            return Some(format!("its secret is not set; run `{} secret set {secret} FILE`", cli_for(namespace)));
+        }
+        self.directory_refusal(namespace, index.machines.get(holder)?, &target, &target.of_volume(stored))
     }
 
     /// Whether a task of this machine exists only to run restic.

@@ -45,6 +45,7 @@ fn the_record_of_a_backup_outlives_its_peer_its_machine_and_its_cluster() {
     submit(&mut cluster, other, Request::SetNamespace(namespace).into()).unwrap();
     let jobs = cluster.view(holder).own_backup_jobs().unwrap();
     assert_eq!(jobs.iter().map(|job| job.volume.name.as_str()).collect::<Vec<_>>(), [VOLUME], "`tmp` has opted out");
+    assert!(warnings(&cluster, other).contains("cannot run: its secret is not set"), "before the first attempt");
 
     let due_in_ms = |cluster: &TestCluster, at| cluster.view(at).backup_job(VOLUME).unwrap().due_in_ms;
     cluster.run(due_in_ms(&cluster, holder) + 1_000);

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rialto_chaos::netns::{Lab, Machine, until};
+use rialto_chaos::netns::{Lab, Machine, run_within, until};
 use rialto_protocol::api::VolumeBackupRow;
 
 use super::{PASSWORD, back_up_until, machines, set_secret};
@@ -79,6 +79,13 @@ fn a_failed_backup_is_explained_and_loses_nothing() {
     set_dump(machine, "echo half; [ -e /data/began ] || { touch /data/began; sleep 600; }; echo whole");
     let mut interrupted = machine.cli_command(&["volume", "backup", "shop/data", "--now"]).spawn().unwrap();
     wait_for_output("the dump", machine, &["exec", "shop.db", "--", "ls", "/data/began"], |output| output.code == 0);
+    // Meanwhile, no user can enter the task that has the machine's programs.
+    let token =
+        machine.done(&["token", "create", "--user", "ada", "--namespace", "default", "--role", "admin"]).unwrap();
+    let task = machine.ps().unwrap().into_iter().find(|row| row.service == "restic" && row.state == "running").unwrap();
+    let mut enter = machine.cli_command(&["exec", &task.task, "--", "true"]);
+    let refused = run_within(enter.env("RIALTO_API_TOKEN", token.stdout.trim()), TIMEOUT).unwrap();
+    assert!(refused.stderr.contains("only a cluster administrator"), "{refused:?}");
     lab.machine_mut(0).kill_peer();
     assert!(!interrupted.wait().unwrap().success());
     lab.machine_mut(0).start(&[]).unwrap();
@@ -103,6 +110,16 @@ fn a_failed_backup_is_explained_and_loses_nothing() {
     deploy(&lab, lab.folder().join("other").to_str().unwrap(), NEVER);
     fails_with(machine, "does not allow the directory");
     assert_eq!(count(machine), 2, "the listing follows the last backup that was stored");
+
+    // A whiteout hides restic on this machine.
+    let hidden = target.join("hidden").display().to_string();
+    let hide = format!("mkdir {hidden} && mknod {hidden}/restic c 0 0");
+    assert!(machine.inside("sh").args(["-c", &hide]).status().unwrap().success());
+    mount(machine, &["-t", "overlay", "-o", &format!("lowerdir={hidden}:/usr/bin"), "programs", "/usr/bin"]);
+    deploy(&lab, to, NEVER);
+    fails_with(machine, "restic is not installed");
+    assert!(machine.cli(&["doctor"]).unwrap().stdout.contains("apt install restic"));
+    assert!(machine.inside("umount").args(["--lazy", "/usr/bin"]).status().unwrap().success());
 
     deploy(&lab, to, "*/10 * * * * *");
     until("two scheduled backups", 6 * TIMEOUT, || (count(machine) >= 4).then_some(()).ok_or("too few".into()))

@@ -104,7 +104,8 @@ catalog! {
     "A volume's machine reports its [backup](../apps/backups.md). While that machine is down, every peer does." {
         VOLUME_BACKUP_AGE: GAUGE "rialto_volume_backup_age_seconds" [namespace, volume]
             "Time since the last stored backup began; absent until there is one";
-        VOLUME_BACKUP_FAILED: GAUGE "rialto_volume_backup_failed" [namespace, volume] "1 if the latest attempt failed";
+        VOLUME_BACKUP_FAILED: GAUGE "rialto_volume_backup_failed" [namespace, volume]
+            "1 if the latest attempt failed, or the settings rule the next one out";
         VOLUME_BACKUP_OVERDUE: GAUGE "rialto_volume_backup_overdue" [namespace, volume]
             "1 if a scheduled backup is more than an hour late";
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use rialto_node_backups::restic::{Restic, Saved};
+use rialto_node_backups::restic::{Error, Restic, Saved};
 use rialto_node_backups::snapshots::{OpenSnapshot, Progress as Copied};
 use rialto_node_base::pool::Pool;
 use rialto_node_task::backup_source;
@@ -19,7 +19,7 @@ use rialto_protocol::model::backup_task::BackupTask;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::view::BackupJob;
 use tokio::sync::{Mutex as Turn, Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::task::{Plan, credentials};
 use super::{dump, sentence};
@@ -33,6 +33,10 @@ const READERS_MAX: usize = 4;
 const RECORD_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the progress of a snapshot is read.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(250);
+/// How long a snapshot may go without progress, as that of a blocked mirror does.
+const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(3_600);
+/// How long the deletion of old backups may take. It reports its status even while it hangs.
+const FORGET_TIMEOUT: Duration = Duration::from_secs(12 * 3_600);
 
 /// The latest line about a running backup.
 pub type Progress = watch::Sender<VolumeBackupLine>;
@@ -160,7 +164,8 @@ async fn back_up(api: &Shared, job: &BackupJob, progress: &Progress) -> Result<(
     if !job.keep.is_empty() {
         progress.send_replace(step("deleting old backups", 0, 0));
     }
-    let forgotten = restic.forget(&job.keep, job.spares_predecessors).await;
+    let forgotten = timeout(FORGET_TIMEOUT, restic.forget(&job.keep, job.spares_predecessors)).await;
+    let forgotten = forgotten.unwrap_or_else(|_| Err(Error::other("their deletion took more than 12 hours")));
     Ok((saved, forgotten.err().map(|error| format!("the backup is stored, but the old ones remain: {error}"))))
 }
 
@@ -182,8 +187,14 @@ async fn take_snapshot(
         return Ok((empty, None));
     }
     let mut taking = std::pin::pin!(snapshots.take_for_backup(&job.volume, copied.clone()));
+    let mut advanced = (0, Instant::now());
     loop {
         let (bytes, total_bytes) = copied.read();
+        if bytes != advanced.0 {
+            advanced = (bytes, Instant::now());
+        } else if advanced.1.elapsed() > SNAPSHOT_STALL_MAX {
+            return Err(failed(io::Error::other("it has made no progress for an hour; see `rialto volume ls`")));
+        }
         progress.send_replace(step("taking a snapshot", bytes, total_bytes));
         tokio::select! {
             taken = &mut taking => return taken.map(|snapshot| (snapshot.data(), Some(snapshot))).map_err(failed),
