@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use rialto_chaos::netns::{Lab, Machine, Output, run, run_within, until};
+use rialto_chaos::netns::{Lab, Machine, Output, can_mirror, run, run_within, until};
 use rialto_protocol::api::{BACKUP_CREDENTIALS_VARIABLE, BACKUP_PASSPHRASE_VARIABLE, ClusterBackupStatus};
 use serde_json::{Value, json};
 
@@ -109,7 +109,7 @@ fn one_command_brings_back_the_apps_images_and_volumes_of_a_lost_cluster() {
     wait_for_output("the age", lab.machine(0), &["status"], |status| {
         status.stdout.contains(&format!("ago, to {target}"))
     });
-    assert!(lab.machine(0).metrics().unwrap().contains_key("rialto_cluster_backup_age_seconds"));
+    assert!(lab.machine(0).metrics().unwrap().keys().any(|name| name.starts_with("rialto_cluster_backup_age_seconds")));
     assert!(!lab.machine(0).done(&["secret", "ls"]).unwrap().stdout.contains("@backup"));
 
     // The new machine has the directory at another path, and does not allow it.
@@ -185,6 +185,29 @@ fn backups_outlive_their_machine_and_a_recovery_outlives_its_faults() {
     assert!(all.len() == 4 && kept.iter().all(|id| all.contains(id)), "{all:?}");
     lab.machine(3).done(&["backups", "disable"]).unwrap();
     assert_eq!(state(lab.machine(3)).policy, None);
+}
+
+#[test]
+#[ignore = "takes several backups; run by make soak"]
+fn a_mirror_comes_back_degraded_on_one_machine() {
+    let Ok(()) = can_mirror().map_err(rialto_test_support::skip_without_external_data) else { return };
+    let Some((_permit, mut lab, target)) = cluster_with_target(2) else { return };
+    let text = format!(
+        "services: {{db: {{image: host, command: sleep 3600, stop_grace_period: 1s, volumes: ['data:/srv']}}}}
+volumes: {{data: {{x-rialto: {{copies: 2, size: 64m, backup: {{to: '{target}', secret: keys}}}}}}}}
+secrets: {{keys: {{external: true}}}}"
+    );
+    let file = app_file(&lab, "book", &text);
+    slowly(lab.machine(0), "", &["deploy", "--app", "book", "-f", &file.to_string_lossy()]).ok().unwrap();
+    lab.machine(0).healthy_mirror("book/data", BACKING_UP).unwrap();
+    exec(lab.machine(0), "book.db.1", "echo hello > /srv/entries");
+    slowly(lab.machine(0), "", &["volume", "backup", "book/data", "--now"]).ok().unwrap();
+    slowly(lab.machine(0), PASSPHRASE, &["backups", "enable", &target]).ok().unwrap();
+
+    let machine = lose_all_and_restore(&mut lab, 2, &target);
+    machine.mirror_until("book/data", BACKING_UP, |mirror| mirror.state == "degraded").unwrap();
+    let read = ["exec", "book.db.1", "--", "cat", "/srv/entries"];
+    wait_for_output("the entries", machine, &read, |output| output.stdout == "hello\n");
 }
 
 #[test]
