@@ -170,7 +170,8 @@ impl Copies {
     }
 
     /// Prepares the start of a task, and returns once the volume is mounted. Call it before the shim starts, and before
-    /// anything reads `volumes/ID`. It fails after 60 s. If no task uses the volume, it first replaces outdated processes.
+    /// anything reads `volumes/ID`. It fails after 60 s. It replaces outdated secondaries, and an outdated primary that no
+    /// task uses.
     ///
     /// The copy kills the processes in `cgroup` (as in `Plan::cgroup`) when it is fenced or must remount. It forgets the
     /// cgroup by itself once that is gone.
@@ -294,8 +295,10 @@ fn unexpected(response: &Response) -> io::Error {
 /// Ends the processes in a data directory that has no running daemon. It blocks.
 pub fn end_orphans(data: &Path) {
     for layout in Layout::all(data) {
-        if let Err(error) = launch::end(&layout) {
-            warn!(volume = %layout.volume.hex(), %error, "cannot stop a copy");
+        let cgroup = launch::current_cgroup(&layout);
+        match launch::end(&layout) {
+            Ok(()) => cgroup.iter().for_each(|cgroup| launch::remove_cgroup(cgroup)),
+            Err(error) => warn!(volume = %layout.volume.hex(), %error, "cannot stop a copy"),
         }
     }
 }

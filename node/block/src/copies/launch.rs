@@ -107,6 +107,13 @@ pub(super) fn clean_up(layout: &Layout, timeout: Duration) -> io::Result<bool> {
     Ok(true)
 }
 
+/// Asks the kernel for the cgroup of a running process, for callers without [`Settings`].
+pub(super) fn current_cgroup(layout: &Layout) -> Option<String> {
+    let cgroups = fs::read_to_string(format!("/proc/{}/cgroup", layout.process()?.pid)).ok()?;
+    let mut paths = cgroups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
+    paths.find(|path| path.ends_with(&format!("/volume-{}", layout.volume.hex()))).map(str::to_owned)
+}
+
 /// Removes the cgroup of a process that has exited. The kernel releases it shortly after the process's files.
 pub(super) fn remove_cgroup(cgroup: &str) {
     let Ok(hierarchies) = Hierarchies::find() else { return };

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -47,6 +48,7 @@ impl Waiter {
 pub(super) struct Engine {
     state: Mutex<State>,
     began: Instant,
+    has_stepped: AtomicBool,
     flushes: Queue<SyncJob<FileDisk>>,
     checkpoints: Queue<SyncJob<FileDisk>>,
 }
@@ -122,12 +124,23 @@ impl Engine {
             order: CopyOrder::default(),
             is_exiting: false,
         };
-        Ok(Self { state: Mutex::new(state), began: Instant::now(), flushes: Queue::new(), checkpoints: Queue::new() })
+        Ok(Self {
+            state: Mutex::new(state),
+            began: Instant::now(),
+            has_stepped: AtomicBool::new(true),
+            flushes: Queue::new(),
+            checkpoints: Queue::new(),
+        })
     }
 
     /// Returns the means to read the image without the lock, if that is allowed now.
     pub fn reader(&self, offset: u64, length: usize) -> Option<Handle<FileDisk>> {
         lock(&self.state).mirror.reader(offset, length)
+    }
+
+    /// Returns whether a step has ended since the last call. It does not wait for the lock.
+    pub fn take_progress(&self) -> bool {
+        self.has_stepped.swap(false, Ordering::Relaxed)
     }
 
     pub fn snapshot_size(&self, id: u64) -> Option<u64> {
@@ -207,6 +220,7 @@ impl Driver {
             }
         }
         drop(guard);
+        self.engine.has_stepped.store(true, Ordering::Relaxed);
         used.iter().for_each(|link| link.push());
         answers.into_iter().for_each(|(waiter, result)| waiter.answer(result));
         if must_kill {

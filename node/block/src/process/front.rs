@@ -3,17 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rialto_node_mirror::{Input, Reply, Request, Step};
 use tracing::{info, warn};
 
+use super::Driver;
 use super::device::{Image, Snapshot};
 use super::engine::{Queue, State};
-use super::{Driver, fail};
-use crate::control::EXIT_MISSING;
 use crate::frontend::{self, Mounted, Options};
 use crate::layout::Layout;
 use crate::lock;
@@ -58,7 +56,7 @@ struct Mount {
 struct Users {
     /// The tasks that have no process yet, by cgroup.
     starting: BTreeMap<String, Starting>,
-    /// The cgroups of the other tasks, in case their list on the disk is deleted.
+    /// The cgroups of the other tasks, in case the disk has lost their list.
     started: BTreeSet<String>,
     /// When a user that is no task last got the volume.
     opened: Option<Instant>,
@@ -83,7 +81,14 @@ impl Front {
     /// Kills the running tasks now, and the starting ones when they appear.
     pub fn kill_tasks(&self) {
         lock(&self.users).starting.values_mut().for_each(|task| task.is_doomed = true);
+        self.kill_known_tasks();
         self.tasks.kill();
+    }
+
+    /// Kills the tasks without reading the disk.
+    pub fn kill_known_tasks(&self) {
+        let users = lock(&self.users);
+        users.started.iter().chain(users.starting.keys()).for_each(|cgroup| tasks::kill(cgroup));
     }
 
     fn check_starting_tasks(&self) {
@@ -123,15 +128,8 @@ impl Front {
 }
 
 impl Driver {
-    /// `own_lock` is the process's lock file.
-    pub fn run_front(&'static self, own_lock: &File) {
+    pub fn run_front(&'static self) {
         loop {
-            // No daemon could reach the process any more, and its writes would be lost.
-            if own_lock.metadata().is_ok_and(|file| file.nlink() == 0) {
-                let users = lock(&self.front.users);
-                users.started.iter().chain(users.starting.keys()).for_each(|cgroup| tasks::kill(cgroup));
-                fail(EXIT_MISSING, "the copy's directory was deleted");
-            }
             let step = self.front.steps.pop(CHECK_PERIOD);
             self.front.check_starting_tasks();
             let mut mount = lock(&self.front.mount);

@@ -11,6 +11,7 @@
 //! | `front` | One | The mount and its users |
 //! | `server` | One, and one for each connection | The control socket |
 //! | `outbox`, `reports` | One while a daemon runs | Messages to the daemon |
+//! | `watchdog` | One | Ends the process when its disk hangs or its files are deleted |
 //! | `protection`, `memory` | | Keeps the process working when memory is short |
 
 mod device;
@@ -24,6 +25,7 @@ mod outbox;
 mod protection;
 mod reports;
 mod server;
+mod watchdog;
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -98,7 +100,8 @@ fn run(layout: Layout, peer: PeerId, size: u64, cgroup: &str) -> io::Result<std:
     let copy: &'static Driver = Box::leak(Box::new(Driver { layout, engine, links, front, outbox }));
     spawn("volume-flush", || copy.run_syncs(true))?;
     spawn("volume-settle", || copy.run_syncs(false))?;
-    spawn("volume-front", move || copy.run_front(&lock))?;
+    spawn("volume-front", || copy.run_front())?;
+    spawn("volume-watchdog", move || copy.run_watchdog(&lock))?;
     spawn("volume-control", move || copy.serve(&listener))?;
     copy.run_timer(memory)
 }
