@@ -1,6 +1,7 @@
 //! `rialto volume backup --now`, `backups` and `dump`: the backups of a volume in its restic repository.
 
 use std::io::{self, IsTerminal, Write};
+use std::time::{Duration, Instant};
 
 use rialto_client::{Client, Error, Lines};
 use rialto_protocol::api::{VolumeBackupLine, VolumeBackupRow, VolumeBackupStatus};
@@ -10,6 +11,9 @@ use crate::exit::{Exit, Failure};
 use crate::live_view::LiveView;
 use crate::output::{Output, one_line, report};
 use crate::{human, table};
+
+/// The time between two lines about one step.
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Takes a backup, and shows its progress.
 pub async fn back_up(client: &Client, out: Output, name: &str) -> Result<(), Failure> {
@@ -32,12 +36,12 @@ pub async fn back_up(client: &Client, out: Output, name: &str) -> Result<(), Fai
     }
 }
 
-/// Shows the progress on a terminal, or else each step once. Returns the last line.
+/// Shows the progress. Without a terminal, it prints a line for each step and then one at intervals. Returns the last line.
 async fn follow(
     mut lines: Lines<VolumeBackupLine>,
     view: &mut Option<LiveView>,
 ) -> Result<Option<VolumeBackupLine>, Failure> {
-    let mut shown = String::new();
+    let (mut shown, mut printed) = (String::new(), Instant::now());
     loop {
         let (step, bytes, total_bytes) = match lines.next().await? {
             Some(VolumeBackupLine::Progress { step, bytes, total_bytes }) => (one_line(&step), bytes, total_bytes),
@@ -45,7 +49,10 @@ async fn follow(
         };
         match view {
             Some(view) => view.draw(&[progress(&step, bytes, total_bytes)]),
-            None if step != shown => report(&step),
+            None if step != shown || printed.elapsed() > LINE_INTERVAL => {
+                report(progress(&step, bytes, total_bytes));
+                printed = Instant::now();
+            }
             None => {}
         }
         shown = step;

@@ -38,6 +38,9 @@ const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(3_600);
 /// How long the deletion of old backups may take. It reports its status even while it hangs.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(12 * 3_600);
 
+/// The first step of a backup.
+pub const OPENING: &str = "opening the repository";
+
 /// The latest line about a running backup.
 pub type Progress = watch::Sender<VolumeBackupLine>;
 
@@ -83,8 +86,16 @@ pub async fn find(api: &Shared, stored: &str) -> Result<BackupJob, Problem> {
 
 /// Takes a backup that a user has asked for. It follows one that is running, whose data is older than the request.
 pub async fn run_requested(api: &Shared, stored: &str, progress: &Progress) -> Result<VolumeBackupLine, Problem> {
-    let turn = api.backups.turn_of(stored).lock_owned().await;
-    let _permit = api.backups.writers.take(api.namespace()).await;
+    let mut admitted = std::pin::pin!(async {
+        (api.backups.turn_of(stored).lock_owned().await, api.backups.writers.take(api.namespace()).await)
+    });
+    let (turn, _permit) = match timeout(Duration::ZERO, &mut admitted).await {
+        Ok(admission) => admission,
+        Err(_) => {
+            progress.send_replace(step("waiting for other backups", 0, 0));
+            admitted.await
+        }
+    };
     let result = async { attempt(api, &find(api, stored).await?, false, progress).await? }.await;
     drop(turn);
     api.backups.ended.notify_one();
@@ -139,7 +150,7 @@ async fn attempt(
 
 /// Stores a backup and applies the retention. Returns the backup, and why old backups remain if they do.
 async fn back_up(api: &Shared, job: &BackupJob, progress: &Progress) -> Result<(Saved, Option<String>), Problem> {
-    progress.send_replace(step("opening the repository", 0, 0));
+    progress.send_replace(step(OPENING, 0, 0));
     let (repository, tag) = (job.target.of_volume(&job.volume.name), job.volume.id.hex());
     let credentials = credentials(api, &job.secret, &repository).await?;
     let places = (job.target.clone(), repository.clone());

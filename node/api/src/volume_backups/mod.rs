@@ -65,7 +65,7 @@ pub async fn start(
     let stored = at.volume.name.clone();
     job::find(&api, &stored).await?;
     let (permit, (lines, body)) = (api.follower()?, Lines::open());
-    let (progress, reported) = watch::channel(job::step("waiting for other backups", 0, 0));
+    let (progress, reported) = watch::channel(job::step(job::OPENING, 0, 0));
     tokio::spawn(relay(reported, lines));
     tokio::spawn(async move {
         let _permit = permit;

@@ -67,7 +67,11 @@ impl Opened {
             // A misspelt name leaves no directory behind.
             creates_directory: exists,
         };
-        let restic = plan.start(api, None, api.backups.readers.take(api.namespace()).await).await?;
+        let started = plan.start(api, None, api.backups.readers.take(api.namespace()).await).await;
+        let restic = started.map_err(|problem| match exists || source.last.is_some() {
+            true => problem,
+            false => problem.hint(format!("the cluster knows no volume {name} and no backup of it; check the name")),
+        })?;
         let machine = plan.machine.1;
         Ok(Self { restic, source, machine })
     }
