@@ -107,6 +107,7 @@ impl<D: Disk> Mirror<D> {
         // With these marks the copies are relatives whatever their history was, so an interrupted resync can resume.
         self.store.mark(doubtful.ones().map(|region| region as u64))?;
         self.saved.family.insert(peer, their_id);
+        self.saved.last_snapshot = self.saved.last_snapshot.max(begin.last_snapshot);
         self.save()?;
         self.send(peer, &Message::Answer(Answer::Following(Regions::of(&doubtful))));
         Ok(())

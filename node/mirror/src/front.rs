@@ -103,7 +103,10 @@ impl<D: Disk> Mirror<D> {
     }
 
     pub(crate) fn drive_front(&mut self) -> store::Result<()> {
-        if self.trouble.is_some() || matches!(self.order.intent, Intent::Delete { .. }) {
+        if matches!(self.order.intent, Intent::Delete { .. }) {
+            // The unmount must not wait for copies that have already been deleted.
+            self.fence(Failure::NotServing);
+        } else if self.trouble.is_some() {
             self.evict();
         }
         if !self.front.is_attached() {

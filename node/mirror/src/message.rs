@@ -143,6 +143,8 @@ pub(crate) struct Begin {
     pub epoch: u64,
     pub size: u64,
     pub snapshots: Vec<SnapshotInfo>,
+    #[serde(default)]
+    pub last_snapshot: u64,
     /// The ID under which the receiver is in the primary's family.
     pub relative: Option<u64>,
     pub marked: Regions,
@@ -182,9 +184,55 @@ impl Regions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mirror::Saved;
 
     fn frame(head: &[u8]) -> Frame {
         Frame { head: head.to_vec(), payload: Bytes::new() }
+    }
+
+    /// The fixture is frozen. It holds a copy's saved state and the messages of version 1.
+    #[test]
+    fn version_1_still_decodes() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../compat/formats/volume-messages-1.cbor");
+        let fixture = std::fs::read(path).unwrap();
+        let (saved, messages): (Saved, Vec<Message>) = cbor4ii::serde::from_slice(&fixture).unwrap();
+        let peer = PeerId([1; 32]);
+        let (register, family) = (Some(Register::first(peer, 9)), BTreeMap::from([(peer, 2)]));
+        assert_eq!((saved.id, saved.is_whole, &saved.register, &saved.family), (2, true, &register, &family));
+        assert_eq!((saved.last_snapshot, saved.scrub.began_at, saved.scrub_from), (7, 13, Some(11)));
+
+        let regions = || Regions::of(&[0, 2].into_iter().collect());
+        let (is_whole, is_primary, has_fault, can_follow, has_marks) = (true, true, true, true, true);
+        let status =
+            Status { id: 2, size: 3, register, group: Some(9), is_whole, is_primary, has_fault, can_follow, has_marks };
+        let snapshots = vec![SnapshotInfo { id: 6, label: "a".into(), size: 3 }];
+        let begin = Begin {
+            epoch: 2,
+            size: 3,
+            snapshots,
+            last_snapshot: 7,
+            relative: Some(2),
+            marked: regions(),
+            used: regions(),
+        };
+        let commands = [
+            Command::Begin(begin),
+            Command::Write { offset: 8 },
+            Command::Discard { offset: 8, length: 9 },
+            Command::Grow { size: 3 },
+            Command::CreateSnapshot { id: 6, label: "a".into() },
+            Command::DeleteSnapshot { id: 6 },
+            Command::Flush(10),
+            Command::Summarise { region: 11 },
+            Command::Import(Vec::new()),
+            Command::Checkpoint(12),
+            Command::Clear { family, keep: regions() },
+        ];
+        let answers = [Answer::Following(regions()), Answer::Flushed(10), Answer::Checkpointed(12)];
+        let hello = Message::Hello { oldest: 1, newest: 1, layout: Layout::STANDARD };
+        let mut expected = vec![hello, Message::Status(status), Message::Handled(4), Message::Fetch(5)];
+        expected.extend(commands.map(Message::Stream).into_iter().chain(answers.map(Message::Answer)));
+        assert_eq!(messages, expected);
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::{Failure, InjectedBug, Input, Output};
 /// The most that one input advances the copy's clock. A copy that was itself paused does not blame the others.
 const CLOCK_STEP_MAX_MS: u64 = 1_000;
 const IDLE_TICK_MS: u64 = 250;
-/// The interval of ticks during a resync, a scrub or the deletion of a snapshot.
+/// The interval of ticks during a resync, a scrub, a long discard or the deletion of a snapshot.
 const BUSY_TICK_MS: u64 = 20;
 /// How often a full copy looks for room, and how often a failed growth is repeated.
 pub(crate) const RETRY_MS: u64 = 5_000;
@@ -73,6 +73,8 @@ pub(crate) struct Saved {
     /// The IDs of the copies that have taken part whenever this copy cleared marks. Two copies that are in each other's
     /// family differ only in regions that one of them has marked.
     pub family: BTreeMap<PeerId, u64>,
+    /// The highest snapshot ID that a primary has named. It may belong to a snapshot that this copy never had.
+    pub last_snapshot: u64,
     pub scrub: Scrub,
     /// The region at which an unfinished scrub continues.
     pub scrub_from: Option<u64>,
@@ -132,7 +134,7 @@ impl<D: Disk> Mirror<D> {
     /// The time until the next [`Input::Tick`].
     pub fn tick_ms(&self) -> u64 {
         let is_working = self.is_resyncing() || self.is_scrubbing() || self.store.needs_tidying();
-        if is_working && !self.has_failed() { BUSY_TICK_MS } else { IDLE_TICK_MS }
+        if (is_working || self.requests.has_held()) && !self.has_failed() { BUSY_TICK_MS } else { IDLE_TICK_MS }
     }
 
     /// Handles one input, and appends the outputs to `out`.

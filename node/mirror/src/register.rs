@@ -174,7 +174,7 @@ impl<D: Disk> Mirror<D> {
         }
         // Another copy has taken the creation over, so this one's file system will never be used.
         let was_formatting = self.saved.register.as_ref().is_some_and(|known| known.epoch == FORMAT_EPOCH);
-        if was_formatting && value.epoch == FORMAT_EPOCH && value.primary != self.me {
+        if was_formatting && value.primary != self.me {
             self.saved.is_whole = false;
         }
         self.saved.register = Some(value);

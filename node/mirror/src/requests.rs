@@ -12,6 +12,8 @@ use crate::{Failure, IO_BYTES_MAX, InjectedBug, Mirror, Output, REQUESTS_MAX, Re
 pub(crate) const BLOCKED_MS: u64 = 60_000;
 /// Writes wait while a stream's backlog exceeds this.
 const BACKLOG_MAX: u64 = 8 << 20;
+/// Under a snapshot, one input discards the data of at most this many regions, because the store must first copy it.
+const DISCARD_REGIONS: u64 = 2;
 /// The volume counts as busy for this long after a request. Background work then slows down.
 const BUSY_MS: u64 = 1_000;
 
@@ -55,6 +57,10 @@ struct Read {
 impl Requests {
     pub fn is_busy(&self, now: u64) -> bool {
         now < self.busy_until
+    }
+
+    pub fn has_held(&self) -> bool {
+        !self.held.is_empty()
     }
 
     pub fn longest_wait(&self, now: u64) -> u64 {
@@ -108,7 +114,7 @@ impl<D: Disk> Mirror<D> {
             Request::Flush => self.reply_when_flushed(id, Reply::Done),
             Request::CreateSnapshot { label } => {
                 // The time keeps the IDs apart when a failover loses a snapshot that only the old primary had.
-                let snapshot = self.time.wall.max(self.store.last_snapshot_id() + 1);
+                let snapshot = self.time.wall.max(self.last_snapshot().saturating_add(1));
                 self.change_snapshots(id, Command::CreateSnapshot { id: snapshot, label }, Reply::Snapshot(snapshot));
             }
             Request::DeleteSnapshot { id: snapshot } => {
@@ -117,13 +123,22 @@ impl<D: Disk> Mirror<D> {
         }
     }
 
+    pub(crate) fn last_snapshot(&self) -> u64 {
+        self.store.last_snapshot_id().max(self.saved.last_snapshot)
+    }
+
     /// Continues with the requests that wait.
     pub(crate) fn advance_requests(&mut self) {
         while !self.requests.held.is_empty()
             && self.has_room_in_streams()
-            && let Some(held) = self.requests.held.pop_front()
+            && let Some(mut held) = self.requests.held.pop_front()
         {
-            self.write(held);
+            let rest = self.split(&mut held);
+            let must_pause = rest.is_some();
+            self.write(held, rest);
+            if must_pause {
+                break;
+            }
         }
         if !self.requests.flushing.is_empty() {
             let flushed = self.flushed();
@@ -145,7 +160,20 @@ impl<D: Disk> Mirror<D> {
             || self.has_bug(InjectedBug::IgnoreBacklog)
     }
 
-    fn write(&mut self, Held { id, command, payload, .. }: Held) {
+    /// Shortens a long discard, and returns its remainder.
+    fn split(&self, held: &mut Held) -> Option<Held> {
+        let Command::Discard { offset, length } = held.command else { return None };
+        let is_valid = |end: &u64| *end <= self.store.size() && end.is_multiple_of(BLOCK);
+        let end = offset.checked_add(length).filter(is_valid).filter(|_| !self.store.snapshots().is_empty())?;
+        // The discard itself reports an error of the disk.
+        let (data, region) = (self.store.next_data(offset).ok()??, self.store.layout().region);
+        let cut = Some((data / region + DISCARD_REGIONS) * region).filter(|cut| *cut < end)?;
+        held.command = Command::Discard { offset, length: cut - offset };
+        let command = Command::Discard { offset: cut, length: end - cut };
+        Some(Held { id: held.id, since: self.now, command, payload: Bytes::new() })
+    }
+
+    fn write(&mut self, Held { id, command, payload, .. }: Held, rest: Option<Held>) {
         let mut result = self.apply(&command, &payload);
         if result == Err(Error::Full) {
             // The reserve lets the file system finish its writes while the tasks are stopped.
@@ -156,7 +184,10 @@ impl<D: Disk> Mirror<D> {
             Ok(()) => {
                 self.requests.has_unflushed = true;
                 self.broadcast(command, payload);
-                self.reply(id, Ok(Reply::Done));
+                match rest {
+                    Some(rest) => self.requests.held.push_back(rest),
+                    None => self.reply(id, Ok(Reply::Done)),
+                }
             }
             Err(error @ Error::Invalid(_)) => self.reply(id, Err(error.into())),
             Err(error) => {

@@ -153,6 +153,7 @@ impl<D: Disk> Mirror<D> {
             epoch,
             size: self.store.size(),
             snapshots: self.store.snapshots(),
+            last_snapshot: self.last_snapshot(),
             relative: self.saved.family.get(&peer).copied(),
             marked: Regions::of(self.store.marked()),
             used: Regions::of(&self.store.used_regions()?),

@@ -96,7 +96,11 @@ impl<D: Disk> Mirror<D> {
     }
 
     pub(crate) fn plan(&self) -> Plan {
-        let Some(group) = self.register.group().filter(|_| !self.is_leaving()) else { return Plan::Stay };
+        // The last flush of a stopping primary may need the removal of a copy that has stopped first.
+        let is_unmounting = self.order.intent == Intent::Stop && self.primary.is_some() && self.front.is_attached();
+        let Some(group) = self.register.group().filter(|_| !self.is_leaving() || is_unmounting) else {
+            return Plan::Stay;
+        };
         let Some(known) = &self.saved.register else {
             let is_creator = self.order.intent == Intent::Create && self.trouble.is_none();
             return if is_creator { Plan::Swap(Register::first(self.me, group)) } else { Plan::Stay };

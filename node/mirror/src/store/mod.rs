@@ -284,6 +284,11 @@ impl<D: Disk> Store<D> {
         self.image.write(offset, data)
     }
 
+    /// The first position from `offset` on at which the image occupies disk space.
+    pub fn next_data(&self, offset: u64) -> Result<Option<u64>> {
+        self.disk().next_data(File::Image, offset)
+    }
+
     /// Writes zeros and frees their space. A hole costs no mark and no saved chunk.
     pub fn discard(&mut self, offset: u64, length: u64) -> Result<()> {
         check_range(offset, length, self.size())?;
