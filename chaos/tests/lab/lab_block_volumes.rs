@@ -90,6 +90,25 @@ fn restart_peers(lab: &mut Lab) {
     assert_eq!((writer(lab), processes(lab)), before);
 }
 
+/// Shuts all machines down together, and checks that a write without `fsync` has reached the volume.
+fn shut_down_and_return(lab: &mut Lab) {
+    lab.machine(0).healthy_mirror(VOLUME, PATIENCE).unwrap();
+    eventually(lab.machine(0), "echo kept >/data/unflushed");
+    std::thread::scope(|scope| {
+        for machine in lab.machines() {
+            scope.spawn(|| {
+                assert_eq!(machine.start_in_vain(&["--stop-tasks"], PATIENCE).unwrap().code, 0);
+                assert!(machine.processes_named(COPY).is_empty());
+            });
+        }
+    });
+    for at in 0..lab.len() {
+        lab.machine_mut(at).kill_peer();
+        lab.machine_mut(at).start(&[]).unwrap();
+    }
+    assert_eq!(eventually(lab.machine(0), "cat /data/unflushed"), "kept\n");
+}
+
 #[test]
 fn a_volume_is_converted_filled_grown_and_converted_back() {
     let Some((_permit, mut lab)) = mirroring_cluster_of(3, 3) else { return };
@@ -109,6 +128,7 @@ fn a_volume_is_converted_filled_grown_and_converted_back() {
     lab.machine(0).healthy_mirror(VOLUME, PATIENCE).unwrap();
     lines = verify(lab.machine(0), lines);
     restart_peers(&mut lab);
+    shut_down_and_return(&mut lab);
     lines = verify(lab.machine(0), lines);
 
     let first = lab.machine(0);

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use rialto_protocol::base::ids::{PeerId, VolumeId};
-use rialto_protocol::model::copies::{CopyOrder, CopyReport, Fault};
+use rialto_protocol::model::copies::{CopyOrder, CopyReport, Fault, Role};
 use rialto_protocol::model::register::{RegisterReply, RegisterRequest};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -257,6 +257,24 @@ impl Copies {
     pub async fn stop_all(&self) {
         let Table { entries, .. } =
             std::mem::replace(&mut *lock(&self.0.table), Table { is_stopped: true, ..Table::default() });
+        self.stop(entries).await;
+    }
+
+    /// Like [`Self::stop_all`], but the copies that are no primaries keep running.
+    pub async fn stop_primaries(&self) {
+        let is_primary = |(_, entry): &(VolumeId, Entry)| {
+            lock(&entry.copy.report).as_ref().is_some_and(|one| one.role == Role::Primary)
+        };
+        let primaries = {
+            let mut table = lock(&self.0.table);
+            let (primaries, others) = std::mem::take(&mut table.entries).into_iter().partition(is_primary);
+            (table.entries, table.is_stopped) = (others, true);
+            primaries
+        };
+        self.stop(primaries).await;
+    }
+
+    async fn stop(&self, entries: BTreeMap<VolumeId, Entry>) {
         let stop = |Entry { copy, orders, supervisor }| {
             drop(orders);
             self.0.runtime.spawn(async move {

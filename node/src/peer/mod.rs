@@ -62,7 +62,7 @@ use lifecycle::listeners::Listeners;
 use lifecycle::progress::Progress;
 pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
-use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown};
+use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown, unmount};
 use services::copies::CopyService;
 use services::host_monitor::Describe;
 use services::image_retention::ImageRetention;
@@ -446,7 +446,9 @@ impl Peer {
             let ended = async {
                 shutdown::end_tasks(self.me, &self.handle).await;
                 self.leases.wait_for_revocations().await;
-                shutdown::end_copies(self.copies.as_ref()).await;
+                if let Some(copies) = &self.copies {
+                    unmount::end_copies(self.me, copies, &self.handle).await;
+                }
             };
             tokio::select! {
                 () = ended => {}
@@ -478,7 +480,9 @@ impl Peer {
                 // Other machines have replaced these tasks, and no peer will adopt them again.
                 match shutdown::end_orphaned_tasks(self.data_dir.path()).await {
                     Ok(()) => {
-                        shutdown::end_copies(self.copies.as_ref()).await;
+                        if let Some(copies) = &self.copies {
+                            copies.stop_all().await;
+                        }
                         if let Some(task_net) = self.task_net {
                             task_net.leave().await;
                         }

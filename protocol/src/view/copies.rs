@@ -20,6 +20,11 @@ impl View<'_> {
         self.brain.index().volumes.copies.get(id).is_some_and(|block| block.record(machine).is_some())
     }
 
+    /// Whether a machine has begun to stop its tasks for a shutdown, and has not returned since.
+    pub fn is_shutting_down(&self, machine: &PeerId) -> bool {
+        self.brain.index().machines.get(machine).is_some_and(|record| record.switched_off)
+    }
+
     /// The published report of every copy in the cluster, with its volume and its machine.
     pub fn copy_reports(&self) -> Vec<(VolumeId, PeerId, CopyReport)> {
         let blocks = self.brain.index().volumes.copies.iter();

@@ -6,7 +6,8 @@
 //!    `discovery` finds members at the bootstrap addresses. `join_only` ends after this step.
 //! 3. `listeners` binds the API, DNS and etcd sockets.
 //! 4. `executor` starts the executor.
-//! 5. `shutdown` announces a restart or stops the tasks. `service_manager` gets the time for that from systemd.
+//! 5. `shutdown` announces a restart or stops the tasks, and `unmount` then ends the copies of block volumes.
+//!    `service_manager` gets the time for that from systemd.
 //!
 //! `progress` logs a step of the start that takes long.
 
@@ -22,3 +23,4 @@ pub mod progress;
 pub mod restore;
 mod service_manager;
 pub mod shutdown;
+pub mod unmount;

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_node_block::Copies;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor as executor;
@@ -37,8 +36,6 @@ const KILL_MAX: Duration = Duration::from_secs(5);
 const ORPHAN_GRACE_MS: u64 = 10_000;
 /// Timeout for stopping orphaned tasks. It exceeds the time that the executor needs for a stuck shim.
 const ORPHANS_MAX: Duration = Duration::from_secs(30);
-/// The time that a copy gets to flush its volume, and then to die of SIGKILL.
-const UNMOUNT_MAX: Duration = Duration::from_secs(60);
 
 /// Announces that this peer will be back soon, so that its tasks are not replaced meanwhile.
 pub async fn announce_restart(handle: &Handle) {
@@ -86,14 +83,6 @@ pub async fn end_tasks(me: PeerId, handle: &Handle) {
 async fn rights_returned(handle: &Handle) {
     while handle.read(|brain, now| brain.view(now).is_settling_rights()).await == Some(true) {
         tokio::time::sleep(RIGHTS_POLL).await;
-    }
-}
-
-/// Unmounts the block volumes and ends the processes of their copies. Their tasks must have stopped.
-pub async fn end_copies(copies: Option<&Copies>) {
-    if let Some(copies) = copies.filter(|copies| !copies.volumes().is_empty()) {
-        extend_timeout(UNMOUNT_MAX);
-        copies.stop_all().await;
     }
 }
 
