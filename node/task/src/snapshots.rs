@@ -34,7 +34,7 @@ const LONG_PASS: Duration = Duration::from_millis(500);
 /// The maximum number of passes while the tasks run.
 const LIVE_PASSES_MAX: u32 = 3;
 
-/// How much of a copy is done, in bytes.
+/// How much of a copy is done, in bytes. Each pass of a snapshot starts again at 0.
 #[derive(Debug, Default)]
 pub struct Progress {
     done: AtomicU64,
@@ -236,18 +236,21 @@ impl VolumeStore {
         progress: &Progress,
         check: &dyn Fn() -> io::Result<()>,
     ) -> io::Result<u64> {
-        let uncounted = AtomicU64::new(0);
-        for number in 0..LIVE_PASSES_MAX {
+        let mut took_before = Duration::MAX;
+        for _ in 0..LIVE_PASSES_MAX {
             let began = Instant::now();
-            copy.pass(false, if number == 0 { &progress.done } else { &uncounted }, check)?;
-            if began.elapsed() < LONG_PASS {
+            progress.done.store(0, Ordering::Relaxed);
+            copy.pass(false, &progress.done, check)?;
+            // Another pass helps only while they keep getting shorter.
+            let took = began.elapsed();
+            if took < LONG_PASS || took > std::mem::replace(&mut took_before, took) / 2 {
                 break;
             }
         }
         let frozen = Frozen::begin(self, volume, check)?;
         let inode = || fs::metadata(self.data(volume)).map(|found| found.ino());
         let (taken_at, before) = (wall_ms(), inode()?);
-        copy.pass(true, &uncounted, &|| frozen.check().and_then(|()| check()))?;
+        copy.pass(true, &AtomicU64::new(0), &|| frozen.check().and_then(|()| check()))?;
         frozen.end()?;
         if inode()? == before { Ok(taken_at) } else { Err(io::Error::other("the volume was restored meanwhile")) }
     }

@@ -93,6 +93,9 @@ impl Scheduler {
         let (snapshots, ids) = (self.snapshots.clone(), Vec::from_iter(duties.iter().map(|duty| duty.volume.id)));
         let known: BTreeSet<&VolumeId> = ids.iter().collect();
         self.memories.retain(|id, _| known.contains(id));
+        for duty in duties.iter().filter(|duty| duty.policy.is_none()) {
+            self.memories.entry(duty.volume.id).and_modify(|memory| memory.failure = None);
+        }
         let look = move || Vec::from_iter(ids.into_iter().map(|id| (snapshots.list(id), snapshots.is_unused(id))));
         let mut wakes = Vec::new();
         for (duty, (listed, is_unused)) in duties.iter().zip(spawn_blocking(look).await.ok()?) {

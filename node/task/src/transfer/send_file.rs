@@ -17,6 +17,9 @@ use super::send::Output;
 /// sets the change time when it begins, and may still be under way.
 const QUIET_SECONDS: i64 = if cfg!(test) { 1 } else { 60 };
 
+/// Databases preallocate large files. Comparing slices finds their empty blocks much faster than a loop over bytes.
+static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
+
 /// A file as it was sent.
 pub struct SentFile {
     inode: u64,
@@ -72,7 +75,7 @@ fn send_blocks(
         };
         let buffer = &mut output.buffer()[..block_bytes.min(size - offset) as usize];
         let length = read_up_to(file, buffer, offset)?;
-        if buffer[..length].iter().any(|byte| *byte != 0) {
+        if buffer[..length].chunks(ZEROS.len()).any(|chunk| *chunk != ZEROS[..chunk.len()]) {
             let hash = Hash::of(&buffer[..length]);
             let is_known = before.binary_search_by_key(&offset, |block| block.0).is_ok_and(|at| before[at].1 == hash);
             output.push(&Step::Block { offset, length: length as u32, hash, is_sent: !is_known })?;
