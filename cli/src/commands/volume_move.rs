@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use rialto_client::Client;
-use rialto_protocol::api::{ErrorCode, MoveState, VolumeMoveRow, VolumeRow};
+use rialto_protocol::api::{ErrorCode, MoveState, VolumeDetails, VolumeMoveRow, VolumeRow};
 
 use super::deploy::paths::progress_bar;
 use crate::args::MoveVolume;
@@ -27,8 +27,9 @@ pub async fn move_volume(client: &Client, out: Output, arguments: MoveVolume) ->
         report(format!("cancelled the move of {}; it stays on {}", row.volumes.join(", "), row.from));
         row
     } else {
+        let volumes = client.volume_list().await?.data.volumes;
         let row = client.move_volume(&name, to.as_deref()).await?.data;
-        announce(client, &row).await;
+        announce(&row, &volumes);
         if detach { row } else { follow(client, row).await? }
     };
     out.data(&row, String::new)
@@ -81,7 +82,8 @@ pub async fn drain(client: &Client, machine: &str) -> Result<(), Failure> {
 async fn move_all(client: &Client, machine: &str, tried: &mut BTreeSet<String>) -> Result<(), Failure> {
     for namespace in client.namespaces().await?.data.namespaces {
         let client = client.clone().with_namespace(namespace.name);
-        let volumes = client.volumes().await?.data.volumes;
+        let list = client.volume_list().await?.data;
+        let (volumes, details) = (list.rows(), list.volumes);
         let is_there = |row: &&VolumeRow| row.machine == machine && ACTIVE.contains(&row.state.as_str());
         let there: Vec<&VolumeRow> = volumes.iter().filter(is_there).collect();
         for volume in &there {
@@ -97,7 +99,7 @@ async fn move_all(client: &Client, machine: &str, tried: &mut BTreeSet<String>) 
                 Err(error) if error.code() == Some(ErrorCode::Invalid) => report(format!("not moved: {error}")),
                 started => {
                     let row = started?;
-                    announce(&client, &row).await;
+                    announce(&row, &details);
                     let moved = follow(&client, row).await?.volumes;
                     tried.extend(there.iter().filter(|one| moved.contains(&one.name)).map(|one| one.id.clone()));
                 }
@@ -107,10 +109,10 @@ async fn move_all(client: &Client, machine: &str, tried: &mut BTreeSet<String>) 
     Ok(())
 }
 
-/// Reports a move that has started, and warns about the snapshots that it deletes at its end.
-async fn announce(client: &Client, row: &VolumeMoveRow) {
+/// Reports a move that has started, and warns about the snapshots that it deletes at its end. `volumes` were listed
+/// before, because a small move can end at once.
+fn announce(row: &VolumeMoveRow, volumes: &[VolumeDetails]) {
     report(format!("moving {}", route(row)));
-    let volumes = client.volume_list().await.map(|list| list.data.volumes).unwrap_or_default();
     for volume in volumes.iter().filter(|one| one.row.state == ACTIVE[0] && row.volumes.contains(&one.row.name)) {
         if let Some(snapshots) = volume.snapshots.as_ref().filter(|all| all.count > 0 && volume.mirror.is_none()) {
             let (name, count) = (&volume.row.name, human::count(snapshots.count.into(), "scheduled snapshot"));
