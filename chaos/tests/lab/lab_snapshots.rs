@@ -100,8 +100,28 @@ fn assert_refused(output: &Output, reason: &str) {
     assert!(output.code != 0 && output.stderr.contains(reason), "{reason}: {output:?}");
 }
 
+/// Restores a snapshot of the running app into a new namespace, which takes rights in both.
+fn restore_elsewhere(machine: &Machine, id: &str) {
+    machine.done(&["namespace", "create", "test", "--allow", "image=host"]).unwrap();
+    let restore = ["volume", "restore", "bank/data", "--from", id];
+    let across = [&["--namespace", "test"], &restore[..], &["--from-namespace", "default"]].concat();
+    let with_rights = |role: &str, namespaces: &[&str]| {
+        let namespaces = namespaces.iter().flat_map(|name| ["--namespace", name]);
+        let create: Vec<&str> =
+            ["token", "create", "--user", "ada", "--role", role].into_iter().chain(namespaces).collect();
+        let token = machine.done(&create).unwrap().stdout;
+        run_within(machine.cli_command(&across).env("RIALTO_API_TOKEN", token.trim()), PATIENCE).unwrap()
+    };
+    assert_refused(&with_rights("deployer", &["test"]), "no access to namespace default");
+    assert_refused(&with_rights("viewer", &["test", "default"]), "needs the role deployer");
+    assert_refused(&in_namespace(machine, "test", &restore), "not found");
+    assert_refused(&run(machine, &restore), "scale its service to 0 first");
+    with_rights("deployer", &["test", "default"]).ok().unwrap();
+}
+
 #[test]
-fn the_snapshot_of_busy_databases_is_restored_in_another_namespace() {
+#[ignore = "initialises and recovers PostgreSQL; `make soak` runs it"]
+fn the_snapshot_of_a_busy_postgresql_is_consistent() {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let Some(programs) = versions.map(|version| version.path().join("bin")).max() else {
         return rialto_test_support::skip_without_external_data("PostgreSQL is missing; scripts/setup installs it");
@@ -110,27 +130,13 @@ fn the_snapshot_of_busy_databases_is_restored_in_another_namespace() {
     let (home, other) = (lab.machine(0), lab.machine(1));
     let services = FILES.to_owned() + &POSTGRES.replace("%PROGRAMS", programs.to_str().unwrap());
     home.done(&["volume", "create", "bank/data"]).unwrap();
-    other.done(&["namespace", "create", "test", "--allow", "image=host"]).unwrap();
     deploy(&lab, lab.machine(1), "default", &services, true, "");
     let has_history = ["psql", "-XAtc", "select count(*) > 100 from pgbench_history"];
     prints(other, "default", "postgres", &has_history, "t");
     wait_for_writes(other);
     let id = snapshot(other);
 
-    let restore = ["volume", "restore", "bank/data", "--from", &id];
-    let across = [&["--namespace", "test"], &restore[..], &["--from-namespace", "default"]].concat();
-    let with_rights = |role: &str, namespaces: &[&str]| {
-        let namespaces = namespaces.iter().flat_map(|name| ["--namespace", name]);
-        let create: Vec<&str> =
-            ["token", "create", "--user", "ada", "--role", role].into_iter().chain(namespaces).collect();
-        let token = other.done(&create).unwrap().stdout;
-        run_within(other.cli_command(&across).env("RIALTO_API_TOKEN", token.trim()), PATIENCE).unwrap()
-    };
-    assert_refused(&with_rights("deployer", &["test"]), "no access to namespace default");
-    assert_refused(&with_rights("viewer", &["test", "default"]), "needs the role deployer");
-    assert_refused(&in_namespace(other, "test", &restore), "not found");
-    assert_refused(&run(other, &restore), "scale its service to 0 first");
-    with_rights("deployer", &["test", "default"]).ok().unwrap();
+    restore_elsewhere(other, &id);
     other.done(&["stop", "bank"]).unwrap();
 
     deploy(&lab, lab.machine(1), "test", &services, false, "");
@@ -147,8 +153,9 @@ fn snapshots_follow_their_schedule_and_are_never_lost_unnoticed() {
     lab.machine(0).done(&["volume", "create", "bank/data"]).unwrap();
     deploy(&lab, lab.machine(1), "default", FILES, true, "");
     wait_for_writes(lab.machine(1));
-    a_shim_thaws_its_task_by_itself(lab.machine(0));
+    assert_shim_thaws(lab.machine(0));
     let id = snapshot(lab.machine(1));
+    restore_elsewhere(lab.machine(1), &id);
 
     // The schedule outlasts a restart of the peer, and its retention spares a requested snapshot.
     deploy(&lab, lab.machine(1), "default", FILES, true, "snapshots: {schedule: '* * * * * *', keep: 2}");
@@ -192,7 +199,7 @@ fn snapshots_follow_their_schedule_and_are_never_lost_unnoticed() {
 }
 
 /// Freezes the machine's only task as a daemon does that then hangs.
-fn a_shim_thaws_its_task_by_itself(machine: &Machine) {
+fn assert_shim_thaws(machine: &Machine) {
     let mut tasks = fs::read_dir(machine.data().join("executor/tasks")).unwrap().flatten().map(|task| task.path());
     let dir = fs::File::open(tasks.find(|dir| dir.join("control.sock").exists()).unwrap()).unwrap();
     let mut shim =
