@@ -98,6 +98,22 @@ impl TestGroup {
 }
 
 #[test]
+fn the_only_voter_follows_the_group_that_its_learner_has_forced() {
+    let mut group = TestGroup::default();
+    for node in 1..=2 {
+        group.start(node);
+    }
+    group.pass(5_000);
+    assert_eq!(group.voters(2), [1]);
+    group.replicas.remove(&1);
+    group.input(2, Input::ForceNew);
+    assert_eq!(group.put(2, 1), Some(Ok(())));
+    group.start(1);
+    group.pass(5_000);
+    assert_eq!((group.replicas[&1].epoch(), group.voters(1)), (group.replicas[&2].epoch(), vec![2]));
+}
+
+#[test]
 fn a_forced_new_group_grows_again_and_returning_voters_follow_it() {
     let mut group = TestGroup::default();
     for node in 1..=3 {
