@@ -185,7 +185,7 @@ pub(super) unsafe fn own(result: libc::c_long) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(descriptor as i32) })
 }
 
-fn create_mount(channel: &File) -> io::Result<OwnedFd> {
+pub(super) fn create_mount(channel: &File) -> io::Result<OwnedFd> {
     let context = open_context(c"fuse")?;
     let configure = |command: libc::c_uint, key: *const libc::c_char, value: *const libc::c_char| {
         // SAFETY: the key and the value are C strings or null.
