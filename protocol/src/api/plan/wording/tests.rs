@@ -7,7 +7,7 @@ use super::*;
 use crate::model::TaskOptions;
 
 /// The fields that no file sets: the peer assigns them, or they follow from other fields.
-const IMPLIED: [&str; 9] = [
+const IMPLIED: [&str; 10] = [
     "address",
     "restarts",
     "schedule.since",
@@ -16,6 +16,7 @@ const IMPLIED: [&str; 9] = [
     "container.templates",
     "container.mounts.docker_api",
     "container.mounts.shipped.app",
+    "container.network.task.backup.created_at",
     "container.seccomp.profile.open",
 ];
 
