@@ -12,6 +12,7 @@ use crate::updates::Updates;
 pub type ReadFn = Box<dyn FnOnce(&Brain, Now) + Send>;
 
 /// A request or read that a [`Handle`] sends to the driver.
+#[allow(clippy::large_enum_variant, reason = "the type is released, so its request cannot be boxed")]
 pub enum Call {
     /// A request. The brain may reply much later.
     Request(Request, oneshot::Sender<Result<Reply, RequestError>>),

@@ -52,7 +52,9 @@ impl Servers {
         command.args(["--map-user=65534", "--map-group=65534"]).arg(sshd);
         command.args(["-D", "-f", "/dev/null", "-p", "2222", "-h", &at("host"), "-oStrictModes=no", "-oPidFile=none"]);
         servers.spawn(
-            command.arg("-oSubsystem sftp internal-sftp").arg(format!("-oAuthorizedKeysFile={}", at("user.pub"))),
+            command
+                .args(["-o", "Subsystem sftp internal-sftp"])
+                .arg(format!("-oAuthorizedKeysFile={}", at("user.pub"))),
         );
 
         let settings = format!(

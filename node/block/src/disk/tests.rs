@@ -72,7 +72,7 @@ impl Mounted {
         match mount(Some(kind), directory.path(), Some(kind), MsFlags::empty(), Some(options)) {
             Ok(()) => Some(Self(directory)),
             Err(error) => {
-                rialto_test_support::skip(&format!("cannot mount {kind}: {error}"));
+                rialto_test_support::skip(format!("cannot mount {kind}: {error}"));
                 None
             }
         }

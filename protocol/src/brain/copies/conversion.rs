@@ -56,6 +56,9 @@ enum Job {
     Delete,
 }
 
+/// The error is a message for users.
+type JobResult = Result<(), String>;
+
 /// This run's memory of one conversion. Times are monotonic, in ms.
 #[derive(Debug, Default)]
 pub(super) struct Attempt {
@@ -65,7 +68,7 @@ pub(super) struct Attempt {
     /// The start of the current wait.
     since_ms: u64,
     /// The driver's current job, its start, and its result once it has ended.
-    job: Option<(Job, u64, Option<Result<(), String>>)>,
+    job: Option<(Job, u64, Option<JobResult>)>,
     passes: u32,
     /// The start of the latest finished pass.
     passed_ms: u64,
