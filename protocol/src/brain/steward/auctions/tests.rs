@@ -56,7 +56,8 @@ fn unanswered_award_stands_until_its_machine_is_lost() {
             let web = ServiceSpec { restart, lost_after_ms, ..ServiceSpec::default() };
             let spec = AppSpec { services: [("web".to_string(), web)].into(), single_run: false };
             edits::edit(&mut brain.env, &app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
-            let (app, service, award) = (app("shop"), "web".to_string(), Arc::default());
+            let award = Arc::new(Award { slots: vec![Slot::default()], ..Award::default() });
+            let (app, service) = (app("shop"), "web".to_string());
             let out = Outstanding { app, service, machine, award, again_ms: 0, claims: None };
             brain.steward.outstanding.insert(BidId([1; 16]), out);
             let mut now = brain.env.cx.now();
