@@ -144,7 +144,10 @@ fn metrics_match_their_reference_and_pass_promtool(lab: &Lab) {
     let rows = reference.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
     let listed: BTreeSet<String> =
         rows.map(|(name, rest)| format!("{name} {}", rest.split(' ').next().unwrap())).collect();
-    let differences: Vec<&String> = served.symmetric_difference(&listed).collect();
+    // This cluster has neither block volumes nor backups.
+    let is_optional = |name: &str| name.starts_with("rialto_volume_") || name.starts_with("rialto_cluster_backup_");
+    let missing = listed.difference(&served).filter(|name| !is_optional(name.as_str()));
+    let differences: Vec<&String> = served.difference(&listed).chain(missing).collect();
     assert!(differences.is_empty(), "only served or only in the reference: {differences:?}");
 }
 
