@@ -183,7 +183,8 @@ fn snapshots_follow_their_schedule_and_are_never_lost_unnoticed() {
 
     // A disk that is too small fails a request and a schedule, and keeps nothing.
     let volumes: Vec<VolumeDetails> = other.json(&["volume", "ls"]).unwrap();
-    let small = other.data().join("volumes").join(&volumes[0].row.id).join("snapshots");
+    let moved = volumes.iter().find(|volume| volume.row.machine == other.name()).unwrap();
+    let small = other.data().join("volumes").join(&moved.row.id).join("snapshots");
     fs::create_dir(&small).unwrap();
     assert!(
         other.inside("mount").args(["-t", "tmpfs", "-o", "size=1m", "small"]).arg(&small).status().unwrap().success()
