@@ -114,6 +114,20 @@ fn the_only_voter_follows_the_group_that_its_learner_has_forced() {
 }
 
 #[test]
+fn several_voters_ignore_the_group_that_a_learner_has_forced() {
+    let mut group = TestGroup::default();
+    for node in 1..=4 {
+        group.start(node);
+    }
+    group.pass(10_000);
+    let (voters, epoch) = (group.voters(1), group.replicas[&1].epoch());
+    assert_eq!(voters.len(), 3);
+    group.input((1..=4).find(|node| !voters.contains(node)).unwrap(), Input::ForceNew);
+    group.pass(5_000);
+    assert!(voters.iter().all(|voter| group.replicas[voter].epoch() == epoch));
+}
+
+#[test]
 fn a_forced_new_group_grows_again_and_returning_voters_follow_it() {
     let mut group = TestGroup::default();
     for node in 1..=3 {

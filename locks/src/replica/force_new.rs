@@ -27,14 +27,15 @@ impl Replica {
 
     /// Handles a message from another epoch. Returns `true` if this replica now belongs to that epoch.
     ///
-    /// A replica only moves to a later epoch, and only if it is in no group or the sender is a member of its current
-    /// group. It then discards its state. The operator who forced the new group was warned of that. A learner counts,
-    /// because it is the only survivor when the voter of two machines is lost.
+    /// A replica only moves to a later epoch, and only if it is in no group or the sender is a voter of its current
+    /// group. It then discards its state. The operator who forced the new group was warned of that. The learner of a
+    /// single voter counts too, because nobody else survives that voter.
     pub(super) fn follows(&mut self, epoch: u64, from: u64) -> bool {
         let follows = match epoch.cmp(&self.config.epoch) {
             Ordering::Greater => {
                 let group = self.consensus.group();
-                self.consensus.is_blank() || group.voters.contains(&from) || group.learners.contains(&from)
+                let is_survivor = group.voters.len() == 1 && group.learners.contains(&from);
+                self.consensus.is_blank() || group.voters.contains(&from) || is_survivor
             }
             Ordering::Less => {
                 self.send(from, Body::Anew);
