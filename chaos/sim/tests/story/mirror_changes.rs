@@ -265,3 +265,16 @@ fn a_release_gives_up_all_copies_for_good() {
     assert!(new != id && cluster.world.copies_of(id).len() == 2);
     assert_eq!(states(&cluster), ["given up", "here"]);
 }
+
+#[test]
+fn force_removes_no_mirror_that_an_unreachable_machine_may_use() {
+    let mut cluster = mirrored(cluster(11, 5), db(&[("data", 2)]));
+    let (id, at) = (id_of(&cluster, DATA), outsider(&cluster));
+    for machine in [holder(&cluster, DATA), secondary(&cluster, DATA)] {
+        cluster.world.crash(machine, true);
+    }
+    cluster.at = at;
+    cluster.run(15_000);
+    let refused = refusal(&mut cluster, at, Request::VolumeRemove { id, force: true }.into());
+    assert!(refused.unwrap().contains("is referenced by shop/db"));
+}

@@ -129,13 +129,15 @@ pub(in crate::brain) fn volume_remove(
         let task = &agent.bidder().claims[&claim].claim.task;
         return Err(RequestError::Denied(format!("volume {name} is in use by {task}; stop that task first")));
     }
-    if !force
+    // Another machine may be only unreachable, and still run a task on the volume.
+    let is_elsewhere = volumes::holder(env, &volume.name).is_some_and(|(owner, _)| owner != me);
+    if (!force || is_elsewhere)
         && volumes::holder(env, &volume.name).is_some_and(|(owner, held)| held.id == *id && (is_block || owner == me))
         && let services = env.state.services_with(&volume.name)
         && !services.is_empty()
     {
         let service = crate::api::listed(services);
-        let hint = "remove that service first, or use --force";
+        let hint = if is_elsewhere { "remove that service first" } else { "remove that service first, or use --force" };
         return Err(RequestError::Denied(format!("volume {name} is referenced by {service}; {hint}")));
     }
     if is_block {
