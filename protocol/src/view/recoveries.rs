@@ -28,8 +28,9 @@ pub struct RecoveryTurn {
     pub repository: Target,
     /// The name of the repository's secret in the volume's namespace.
     pub secret: String,
-    /// Whether restic runs as a child of the daemon instead of as a task. It only reads, and it does so from a directory,
-    /// which a new machine does not allow yet, or from the target that an administrator gave to the restore.
+    /// Whether restic runs as a child of the daemon instead of as a task. It only reads, and it does so from a directory
+    /// that the namespace allows, which a new machine does not yet, or from the target that an administrator gave to
+    /// the restore.
     pub is_on_host: bool,
     /// The size of the last recorded backup, or 0.
     pub bytes: u64,
@@ -60,7 +61,9 @@ impl View<'_> {
             let delay_ms = due.saturating_sub(self.cluster_time());
             let bytes = source.last.map_or(0, |(_, bytes)| bytes);
             let given = self.at_restored_target(&source.repository);
-            let is_on_host = given.is_some() || source.repository.directory().is_some();
+            let policy = &self.brain.index().namespaces.get(namespace)?.policy;
+            let is_allowed = source.repository.directory().map(|directory| policy.allows(&format!("bind={directory}")));
+            let is_on_host = is_allowed.unwrap_or(given.is_some());
             let (repository, secret) = (given.unwrap_or(source.repository), source.secret);
             Some(RecoveryTurn { volume: stored.clone(), repository, secret, is_on_host, bytes, plan, delay_ms })
         });
@@ -75,10 +78,15 @@ impl View<'_> {
 
     /// The backups from which a volume comes back by itself. Only its database can load a dump.
     fn source_to_recover(&self, stored: &str) -> Option<BackupSource> {
+        self.current_source(stored).filter(|source| !source.is_dump)
+    }
+
+    /// The backups of an awaited volume, if it still had any scheduled. Older ones may be obsolete, or those of a
+    /// removed volume with the same name.
+    fn current_source(&self, stored: &str) -> Option<BackupSource> {
         let (namespace, name) = unqualify(stored);
-        self.in_namespace(namespace)
-            .backup_source(name)
-            .filter(|source| !source.is_dump && self.awaits_recovery(stored))
+        let is_current = self.awaits_recovery(stored) && self.has_backup_settings(stored);
+        self.in_namespace(namespace).backup_source(name).filter(|_| is_current)
     }
 
     /// Where a repository is now, if it was below the target from which this cluster was restored.
@@ -105,7 +113,7 @@ impl View<'_> {
     /// Describes the recovery of an awaited volume of the view's namespace. `None` if it has no backups.
     pub(super) fn recovery_reason(&self, stored: &str) -> Option<String> {
         let (name, cli) = (unqualify(stored).1, cli_for(self.namespace));
-        let source = self.backup_source(name).filter(|_| self.awaits_recovery(stored))?;
+        let source = self.current_source(stored)?;
         let to = self.at_restored_target(&source.repository).unwrap_or(source.repository);
         if source.is_dump {
             return Some(format!(

@@ -89,6 +89,11 @@ impl View<'_> {
         Some(Settings { cron: policy.cron().cron, policy, app: declared.backup_by.map(|(app, _)| app) })
     }
 
+    /// Whether the volume with this stored name gets backups.
+    pub(super) fn has_backup_settings(&self, stored: &str) -> bool {
+        self.backup_settings(stored).is_some()
+    }
+
     /// The record of a volume, unless it is from an earlier namespace of the same name.
     fn backup_record(&self, stored: &str) -> Option<&BackupRecord> {
         let (index, namespace) = (self.brain.index(), unqualify(stored).0);
