@@ -24,6 +24,8 @@ pub fn fork_init() {
     if sigprocmask(SigmaskHow::SIG_SETMASK, Some(&all), None).is_err() {
         return;
     }
+    // The program may read the name before the parent runs again. Its own name changes with its `exec`.
+    let _ = set_name(c"init");
     // SAFETY: the process has one thread.
     match unsafe { fork() } {
         Ok(ForkResult::Child) => {
