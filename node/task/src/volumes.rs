@@ -8,7 +8,7 @@
 //! | `lock`, `starting`, `restore.lock` | Locks for using, preparing and restoring or moving the volume |
 //! | `filling`, `restoring` | New content that replaces `data` once it is complete |
 //! | `arriving` | The incomplete copy of a volume that is moving to this machine. It becomes `data` |
-//! | `snapshots` | The [snapshots](crate::snapshots) of a plain volume |
+//! | `snapshots` | The snapshots of a plain volume |
 //! | `leaving` | Marks a deletion in progress |
 //!
 //! Cleanup deletes a volume's data only if it has the `leaving` mark and the ledger no longer has the volume.
