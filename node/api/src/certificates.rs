@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, KeyUsagePurpose, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, date_time_ymd,
 };
 use rialto_protocol::model::tls::{RootName, SERVER_NAME};
 use rustls::ServerConfig;
@@ -95,15 +95,15 @@ impl Certificates {
         let mut successor: Option<(&RootName, KeyPair)> = None;
         for (name, root) in roots {
             let root_key = KeyPair::from_pem(&root.key)?;
-            let issuer: Certificate = root_params(name).self_signed(&root_key)?;
-            let leaf = leaf_params(name, hosts, now)?.signed_by(&key, &issuer, &root_key)?.der().clone();
+            let issuer = Issuer::new(root_params(name), &root_key);
+            let leaf = leaf_params(name, hosts, now)?.signed_by(&key, &issuer)?.der().clone();
             by_server_name.insert(name.server_name(), server_config(vec![leaf.clone()], private())?);
             match &successor {
                 None => chain.push(leaf),
                 Some((next, next_key)) if chain.len() <= CHAINED_MAX => {
                     let mut params = root_params(next);
                     params.use_authority_key_identifier_extension = true;
-                    chain.push(params.signed_by(next_key, &issuer, &root_key)?.der().clone());
+                    chain.push(params.signed_by(next_key, &issuer)?.der().clone());
                 }
                 Some(_) => {}
             }

@@ -38,7 +38,7 @@ impl Identity {
             return Ok(stored);
         }
         let made = rcgen::generate_simple_self_signed(["copy".to_owned()]).map_err(io::Error::other)?;
-        let identity = Self { certificate: made.cert.der().to_vec(), key: made.key_pair.serialize_der() };
+        let identity = Self { certificate: made.cert.der().to_vec(), key: made.signing_key.serialize_der() };
         state_file::write(&path, &codec::encode(&identity))?;
         Ok(identity)
     }

@@ -109,7 +109,7 @@ fn serve_status<S: Read + Write + 'static>(wrap: fn(TcpStream) -> S) -> u16 {
 
 fn with_self_signed_tls(stream: TcpStream) -> StreamOwned<ServerConnection, TcpStream> {
     let made = rcgen::generate_simple_self_signed(["another.example".to_owned()]).unwrap();
-    let key = PrivateKeyDer::Pkcs8(made.key_pair.serialize_der().into());
+    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
     let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let config = builder.with_single_cert(vec![made.cert.der().clone()], key).unwrap();

@@ -1,0 +1,1 @@
+//! Obtains and inspects the certificates of routes.

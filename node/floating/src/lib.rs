@@ -1,0 +1,1 @@
+//! Holds floating addresses on this machine's local network.

@@ -1,0 +1,1 @@
+//! The HTTP proxy that serves the routes, and the daemon's access to its process.
