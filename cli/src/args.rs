@@ -20,6 +20,7 @@ mod namespaces;
 #[cfg(test)]
 mod reference;
 mod rollouts;
+mod routes;
 mod run;
 mod scheduling;
 mod tokens;
@@ -51,6 +52,7 @@ pub use machines::{AddMachine, Invite, InviteAction, Machine};
 pub use man::write_man_pages;
 pub use namespaces::{Namespace, NamespaceSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};
+pub use routes::Route;
 pub use run::{Gpus, Run};
 pub use scheduling::{Explain, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};
@@ -157,6 +159,8 @@ pub enum CliCommand {
     Volume(Volume),
     #[command(subcommand)]
     Secret(Secret),
+    #[command(subcommand)]
+    Route(Route),
     Events(Events),
     Doctor(Doctor),
     Ui(Ui),

@@ -8,6 +8,7 @@ mod frameworks;
 mod images;
 mod locks;
 mod rights;
+mod routes;
 mod secrets;
 mod snapshots;
 mod tasks;

@@ -49,6 +49,7 @@ mod rights;
 mod rm;
 mod rollback;
 mod rollout;
+mod route;
 mod run;
 mod scale;
 mod schedules;
@@ -172,6 +173,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Logout(logout) => login::logout(&client, out, logout).await?,
         CliCommand::Volume(volume) => volume::volume(&client, out, volume).await?,
         CliCommand::Secret(secret) => secret::secret(&client, out, secret).await?,
+        CliCommand::Route(action) => route::route(&client, out, action).await?,
         CliCommand::Events(events) => events::events(&client, out, events).await?,
         CliCommand::Doctor(doctor) => return doctor::doctor(&client, out, doctor).await,
         CliCommand::Ui(ui) => ui::ui(&client, out, ui).await?,

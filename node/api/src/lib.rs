@@ -24,6 +24,7 @@
 //! | `pools` | The capacity that namespaces share |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
 //! | `compose` | Plans and deploys of uploaded Compose files |
+//! | `routing` | The routes of apps, their settings and their certificates |
 //! | `frameworks` | Frameworks, their groups, named tasks and events |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
 //! | `images` | Image import, pull and transfer; registry credentials |
@@ -64,6 +65,7 @@ mod namespaces;
 mod openapi;
 mod pools;
 mod routes;
+mod routing;
 mod secrets;
 mod shared;
 mod tasks;

@@ -1,6 +1,7 @@
 //! The router and the OpenAPI description are built from one `table`, whose rows `route` defines.
 
 mod route;
+mod routing;
 mod table;
 
 use axum::Router;

@@ -21,18 +21,18 @@ use crate::{
 /// Needs no credentials.
 const PUBLIC: Access = Access::Public;
 /// Open to every authenticated caller. The response must reveal nothing about other namespaces.
-const ANY_USER: Access = Access::AnyNamespace(Role::Viewer);
+pub(super) const ANY_USER: Access = Access::AnyNamespace(Role::Viewer);
 /// Reads from the request's namespace.
-const VIEWER: Access = Access::Namespace(Role::Viewer);
+pub(super) const VIEWER: Access = Access::Namespace(Role::Viewer);
 /// Changes something in the request's namespace, or enters a task or a volume.
 const DEPLOYER: Access = Access::Namespace(Role::Deployer);
 /// Open to the admins of any namespace. The handler must confine the request to their namespaces.
 const ANY_ADMIN: Access = Access::AnyNamespace(Role::Admin);
 /// Open to cluster administrators only.
-const CLUSTER: Access = Access::Cluster;
+pub(super) const CLUSTER: Access = Access::Cluster;
 
 /// The usual JSON response.
-type Reply<T> = Json<Envelope<T>>;
+pub(super) type Reply<T> = Json<Envelope<T>>;
 
 /// Returns all routes. Each also needs a row in the access test, `node/tests/peer/api/access.rs`.
 pub fn sections() -> Vec<Section> {
@@ -44,6 +44,7 @@ pub fn sections() -> Vec<Section> {
         namespace_routes(),
         app_routes(),
         compose_routes(),
+        super::routing::section(),
         task_routes(),
         framework_routes(),
         image_routes(),

@@ -1,0 +1,1 @@
+//! The endpoints for the routes of apps, their settings and their certificates. `routes::routing` has their rows.
