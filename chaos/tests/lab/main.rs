@@ -90,6 +90,7 @@ mod lab_replacements;
 mod lab_replicas;
 mod lab_restart;
 mod lab_restores;
+mod lab_routes;
 mod lab_run;
 mod lab_singleton;
 mod lab_snapshots;
