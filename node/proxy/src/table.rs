@@ -1,0 +1,137 @@
+//! The routes that the daemon sends to the proxy.
+//!
+//! The daemon and the proxy may be of different versions. Every field therefore has a default, unknown fields are
+//! ignored, and no field is an enum.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+/// Everything that the proxy needs to answer a request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Table {
+    /// Of two routes with the same host and path, the first applies.
+    pub routes: Vec<Route>,
+    /// The addresses and CIDR ranges whose `X-Forwarded-*` and `Forwarded` headers are believed.
+    pub trusted_proxies: Vec<String>,
+    /// Whether each request gets a line in the access log.
+    pub access_log: bool,
+}
+
+/// A host name and a path prefix, and what happens to their requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Route {
+    /// The key in [`Counters::routes`](crate::counters::Counters::routes). The proxy does not interpret it.
+    pub id: String,
+    /// Namespaces share the proxy's capacity, and a wildcard never serves a name of another namespace.
+    pub namespace: String,
+    /// The key in [`Counters::services`](crate::counters::Counters::services), which is unique in the cluster. The proxy
+    /// does not interpret it.
+    pub service: String,
+    /// A name, or `*.` and a name. The wildcard stands for one label.
+    pub host: String,
+    /// A prefix of whole segments. An empty one, like `/`, matches every path.
+    pub path: String,
+    /// Whether the backend gets the path without the prefix.
+    pub strip_prefix: bool,
+    /// Whether plain HTTP is served instead of redirected to HTTPS.
+    pub plain_http: bool,
+    /// Whether the backends speak HTTP/2 without TLS. gRPC requests always use it.
+    pub h2c: bool,
+    /// The answer to every request, in place of the backends.
+    pub redirect: Option<Redirect>,
+    /// The largest request body in bytes. The default is no limit.
+    pub max_body: Option<u64>,
+    /// The wait for a response's head after the last part of the request. The default is 60 s, and no limit for gRPC.
+    /// Zero means no limit.
+    pub response_timeout_ms: Option<u64>,
+    /// The longest silence in a body or a WebSocket. By default only an upload has a limit. Zero means no limit.
+    pub idle_timeout_ms: Option<u64>,
+    /// The addresses and CIDR ranges of the clients that may use the route. An empty list allows all.
+    pub allow: Vec<String>,
+    /// Basic authentication.
+    pub auth: Option<Auth>,
+    /// The ready tasks.
+    pub backends: Vec<Backend>,
+    /// Whether a request waits while `backends` is empty, because the service sleeps or expects a task. Otherwise it gets
+    /// 503 at once.
+    pub hold: bool,
+}
+
+/// A redirect.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Redirect {
+    /// An absolute URL or an absolute path.
+    pub to: String,
+    /// Whether the request's path and query are appended. The path lacks the prefix if the route strips it.
+    pub keep_path: bool,
+    /// A status from 300 to 399. Any other value means 308.
+    pub status: u16,
+}
+
+/// The users of a route. Without any, as when the secret is unavailable, every request gets 503.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Auth {
+    /// The SHA-256 digest of each `user:password`, in Base64.
+    pub digests: Vec<String>,
+}
+
+impl Auth {
+    /// Reads the lines `user:password` of a secret. It skips comments, and lines without a user or a password.
+    pub fn from_secret(secret: &[u8]) -> Self {
+        let lines = secret.split(|&byte| byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
+        let users = lines.filter(|line| {
+            let colon = line.iter().position(|&byte| byte == b':');
+            !line.starts_with(b"#") && colon.is_some_and(|colon| colon > 0 && colon + 1 < line.len())
+        });
+        Self { digests: users.map(|line| STANDARD.encode(Sha256::digest(line))).collect() }
+    }
+}
+
+impl std::fmt::Debug for Auth {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "Auth({} users)", self.digests.len())
+    }
+}
+
+/// A task that serves a route.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Backend {
+    /// The task's address with the route's port.
+    pub address: SocketAddr,
+    /// Distinguishes tasks that have the same address one after the other.
+    pub task: String,
+    /// The key in [`ServiceCounters::revisions`](crate::counters::ServiceCounters::revisions).
+    pub revision: String,
+    /// The task's share of the requests, relative to the route's other backends. The default is 1. A task with 0 gets
+    /// requests only while no other one can take them.
+    pub weight: u32,
+    /// The time after which a machine that acknowledges no packet counts as dead. The default is 500 ms.
+    pub timeout_ms: u64,
+}
+
+impl Backend {
+    /// A backend with the default weight and timeout.
+    pub fn new(address: SocketAddr) -> Self {
+        Self { address, task: String::new(), revision: String::new(), weight: 1, timeout_ms: 500 }
+    }
+}
+
+impl Default for Backend {
+    fn default() -> Self {
+        Self::new((Ipv4Addr::UNSPECIFIED, 0).into())
+    }
+}
