@@ -87,6 +87,7 @@ impl Dirty {
                 self.mark_app(app.clone());
             }
             Applied::Evicted { runs } => runs.iter().for_each(|app| self.mark_app(app.clone())),
+            Applied::Sleep { app } => self.mark_app(app.clone()),
             Applied::Status { app } => self.notify_app(app.clone()),
             Applied::Image { is_added } => {
                 self.capacity |= is_added;

@@ -18,15 +18,15 @@ const SCALE_DOWN_DELAY_MS: u64 = 300_000;
 /// The longest such time, in ms.
 pub(crate) const SCALE_DOWN_DELAY_MS_MAX: u64 = 86_400_000;
 
-/// `x-rialto.autoscale`: the steward sets the number of replicas from the measured CPU use.
+/// `x-rialto.autoscale`: the steward sets the number of replicas from the measured CPU use or requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Autoscale {
-    /// The smallest number of replicas.
+    /// The smallest number of replicas. With 0, the service sleeps while it is idle.
     pub min: u32,
     /// The largest number of replicas.
     pub max: u32,
-    /// The target for the tasks' average CPU use, as a percentage of their reservation.
+    /// The target for the tasks' average CPU use, as a percentage of their reservation. With `requests`, 0 means none.
     pub cpu_percent: u32,
     /// The time for which the load must stay low before the service shrinks, in ms. Default: 5 minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -34,12 +34,18 @@ pub struct Autoscale {
     /// For the owner of sidecars, its CPU reservation without theirs, in thousandths of a core. The target refers to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_cpu_millis: Option<u64>,
+    /// The target for the number of concurrent requests of each task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requests: Option<u32>,
+    /// The time without use after which a service with `min: 0` sleeps, in ms. Default: 10 minutes, or 0 without a route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_ms: Option<u64>,
 }
 
 impl Autoscale {
     /// Creates a policy with the default scale-down delay.
     pub fn new(min: u32, max: u32, cpu_percent: u32) -> Self {
-        Self { min, max, cpu_percent, scale_down_delay_ms: None, own_cpu_millis: None }
+        Self { min, max, cpu_percent, scale_down_delay_ms: None, own_cpu_millis: None, requests: None, idle_ms: None }
     }
 
     /// The time for which the load must stay low before the service shrinks, in ms.
@@ -48,9 +54,9 @@ impl Autoscale {
     }
 
     /// The nearest size within the bounds. Unlike `clamp`, it accepts the invalid bounds that concurrent edits can
-    /// produce.
+    /// produce. A size of 0 would mean that a user has stopped the service, so a sleeping service keeps its size.
     pub(crate) fn bound(&self, replicas: u32) -> u32 {
-        replicas.max(self.min).min(self.max)
+        replicas.max(self.min.max(1)).min(self.max)
     }
 
     /// Returns an error message if the policy is invalid.

@@ -15,6 +15,7 @@
 //! - The snapshots of volumes: [`snapshots`]. Their schedules and those of backups: [`protection`].
 //! - Backups of volumes: `backup_policy`, [`backup_target`], [`backup_task`] and [`backup_record`].
 //! - The scheduled backup of the cluster: [`cluster_backup`].
+//! - Services that sleep: `sleep`. Other decisions from the requests of routes: [`traffic`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -71,11 +72,13 @@ mod selection;
 pub mod shipped;
 pub mod sidecar;
 pub mod singleton;
+pub(crate) mod sleep;
 pub mod snapshots;
 pub mod task;
 pub(crate) mod template;
 pub mod tls;
 pub mod token;
+pub mod traffic;
 pub mod volume;
 pub mod volume_move;
 pub mod volume_scan;

@@ -15,6 +15,7 @@ use super::container::{Container, path_fault};
 use super::copies::COPIES_MAX;
 use super::one_off::BaseService;
 use super::protection::{BackupPolicy, SnapshotPolicy};
+use super::traffic::ErrorLimit;
 use super::volume::Named;
 use crate::base::codec::is_default;
 use crate::base::ids::AppId;
@@ -31,6 +32,12 @@ pub struct ServiceOptions {
     /// By path in the container, the options of a named volume.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "without_defaults")]
     volumes: BTreeMap<String, VolumeOptions>,
+    /// The percentage of the routes' requests that go to the canaries, from 1 to 99.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canary_share: Option<u8>,
+    /// The share of 5xx responses at which a rollout fails.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_limit: Option<ErrorLimit>,
 }
 
 /// The options of a volume that a service mounts. Changing them restarts no task.

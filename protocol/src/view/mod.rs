@@ -57,6 +57,7 @@ mod task_service;
 mod tasks;
 mod tls;
 mod tokens;
+mod traffic;
 mod usage;
 mod versions;
 mod volume_backups;

@@ -71,6 +71,10 @@ pub(in crate::brain) enum Applied {
     Status {
         app: AppId,
     },
+    /// Which services of an app sleep.
+    Sleep {
+        app: AppId,
+    },
     Claim(ClaimChange),
     Bundle(Vec<ClaimChange>),
     /// A segment of a framework's journal. `has_new_spec` means that the framework's document was derived again.

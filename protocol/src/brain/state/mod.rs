@@ -12,6 +12,7 @@
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
 //! - `restore`: loads the stored records at startup.
+//! - `sleep`: applies the records that say which services sleep.
 //! - `subnets`: finds a subnet for a machine, or explains why there is none.
 //! - `volumes`: applies the records about volumes, their sizes and their moves.
 //! - `queries`: lookups that several components and the views share.
@@ -30,6 +31,7 @@ mod invitations;
 mod machines;
 mod queries;
 mod restore;
+mod sleep;
 mod subnets;
 mod tokens;
 mod volumes;

@@ -16,6 +16,7 @@ pub(crate) mod invitations;
 pub(crate) mod namespaces;
 mod queues;
 pub mod secrets;
+mod sleep;
 pub mod subnets;
 mod tallies;
 pub(crate) mod token_checker;
@@ -254,6 +255,7 @@ pub struct LedgerIndex {
     /// The measured use of the namespaces that have a disk limit.
     pub(crate) disk_uses: disk_use::DiskUses,
     pub stewardships: Table<AppId, Arc<BTreeMap<PeerId, Stewardship>>>,
+    pub(crate) sleep: Arc<sleep::SleepRecords>,
     pub admissions: Arc<BTreeMap<PeerId, (PeerId, Admission)>>,
     /// The addresses and ports of each machine.
     pub(crate) listeners: Arc<BTreeMap<PeerId, crate::model::listeners::Listeners>>,
