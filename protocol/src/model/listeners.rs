@@ -5,11 +5,13 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use serde::{Deserialize, Serialize};
 
+use super::proxy::ProxyState;
+
 /// The maximum length of each list.
 const ENTRIES_MAX: usize = 256;
 
 /// The value of a `listeners` record. A machine writes it if it has a task network, if it serves the API without TLS,
-/// or if the cluster separates namespaces.
+/// if its proxy has settings or runs, or if the cluster separates namespaces.
 ///
 /// The lists have IPv4 addresses only, as tasks do. A listener at `0.0.0.0` serves every address of the machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,13 +20,15 @@ const ENTRIES_MAX: usize = 256;
 pub struct Listeners {
     /// The addresses of the machine's interfaces, including those that it does not advertise.
     pub addresses: Vec<Ipv4Addr>,
-    /// The API's listeners. They authenticate each request, so every task may reach them.
+    /// The listeners that every task may reach: those of the API, which authenticate each request, and of the proxy.
     pub open: Vec<SocketAddrV4>,
     /// The listeners of DNS and etcd. They show the default namespace to other hosts, so only its tasks may reach them.
     pub closed: Vec<SocketAddrV4>,
     /// The API's listener without TLS, for service discovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plain_api: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "ProxyState::is_default")]
+    pub proxy: ProxyState,
 }
 
 impl Listeners {
@@ -33,6 +37,7 @@ impl Listeners {
         self.addresses.truncate(ENTRIES_MAX);
         self.open.truncate(ENTRIES_MAX);
         self.closed.truncate(ENTRIES_MAX);
+        self.proxy.bound();
         self
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! - Desired state: [`app`], with its parts [`container`], [`health`], [`kind`], [`schedule`], [`singleton`],
 //!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`]. `scaling` checks a new size.
-//! - Actual state: [`machine`], [`listeners`], [`tls`], [`hardware`], [`task`] and [`event_log`].
+//! - Actual state: [`machine`], [`listeners`], [`proxy`], [`tls`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`gpus`], [`network`], [`ports`], [`volume`], [`filesystem`],
 //!   [`host_namespace`], [`images`], [`shipped`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`], [`access`], [`pool`] and [`disk_use`].
@@ -60,6 +60,7 @@ pub mod pool;
 pub mod port_variable;
 pub mod ports;
 pub mod protection;
+pub mod proxy;
 pub mod rank;
 pub mod register;
 pub(crate) mod replica;

@@ -200,6 +200,7 @@ impl View<'_> {
                 .chain(self.floods())
                 .chain(self.floor_warning())
                 .chain(self.subnet_warnings())
+                .chain(self.proxy_warnings())
                 .collect(),
             refused: BTreeMap::new(),
             subnet: self.network_machines().own.map(|(_, subnet)| subnet.to_string()),

@@ -124,6 +124,11 @@ impl Writer {
         self.doubt_until_ms = 0;
     }
 
+    /// Whether flushes still wait for [`Writer::trust`].
+    pub fn is_in_doubt(&self, now_ms: u64) -> bool {
+        now_ms < self.doubt_until_ms
+    }
+
     /// Stops or resumes flushes.
     pub fn pause(&mut self, paused: bool) {
         self.paused = paused;

@@ -101,6 +101,11 @@ impl Env {
         self.state.index().machines.get(&self.cx.me()).map(|machine| Machine::clone(machine))
     }
 
+    /// Whether this peer has just restarted, and still waits for the first contact with another one.
+    pub(crate) fn awaits_first_contact(&self, now_ms: u64) -> bool {
+        self.cx.writer().is_in_doubt(now_ms)
+    }
+
     /// Whether any other member could hold records of this peer.
     pub(super) fn has_other_members(&self) -> bool {
         let departed = &self.state.index().departed;

@@ -14,6 +14,7 @@ pub(crate) mod evictions;
 pub(crate) mod images;
 pub(crate) mod invitations;
 pub(crate) mod namespaces;
+mod proxies;
 mod queues;
 pub mod secrets;
 mod sleep;
