@@ -91,6 +91,11 @@ pub enum ClientRequest {
         at: u64,
         change: BackupChange,
     },
+    /// Changes the cluster's settings for routes. The reply is [`crate::effect::Reply::Done`].
+    RouteSettings {
+        user: String,
+        change: crate::model::route::RouteSettingsChange,
+    },
     /// Changes some services of an app and leaves the others. The reply is [`crate::effect::Reply::Changed`].
     Services {
         scope: Scope,

@@ -32,7 +32,16 @@ impl View<'_> {
         let protocol = self.brain.state().floor().map_or(0, |floor| floor.protocol);
         let namespaces = self.brain.index().namespaces.records().cloned().collect();
         let schedule = self.brain.index().cluster_backups.setting().and_then(|setting| setting.policy.clone());
-        LedgerBackup { apps, volumes, protocol, namespaces, schedule, repositories: self.repositories() }
+        let route_settings = self.route_settings().clone();
+        LedgerBackup {
+            apps,
+            volumes,
+            protocol,
+            namespaces,
+            schedule,
+            route_settings,
+            repositories: self.repositories(),
+        }
     }
 
     /// The time on which the majority of the machines agree, in ms since the Unix epoch.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{AppBackup, LedgerBackup};
-use crate::base::codec::{decode, encode};
+use crate::base::codec::{decode, encode, is_default};
 use crate::base::ids::{ClusterId, PeerId, hex};
 use crate::ledger::change::{ClassifiedChange, DUPLICATE_MARK};
 use crate::ledger::document::EditorId;
@@ -17,6 +17,7 @@ use crate::model::app::STEWARD;
 use crate::model::backup_target::Target;
 use crate::model::change::ChangeClass;
 use crate::model::cluster_backup::Setting;
+use crate::model::route::SettingsRecord;
 use crate::model::secret::{Seal, Secret};
 use crate::wire::PROTOCOL_SAFETY;
 
@@ -103,6 +104,11 @@ impl Founding {
             let setting = Setting { policy: Some(policy.clone()), version: 1, since: self.wall, restored_from };
             check(Kind::BACKUP_SETTING, "", setting.fault())?;
             self.write(Kind::BACKUP_SETTING, "", encode(&setting));
+        }
+        if !is_default(&backup.route_settings) {
+            check(Kind::ROUTE_SETTINGS, "", backup.route_settings.fault())?;
+            let record = SettingsRecord { settings: backup.route_settings.clone(), version: 1 };
+            self.write(Kind::ROUTE_SETTINGS, "", encode(&record));
         }
         // Peers receive one owner's records in order, so none learns of an app before it learns that its volume is gone.
         for volume in &backup.volumes {
@@ -230,6 +236,7 @@ mod tests {
             repositories: vec![BackupRecord { name: "data".into(), ..BackupRecord::default() }],
             namespaces: vec![NamespaceRecord { namespace: Namespace::new("team"), version: 1, removed: false }],
             schedule: Some(ClusterBackupPolicy::new("/backups".into(), "@daily".into(), Default::default(), true)),
+            route_settings: crate::model::route::RouteSettings { access_log: true, ..Default::default() },
         };
         let key = KeyId([1; 16]);
         let secret = Secret { name: "password".into(), at: 1, key, sealed: Some(vec![0; 64]) };

@@ -24,6 +24,7 @@ use crate::model::Outcome;
 use crate::model::backup_record::BackupRecord;
 use crate::model::cluster_backup::ClusterBackupPolicy;
 use crate::model::rollout::Progress;
+use crate::model::route::RouteSettings;
 use crate::wire::PROTOCOL;
 pub use founding::{Founding, RestoreError};
 
@@ -45,6 +46,8 @@ pub struct LedgerBackup {
     /// The cluster's own scheduled backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     schedule: Option<ClusterBackupPolicy>,
+    #[serde(default, skip_serializing_if = "crate::base::codec::is_default")]
+    route_settings: RouteSettings,
 }
 
 impl LedgerBackup {

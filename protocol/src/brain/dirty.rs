@@ -109,6 +109,7 @@ impl Dirty {
                 }
             }
             Applied::ClusterBackup => self.machines_changed = true,
+            Applied::RouteSettings => self.machines_changed = true,
             Applied::Secret | Applied::Seal => (self.machines_changed, self.secrets) = (true, true),
             Applied::Suspicion { .. }
             | Applied::TokenRevocationLost { .. }

@@ -298,6 +298,10 @@ impl Brain {
                 resources::change_backups(&mut self.env, id, at, change);
                 Event::Woke
             }
+            Input::Request { id, request: ClientRequest::RouteSettings { user, change } } => {
+                resources::change_route_settings(&mut self.env, id, &user, change);
+                Event::Woke
+            }
             Input::Request { id: request, request: ClientRequest::Services { scope, change, app, action } } => {
                 let origin = requests::Origin { request, change, by: scope };
                 self.requests.change_services(&mut self.env, &origin, &app, action);

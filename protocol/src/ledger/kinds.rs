@@ -85,6 +85,7 @@ kinds! {
     pub(crate) BACKUP = 102, "backup", is_backed_up;
     pub(crate) BACKUP_SETTING = 104, "backup setting", is_backed_up;
     pub(crate) BACKUP_RUN = 105, "backup run", describes_machine;
+    pub(crate) ROUTE_SETTINGS = 107, "route settings", is_backed_up;
 }
 
 impl Kind {

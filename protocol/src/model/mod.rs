@@ -16,6 +16,7 @@
 //! - Backups of volumes: `backup_policy`, [`backup_target`], [`backup_task`] and [`backup_record`].
 //! - The scheduled backup of the cluster: [`cluster_backup`].
 //! - Services that sleep: `sleep`. Other decisions from the requests of routes: [`traffic`].
+//! - Routes through the proxy: [`route`], and the syntax of their parts in [`route_names`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -66,6 +67,8 @@ pub mod register;
 pub(crate) mod replica;
 pub mod resources;
 pub mod rollout;
+pub mod route;
+pub mod route_names;
 mod scaling;
 pub mod schedule;
 pub mod secret;

@@ -7,6 +7,7 @@ use super::app::{NAMESPACE, ServiceSpec, is_dns_label};
 pub use super::policy::Policy;
 use super::protection::BackupPolicy;
 use super::resources::{GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, PORT_PREFIX, Resources};
+use super::route_names::{ALL_DOMAINS, is_within};
 
 /// The maximum number of namespaces.
 pub const NAMESPACES_MAX: usize = 4_096;
@@ -42,6 +43,17 @@ impl Namespace {
         let name = name.into();
         let policy = if name == NAMESPACE { Policy::unrestricted() } else { Policy::default() };
         Self { name, incarnation: 0, quota: Quota::default(), policy, backup: None }
+    }
+
+    /// The domains that the namespace's routes may use.
+    pub fn domains(&self) -> impl Iterator<Item = &str> {
+        let initial = (self.policy.domains.is_none() && self.name == NAMESPACE).then_some(ALL_DOMAINS);
+        self.policy.domains.iter().flatten().map(String::as_str).chain(initial)
+    }
+
+    /// Whether one of those domains covers a route's host.
+    pub(crate) fn allows_host(&self, host: &str) -> bool {
+        self.domains().any(|domain| is_within(host, domain))
     }
 
     /// Returns an error message if the policy forbids a service.

@@ -15,6 +15,7 @@ use super::container::{Container, path_fault};
 use super::copies::COPIES_MAX;
 use super::one_off::BaseService;
 use super::protection::{BackupPolicy, SnapshotPolicy};
+use super::route::{Histories, Route};
 use super::traffic::ErrorLimit;
 use super::volume::Named;
 use crate::base::codec::is_default;
@@ -32,6 +33,12 @@ pub struct ServiceOptions {
     /// By path in the container, the options of a named volume.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "without_defaults")]
     volumes: BTreeMap<String, VolumeOptions>,
+    /// The host names and paths at which every machine's proxy serves the service.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Route>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(skip)]
+    pub(crate) route_history: Histories,
     /// The percentage of the routes' requests that go to the canaries, from 1 to 99.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub canary_share: Option<u8>,

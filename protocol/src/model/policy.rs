@@ -1,4 +1,4 @@
-//! A namespace's policy: the host access, published ports and priorities that its tasks may use.
+//! A namespace's policy: the host access, published ports, domains and priorities that its tasks may use.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,7 @@ use super::host_namespace::HostNamespace;
 use super::network::NetworkMode;
 use super::placement::{PRIORITY_MAX, TIME_MS_MAX};
 use super::resources::{CPU_MILLIS, MEMORY_BYTES, Resources};
+use super::route_names::{ALL_DOMAINS, domain, unless_normal};
 
 /// The permission to run the host's own programs.
 pub const HOST_IMAGE: &str = "image=host";
@@ -21,7 +22,7 @@ pub(crate) const DISRUPTION_BUDGET: &str = "max_unavailable";
 /// The limit on the number of processes, among the default limits.
 pub const PIDS: &str = "pids";
 
-/// The maximum number of permissions, and of port ranges.
+/// The maximum number of permissions, of port ranges, and of domains.
 const ENTRIES_MAX: usize = 128;
 /// The maximum length of a permission, in bytes.
 const PERMISSION_BYTES_MAX: usize = 1_024;
@@ -38,6 +39,10 @@ pub struct Policy {
     pub allow: Vec<String>,
     /// The fixed ports that services may publish, as inclusive ranges.
     pub ports: Vec<(u16, u16)>,
+    /// The domains that routes may use, each with its subdomains. `*` stands for all. If the field is absent, the default
+    /// namespace has all domains and any other has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub domains: Option<Vec<String>>,
     /// The lowest and the highest priority.
     pub priorities: (i32, i32),
     /// The `cpu_millis`, `memory_bytes` and `pids` limits of a task that sets none itself.
@@ -51,6 +56,7 @@ impl Default for Policy {
         Self {
             allow: Vec::new(),
             ports: vec![(1024, u16::MAX)],
+            domains: None,
             priorities: (-PRIORITY_MAX, PRIORITY_MAX),
             default_limits: Resources::default(),
             reclaim_grace_ms: 30_000,
@@ -112,6 +118,14 @@ impl Policy {
         }
         if let Some((first, last)) = self.ports.iter().find(|(first, last)| first > last) {
             return Some(("ports", format!("the port range {first}-{last} ends before it starts")));
+        }
+        let domains = self.domains.as_deref().unwrap_or_default();
+        if domains.len() > ENTRIES_MAX {
+            return Some(("domains", format!("a policy can have {ENTRIES_MAX} domains")));
+        }
+        let mut named = domains.iter().filter(|name| *name != ALL_DOMAINS);
+        if let Some(message) = named.find_map(|name| unless_normal(name, domain)) {
+            return Some(("domains", message));
         }
         let (lowest, highest) = self.priorities;
         if !(-PRIORITY_MAX..=0).contains(&lowest) || !(0..=PRIORITY_MAX).contains(&highest) {

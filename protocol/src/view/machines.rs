@@ -37,6 +37,7 @@ impl View<'_> {
             remarks.extend(self.hold_detail(held).map(|detail| hold_warning(&detail)));
         }
         remarks.extend(resources::shared_ports(&self.brain.env, self.only(reach)));
+        remarks.extend(self.route_warnings(self.only(reach)));
         remarks.extend(self.image_remarks(reach));
         remarks.extend(self.full_disks());
         remarks.extend(self.hardware_warnings());

@@ -4,7 +4,7 @@ use super::{PROTOCOL_POOL, PROTOCOL_SAFETY};
 use crate::model::app::is_dns_label;
 use crate::model::attachment::{Membership, NetworkOptions};
 use crate::model::health::{HealthTest, OnUnhealthy};
-use crate::model::{AppSpec, ServiceSpec, shipped};
+use crate::model::{AppSpec, ServiceSpec, route, shipped};
 
 /// A feature that an app uses, and the first protocol version that has it.
 #[derive(Debug)]
@@ -61,6 +61,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_POOL, Flag("a cache", |one| one.container.options().cache.is_some()), None),
         (PROTOCOL_POOL, Flag("a comma in an SMB password", has_comma_in_password), None),
         (PROTOCOL_POOL, FirstOf(volume_option), None),
+        (PROTOCOL_POOL, Flag(route::FEATURE, |one| !one.options().routes.is_empty()), None),
     ]
 };
 

@@ -173,6 +173,7 @@ impl Requests {
         if let Some(clash) = env.state.volume_options_clash(&app, &spec) {
             return Err(RequestError::Invalid(clash));
         }
+        resources::check_routes(env, &app, &spec)?;
         copies::check_sizes(env, &app, &spec)?;
         if let Some(fault) = spec.dependency_fault() {
             return Err(RequestError::Invalid(fault.message));
@@ -182,6 +183,7 @@ impl Requests {
         let spec = with_digests(env, &app, edits::with_changed_secrets(env, &app, with_restarts(env, &app, spec)));
         let spec = resources::with_addresses(env, &app, with_times(env, &app, spec));
         replicas::check_addresses(&spec)?;
+        let spec = resources::with_route_histories(env, &app, spec);
         Ok(Admitted { app, spec, warnings })
     }
 
@@ -227,8 +229,10 @@ impl Requests {
         if let Some(clash) = resources::port_clash(env, &app, &spec) {
             return Err(RequestError::Invalid(clash));
         }
+        resources::check_routes(env, &app, &spec)?;
         check_shipped(env, &app, &spec)?;
         let spec = resources::with_addresses(env, &app, with_times(env, &app, with_sizes(env, &app, spec)));
+        let spec = resources::with_route_histories(env, &app, spec);
         self.change(env, origin, app, &Edit::Again(spec), "rolled back")
     }
 

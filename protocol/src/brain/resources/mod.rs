@@ -8,6 +8,7 @@
 //! - `cluster_backups`: records the scheduled backup of the cluster, and the recoveries of volumes.
 //! - `listeners`: publishes the addresses and ports of this machine.
 //! - `namespaces`: stores namespaces and applies their policies.
+//! - `routes`: checks the routes of a deploy, and stores the cluster's settings for routes.
 //! - `secrets`: stores sealed secrets and their keys in the ledger.
 //! - `subnets`: assigns subnets and virtual addresses, and detects port conflicts.
 
@@ -18,6 +19,7 @@ mod listeners;
 mod namespaces;
 mod presence;
 mod restores;
+mod routes;
 mod secrets;
 mod subnets;
 mod volumes;
@@ -29,6 +31,7 @@ pub(super) use cluster_backups::change_backups;
 pub(super) use listeners::set_listeners;
 pub(super) use namespaces::{check_policy, existing_namespace, raise_floor_for_api, remove_namespace, set_namespace};
 pub(super) use restores::volume_restored;
+pub(super) use routes::{change_route_settings, check_routes, set_route_histories, with_route_histories};
 pub(crate) use secrets::duty;
 pub(super) use secrets::{check_secret_room, seal_put, secret_put, secrets_tick};
 pub(crate) use subnets::shared_ports;

@@ -37,6 +37,7 @@ pub(in crate::brain) fn set_namespace(
     namespace.incarnation = namespaces.record(&namespace.name).map_or(0, |last| last.namespace.incarnation);
     match namespace.backup {
         Some(_) => env.require_protocol(PROTOCOL_POOL, "a default backup")?,
+        None if namespace.policy.domains.is_some() => env.require_protocol(PROTOCOL_POOL, "a list of domains")?,
         None => env.require_protocol(PROTOCOL_SAFETY, "a namespace")?,
     }
     write_namespace(env, namespace, false, user, if exists { "changed" } else { "created" });

@@ -220,7 +220,7 @@ pub(crate) fn shared_ports(env: &Env, only: Option<&str>) -> Vec<String> {
 }
 
 /// The apps that use their ports, in name order. Finished single runs are excluded.
-fn publishers(env: &Env) -> impl Iterator<Item = (&AppId, &AppSpec)> {
+pub(super) fn publishers(env: &Env) -> impl Iterator<Item = (&AppId, &AppSpec)> {
     let living = env.state.documents().iter().filter(|(_, document)| !document.deleted);
     let busy = living.filter(|(_, document)| !document.spec.single_run || !document.has_outcomes());
     busy.map(|(app, document)| (app, &*document.spec))

@@ -70,6 +70,7 @@ impl State {
         if document.is_open() {
             self.mark_open(app);
         }
+        self.index_routes(app);
         result
     }
 
@@ -101,6 +102,7 @@ impl State {
         if let Some(edition) = stored.edition.known().filter(same) {
             self.open.retain(|open| *open != change.app);
             self.documents.insert(change.app.clone(), edition.after.clone());
+            self.index_routes(&change.app);
             return Ok(true);
         }
         let moved = self.modify(&change.app, apply)?;

@@ -13,6 +13,7 @@
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
 //! - `restore`: loads the stored records at startup.
 //! - `sleep`: applies the records that say which services sleep.
+//! - `routes`: indexes the routes, and decides which one gets a host and a path.
 //! - `subnets`: finds a subnet for a machine, or explains why there is none.
 //! - `volumes`: applies the records about volumes, their sizes and their moves.
 //! - `queries`: lookups that several components and the views share.
@@ -31,6 +32,7 @@ mod invitations;
 mod machines;
 mod queries;
 mod restore;
+mod routes;
 mod sleep;
 mod subnets;
 mod tokens;
@@ -65,6 +67,7 @@ pub(crate) struct State {
     index: LedgerIndex,
     documents: Table<AppId, Arc<Document>>,
     frameworks: frameworks::Frameworks,
+    routes: Arc<routes::RouteIndex>,
     /// The highest protocol floor of any owner.
     floor: Option<ProtocolFloor>,
     /// Documents that are open in memory, least recently used first.
@@ -220,12 +223,14 @@ impl State {
     pub(super) fn truncate_document(&mut self, app: &AppId) {
         self.open.retain(|open| open != app);
         self.documents.insert(app.clone(), Arc::new(Document::remains(app.clone())));
+        self.index_routes(app);
     }
 
     /// Removes an app's document.
     pub(super) fn remove_document(&mut self, app: &AppId) {
         self.open.retain(|open| open != app);
         self.documents.remove(app);
+        self.index_routes(app);
     }
 
     /// Deduplicates memory with the state of another brain in this process.
@@ -243,6 +248,7 @@ impl State {
         self.index = other.index.clone();
         self.floor.clone_from(&other.floor);
         self.frameworks = other.frameworks.clone();
+        self.routes = other.routes.clone();
         self.documents = other.documents.clone();
         self.close_documents();
         if self.index.vitals.is_empty() {

@@ -421,6 +421,7 @@ pub(in crate::brain) fn service_for_rollback(
     let mut again = if is_sound { scaled } else { before };
     again.keep_size(None);
     begin_schedule(env, app, name, &mut again);
+    crate::brain::resources::set_route_histories(env, app, name, &mut again);
     Some(again)
 }
 

@@ -117,7 +117,10 @@ fn find_values(doc: &Automerge, map: &ObjId, path: &[&str], found: &mut Vec<(Con
 
 /// Whether the field is one that peers generate or increment independently, rather than one that a user sets.
 fn is_added(path: &[&str]) -> bool {
-    matches!(path, [_, _, "address" | "restarts"] | [_, _, "schedule", "since"])
+    matches!(
+        path,
+        [_, _, "address" | "restarts"] | [_, _, "schedule", "since"] | [_, _, "metadata", "options", "route_history"]
+    )
 }
 
 /// Removes generated fields and empty placeholder maps from a value.

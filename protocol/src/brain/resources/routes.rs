@@ -1,0 +1,155 @@
+//! Checks the routes of a deploy against the other apps, gives them their histories, and stores the cluster's settings
+//! for routes.
+
+use std::collections::BTreeSet;
+
+use crate::base::codec::encode;
+use crate::base::ids::AppId;
+use crate::brain::context::Urgency;
+use crate::brain::env::Env;
+use crate::effect::{Effect, Reply, RequestError};
+use crate::ledger::record::Kind;
+use crate::model::ports::HostPorts;
+use crate::model::route::{AUTO, Route, RouteHistory, RouteRefusal, RouteSettingsChange, SettingsRecord};
+use crate::model::route_names::may_be_auto_label;
+use crate::model::{AppSpec, ServiceSpec};
+use crate::wire::PROTOCOL_POOL;
+
+/// The maximum number of earlier revisions whose ports a route remembers.
+const EARLIER_PORTS_MAX: usize = 8;
+
+/// Changes the cluster's settings for routes, and replies once that is durable.
+pub(in crate::brain) fn change_route_settings(env: &mut Env, request: u64, user: &str, change: RouteSettingsChange) {
+    match write_settings(env, user, change) {
+        Ok(()) => env.cx.reply_when_durable(request, Reply::Done),
+        Err(refusal) => env.cx.emit(Effect::Reply { request, reply: Err(refusal) }),
+    }
+}
+
+fn write_settings(env: &mut Env, user: &str, change: RouteSettingsChange) -> Result<(), RequestError> {
+    let old = env.state.route_settings();
+    let settings = old.settings.clone().changed(change).map_err(RequestError::Invalid)?;
+    if settings != old.settings {
+        let record = SettingsRecord { settings, version: old.version.saturating_add(1) };
+        env.require_protocol(PROTOCOL_POOL, "rialto route config")?;
+        env.write_and_apply(Kind::ROUTE_SETTINGS, "", Some(encode(&record)), Urgency::Now);
+        env.cx.note_here("route", "cluster".to_string(), format!("{user} changed the settings for routes"));
+    }
+    Ok(())
+}
+
+/// Refuses a spec with a route that would not be served, and one that would make routes and published ports collide.
+pub(in crate::brain) fn check_routes(env: &Env, app: &AppId, spec: &AppSpec) -> Result<(), RequestError> {
+    if let Some((_, message)) = spec.repeated_route() {
+        return Err(RequestError::Invalid(message));
+    }
+    for (name, _, route) in spec.routes() {
+        let Some(refusal) = refusal(env, app, name, route) else { continue };
+        let message = format!("cannot use the route {} of {name}: {refusal}", route.address());
+        let is_denied = matches!(refusal, RouteRefusal::DomainNotAllowed { .. });
+        return Err(if is_denied { RequestError::Denied(message) } else { RequestError::Invalid(message) });
+    }
+    proxy_port_clash(env, app, spec).map_or(Ok(()), |message| Err(RequestError::Invalid(message)))
+}
+
+fn refusal(env: &Env, app: &AppId, service: &str, route: &Route) -> Option<RouteRefusal> {
+    let Some(host) = env.state.route_host(app, service, route) else { return Some(RouteRefusal::NoClusterDomain) };
+    if let Some(refusal) = env.state.domain_refusal(app, route) {
+        return Some(refusal);
+    }
+    if route.host == AUTO {
+        // An automatic name displaces the routes that state it, so only another automatic name is in its way.
+        let first = env.state.contenders(&host).next().filter(|one| one.is_auto);
+        return first.filter(|one| one.app.namespace != app.namespace).map(|_| RouteRefusal::HostTaken);
+    }
+    let is_other = |name: &str| name != app.namespace && env.state.index().namespaces.get(name).is_some();
+    let is_reserved = env.state.label_in_cluster_domain(&host).is_some_and(|label| may_be_auto_label(label, is_other));
+    if is_reserved && !env.state.contenders(&host).any(|one| one.app.namespace == app.namespace) {
+        return Some(RouteRefusal::Reserved);
+    }
+    match env.state.route_holder(&app.namespace, &host, &route.path) {
+        Ok(holder) => holder
+            .filter(|one| one.app != *app)
+            .map(|one| RouteRefusal::PathTaken { app: one.app.name.clone(), service: one.service.clone() }),
+        Err(refusal) => Some(refusal),
+    }
+}
+
+/// Describes a port that both the proxy and a service would use after a deploy.
+fn proxy_port_clash(env: &Env, app: &AppId, spec: &AppSpec) -> Option<String> {
+    let has_routes = spec.routes().next().is_some();
+    if !has_routes && env.state.routed_apps().keys().all(|other| other == app) {
+        return None;
+    }
+    let of_proxy = env.state.index().proxy_ports();
+    let taken = |spec: &AppSpec| {
+        spec.services.iter().find_map(|(name, service)| {
+            let mut published = service.ports.iter().filter_map(|port| port.host_ports());
+            let port = published
+                .find_map(|ports| of_proxy.iter().find(|port| ports.overlaps(&HostPorts::one(**port, "tcp"))))?;
+            Some((name.clone(), *port))
+        })
+    };
+    let advice = "a cluster administrator can also move the proxy with the settings --http and --https of rialtod";
+    if let Some((name, port)) = taken(spec) {
+        return Some(format!(
+            "port {port} of {name} belongs to the proxy while the cluster has routes; give {name} a route or another \
+             port ({advice})"
+        ));
+    }
+    let mut others = super::subnets::publishers(env).filter(|(other, _)| has_routes && *other != app);
+    let (other, (name, port)) = others.find_map(|(other, spec)| Some((other, taken(spec)?)))?;
+    let by = match other.namespace == app.namespace {
+        true => format!("app {} (service {name})", other.name),
+        false => "another namespace".into(),
+    };
+    Some(format!("routes need port {port}, which is published by {by}; free that port first ({advice})"))
+}
+
+/// Gives the routes of a spec their histories. Call it last, when the revisions are final.
+pub(in crate::brain) fn with_route_histories(env: &Env, app: &AppId, mut spec: AppSpec) -> AppSpec {
+    spec.services.iter_mut().for_each(|(name, service)| set_route_histories(env, app, name, service));
+    spec
+}
+
+/// Like [`with_route_histories`], for one service.
+pub(in crate::brain) fn set_route_histories(env: &Env, app: &AppId, name: &str, service: &mut ServiceSpec) {
+    let mut options = service.options().clone();
+    let histories = options.routes.iter().map(|route| {
+        let (host_since, path_since) = ages(env, app, name, route);
+        let earlier_ports = earlier_ports(env, app, name, service, route).unwrap_or_default();
+        (route.address(), RouteHistory { host_since, path_since, earlier_ports })
+    });
+    options.route_history = histories.collect();
+    service.set_options(options);
+}
+
+/// Since when the namespace has had a route's host, and since when the app has had its path. What is new is newer than
+/// all routes that this peer knows, whatever the clocks say.
+fn ages(env: &Env, app: &AppId, service: &str, route: &Route) -> (u64, u64) {
+    let host = env.state.route_host(app, service, route).unwrap_or_default();
+    let known = env.state.contenders(&host).filter(|one| one.host_since < u64::MAX);
+    let latest = known.clone().map(|one| one.host_since.max(one.path_since).saturating_add(1)).max();
+    let now = env.majority_now().wall.max(latest.unwrap_or(0));
+    let own = known.filter(|one| one.app.namespace == app.namespace);
+    let same = own.clone().filter(|one| one.app == *app && one.path == route.path);
+    (own.map(|one| one.host_since).min().unwrap_or(now), same.map(|one| one.path_since).min().unwrap_or(now))
+}
+
+/// The revisions that may still have tasks after a deploy, and in which a route has another port than in `service`.
+fn earlier_ports(env: &Env, app: &AppId, name: &str, service: &ServiceSpec, route: &Route) -> Option<Vec<(u64, u16)>> {
+    let document = env.state.documents().get(app)?;
+    let (old, old_revision) = (document.spec.services.get(name)?, *document.revisions.get(name)?);
+    let old_route = old.options().routes.iter().find(|old| (&old.host, &old.path) == (&route.host, &route.path))?;
+    let (revision, port) = (service.revision(), service.route_port(route)?);
+    if (revision, Some(port)) == (old_revision, old.route_port(old_route)) {
+        // A deploy of the same file must change nothing.
+        return Some(old.options().route_history.get(&route.address())?.earlier_ports.clone());
+    }
+    let claims = env.state.index().slots(app, name).into_iter().flat_map(|slots| slots.values().flatten());
+    let live: BTreeSet<u64> =
+        claims.filter(|entry| !entry.claim.state.has_ended()).map(|entry| entry.claim.revision).collect();
+    let earlier = [old_revision].into_iter().chain(live.into_iter().filter(|other| *other != old_revision));
+    let ports = earlier.filter_map(|other| Some((other, old.route_port_at(old_route, other)?)));
+    Some(ports.filter(|earlier| earlier.0 != revision && earlier.1 != port).take(EARLIER_PORTS_MAX).collect())
+}

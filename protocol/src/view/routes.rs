@@ -1,0 +1,241 @@
+//! The routes of all apps: which of them are served, and the tasks that get their requests.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use super::View;
+use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::ledger::index::ClaimEntry;
+use crate::membership::State;
+use crate::model::app::NAMESPACE;
+use crate::model::route::{AUTO, Route, RouteRefusal, RouteSettings};
+use crate::model::{ClaimState, Health, Mode, ServiceSpec, Subnet};
+use crate::steward::array;
+
+/// The maximum number of warnings about routes in the cluster's status.
+const WARNINGS_MAX: usize = 5;
+
+/// A route of a deployed service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RouteEntry {
+    pub app: AppId,
+    pub service: String,
+    /// The host name or the wildcard. It is [`AUTO`] only with [`RouteRefusal::NoClusterDomain`].
+    pub host: String,
+    /// The route as the app states it. [`Named::stored`](crate::model::volume::Named::stored) with `app` names its
+    /// secrets.
+    pub route: Route,
+    /// Why the route is not served. No two served routes have the same host and path, and those of one host are in one
+    /// namespace.
+    pub refusal: Option<RouteRefusal>,
+    pub availability: Availability,
+    /// The tasks that get the requests, in the order of their slots. A refused route and a redirect have none.
+    pub backends: Vec<RouteBackend>,
+}
+
+/// Whether a routed service can answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Availability {
+    /// It has a ready task.
+    Ready,
+    /// It has none, but one is starting or waits for a machine.
+    Starting,
+    /// It sleeps, and a request wakes it.
+    Asleep,
+    /// All its tasks fail their health checks.
+    Unhealthy,
+    /// A user has stopped it, or it has run to completion.
+    Stopped,
+}
+
+impl Availability {
+    /// Whether the proxy holds a request for which it has no task.
+    pub fn holds_requests(self) -> bool {
+        matches!(self, Self::Ready | Self::Starting | Self::Asleep)
+    }
+
+    /// The state as shown to users.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Starting => "starting",
+            Self::Asleep => "asleep",
+            Self::Unhealthy => "unhealthy",
+            Self::Stopped => "stopped",
+        }
+    }
+}
+
+/// A task that gets the requests of a route.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RouteBackend {
+    /// Where the task listens.
+    pub address: SocketAddr,
+    pub claim: ClaimId,
+    pub machine: PeerId,
+    pub revision: u64,
+    /// The task's share of the requests, relative to the route's other backends.
+    pub weight: u32,
+}
+
+impl<'a> View<'a> {
+    /// The cluster's settings for all routes.
+    pub fn route_settings(&self) -> &'a RouteSettings {
+        &self.brain.state().route_settings().settings
+    }
+
+    /// Whether any app has a route.
+    pub fn has_routes(&self) -> bool {
+        !self.brain.state().routed_apps().is_empty()
+    }
+
+    /// Whether an app exists and has a route. The tasks of other apps never affect [`View::routes`].
+    pub fn is_routed(&self, app: &AppId) -> bool {
+        self.brain.state().routed_apps().contains_key(app)
+    }
+
+    /// The routes of all namespaces, by app and service. Apps without routes cost nothing.
+    pub fn routes(&self) -> Vec<RouteEntry> {
+        self.brain.state().routed_apps().keys().flat_map(|app| self.routes_of(app)).collect()
+    }
+
+    /// The routes of one app.
+    pub fn routes_of(&self, app: &AppId) -> Vec<RouteEntry> {
+        let mut entries = Vec::new();
+        let services = self.brain.state().routed_apps().get(app).into_iter().flat_map(|spec| &spec.services);
+        for (name, service) in services.filter(|(_, service)| !service.options().routes.is_empty()) {
+            let tasks = self.ready_tasks(app, name);
+            let availability =
+                if tasks.is_empty() { self.unavailability(app, name, service) } else { Availability::Ready };
+            let weight = self.weights(app, name, &tasks);
+            for route in &service.options().routes {
+                let (host, refusal) = self.route_verdict(app, name, route);
+                let backend = |(entry, address): &(&ClaimEntry, IpAddr)| {
+                    let claim = &entry.claim;
+                    let port = claim.listening_port(service.route_port_at(route, claim.revision)?)?;
+                    let address = SocketAddr::new(*address, port);
+                    Some(RouteBackend {
+                        address,
+                        claim: claim.id,
+                        machine: entry.owner,
+                        revision: claim.revision,
+                        weight: weight(claim.revision),
+                    })
+                };
+                let is_forwarded = refusal.is_none() && route.redirect.is_none();
+                let backends = tasks.iter().filter(|_| is_forwarded).filter_map(backend).collect();
+                let (app, service, route) = (app.clone(), name.clone(), route.clone());
+                entries.push(RouteEntry { app, service, host, route, refusal, availability, backends });
+            }
+        }
+        entries
+    }
+
+    /// The routes that are served, each with its host and its app. Unlike [`View::routes`], it looks at no task.
+    pub fn served_routes(&self) -> Vec<(String, &'a AppId, &'a Route)> {
+        let served = self.route_verdicts().filter(|(.., (_, refusal))| refusal.is_none());
+        served.map(|(app, _, route, (host, _))| (host, app, route)).collect()
+    }
+
+    /// The ports of one of this machine's tasks to which proxies may have sent requests, even if its route, its service
+    /// or its app has just been changed or removed.
+    pub fn routed_ports(&self, claim: &ClaimId) -> Vec<u16> {
+        let entry = self.brain.index().find(&self.brain.me(), claim);
+        entry.map(|entry| self.brain.state().routed_ports(&entry.claim)).unwrap_or_default()
+    }
+
+    /// Warnings about the routes that are not served, in one namespace or in all.
+    pub(super) fn route_warnings(&self, only: Option<&str>) -> Vec<String> {
+        let visible = self.route_verdicts().filter(|(app, ..)| only.is_none_or(|only| app.namespace == only));
+        let warnings = visible.filter_map(|(app, service, route, (host, refusal))| {
+            let is_named = only.is_none() && app.namespace != NAMESPACE;
+            let place = if is_named { format!(" in namespace {}", app.namespace) } else { String::new() };
+            let (refusal, path) = (refusal?, route.path.trim_end_matches('/'));
+            Some(format!("the route {host}{path} of {}.{service}{place} is not served: {refusal}", app.name))
+        });
+        warnings.take(WARNINGS_MAX).collect()
+    }
+
+    fn route_verdicts(&self) -> impl Iterator<Item = (&'a AppId, &'a str, &'a Route, (String, Option<RouteRefusal>))> {
+        let view = *self;
+        self.brain.state().routed_apps().iter().flat_map(move |(app, spec)| {
+            spec.routes().map(move |(name, _, route)| (app, name, route, view.route_verdict(app, name, route)))
+        })
+    }
+
+    /// The host of a deployed route, and why the route is not served.
+    fn route_verdict(&self, app: &AppId, service: &str, route: &Route) -> (String, Option<RouteRefusal>) {
+        let state = self.brain.state();
+        let Some(host) = state.route_host(app, service, route) else {
+            return (AUTO.into(), Some(RouteRefusal::NoClusterDomain));
+        };
+        let refusal =
+            state.domain_refusal(app, route).or_else(|| match state.route_holder(&app.namespace, &host, &route.path) {
+                Ok(holder) => holder
+                    .filter(|one| (&one.app, one.service.as_str(), one.is_auto) != (app, service, route.host == AUTO))
+                    .map(|one| RouteRefusal::PathTaken { app: one.app.name.clone(), service: one.service.clone() }),
+                Err(refusal) => Some(refusal),
+            });
+        (host, refusal)
+    }
+
+    /// The running tasks that have passed their checks, each with its address. Those on suspect machines count only if
+    /// there are no others: the proxy finds out faster than the failure detector whether they answer.
+    fn ready_tasks(&self, app: &AppId, service: &str) -> Vec<(&ClaimEntry, IpAddr)> {
+        let is_ready = |entry: &&ClaimEntry| entry.claim.state == ClaimState::Running && entry.claim.health.serves();
+        let with_state = |state: State| -> Vec<(&ClaimEntry, IpAddr)> {
+            let ready = self.routed_claims(app, service).filter(is_ready);
+            let there = ready.filter(|entry| self.brain.members().state(&entry.owner) == state);
+            there.filter_map(|entry| Some((entry, self.backend_address(entry)?))).collect()
+        };
+        Some(with_state(State::Alive)).filter(|tasks| !tasks.is_empty()).unwrap_or_else(|| with_state(State::Suspect))
+    }
+
+    /// The weight of a ready task by its revision. Together, the canaries get their share.
+    fn weights(&self, app: &AppId, service: &str, tasks: &[(&ClaimEntry, IpAddr)]) -> impl Fn(u64) -> u32 + use<> {
+        let split = self.canary_share(app, service).and_then(|(revision, percent)| {
+            let canaries = tasks.iter().filter(|(entry, _)| entry.claim.revision == revision).count() as u32;
+            let (others, percent) = (tasks.len() as u32 - canaries, u32::from(percent.min(100)));
+            (canaries > 0 && others > 0).then_some((revision, percent * others, (100 - percent) * canaries))
+        });
+        move |of| split.map_or(1, |(revision, canary, other)| if of == revision { canary } else { other })
+    }
+
+    fn routed_claims(&self, app: &AppId, service: &str) -> impl Iterator<Item = &'a ClaimEntry> + use<'a> {
+        self.brain.index().slots(app, service).into_iter().flat_map(|slots| slots.values()).flatten()
+    }
+
+    /// The address at which a task listens. Two machines can choose one subnet in a partition, and afterwards its
+    /// addresses lead to the tasks of the machine that keeps it.
+    fn backend_address(&self, entry: &ClaimEntry) -> Option<IpAddr> {
+        let (address, is_own) = self.task_address(entry)?;
+        address.parse().ok().filter(|address| match address {
+            IpAddr::V4(address) if is_own => self.brain.index().owner_of(Subnet::of(*address)) == Some(entry.owner),
+            _ => true,
+        })
+    }
+
+    /// Why a service has no ready task.
+    fn unavailability(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Availability {
+        let is_finished = || {
+            let Some(document) = self.brain.documents().get(app) else { return false };
+            let revision = document.revisions.get(name).copied().unwrap_or_default();
+            array::slots(None, service.replicas).all(|slot| self.is_finished(document, name, revision, &slot))
+        };
+        if service.replicas == 0 || service.is_batch() && service.mode == Mode::Replicated && is_finished() {
+            return Availability::Stopped;
+        }
+        if self.sleeps(app, name) {
+            return Availability::Asleep;
+        }
+        let is_live = |entry: &&ClaimEntry| {
+            entry.claim.state <= ClaimState::Running && self.brain.members().state(&entry.owner) <= State::Suspect
+        };
+        let healths: BTreeSet<Health> =
+            self.routed_claims(app, name).filter(is_live).map(|entry| entry.claim.health).collect();
+        if healths.into_iter().eq([Health::Unhealthy]) { Availability::Unhealthy } else { Availability::Starting }
+    }
+}
