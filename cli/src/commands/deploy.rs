@@ -121,7 +121,22 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     if let Some(reason) = unplaceable {
         report(format!("warning: {}", one_line(&reason)));
     }
+    report_urls(client, &app, &selected.part_of(&spec)).await;
     out.data(&changed, String::new)
+}
+
+/// Prints the URLs of the services in `spec`. The deploy has succeeded, so a failure to list them is no error.
+async fn report_urls(client: &Client, app: &str, spec: &AppSpec) {
+    if spec.routes().next().is_none() {
+        return;
+    }
+    let Ok(listed) = client.routes().await else { return };
+    for row in listed.data.routes.iter().filter(|row| row.app == app && spec.services.contains_key(&row.service)) {
+        report(one_line(&match row.reason.as_ref().filter(|_| row.state == "refused") {
+            Some(reason) => format!("warning: the route {} of {} is not served: {reason}", row.host, row.service),
+            None => format!("{app}.{} is at {}", row.service, row.url),
+        }));
+    }
 }
 
 /// Returns the spec of an app, or `None` if the app is not deployed.

@@ -169,6 +169,9 @@ fn as_stored(then: &ServiceSpec, now: Option<&ServiceSpec>) -> ServiceSpec {
     let Some(now) = now else { return then };
     then.address = now.address;
     then.restarts = now.restarts;
+    let mut options = then.options().clone();
+    options.route_history.clone_from(&now.options().route_history);
+    then.set_options(options);
     then.placement.image_architectures.clone_from(&now.placement.image_architectures);
     if let (Some(then), Some(now)) = (&mut then.schedule, &now.schedule) {
         then.since = now.since;

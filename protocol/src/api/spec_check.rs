@@ -76,6 +76,13 @@ pub fn check(spec: &AppSpec) -> Result<(), SpecFault> {
             let message = "a single run cannot set the options of a volume; deploy an app instead";
             return Err(SpecFault::new(at(".metadata.options.volumes"), message));
         }
+        if spec.single_run && !service.options().routes.is_empty() {
+            let message = "a single run cannot have a route; deploy an app instead";
+            return Err(SpecFault::new(at(".metadata.options.routes"), message));
+        }
+    }
+    if let Some((service, message)) = spec.repeated_route() {
+        return Err(SpecFault::new(format!("spec.services.{service}.metadata.options.routes"), message));
     }
     if let Some(DependencyFault { service, message, .. }) = spec.dependency_fault() {
         return Err(SpecFault::new(format!("spec.services.{}.depends_on", short(&service)), message));
@@ -127,7 +134,7 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
     if service.container.options().backup.is_some() && !service.is_backup_task() {
         return fault(".container.network.task.backup", "only a peer can define a backup task".into());
     }
-    if let Some((field, message)) = service.volume_options_fault() {
+    if let Some((field, message)) = service.volume_options_fault().or_else(|| service.routes_fault()) {
         return fault(&format!(".metadata.options.{field}"), message);
     }
     match service.stop_grace_ms {

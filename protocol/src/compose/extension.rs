@@ -3,7 +3,7 @@
 use super::parse::{Reader, join};
 use super::quantity::{self, shown};
 use super::tree::Node;
-use super::{autoscale, container, keys, schedule, service, workload};
+use super::{autoscale, container, keys, routes, schedule, service, workload};
 use crate::model::health::{HealthCheck, OnUnhealthy};
 use crate::model::placement::{ENTRIES_MAX, OnHeal, PRIORITY_MAX, ServiceRef, TIME_MS_MAX};
 use crate::model::resources::DISK_BYTES;
@@ -113,6 +113,9 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     }
     if let Some(entry) = level.remove("stop_when_isolated") {
         service.stop_when_isolated_ms = reader.value(&entry.value, &join(path, "stop_when_isolated"), duration);
+    }
+    if let Some(entry) = level.remove("routes") {
+        routes::read(reader, entry.value, &join(path, "routes"), service);
     }
 }
 

@@ -113,6 +113,7 @@ fn rule(path: &[&str]) -> Rule {
             ["depends_on"] => Rule::Names(started),
             ["networks" | "models"] => Rule::Names(|_| Value::Null),
             ["ports"] => Rule::Unique(port),
+            ["x-rialto", "routes"] => Rule::Unique(route),
             ["volumes"] => Rule::Unique(target),
             ["devices"] => Rule::Unique(target),
             ["secrets" | "configs"] => Rule::Unique(source),
@@ -135,6 +136,12 @@ fn rule(path: &[&str]) -> Rule {
         [_, _, "labels"] => Rule::Dict,
         _ => Rule::Usual,
     }
+}
+
+/// The host and the path of a route.
+fn route(node: &Node) -> Option<String> {
+    let path = node.get("path").and_then(Node::scalar).unwrap_or_default();
+    Some(format!("{}{path}", node.get("host").unwrap_or(node).scalar()?).trim_end_matches('/').into())
 }
 
 fn joined_lists(place: super::tree::Position, one: Vec<Node>, other: Vec<Node>) -> Node {

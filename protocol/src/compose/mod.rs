@@ -50,6 +50,7 @@ mod protection;
 mod quantity;
 mod replicas;
 mod rollout;
+mod routes;
 mod schedule;
 mod secrets;
 mod service;

@@ -54,6 +54,7 @@ pub fn load_files(files: Vec<Source>, options: &Options, inputs: &dyn Inputs) ->
     if options.strict {
         reader.problems.append(&mut reader.warnings);
     }
+    reader.warnings.append(&mut reader.notes);
     let problems = reader.problems.in_order();
     match found {
         Some(app) if problems.is_empty() => {
@@ -85,6 +86,7 @@ pub struct Reader<'a> {
     files: Vec<File<'a>>,
     problems: Problems,
     warnings: Problems,
+    notes: Problems,
     conditions: Problems,
     /// Whether the expansion limit was reported. Later problems only follow from it.
     has_overflowed: bool,
@@ -131,6 +133,7 @@ impl<'a> Reader<'a> {
             files: Vec::new(),
             problems: Problems::default(),
             warnings: Problems::default(),
+            notes: Problems::default(),
             conditions: Problems::default(),
             has_overflowed: false,
             options,
@@ -174,6 +177,12 @@ impl<'a> Reader<'a> {
             let problem = self.problem(at, key, message.into(), None);
             self.warnings.add(at, problem);
         }
+    }
+
+    /// Records a warning that strict mode accepts.
+    pub fn note(&mut self, at: Position, key: &str, message: impl Into<String>) {
+        let problem = self.problem(at, key, message.into(), None);
+        self.notes.add(at, problem);
     }
 
     /// Records a permission that a machine must grant.
@@ -278,6 +287,9 @@ impl<'a> Reader<'a> {
             }
         };
         let spec = AppSpec { services, single_run: false };
+        if let Some((name, message)) = spec.repeated_route() {
+            self.error(place, &format!("services.{name}.x-rialto.routes"), message);
+        }
         let secrets = secrets::needed(std::mem::take(&mut self.to_set), &spec);
         let build_of = |name: &String| Some((name.clone(), self.builds.remove(&join("services", name))?));
         let builds = spec.services.keys().filter_map(build_of).collect();

@@ -73,17 +73,10 @@ fn backup(reader: &mut Reader, node: Node, path: &str) -> Option<BackupPolicy> {
         return reader.value(&node, path, off);
     }
     let (mut level, known) = (reader.level(node, path, &keys::BACKUP)?, Rc::clone(&reader.secrets));
-    let secret = |name: &str| match known.get(name) {
-        Some(Content::Sealed(named)) => Ok(named.clone()),
-        _ => Err(format!(
-            "'{}' is not defined in the top-level secrets; declare one from `rialto secret set` with external: true",
-            shown(name)
-        )),
-    };
     let target = |text: &str| if text.is_empty() { Err("the target is empty".into()) } else { Ok(text.to_string()) };
     Some(BackupPolicy {
         to: scalar(reader, &mut level, path, "to", target).unwrap_or_default(),
-        secret: scalar(reader, &mut level, path, "secret", secret),
+        secret: scalar(reader, &mut level, path, "secret", |name| secret(&known, name)),
         schedule: scalar(reader, &mut level, path, "schedule", schedule).unwrap_or_default(),
         keep: keep(reader, &mut level, path, &keys::BACKUP_KEEP),
         dump: level.remove("dump").map(|one| dump(reader, one.value, &join(path, "dump"))).unwrap_or_default(),
@@ -123,7 +116,19 @@ fn keep(reader: &mut Reader, level: &mut Entries, path: &str, keys: &Level) -> R
     keep
 }
 
-fn scalar<T>(
+/// Looks up a secret that is not mounted among the top-level ones.
+pub(super) fn secret(known: &BTreeMap<String, Content>, name: &str) -> Result<Named, String> {
+    match known.get(name) {
+        Some(Content::Sealed(named)) => Ok(named.clone()),
+        _ => Err(format!(
+            "'{}' is not defined in the top-level secrets; declare one from `rialto secret set` with external: true",
+            shown(name)
+        )),
+    }
+}
+
+/// Removes a key from a mapping, and parses its value.
+pub(super) fn scalar<T>(
     reader: &mut Reader,
     level: &mut Entries,
     path: &str,

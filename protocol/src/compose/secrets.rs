@@ -209,13 +209,14 @@ fn target(kind: Kind, name: &str, wanted: Option<&str>) -> String {
     }
 }
 
-/// Drops the app's private secrets that no service mounts and no backup needs. As in Compose, their sources may be missing.
+/// Drops the app's private secrets that no service mounts and no backup or route needs. As in Compose, their sources
+/// may be missing.
 pub fn needed(mut all: ToSet, spec: &AppSpec) -> ToSet {
     let files = spec.services.values().flat_map(|service| &service.container.mounts.files);
     let mounted: BTreeSet<&Named> =
         files.filter_map(|file| if let Content::Sealed(name) = &file.content { Some(name) } else { None }).collect();
-    let of_backups: BTreeSet<&Named> = spec.services.values().flat_map(ServiceSpec::backup_secrets).collect();
-    all.retain(|name, _| !matches!(name, Named::Own(_)) || mounted.contains(name) || of_backups.contains(name));
+    let unmounted: BTreeSet<&Named> = spec.services.values().flat_map(ServiceSpec::unmounted_secrets).collect();
+    all.retain(|name, _| !matches!(name, Named::Own(_)) || mounted.contains(name) || unmounted.contains(name));
     all
 }
 

@@ -23,6 +23,7 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     let mut service = ServiceSpec { replicas: 1, restart: Restart::Always, ..ServiceSpec::default() };
     let is_image = |entry: &Entry| entry.key != "image" && suggest::nearest(&entry.key, &["image"]).is_some();
     let misspelt = matches!(&node.value, Value::Map(entries) if entries.iter().any(is_image));
+    super::routes::note_uncloud_ports(reader, &node, path);
     let mut level = reader.level(node, path, &keys::SERVICE)?;
     let build = level.remove("build");
     if let Some(build) = &build {

@@ -118,6 +118,7 @@ fn normalize(template: &ServiceSpec, gang: bool) -> Result<Arc<ServiceSpec>, Ref
         ("retries", template.batch.retries.is_some()),
         ("a volume per replica", template.container.mounts.has_per_replica()),
         ("the options of a volume", template.options().volumes().next().is_some()),
+        ("a route", !template.options().routes.is_empty()),
         ("stable addresses", template.container.network.stable_address),
         ("an ingress port", template.ingress().next().is_some()),
     ];

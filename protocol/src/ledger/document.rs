@@ -508,7 +508,7 @@ fn spec_of(doc: &Automerge) -> Option<AppSpec> {
 /// member might.
 fn is_bounded(spec: &AppSpec) -> bool {
     let tasks: u64 = spec.services.values().map(|service| u64::from(service.most_replicas())).sum();
-    let is_sound = |service: &ServiceSpec| service.placement_fault().is_none();
+    let is_sound = |service: &ServiceSpec| service.placement_fault().is_none() && service.routes_fault().is_none();
     tasks <= u64::from(REPLICAS_MAX) && spec.services.len() <= SERVICES_MAX && spec.services.values().all(is_sound)
 }
 

@@ -16,7 +16,7 @@
 //! - Backups of volumes: `backup_policy`, [`backup_target`], [`backup_task`] and [`backup_record`].
 //! - The scheduled backup of the cluster: [`cluster_backup`].
 //! - Services that sleep: `sleep`. Other decisions from the requests of routes: [`traffic`].
-//! - Routes through the proxy: [`route`], and the syntax of their parts in [`route_names`].
+//! - Routes through the proxy: [`route`], and the syntax of their parts in `route_names`.
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -68,7 +68,7 @@ pub(crate) mod replica;
 pub mod resources;
 pub mod rollout;
 pub mod route;
-pub mod route_names;
+pub(crate) mod route_names;
 mod scaling;
 pub mod schedule;
 pub mod secret;

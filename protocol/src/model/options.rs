@@ -185,9 +185,11 @@ impl ServiceSpec {
         mounts.filter_map(|mount| Some((mount.name.as_ref()?, self.options().volumes.get(&mount.path)?)))
     }
 
-    /// The secrets that the backups of the service's volumes need. Its tasks do not get them.
-    pub fn backup_secrets(&self) -> impl Iterator<Item = &Named> {
-        self.volumes_with_options().filter_map(|(_, options)| options.backup.as_ref()?.secret.as_ref())
+    /// The secrets that the service's routes and the backups of its volumes need. Its tasks do not get them.
+    pub fn unmounted_secrets(&self) -> impl Iterator<Item = &Named> {
+        let of_routes =
+            self.options().routes.iter().flat_map(|route| route.basic_auth.iter().chain(&route.certificate));
+        self.volumes_with_options().filter_map(|(_, options)| options.backup.as_ref()?.secret.as_ref()).chain(of_routes)
     }
 
     /// Validates the options of the service's volumes. Returns the invalid field and an error message.

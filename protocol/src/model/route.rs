@@ -263,11 +263,6 @@ impl RouteSettings {
 }
 
 impl ServiceSpec {
-    /// The secrets that the service's routes need. Its tasks do not get them.
-    pub fn route_secrets(&self) -> impl Iterator<Item = &Named> {
-        self.options().routes.iter().flat_map(|route| route.basic_auth.iter().chain(&route.certificate))
-    }
-
     /// The container port of a route in the current revision, or `None` for a redirect. 0 stands for the port that the
     /// machine picks for a task on its own network.
     pub(crate) fn route_port(&self, route: &Route) -> Option<u16> {
@@ -302,23 +297,28 @@ impl ServiceSpec {
         found.ok_or_else(|| format!("{problem}; give the route one, as in {{host: shop.example.com, port: 8000}}"))
     }
 
-    /// Validates the service's routes. Returns the index of a route, its invalid key and an error message.
-    pub(crate) fn routes_fault(&self) -> Option<(usize, &'static str, String)> {
+    /// Validates a route of the service. Returns the key in an app file and an error message.
+    pub(crate) fn route_fault(&self, route: &Route) -> Option<(&'static str, String)> {
+        route.fault().or_else(|| match route.port {
+            _ if route.redirect.is_some() => None,
+            _ if self.schedule.is_some() => Some(("host", "a scheduled service cannot have a route".into())),
+            _ if self.container.network.disabled => {
+                Some(("host", "a service with network_mode: none cannot have a route".into()))
+            }
+            Some(_) => None,
+            None => Some(("port", self.implied_port().err()?)),
+        })
+    }
+
+    /// Validates all routes of the service. Returns the invalid field of its options and an error message.
+    pub(crate) fn routes_fault(&self) -> Option<(String, String)> {
         let routes = &self.options().routes;
         if routes.len() > ROUTES_MAX {
-            return Some((ROUTES_MAX, "host", format!("a service can have at most {ROUTES_MAX} routes")));
+            return Some(("routes".into(), format!("a service can have at most {ROUTES_MAX} routes")));
         }
         routes.iter().enumerate().find_map(|(index, route)| {
-            let (key, message) = route.fault().or_else(|| match route.port {
-                _ if route.redirect.is_some() => None,
-                _ if self.schedule.is_some() => Some(("host", "a scheduled service cannot have a route".into())),
-                _ if self.container.network.disabled => {
-                    Some(("host", "a service with network_mode: none cannot have a route".into()))
-                }
-                Some(_) => None,
-                None => Some(("port", self.implied_port().err()?)),
-            })?;
-            Some((index, key, message))
+            let (key, message) = self.route_fault(route)?;
+            Some((format!("routes[{index}]"), format!("{key}: {message}")))
         })
     }
 }

@@ -8,7 +8,7 @@ use super::app::is_dns_label;
 use crate::base::ids::{AppId, hex};
 
 /// The domain in a namespace's policy that covers all names.
-pub const ALL_DOMAINS: &str = "*";
+pub(crate) const ALL_DOMAINS: &str = "*";
 /// The maximum length of a DNS name, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 /// The maximum length of one of its labels.
@@ -32,11 +32,7 @@ pub(super) fn unless_normal(text: &str, normal: fn(&str) -> Result<String, Strin
 }
 
 /// Parses a domain, such as `example.com` or `test`.
-///
-/// # Errors
-///
-/// Returns a message that describes the expected syntax.
-pub fn domain(text: &str) -> Result<String, String> {
+pub(crate) fn domain(text: &str) -> Result<String, String> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
     let advice = if !name.is_ascii() {
         "write an international name in its ASCII form, such as xn--bcher-kva.example"

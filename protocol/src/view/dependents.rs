@@ -39,7 +39,7 @@ impl Active<'_> {
             Content::Sealed(named) => Some(named),
             _ => None,
         });
-        mounted.chain(self.spec.backup_secrets()).map(|named| named.of(&self.app.name))
+        mounted.chain(self.spec.unmounted_secrets()).map(|named| named.of(&self.app.name))
     }
 
     /// The networks and volumes that the service can share with other apps.

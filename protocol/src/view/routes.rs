@@ -153,8 +153,13 @@ impl<'a> View<'a> {
         let warnings = visible.filter_map(|(app, service, route, (host, refusal))| {
             let is_named = only.is_none() && app.namespace != NAMESPACE;
             let place = if is_named { format!(" in namespace {}", app.namespace) } else { String::new() };
-            let (refusal, path) = (refusal?, route.path.trim_end_matches('/'));
-            Some(format!("the route {host}{path} of {}.{service}{place} is not served: {refusal}", app.name))
+            let missing = route
+                .basic_auth
+                .as_ref()
+                .filter(|secret| self.brain.index().secrets.get(&secret.stored(app)).is_none());
+            let missing = missing.map(|secret| format!("its secret {} is not set", secret.of(&app.name)));
+            let (reason, path) = (refusal.map(|one| one.to_string()).or(missing)?, route.path.trim_end_matches('/'));
+            Some(format!("the route {host}{path} of {}.{service}{place} is not served: {reason}", app.name))
         });
         warnings.take(WARNINGS_MAX).collect()
     }

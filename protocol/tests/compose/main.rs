@@ -13,6 +13,7 @@ mod multiple_files;
 mod mutations;
 mod protection;
 mod replicas;
+mod routes;
 mod schema;
 mod sidecars;
 mod syntax;

@@ -77,10 +77,10 @@ impl Selection {
         build::keep_only(loaded, selection.deployed.as_ref(), &selection.services);
         let own = selection.part_of(&loaded.spec);
         let files = || own.services.values().flat_map(|service| &service.container.mounts.files);
-        let of_backups = || own.services.values().flat_map(|service| service.backup_secrets());
+        let unmounted = || own.services.values().flat_map(|service| service.unmounted_secrets());
         loaded.secrets.retain(|name, _| {
             files().any(|file| matches!(&file.content, Content::Sealed(used) if used == name))
-                || of_backups().any(|used| used == name)
+                || unmounted().any(|used| used == name)
         });
         Ok(selection)
     }

@@ -1,13 +1,14 @@
 //! Words the changes of a plan with the keys and the value syntax of an app file.
 //!
-//! `service`, `container` and `mounts` list the settings of a service, and `conflicts` rewords the message of a
-//! conflict. A new field of a service needs a line in one of the first three, and a test fails until it has one.
+//! `service`, `container`, `mounts` and `routes` list the settings of a service, and `conflicts` rewords the message of
+//! a conflict. A new field of a service needs a line in one of the first four, and a test fails until it has one.
 //!
 //! Free text, which may hold a credential, is written as a JSON string or list. Only such values are masked.
 
 mod conflicts;
 mod container;
 mod mounts;
+mod routes;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -108,6 +109,7 @@ impl Settings {
         service::list(&mut settings, service, has_sidecars);
         container::list(&mut settings, &service.container);
         mounts::list(&mut settings, service);
+        routes::list(&mut settings, service);
         settings
     }
 

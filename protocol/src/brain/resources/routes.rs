@@ -40,6 +40,7 @@ fn write_settings(env: &mut Env, user: &str, change: RouteSettingsChange) -> Res
 
 /// Refuses a spec with a route that would not be served, and one that would make routes and published ports collide.
 pub(in crate::brain) fn check_routes(env: &Env, app: &AppId, spec: &AppSpec) -> Result<(), RequestError> {
+    // A deploy of some services can repeat a route of the others.
     if let Some((_, message)) = spec.repeated_route() {
         return Err(RequestError::Invalid(message));
     }

@@ -7,6 +7,7 @@ mod build;
 mod deploy;
 mod mounts;
 mod resources;
+mod routes;
 mod service;
 mod top;
 
@@ -21,6 +22,7 @@ pub use mounts::{
     SECRET, SECRET_FILE, SNAPSHOTS, SNAPSHOTS_KEEP, VOLUME, VOLUME_EXTENSION, VOLUME_EXTERNAL,
 };
 pub use resources::{DEVICE, DISCRETE, GENERIC, LIMITS, RESERVATIONS, RESOURCES};
+pub use routes::{REDIRECT, ROUTE};
 pub use service::{
     AUTOSCALE, DEPENDENCY, DEVICE_FILE, ENV_FILE, EXTENDS, EXTENSION, HEALTHCHECK, HOOK, NETWORK_OF_SERVICE, PORT,
     SCHEDULE, SERVICE, STEP, ULIMIT,

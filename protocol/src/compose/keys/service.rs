@@ -8,6 +8,7 @@ use super::build::{BLKIO, BUILD_SHAPE, DEVELOP, LOGGING};
 use super::deploy::DEPLOY;
 use super::mounts::{FILE, MOUNT, SECRET_FILE};
 use super::resources::DEVICE;
+use super::routes::ROUTE;
 use super::top::NETWORKS_OF_SERVICE;
 use super::{Level, ignored, only, rejected, supported};
 use crate::model::disruption::UNAVAILABLE_MAX;
@@ -326,6 +327,11 @@ pub const EXTENSION: Level = Level {
             "singleton",
             OneOf(&["strict", "no"]),
             "`strict`: at most one task runs at any time, and none without a lock quorum",
+        ),
+        supported(
+            "routes",
+            List(&Either(&[Text, Needs(&ROUTE, &["host"])])),
+            "the host names at which every machine serves the service over HTTPS: `NAME[/PATH]`, `auto` or a mapping",
         ),
         supported("drain", Duration, "the time between removing a task from load balancing and stopping it"),
         supported("autoscale", Needs(&AUTOSCALE, &["max"]), "set the number of replicas from the measured CPU use"),

@@ -306,8 +306,8 @@ impl View<'_> {
         for (document, service) in self.services_within(Reach::Namespace) {
             let (app, spec) = (&document.app, &document.spec.services[service]);
             let is_it = |content: &Content| matches!(content, Content::Sealed(named) if named.of(&app.name) == name);
-            let is_for_backup = spec.backup_secrets().any(|named| named.of(&app.name) == name);
-            if is_for_backup || spec.container.mounts.files.iter().any(|file| is_it(&file.content)) {
+            let is_unmounted = spec.unmounted_secrets().any(|named| named.of(&app.name) == name);
+            if is_unmounted || spec.container.mounts.files.iter().any(|file| is_it(&file.content)) {
                 found.push(format!("{}/{service}", app.name));
             }
         }

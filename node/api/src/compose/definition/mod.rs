@@ -99,9 +99,9 @@ fn header(app: &str, deployed: &AppSpec, parsed: AppSpec) -> String {
         text += "# Local paths keep their content, unless you upload them.\n";
     }
     let is_set_here = |content: &Content| matches!(content, Content::Sealed(name) if !name.is_external());
-    let has_backup_secret =
-        deployed.services.values().flat_map(ServiceSpec::backup_secrets).any(|name| !name.is_external());
-    if has_backup_secret || mounts().flat_map(|mounts| &mounts.files).any(|file| is_set_here(&file.content)) {
+    let has_unmounted_secret =
+        deployed.services.values().flat_map(ServiceSpec::unmounted_secrets).any(|name| !name.is_external());
+    if has_unmounted_secret || mounts().flat_map(|mounts| &mounts.files).any(|file| is_set_here(&file.content)) {
         text += "# Secrets keep their values, unless you set their variables.\n";
     }
     for field in unstated(deployed, parsed) {
@@ -151,7 +151,7 @@ impl File {
                 Content::Sealed(name) => Some(name),
                 _ => None,
             });
-            for name in volumes.chain(secrets).chain(service.backup_secrets()) {
+            for name in volumes.chain(secrets).chain(service.unmounted_secrets()) {
                 if let Named::Own(name) = name {
                     reserved.insert(mounts::own_key(name).to_owned());
                 }

@@ -98,7 +98,7 @@ fn protection(file: &mut File, entry: &mut Value, options: VolumeOptions) {
     }
 }
 
-fn declare_secret(file: &mut File, name: &Named) -> String {
+pub(super) fn declare_secret(file: &mut File, name: &Named) -> String {
     let (Named::Own(bare) | Named::Shared { name: bare, .. }) = name;
     // A secret that the app sets needs a source. `update` keeps its value while that variable is unset.
     let mut entry = Value::Null;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use rialto_protocol::model::container::Seccomp;
 use rialto_protocol::model::health::HealthTest;
 use rialto_protocol::model::resources::{CPU_MILLIS, DISK_BYTES, MEMORY_BYTES};
+use rialto_protocol::model::route::Route;
 use rialto_protocol::model::{AppSpec, NetworkMode, PortMode, PortSpec, ServiceSpec};
 use serde_json::{Value, json};
 
@@ -92,6 +93,18 @@ const PACE_KEYS: [(&str, &str); 6] = [
     ("failure_action", "failure_action"),
     ("max_failure_ratio", "max_failure_ppm"),
 ];
+/// The fields of a route whose key is their name without the unit.
+const ROUTE_FIELDS: [&str; 9] = [
+    "host",
+    "path",
+    "port",
+    "strip_prefix",
+    "plain_http",
+    "max_body_bytes",
+    "response_timeout_ms",
+    "idle_timeout_ms",
+    "allow",
+];
 
 /// Returns the keys of a service, and declares the volumes, networks, configs and secrets that they refer to.
 pub fn keys(file: &mut File, app: &AppSpec, service: &ServiceSpec) -> Value {
@@ -118,6 +131,8 @@ pub fn keys(file: &mut File, app: &AppSpec, service: &ServiceSpec) -> Value {
     }
     let published = service.ports.iter().filter(|port| port.container > 0);
     put(&mut keys, "ports", published.map(port).collect::<Vec<_>>());
+    let routes: Vec<Value> = service.options().routes.iter().map(|one| route(file, one)).collect();
+    put(&mut keys, "x-rialto.routes", routes);
     placement(&mut keys, service, &fields);
     container(&mut keys, service);
     networks(file, &mut keys, app, service);
@@ -168,6 +183,24 @@ fn port(port: &PortSpec) -> Value {
     };
     let protocol = if port.protocol == "tcp" { String::new() } else { format!("/{}", port.protocol) };
     json!(format!("{host}{}{protocol}", range(port.container)))
+}
+
+fn route(file: &mut File, route: &Route) -> Value {
+    if *route == Route::new(&route.host) {
+        return json!(route.host);
+    }
+    let (mut keys, fields) = (Value::Null, json!(route));
+    for field in ROUTE_FIELDS {
+        put(&mut keys, field.trim_end_matches("_bytes").trim_end_matches("_ms"), in_unit(field, fields[field].clone()));
+    }
+    put(&mut keys, "protocol", route.h2c.then_some("h2c"));
+    if let Some(redirect) = &route.redirect {
+        keys["redirect"] = json!({ "to": redirect.to, "status": redirect.status, "keep_path": redirect.keep_path });
+    }
+    for (key, secret) in [("basic_auth", &route.basic_auth), ("certificate", &route.certificate)] {
+        put(&mut keys, key, secret.as_ref().map(|name| mounts::declare_secret(file, name)));
+    }
+    keys
 }
 
 fn placement(keys: &mut Value, service: &ServiceSpec, fields: &Value) {

@@ -71,6 +71,26 @@ volumes:
 }
 
 #[test]
+fn a_definition_states_its_routes() {
+    let spec = deploy(parse(
+        "secrets: {users: {environment: USERS}, pem: {external: true}}
+services:
+  web:
+    image: web
+    expose: [80]
+    x-rialto:
+      routes:
+        - auto
+        - '*.a.test'
+        - {host: www.b.test, redirect: 'https://b.test'}
+        - {host: b.test, path: /api, port: 81, protocol: h2c, strip_prefix: true, plain_http: true, max_body: 1m,
+           response_timeout: 0s, idle_timeout: 90s, allow: ['::1', 10.0.0.0/8], basic_auth: users, certificate: pem}",
+    ));
+    assert_stated(&spec);
+    assert_eq!(edit(&spec, &spec, "port: 81", "port: 82").services["web"].options().routes[3].port, Some(82));
+}
+
+#[test]
 fn the_definitions_of_the_examples_state_everything() {
     let examples = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples")).unwrap();
     let texts = examples.filter_map(|entry| std::fs::read_to_string(entry.unwrap().path().join(FILE)).ok());
