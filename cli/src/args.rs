@@ -52,7 +52,7 @@ pub use machines::{AddMachine, Invite, InviteAction, Machine};
 pub use man::write_man_pages;
 pub use namespaces::{Namespace, NamespaceSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};
-pub use routes::Route;
+pub use routes::{Route, RouteConfig};
 pub use run::{Gpus, Run};
 pub use scheduling::{Explain, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};
@@ -150,7 +150,7 @@ pub enum CliCommand {
     #[command(subcommand)]
     Backups(Backups),
     #[command(subcommand)]
-    Namespace(Namespace),
+    Namespace(Box<Namespace>),
     #[command(subcommand)]
     Image(Image),
     Login(Login),

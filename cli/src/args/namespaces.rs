@@ -74,6 +74,12 @@ pub struct NamespaceSettings {
     /// Ports that services may publish, or `none`; initially 1024-65535.
     #[arg(long, value_name = "PORT[-PORT],…", value_parser = ports)]
     pub ports: Option<PortRanges>,
+    /// Let routes use a domain and its subdomains, or `*` for all; initially none.
+    #[arg(long, value_name = "DOMAIN", value_delimiter = ',')]
+    pub domain: Vec<String>,
+    /// Withdraw a domain, which stops its routes.
+    #[arg(long, value_name = "DOMAIN", value_delimiter = ',')]
+    pub remove_domain: Vec<String>,
     /// Priorities that services may use; initially all.
     #[arg(long, value_name = "LOWEST..HIGHEST", value_parser = priorities, allow_hyphen_values = true)]
     pub priorities: Option<(i32, i32)>,

@@ -167,7 +167,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Whoami(_) => token::whoami(&client, out).await?,
         CliCommand::Backup(backup) => backup::backup(&client, out, backup).await?,
         CliCommand::Backups(action) => backups::backups(&client, out, action).await?,
-        CliCommand::Namespace(action) => namespace::namespace(&client, out, action).await?,
+        CliCommand::Namespace(action) => namespace::namespace(&client, out, *action).await?,
         CliCommand::Image(image) => image::image(&client, out, image).await?,
         CliCommand::Login(login) => login::login(&client, out, login).await?,
         CliCommand::Logout(logout) => login::logout(&client, out, logout).await?,

@@ -15,14 +15,14 @@ pub async fn namespace(client: &Client, out: Output, action: Action) -> Result<(
         Action::Create(settings) => {
             let body = body(&settings, &Namespace::new(&settings.name));
             let created = client.create_namespace(&settings.name, &body).await?.data;
-            check_backup(&body, &created)?;
+            check_stored(&body, &created)?;
             report(format!("created namespace {}", created.name));
             out.data(&created, String::new)
         }
         Action::Set(settings) => {
             let body = body(&settings, &client.inspect_namespace(&settings.name).await?.data);
             let changed = client.change_namespace(&settings.name, &body).await?.data;
-            check_backup(&body, &changed)?;
+            check_stored(&body, &changed)?;
             report(format!("updated namespace {}", changed.name));
             out.data(&changed, String::new)
         }
@@ -56,6 +56,8 @@ fn body(settings: &NamespaceSettings, current: &Namespace) -> NamespaceBody {
     body.allow.clone_from(&settings.allow);
     body.disallow.clone_from(&settings.disallow);
     body.ports = settings.ports.as_ref().map(|ports| ports.0.clone());
+    body.add_domains.clone_from(&settings.domain);
+    body.remove_domains.clone_from(&settings.remove_domain);
     body.priorities = settings.priorities;
     body.default_limits = merged(&settings.default_limits, &current.policy.default_limits);
     body.reclaim_grace_ms = settings.reclaim_grace.map(|grace| grace.as_millis().try_into().unwrap_or(u64::MAX));
@@ -68,11 +70,15 @@ fn body(settings: &NamespaceSettings, current: &Namespace) -> NamespaceBody {
 }
 
 /// A peer ignores the settings that it does not know.
-fn check_backup(body: &NamespaceBody, stored: &Namespace) -> Result<(), Failure> {
-    match body.backup.as_ref().is_some_and(|backup| backup.to.as_deref() != Some("")) && stored.backup.is_none() {
-        true => Err(Failure::new(Exit::Failed, "the peer is too old for a default backup").hint("upgrade rialtod")),
-        false => Ok(()),
-    }
+fn check_stored(body: &NamespaceBody, stored: &Namespace) -> Result<(), Failure> {
+    let has_backup = body.backup.as_ref().is_some_and(|backup| backup.to.as_deref() != Some(""));
+    let has_domains = !body.add_domains.is_empty() || !body.remove_domains.is_empty();
+    let ignored = match () {
+        () if has_backup && stored.backup.is_none() => "a default backup",
+        () if has_domains && stored.policy.domains.is_none() => "domains",
+        () => return Ok(()),
+    };
+    Err(Failure::new(Exit::Failed, format!("the peer is too old for {ignored}")).hint("upgrade rialtod"))
 }
 
 /// Combines the occurrences of an option. An empty one removes all current amounts.
@@ -101,6 +107,7 @@ fn details(namespace: &Namespace) -> String {
         ["name", "weight", "guaranteed", "limit", "host access"].into_iter().zip(row(namespace)).collect();
     pairs.extend([
         ("ports", or_none(policy.ports.iter().map(range).collect::<Vec<_>>().join(", "))),
+        ("domains", or_none(namespace.domains().collect::<Vec<_>>().join(", "))),
         ("priorities", format!("{}..{}", policy.priorities.0, policy.priorities.1)),
         ("default limits", or_none(amounts::show(&policy.default_limits))),
         ("reclaim grace", human::seconds(policy.reclaim_grace_ms.div_ceil(1_000))),

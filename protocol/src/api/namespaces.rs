@@ -1,6 +1,6 @@
 //! The bodies of `/v1/namespaces`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::DefaultBackupBody;
 use crate::model::Resources;
 use crate::model::namespace::Namespace;
+use crate::model::route_names::{ALL_DOMAINS, domain, is_within};
 
 /// New amounts by resource. `None` removes the resource's entry, and a resource that is absent keeps its amount.
 pub type AmountChanges = BTreeMap<String, Option<u64>>;
@@ -41,6 +42,12 @@ pub struct NamespaceBody {
     /// Permissions to remove from the policy.
     pub disallow: Vec<String>,
     pub ports: Option<Vec<(u16, u16)>>,
+    /// Domains to add to the policy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub add_domains: Vec<String>,
+    /// Domains to remove from the policy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub remove_domains: Vec<String>,
     pub priorities: Option<(i32, i32)>,
     pub default_limits: AmountChanges,
     pub reclaim_grace_ms: Option<u64>,
@@ -56,6 +63,9 @@ impl NamespaceBody {
     ///
     /// Returns the invalid field and an error message.
     pub fn apply(&self, mut namespace: Namespace) -> Result<Namespace, (&'static str, String)> {
+        if !self.add_domains.is_empty() || !self.remove_domains.is_empty() {
+            namespace.policy.domains = Some(self.domains(&namespace)?);
+        }
         let Namespace { quota, policy, .. } = &mut namespace;
         merge(&mut quota.guaranteed, &self.guaranteed);
         // A guarantee of 0 is no guarantee. As an entry, it would cover no task that uses the resource.
@@ -86,6 +96,23 @@ impl NamespaceBody {
                 Err(("disallow", format!("{permission} would stay allowed by one of: {kept}; disallow that too")))
             }
         }
+    }
+
+    /// The domains of a namespace after these changes.
+    fn domains(&self, namespace: &Namespace) -> Result<Vec<String>, (&'static str, String)> {
+        let parse = |field, names: &[String]| {
+            let parsed = names.iter().map(|name| if name == ALL_DOMAINS { Ok(name.clone()) } else { domain(name) });
+            parsed.collect::<Result<BTreeSet<String>, String>>().map_err(|message| (field, message))
+        };
+        let removed = parse("remove_domains", &self.remove_domains)?;
+        let mut domains = parse("add_domains", &self.add_domains)?;
+        domains.extend(namespace.domains().filter(|name| !removed.contains(*name)).map(String::from));
+        for name in &removed {
+            if let Some(wider) = domains.iter().find(|kept| is_within(name, kept)) {
+                return Err(("remove_domains", format!("{name} would stay allowed by {wider}; remove that too")));
+            }
+        }
+        Ok(domains.into_iter().collect())
     }
 }
 
@@ -129,6 +156,20 @@ mod tests {
         let team = changed(team, json!({"backup": {"keep": {"daily": 7}}})).unwrap();
         assert_eq!(team.backup.as_ref().map(|backup| (backup.to.as_str(), backup.keep.daily)), Some(("/b", 7)));
         assert_eq!(changed(team, json!({"backup": {"to": ""}})).unwrap().backup, None);
+    }
+
+    #[test]
+    fn domains_are_added_and_removed_unless_a_wider_one_stays() {
+        let domains = |namespace: &Namespace| namespace.domains().collect::<Vec<_>>().join(" ");
+        let (team, default) =
+            (Namespace::new("team"), changed(Namespace::new("default"), json!({"weight": 2})).unwrap());
+        assert_eq!([domains(&team), domains(&default)], ["", "*"]);
+        let team = changed(team, json!({"add_domains": ["B.test.", "a.test"]})).unwrap();
+        assert_eq!(domains(&team), "a.test b.test");
+        assert_eq!(domains(&changed(team.clone(), json!({"remove_domains": ["A.test"]})).unwrap()), "b.test");
+        assert_eq!(changed(team.clone(), json!({"remove_domains": ["x.a.test"]})).unwrap_err().0, "remove_domains");
+        assert_eq!(changed(team, json!({"add_domains": ["*.a.test"]})).unwrap_err().0, "add_domains");
+        assert_eq!(domains(&changed(default, json!({"remove_domains": ["*"]})).unwrap()), "");
     }
 
     #[test]

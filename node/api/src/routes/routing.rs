@@ -1,9 +1,14 @@
 //! The part of the route table that concerns the proxy: the routes of apps, their settings and their certificates.
 
-use super::route::Section;
+use super::route::{Section, get, patch};
+use super::table::{ANY_USER, CLUSTER};
+use crate::routing::settings;
 
 pub fn section() -> Section {
     let introduction = "The host names under which every machine serves HTTPS.";
-    let routes = vec![];
+    let routes = vec![
+        get("/v1/routes/settings", ANY_USER, settings::read).about("Get the cluster's settings for routes."),
+        patch("/v1/routes/settings", CLUSTER, settings::change).about("Change the cluster's settings for routes."),
+    ];
     Section { name: "Routes", introduction, routes }
 }

@@ -1,1 +1,3 @@
 //! The endpoints for the routes of apps, their settings and their certificates. `routes::routing` has their rows.
+
+pub mod settings;

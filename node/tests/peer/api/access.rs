@@ -124,6 +124,8 @@ const EXPECTED: &str = "
     GET    /v1/rebalance                      cluster
     POST   /v1/rebalance                      cluster
     POST   /v1/registries/gate                cluster  peer
+    GET    /v1/routes/settings                user
+    PATCH  /v1/routes/settings                cluster
     POST   /v1/runs                           deployer
     GET    /v1/schedules                      viewer
     GET    /v1/secrets                        viewer
