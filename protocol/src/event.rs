@@ -65,6 +65,9 @@ pub enum Input {
     /// Injects a bug for the simulator.
     #[doc(hidden)]
     Inject(CopyBug),
+    /// Injects a bug for the simulator: a route is served although its host belongs to another namespace.
+    #[doc(hidden)]
+    IgnoreHostOwners,
 }
 
 /// Any request from a client to a brain. [`Request`] is closed, so a new request is a variant here.

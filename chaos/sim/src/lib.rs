@@ -14,7 +14,8 @@
 //! | The phase of volume moves, also as a run of its own | [`volume_moves`] |
 //! | The phase of ordered stops, also as a run of its own | [`stop_order`] |
 //! | The phase of block volumes, also as a run of its own | [`mirrors`] |
-//! | The common part of those five phases | `phase` |
+//! | The phase of routes, also as a run of its own | [`routes`] |
+//! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `transactions` |
@@ -59,6 +60,7 @@ mod ranges;
 mod restore;
 pub mod rng;
 mod rollouts;
+pub mod routes;
 pub mod run;
 pub mod scenario;
 pub mod signing;

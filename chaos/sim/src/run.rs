@@ -222,6 +222,7 @@ pub fn run(settings: &Settings) -> Outcome {
                     run.world.exercise_mirrors(*seed);
                 }
             }
+            run.world.exercise_routes(*seed);
         }
     }
     Outcome {

@@ -258,6 +258,10 @@ impl Brain {
                 self.env.sole_voter = voter;
                 Event::Woke
             }
+            Input::IgnoreHostOwners => {
+                self.env.state.ignore_host_owners();
+                Event::Woke
+            }
             Input::Inject(bug) => {
                 self.env.cx.inject_copy_bug(bug);
                 Event::Woke

@@ -110,6 +110,8 @@ pub const MOVED_DATA: &str = "moved-data";
 pub const PRIMARY_ONLY: &str = "primary-only";
 /// No copy is deleted while the register names it as in sync, so the last such copy never is.
 pub const COPIES_KEPT: &str = "copies-kept";
+/// All peers give each host to the same namespace, and its requests reach only that namespace's tasks.
+pub const ROUTES: &str = "routes-apart";
 /// No task starts before its dependencies are met.
 pub const GRAPH: &str = "graph-order";
 /// No task is stopped before its dependents, and no sidecar before its owner.

@@ -40,6 +40,7 @@ mod replicas;
 mod reports;
 mod restores;
 mod rollouts;
+mod routes;
 mod scheduled_backups;
 mod schedules;
 mod secrets;

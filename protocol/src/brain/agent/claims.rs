@@ -361,6 +361,11 @@ impl Agent {
             deadline_ms: award.deadline_ms,
             guard: award.guard,
         };
+        for port in env.state.route_ports_of(claim) {
+            if !spec.listens.contains(&port) {
+                spec.listens.push(port);
+            }
+        }
         if let Some(first) = claim.ports.first() {
             port_variable::assign(&mut spec, award.network_mode, &award.ports, listens(first));
         }

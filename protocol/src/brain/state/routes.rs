@@ -40,6 +40,8 @@ pub(super) struct RouteIndex {
     settings: BTreeMap<PeerId, SettingsRecord>,
     /// The winner among `settings`.
     current: SettingsRecord,
+    /// An injected bug.
+    ignores_owners: bool,
 }
 
 /// A route's host. That of an automatic name is its first label and a dot, whatever the cluster domain is.
@@ -124,6 +126,11 @@ impl State {
         Some(Applied::RouteSettings)
     }
 
+    /// See [`crate::Input::IgnoreHostOwners`].
+    pub(in crate::brain) fn ignore_host_owners(&mut self) {
+        Arc::make_mut(&mut self.routes).ignores_owners = true;
+    }
+
     /// The cluster's settings for routes. Their version is 0 if nobody has set them.
     pub(crate) fn route_settings(&self) -> &SettingsRecord {
         &self.routes.current
@@ -177,11 +184,20 @@ impl State {
     ) -> Result<Option<&Contender>, RouteRefusal> {
         let counts = |one: &&Contender| one.is_auto || self.allows_host(&one.app.namespace, host);
         let all = self.contenders(host);
-        if all.clone().find(counts).is_some_and(|owner| owner.app.namespace != namespace) {
+        if all.clone().find(counts).is_some_and(|owner| owner.app.namespace != namespace) && !self.routes.ignores_owners
+        {
             return Err(RouteRefusal::HostTaken);
         }
         let same = all.filter(|one| one.path == path && one.app.namespace == namespace).filter(counts);
         Ok(same.min_by_key(|one| (!one.is_auto, one.path_since)))
+    }
+
+    /// The ports to which the routes of a task's service lead.
+    pub(crate) fn route_ports_of(&self, claim: &Claim) -> Vec<u16> {
+        let service = self.routes.apps.get(&claim.task.app).and_then(|spec| spec.services.get(&claim.task.service));
+        let Some(service) = service else { return Vec::new() };
+        let ports = service.options().routes.iter().filter_map(|route| service.route_port_at(route, claim.revision));
+        ports.filter_map(|port| claim.listening_port(port)).collect()
     }
 
     /// The ports of a task to which proxies may have sent requests, even if its route has just been changed or removed.

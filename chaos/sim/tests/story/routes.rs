@@ -1,0 +1,206 @@
+//! Routes: who may use a host, who keeps it after a partition, and which tasks get its requests.
+
+use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::event::Request;
+use rialto_protocol::model::access::{Role, Scope};
+use rialto_protocol::model::health::{HealthCheck, HealthTest};
+use rialto_protocol::model::route::RouteRefusal;
+use rialto_protocol::model::{AppSpec, Health, PortSpec, RolloutCommand, ServiceSpec};
+use rialto_protocol::view::{Availability, RouteEntry};
+use rialto_sim::invariants::ROUTES;
+use rialto_sim::oracle::AppEdit;
+use rialto_sim::routes::{routed, run, run_without_owners, set_domains};
+use rialto_sim::test_cluster::{TestCluster, service};
+
+use super::disruption_budgets::{check_seeds, check_seeds_of_environment};
+
+#[test]
+fn hosts_get_one_owner_under_random_faults() {
+    check_seeds(run, 1..=6, false);
+    assert!((1..=20).any(|seed| run_without_owners(seed).iter().any(|one| one.promise == ROUTES)));
+}
+
+#[test]
+#[ignore = "run by make soak"]
+fn hosts_get_one_owner_in_two_thousand_seeds() {
+    check_seeds_of_environment(run);
+}
+
+/// Three machines, and the namespaces `east` and `west`, which may both use `test`.
+fn cluster() -> TestCluster {
+    let mut cluster = TestCluster::new(1, 3);
+    ["east", "west"].into_iter().for_each(|name| allow(&mut cluster, name, &["test"]));
+    cluster
+}
+
+fn allow(cluster: &mut TestCluster, namespace: &str, domains: &[&str]) {
+    cluster.world.call(cluster.at, set_domains(namespace, domains)).unwrap().unwrap();
+    cluster.run(1_000);
+}
+
+/// Sends a request, and returns the message of its refusal.
+fn ask(cluster: &mut TestCluster, namespace: &str, request: impl FnOnce(ChangeId) -> Request) -> Result<(), String> {
+    let request = Box::new(request(ChangeId(u128::from(cluster.world.now_ms()).to_le_bytes())));
+    let scoped = Request::Scoped { scope: Scope::new(namespace, "ada", Role::Admin), request };
+    let reply = cluster.world.call(cluster.at, scoped).unwrap();
+    cluster.run(1_000);
+    reply.map(drop).map_err(|refusal| refusal.to_string())
+}
+
+/// Deploys `NAMESPACE/APP/SERVICE` as an app with that one service.
+fn deploy(cluster: &mut TestCluster, name: &str, service: ServiceSpec) -> Result<(), String> {
+    let [namespace, app, name] = name.split('/').collect::<Vec<_>>()[..] else { panic!("{name}") };
+    let spec = AppSpec { services: [(name.to_string(), service)].into(), single_run: false };
+    ask(cluster, namespace, |change| AppEdit::Deploy(spec).request(change, app))
+}
+
+fn at(host: &str) -> ServiceSpec {
+    routed(1, 80, &[(host, "/")])
+}
+
+/// The served routes at a machine, as `HOST/PATH NAMESPACE/APP`.
+fn served(cluster: &TestCluster, machine: usize) -> Vec<String> {
+    let routes = cluster.view(machine).served_routes().into_iter();
+    routes.map(|(host, app, route)| format!("{host}{} {}/{}", route.path, app.namespace, app.name)).collect()
+}
+
+fn only_route(cluster: &TestCluster) -> RouteEntry {
+    cluster.view(0).routes().remove(0)
+}
+
+#[test]
+fn a_conflict_is_refused_without_naming_another_namespace() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, "east/shop/web", at("a.test")).unwrap();
+    let refusal = deploy(&mut cluster, "west/blog/www", routed(1, 80, &[("a.test", "/blog")])).unwrap_err();
+    assert!(
+        refusal.contains("another namespace") && !refusal.contains("east") && !refusal.contains("shop"),
+        "{refusal}"
+    );
+    assert!(deploy(&mut cluster, "east/blog/www", at("a.test")).unwrap_err().contains("app shop (service web)"));
+    assert!(deploy(&mut cluster, "east/blog/www", at("a.example")).unwrap_err().contains("--domain a.example"));
+    deploy(&mut cluster, "east/blog/www", routed(1, 80, &[("a.test", "/blog")])).unwrap();
+    deploy(&mut cluster, "west/rest/www", at("*.test")).unwrap();
+    let stop = AppEdit::Scale { service: "web".into(), replicas: 0 };
+    ask(&mut cluster, "east", |change| stop.request(change, "shop")).unwrap();
+    assert_eq!(served(&cluster, 1), ["a.test/blog east/blog", "a.test/ east/shop", "*.test/ west/rest"]);
+
+    allow(&mut cluster, "east", &[]);
+    assert_eq!(served(&cluster, 1), ["*.test/ west/rest"]);
+    assert!(cluster.view(1).in_namespace("east").remarks().concat().contains("may not use a.test"));
+    deploy(&mut cluster, "west/blog/www", at("a.test")).unwrap();
+}
+
+#[test]
+fn after_a_partition_the_older_claim_wins_and_stays_the_older_one() {
+    let mut cluster = cluster();
+    // A client can send the histories of another app, in which the claim is older than all that follow.
+    deploy(&mut cluster, "east/shop/web", at("a.test")).unwrap();
+    let forged = cluster.view(0).in_namespace("east").app_spec("shop").unwrap().services["web"].clone();
+    ask(&mut cluster, "east", |change| AppEdit::Remove.request(change, "shop")).unwrap();
+    cluster.cut_off(2);
+    deploy(&mut cluster, "west/blog/web", at("a.test")).unwrap();
+    cluster.at = 2;
+    deploy(&mut cluster, "east/shop/web", forged).unwrap();
+    assert_eq!([served(&cluster, 0), served(&cluster, 2)], [["a.test/ west/blog"], ["a.test/ east/shop"]]);
+
+    cluster.at = 0;
+    let mut second = at("a.test");
+    second.environment.insert("VERSION".into(), "2".into());
+    deploy(&mut cluster, "west/blog/web", second).unwrap();
+    let (author, app) = ("ada".to_string(), "blog".to_string());
+    let word = RolloutCommand::Back;
+    ask(&mut cluster, "west", |change| Request::Rollout { change, author, app, service: Some("web".into()), word })
+        .unwrap();
+    deploy(&mut cluster, "west/blog/renamed", at("a.test")).unwrap();
+    cluster.world.network.mend_all();
+    let agree = |cluster: &TestCluster| {
+        (0..3).all(|machine| {
+            cluster.view(machine).routes().len() == 2 && served(cluster, machine) == ["a.test/ west/blog"]
+        })
+    };
+    cluster.wait("all peers choose the older claim", 60_000, agree);
+    let told = |namespace| cluster.view(2).in_namespace(namespace).remarks().concat();
+    assert!(
+        told("east").contains("a.test of shop.web is not served") && !told("east").contains("blog"),
+        "{}",
+        told("east")
+    );
+    assert!(!told("west").contains("a.test"));
+    deploy(&mut cluster, "west/blog/renamed", routed(2, 80, &[("a.test", "/")])).unwrap();
+
+    cluster.world.set_cluster_domain(0, "apps.test");
+    cluster.run(1_000);
+    let backup = cluster.view(0).backup();
+    cluster.world = cluster.world.restore(&backup, 2, 3, 60_000);
+    cluster.wait("the restored cluster chooses it too", 60_000, agree);
+    assert_eq!(cluster.view(0).route_settings().domain.as_deref(), Some("apps.test"));
+}
+
+#[test]
+fn an_automatic_name_needs_only_the_cluster_domain_and_cannot_be_taken() {
+    let mut cluster = cluster();
+    allow(&mut cluster, "east", &[]);
+    assert!(deploy(&mut cluster, "east/shop/web", at("auto")).unwrap_err().contains("route config --domain"));
+    deploy(&mut cluster, "west/early/web", at("web-shop-east.test")).unwrap();
+    cluster.world.set_cluster_domain(0, "Test.");
+    cluster.run(1_000);
+    assert!(deploy(&mut cluster, "west/late/web", at("web-blog-east.test")).unwrap_err().contains("reserved"));
+    deploy(&mut cluster, "east/shop/web", at("auto")).unwrap();
+    assert_eq!(served(&cluster, 2), ["web-shop-east.test/ east/shop"]);
+    cluster.world.set_cluster_domain(0, "");
+    cluster.run(1_000);
+    assert_eq!(only_route(&cluster).refusal, Some(RouteRefusal::NoClusterDomain));
+}
+
+#[test]
+fn routes_and_published_ports_of_the_proxy_exclude_each_other() {
+    let mut cluster = cluster();
+    let port = PortSpec { container: 80, host: Some(443), protocol: "tcp".into(), ..PortSpec::default() };
+    let traefik = ServiceSpec { ports: vec![port], ..service(1, 10) };
+    deploy(&mut cluster, "west/edge/traefik", traefik.clone()).unwrap();
+    let refusal = deploy(&mut cluster, "east/shop/web", at("a.test")).unwrap_err();
+    assert!(refusal.contains("port 443, which is published by another namespace"), "{refusal}");
+    deploy(&mut cluster, "west/edge/traefik", at("b.test")).unwrap();
+    assert!(deploy(&mut cluster, "east/edge/traefik", traefik.clone()).unwrap_err().contains("belongs to the proxy"));
+    deploy(&mut cluster, "west/edge/traefik", traefik).unwrap();
+}
+
+#[test]
+fn each_ready_task_gets_its_share_at_the_port_of_its_revision() {
+    let mut cluster = cluster();
+    let version = |port: u16| {
+        let mut web = routed(3, port, &[("a.test", "/")]);
+        web.environment.insert("LISTEN".into(), port.to_string());
+        let test = Some(HealthTest::Command(vec!["fit".into(), "3000".into()]));
+        (web.container.health, web.rollout.canary) = (Some(HealthCheck { test, ..HealthCheck::default() }), 1);
+        let mut options = web.options().clone();
+        options.canary_share = Some(10);
+        web.set_options(options);
+        web
+    };
+    let backends = |cluster: &TestCluster| {
+        let mut all: Vec<_> = only_route(cluster).backends.iter().map(|one| (one.address.port(), one.weight)).collect();
+        all.sort_unstable();
+        all
+    };
+    deploy(&mut cluster, "default/shop/web", version(80)).unwrap();
+    assert_eq!((only_route(&cluster).availability, backends(&cluster)), (Availability::Starting, vec![]));
+    cluster.wait("all tasks are ready", 30_000, |cluster| backends(cluster) == [(80, 1); 3]);
+    deploy(&mut cluster, "default/shop/web", version(81)).unwrap();
+    let has_canary = |cluster: &TestCluster| backends(cluster).ends_with(&[(80, 90), (81, 20)]);
+    cluster.wait("the canary gets a tenth", 60_000, has_canary);
+    let stored = cluster.view(0).app_spec("shop");
+    deploy(&mut cluster, "default/shop/web", version(81)).unwrap();
+    assert_eq!(cluster.view(0).app_spec("shop"), stored);
+
+    let task = only_route(&cluster).backends.into_iter().find(|one| one.address.port() == 81).unwrap();
+    let machine = cluster.world.machine_of(&task.machine).unwrap();
+    assert_eq!(cluster.world.machines[machine].executor.live[&task.claim].spec.listens, [81]);
+    (0..3).for_each(|machine| cluster.world.find(machine, "shop", Health::Unhealthy));
+    cluster.wait("no task is ready", 30_000, |cluster| only_route(cluster).availability == Availability::Unhealthy);
+    assert_eq!(backends(&cluster), []);
+    ask(&mut cluster, "default", |change| AppEdit::Remove.request(change, "shop")).unwrap();
+    assert!(!cluster.view(machine).has_routes());
+    assert_eq!(cluster.view(machine).routed_ports(&task.claim), [80, 81]);
+}
