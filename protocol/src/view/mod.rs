@@ -49,6 +49,7 @@ mod restarts;
 mod restores;
 mod rights;
 mod roles;
+mod route_list;
 mod routes;
 mod schedules;
 mod shares;

@@ -1,0 +1,40 @@
+// The list of routes, and the links on an app's page.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { deploy, open, rialto, until } from "./harness.js";
+
+const COMPOSE = `name: site
+services:
+  web:
+    image: host
+    command: [sleep, "600"]
+    stop_grace_period: 0s
+    x-rialto:
+      routes:
+        - {host: site.test, port: 80}
+        - {host: "*.site.test", port: 80}
+        - {host: site.example.com, redirect: "https://site.test/?<b/id=hostile>"}
+`;
+
+test("a viewer sees the routes, and an app links to its URLs", async (t) => {
+  await deploy(COMPOSE);
+  const { page } = await open(t, { role: "viewer", path: "/routes" });
+  const row = (/** @type {string} */ url) => page.getByRole("row").filter({ hasText: url });
+  const served = page.getByRole("row").filter({ has: page.getByRole("link", { name: "https://site.test" }) });
+  await served.getByText("1 ready").waitFor();
+  assert.match(await served.innerText(), /site\.web\s+1 ready\s+cluster\s+0\/s/);
+  assert.match(await row("https://site.example.com").innerText(), /redirect\s+\S+<b\/id=hostile>.*ACME/s);
+  assert.equal(await row("https://*.site.test").getByRole("link", { name: "https:" }).count(), 0);
+
+  await served.getByRole("link", { name: "site.web" }).click();
+  await page.getByRole("heading", { name: "Services" }).waitFor();
+  assert.equal(await page.getByRole("link", { name: "https://site.test" }).getAttribute("href"), "https://site.test");
+
+  await rialto(["stop", "site"]);
+  await served.getByText("stopped").waitFor();
+  await rialto(["rm", "--yes", "site"]);
+  await page.keyboard.type("gr");
+  await until(() => page.getByText("No routes").isVisible());
+});
