@@ -62,6 +62,14 @@ export const routes = [
     load: async () => (await import("./views/terminal.js")).terminal,
   },
   {
+    path: "/routes",
+    title: "Routes",
+    icon: "route",
+    group: "Workloads",
+    key: "r",
+    load: async () => (await import("./views/routes.js")).routes,
+  },
+  {
     path: "/deploy",
     title: "Deploy",
     icon: "upload",

@@ -1,4 +1,4 @@
-// The services of an app, their dependencies and their schedules.
+// The services of an app, their routes, their dependencies and their schedules.
 
 import { path } from "../core/api.js";
 import { h } from "../core/dom.js";
@@ -7,6 +7,7 @@ import { table } from "../core/table.js";
 import { badge, card, link, time } from "../core/widgets.js";
 import { amounts } from "../workloads/amounts.js";
 import { explanationCard } from "../workloads/explain.js";
+import { routeColumns, routeKey } from "../workloads/routes.js";
 import { cells, current, detail, portChips, readiness, taskBadge } from "../workloads/tasks.js";
 import { serviceActions } from "./actions.js";
 import { dependencyGraph } from "./graph.js";
@@ -85,7 +86,8 @@ export function overview(app) {
       { title: "Recent runs", class: "wide", cell: ({ runs }) => cells(runs.slice(-RUNS_MAX)) },
     ],
   });
-  return ({ summary, tasks, explanation, nextRuns }) => {
+  const routeTable = table({ key: routeKey, empty: null, columns: routeColumns });
+  return ({ summary, tasks, explanation, nextRuns, routes }) => {
     const started = (/** @type {Api.TaskRow} */ row) => (row.accepted_at ? Date.parse(row.accepted_at) : Date.now());
     const scheduled = summary.services.flatMap(({ name, spec: { schedule, replicas } }) => {
       if (!schedule) return [];
@@ -95,6 +97,7 @@ export function overview(app) {
     const graph = dependencyGraph(app, summary.services);
     return [
       card("Services", services(summary.services)),
+      routes.length > 0 && card("Routes", routeTable(routes)),
       explanationCard(explanation),
       graph && card("Dependencies", graph),
       scheduled.length > 0 && card("Schedules", schedules(scheduled)),

@@ -25,6 +25,7 @@ import { usageCharts } from "../workloads/usage.js";
  * @property {ReturnType<typeof summarizeApp>} summary
  * @property {Api.Explanation | Error | null} explanation
  * @property {Record<string, number[]>} nextRuns
+ * @property {Api.RouteRow[]} routes
  */
 
 const TABS = ["Overview", "Tasks", "Logs", "Resources", "Events", "History"];
@@ -40,12 +41,16 @@ async function load(name, isOverview, signal) {
   ]);
   if (!app) return null;
   const hasSchedules = Object.values(app.spec.services ?? {}).some((service) => service.schedule);
-  const [explanation, schedules] = await Promise.all([
+  const hasRoutes = Object.values(app.spec.services ?? {}).some((service) => service.metadata?.options?.routes?.length);
+  const [explanation, schedules, list] = await Promise.all([
     isOverview ? explain(name, tasks, signal) : null,
     hasSchedules ? get("/schedules") : null,
+    isOverview && hasRoutes ? api.get("/v1/routes", { query: { here: true }, signal }) : null,
   ]);
   const summary = summarizeApp(app, tasks, schedules?.failed_runs);
-  return { app, tasks, rollouts: rollouts?.rollouts ?? [], summary, explanation, nextRuns: schedules?.next ?? {} };
+  const routes = /** @type {Api.RouteRow[]} */ (list?.routes ?? []).filter((row) => row.app === name);
+  const nextRuns = schedules?.next ?? {};
+  return { app, tasks, rollouts: rollouts?.rollouts ?? [], summary, explanation, nextRuns, routes };
 }
 
 /** @type {import("../core/router.js").View} */
