@@ -1,4 +1,4 @@
-# nginx, a Flask app, PostgreSQL and Redis, written as for Docker Compose. See README.md.
+# nginx, a Flask app, PostgreSQL and Redis, written as for Docker Compose, with a route. See README.md.
 name: guestbook
 
 services:
@@ -14,6 +14,7 @@ services:
     depends_on:
       app: {condition: service_healthy}
     deploy: {replicas: 3}
+    x-rialto: {routes: [guestbook.localhost]}
 
   app:
     build: ./app

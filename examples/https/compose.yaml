@@ -1,27 +1,19 @@
-# Traefik routes requests to the apps on the network `proxy` by their labels, and gets their certificates by ACME.
-name: proxy
+# Two services with HTTPS on every machine, a redirect and a password. See README.md.
+name: site
 services:
-  traefik:
-    image: traefik
-    command:
-      - --global.checknewversion=false
-      - --providers.docker.exposedbydefault=false
-      - --providers.docker.network=proxy
-      - --entrypoints.web.address=:80
-      - --entrypoints.web.http.redirections.entrypoint.to=websecure
-      - --entrypoints.websecure.address=:443
-      - --entrypoints.websecure.asdefault=true
-      - --entrypoints.websecure.http.tls.certresolver=acme
-      - --certificatesresolvers.acme.acme.email=${ACME_EMAIL:?set the contact address of your ACME account}
-      - --certificatesresolvers.acme.acme.caserver=${ACME_SERVER:-https://acme-v02.api.letsencrypt.org/directory}
-      - --certificatesresolvers.acme.acme.httpchallenge.entrypoint=web
-      - --certificatesresolvers.acme.acme.storage=/certificates/acme.json
-    ports: ["80:80", "443:443"]
-    networks: [proxy]
-    volumes:
-      - /var/run/docker.sock:/var/run/docker.sock:ro
-      - certificates:/certificates
-volumes:
-  certificates:
-networks:
-  proxy: {external: true}
+  home:
+    image: web
+    environment: {PORT: 8080}
+    deploy: {replicas: 2}
+    x-rialto:
+      routes:
+        - ${DOMAIN:-site.localhost}
+        - {host: "www.${DOMAIN:-site.localhost}", redirect: "https://${DOMAIN:-site.localhost}"}
+  admin:
+    image: web
+    environment: {PORT: 8080}
+    x-rialto:
+      routes:
+        - {host: "admin.${DOMAIN:-site.localhost}", basic_auth: users}
+secrets:
+  users: {environment: USERS}

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use comfy_table::Table;
 use rialto_chaos::netns::{
-    Lab, Machine, REPLICAS, WEB, can_build, can_mirror, clear_on_interrupt, example, sweep, until,
+    Lab, Machine, REPLICAS, WEB, can_build, can_mirror, clear_on_interrupt, example, run_within, sweep, until,
 };
 
 /// Longer than every target, so that a slow step is reported as a missed target and not as a timeout.
@@ -103,7 +103,8 @@ fn on_machines(lab: &mut Lab, times: &mut Times) -> Result<()> {
     let folder = lab.build_web()?;
     show(lab.machine(0), &["image", "import", &folder.to_string_lossy()])?;
     let file = example("web/compose.yaml").canonicalize().context("finding examples/web")?;
-    let took = show(lab.machine(1), &["deploy", "-f", &file.to_string_lossy()])?;
+    let route = file.with_file_name("route.yaml");
+    let took = show(lab.machine(1), &["deploy", "-f", &file.to_string_lossy(), "-f", &route.to_string_lossy()])?;
     times.add("deploy of three containers, until all run (two fetch the image)", took, None);
     show(lab.machine(2), &["ps"])?;
 
@@ -122,6 +123,9 @@ fn on_machines(lab: &mut Lab, times: &mut Times) -> Result<()> {
     show(lab.machine(survivors[0]), &["machine", "ls"])?;
     show(lab.machine(survivors[1]), &["ps"])?;
     serves(lab, &survivors)?;
+
+    step("The surviving machines serve the app over HTTPS, with a certificate from the cluster's authority");
+    serves_https(lab, &survivors)?;
 
     step("A one-off task runs on any machine, and its output and exit code come back");
     let took = show(lab.machine(survivors[0]), &["run", "host", "--", "echo", "Hello from Rialto"])?;
@@ -221,6 +225,20 @@ fn serves(lab: &Lab, at: &[usize]) -> Result<()> {
     }
     println!();
     Ok(())
+}
+
+/// Fetches the example's route at these machines.
+fn serves_https(lab: &Lab, at: &[usize]) -> Result<()> {
+    const URL: &str = "https://shop.localhost";
+    let root = lab.folder().join("root.pem");
+    std::fs::write(&root, lab.machine(at[0]).done(&["route", "root"])?.stdout)?;
+    for machine in at.iter().map(|index| lab.machine(*index)) {
+        let mut curl = machine.inside("curl");
+        curl.args(["-fsS", "--noproxy", "*", "--connect-to", "::127.0.0.1:", "--cacert"]).arg(&root).arg(URL);
+        let page = run_within(&mut curl, TIMEOUT)?.ok()?.stdout;
+        println!("{} $ curl --cacert root.pem {URL}\n    {page}", machine.name());
+    }
+    show(lab.machine(at[0]), &["route", "ls"]).map(drop)
 }
 
 /// Whether the peer at `at` shows a running replica on machine `index`.

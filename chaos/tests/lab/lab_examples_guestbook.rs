@@ -10,6 +10,7 @@ use rialto_chaos::netns::{Lab, Output, example, run, run_within, until};
 use serde_json::{Value, json};
 
 use crate::builder::with_buildah;
+use crate::lab_routes::client::Client;
 use crate::{TIMEOUT, cluster_of, images, live};
 
 /// The timeout of a deploy, which covers the build, unpacking the images and initialising the database.
@@ -49,6 +50,36 @@ pub fn deploy_guestbook(lab: &Lab, dir: &Path) -> Output {
     run_within(&mut command, DEPLOYING).unwrap().ok().unwrap()
 }
 
+/// Loads the guestbook in Chromium outside the cluster, before and after the browser trusts the cluster's root.
+fn browse_over_https(lab: &Lab) {
+    if !["chromium", "certutil"].into_iter().all(rialto_test_support::require_program) {
+        return;
+    }
+    let (url, address) = ("https://guestbook.localhost", lab.machine(2).address());
+    let client = Client::new(lab, OUTSIDE).trusting_cluster(lab.machine(0));
+    client.until_status(address, url, 200);
+    let home = lab.folder().join("home");
+    let store = home.join(".pki/nssdb");
+    fs::create_dir_all(&store).unwrap();
+    let certutil =
+        |arguments: &[&str]| run("certutil", &[&["-d", &format!("sql:{}", store.display())], arguments].concat());
+    let load = |url: &str| {
+        let mut chromium = lab.machine(OUTSIDE).inside("chromium");
+        chromium.args(["--headless", "--no-sandbox", "--no-proxy-server", "--disable-gpu", "--dump-dom"]);
+        chromium.arg(format!("--host-resolver-rules=MAP guestbook.localhost {address}, MAP * ~NOTFOUND")).arg(url);
+        let output = run_within(chromium.env("HOME", &home).env("TMPDIR", &home), 8 * TIMEOUT).unwrap();
+        output.stdout + &output.stderr
+    };
+    certutil(&["-N", "--empty-password"]).unwrap();
+    let page = load(url);
+    assert!(page.contains("ERR_CERT_AUTHORITY_INVALID"), "{page}");
+    certutil(&["-A", "-n", "rialto", "-t", "C,,", "-i", &client.roots().to_string_lossy()]).unwrap();
+    for (url, text) in [(url, "<h1>Guestbook</h1>"), ("http://guestbook.localhost/api/entries", "hello")] {
+        let page = load(url);
+        assert!(page.contains(text), "{page}");
+    }
+}
+
 #[test]
 #[ignore = "builds four images from Debian's packages; run by `make examples`"]
 fn the_guestbook_runs_from_one_deploy_and_keeps_its_data() {
@@ -71,6 +102,7 @@ fn the_guestbook_runs_from_one_deploy_and_keeps_its_data() {
     }
     let resolves = |task: &str| lab.machine(0).cli(&["exec", task, "--", "getent", "hosts", "db"]).unwrap().code == 0;
     assert_eq!([resolves("guestbook.app.1"), resolves("guestbook.proxy.1")], [true, false]);
+    browse_over_https(&lab);
 
     // A changed page restarts only the proxy, although the app is built again.
     let claims = || {

@@ -1,14 +1,13 @@
-//! Unchanged programs on the Docker API: `examples/https` with Traefik and pebble, and discovery by Traefik's swarm
-//! provider and Prometheus.
+//! Unchanged programs on the Docker API: `examples/traefik`, and discovery by Traefik's swarm provider and Prometheus.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, Machine, example, run, run_within, until};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::permit::permit;
 use crate::{TIMEOUT, app_file, cluster_of, live, tool};
@@ -17,16 +16,6 @@ use crate::{TIMEOUT, app_file, cluster_of, live, tool};
 const SLOW: Duration = Duration::from_secs(300);
 /// The index of the machine outside the cluster.
 const OUTSIDE: usize = 3;
-
-/// A server that is killed when the test ends.
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
 
 /// Whether a program from a Debian package is installed. Reports a skip if it is not.
 fn is_installed(program: &str) -> bool {
@@ -54,87 +43,43 @@ fn until_served_by(from: &Machine, arguments: &[&str], app: &str, count: usize) 
     until(&format!("{count} tasks of {app} to respond"), 4 * TIMEOUT, probe).unwrap();
 }
 
-/// Starts pebble outside the cluster, where the two host names resolve to different machines.
-fn start_pebble(lab: &Lab) -> Server {
-    let (outside, path) = (lab.machine(OUTSIDE), |name: &str| lab.folder().join(name).display().to_string());
-    let (address, certificate, key) = (outside.address(), path("pebble.pem"), path("pebble.key"));
-    let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=pebble -addext";
-    let name = format!("subjectAltName=IP:{address}");
-    let files = [name.as_str(), "-out", &certificate, "-keyout", &key];
-    run("openssl", &request.split(' ').chain(files).collect::<Vec<_>>()).unwrap();
-
-    let hosts =
-        format!("{} blog.example.test\n{} shop.example.test\n", lab.machine(0).address(), lab.machine(1).address());
-    fs::write(path("hosts"), hosts).unwrap();
-    run_within(outside.inside("mount").args(["--bind", &path("hosts"), "/etc/hosts"]), TIMEOUT).unwrap().ok().unwrap();
-
-    let settings = json!({"pebble": {
-        "listenAddress": format!("{address}:14000"), "managementListenAddress": format!("{address}:15000"),
-        "certificate": certificate, "privateKey": key, "httpPort": 80, "tlsPort": 443,
-    }});
-    fs::write(path("pebble.json"), settings.to_string()).unwrap();
-    let mut pebble = outside.inside("/usr/bin/pebble");
-    pebble.args(["-config", &path("pebble.json")]).env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
-    let server = Server(pebble.stdout(File::create(path("pebble.log")).unwrap()).spawn().unwrap());
-    let root = format!("https://{address}:15000/roots/0");
-    until("pebble", TIMEOUT, || curl(outside, &["--cacert", &certificate, "-o", &path("root.pem"), &root])).unwrap();
-    server
-}
-
 #[test]
-#[ignore = "needs Traefik and pebble: make examples"]
-fn traefik_serves_two_apps_with_acme_certificates() {
-    let Some(traefik) = tool("traefik").filter(|_| is_installed("pebble")) else { return };
+#[ignore = "needs Traefik: make examples"]
+fn traefik_follows_the_tasks_of_another_app() {
+    let Some(traefik) = tool("traefik") else { return };
     let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
-    let folder = lab.folder();
-    let image = folder.join("traefik-image");
-    run_within(Command::new(example("https/build.sh")).arg(&image).arg(traefik), SLOW).unwrap().ok().unwrap();
+    let image = lab.folder().join("traefik-image");
+    run_within(Command::new(example("traefik/build.sh")).arg(&image).arg(traefik), SLOW).unwrap().ok().unwrap();
     run_within(lab.machine(0).cli_command(&["image", "import"]).arg(&image), SLOW).unwrap().ok().unwrap();
     lab.import_web(1).unwrap();
-    let _pebble = start_pebble(&lab);
 
-    // The override makes Traefik trust pebble's API, and keeps it off the machine that fails below.
-    let trust = "services:
-  traefik:
-    environment: {LEGO_CA_CERTIFICATES: /pebble.pem}
-    configs: [{source: pebble, target: /pebble.pem}]
-    deploy: {placement: {constraints: [node.hostname == m1]}}
-configs: {pebble: {file: PEM_PATH}}";
-    let trust = app_file(&lab, "trust", &trust.replace("PEM_PATH", folder.join("pebble.pem").to_str().unwrap()));
-    let acme = format!("https://{}:14000/dir", lab.machine(OUTSIDE).address());
-    for files in
-        [vec![example("https/compose.yaml"), trust], vec![example("https/blog.yaml")], vec![example("https/shop.yaml")]]
-    {
+    // The override keeps Traefik off the machine that fails below.
+    let pin = app_file(&lab, "pin", "services: {traefik: {deploy: {placement: {constraints: [node.hostname == m1]}}}}");
+    for files in [vec![example("traefik/compose.yaml"), pin], vec![example("traefik/shop.yaml")]] {
         let mut deploy = lab.machine(2).cli_command(&["deploy", "--timeout", "240s"]);
-        deploy.envs([("DOMAIN", "example.test"), ("ACME_EMAIL", "admin@example.test"), ("ACME_SERVER", acme.as_str())]);
         deploy.args(files.iter().flat_map(|file| [Path::new("-f"), file]));
         run_within(&mut deploy, SLOW).unwrap().ok().unwrap();
     }
     let rows = lab.machine(0).ps().unwrap();
     assert_eq!(live(&rows, "shop").iter().map(|row| &row.machine).collect::<BTreeSet<_>>().len(), 3);
 
-    // A client that trusts only pebble's root is redirected to HTTPS and reaches every replica.
-    let root = folder.join("root.pem").display().to_string();
-    let served_by = |lab: &Lab, app: &str, count: usize| {
-        let url = format!("http://{app}.example.test");
-        until_served_by(lab.machine(OUTSIDE), &["--cacert", &root, "--location", &url], app, count);
+    let url = format!("http://{}:8000", lab.machine(1).address());
+    let served_by = |lab: &Lab, count: usize| {
+        until_served_by(lab.machine(OUTSIDE), &["-H", "Host: shop.localhost", &url], "shop", count);
     };
-    served_by(&lab, "blog", 2);
-    served_by(&lab, "shop", 3);
-
-    lab.machine(0).done(&["scale", "blog.web=1"]).unwrap();
-    served_by(&lab, "blog", 1);
+    served_by(&lab, 3);
     lab.die(2).unwrap();
-    served_by(&lab, "shop", 3);
+    served_by(&lab, 3);
+    lab.machine(0).done(&["scale", "shop.web=1"]).unwrap();
+    served_by(&lab, 1);
 
-    // Traefik follows changes after its peer has restarted, and keeps its certificates when it restarts itself.
+    // Traefik follows changes after its peer has restarted, and after its own restart.
     lab.machine_mut(0).kill_peer();
     lab.machine_mut(0).start(&[]).unwrap();
-    lab.machine(1).done(&["scale", "blog.web=3"]).unwrap();
-    served_by(&lab, "blog", 3);
+    lab.machine(1).done(&["scale", "shop.web=2"]).unwrap();
+    served_by(&lab, 2);
     lab.machine(0).done(&["restart", "proxy"]).unwrap();
-    served_by(&lab, "shop", 3);
-    assert_eq!(fs::read_to_string(folder.join("pebble.log")).unwrap().matches("Issued certificate").count(), 2);
+    served_by(&lab, 2);
 }
 
 /// Traefik and Prometheus beside a service whose port only its image declares.

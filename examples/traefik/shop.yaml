@@ -1,4 +1,4 @@
-# An app that Traefik serves at shop.DOMAIN.
+# An app that Traefik serves at shop.localhost.
 name: shop
 services:
   web:
@@ -7,7 +7,7 @@ services:
     networks: [proxy]
     labels:
       traefik.enable: true
-      traefik.http.routers.shop.rule: Host(`shop.${DOMAIN:?set your domain}`)
+      traefik.http.routers.shop.rule: Host(`shop.localhost`)
       traefik.http.services.shop.loadbalancer.server.port: 8080
     healthcheck:
       test: [CMD, busybox, wget, -qO-, "http://127.0.0.1:8080"]

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Packs a Traefik binary and this machine's root certificates into the image `traefik`, as an OCI image layout.
+# Packs a Traefik binary into the image `traefik`, as an OCI image layout.
 #
-#   examples/https/build.sh DIR [BINARY]        # DIR must not exist yet; BINARY defaults to the traefik in PATH
+#   examples/traefik/build.sh DIR [BINARY]        # DIR must not exist yet; BINARY defaults to the traefik in PATH
 #
 # Needs root, umoci and readelf.
 set -euo pipefail
@@ -18,7 +18,6 @@ umoci init --layout "$layout"
 umoci new --image "$image"
 umoci unpack --image "$image" "$work/bundle"
 install -m 755 "$binary" "$work/bundle/rootfs/traefik"
-install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$work/bundle/rootfs/etc/ssl/certs/ca-certificates.crt"
 # Traefik needs no libraries, but a position-independent build needs the program loader.
 loader=$(LC_ALL=C readelf -l "$binary" | sed -n 's/.*interpreter: \(.*\)]/\1/p')
 [[ -z $loader ]] || install -D -m 755 "$loader" "$work/bundle/rootfs$loader"
