@@ -99,6 +99,8 @@ pub enum ClientRequest {
         user: String,
         change: crate::model::route::RouteSettingsChange,
     },
+    /// Changes the state of the routes' certificates. The reply is [`crate::effect::Reply::Done`].
+    Certificates(crate::model::certificate::CertificateChange),
     /// Changes some services of an app and leaves the others. The reply is [`crate::effect::Reply::Changed`].
     Services {
         scope: Scope,

@@ -5,6 +5,7 @@
 
 mod apps;
 mod backup;
+mod certificates;
 pub mod credentials;
 mod dependents;
 mod deploys;
@@ -42,6 +43,7 @@ use serde::{Deserialize, Serialize};
 
 pub use apps::*;
 pub use backup::*;
+pub use certificates::*;
 pub use dependents::*;
 pub use deploys::*;
 pub use drains::*;

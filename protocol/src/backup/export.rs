@@ -40,6 +40,7 @@ impl View<'_> {
             namespaces,
             schedule,
             route_settings,
+            acme: self.brain.index().certificates.policy().cloned(),
             repositories: self.repositories(),
         }
     }

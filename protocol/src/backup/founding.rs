@@ -15,6 +15,7 @@ use crate::ledger::{ChangeValue, Document, Edit};
 use crate::model::Outcome;
 use crate::model::app::STEWARD;
 use crate::model::backup_target::Target;
+use crate::model::certificate::AcmeSetting;
 use crate::model::change::ChangeClass;
 use crate::model::cluster_backup::Setting;
 use crate::model::route::SettingsRecord;
@@ -109,6 +110,10 @@ impl Founding {
             check(Kind::ROUTE_SETTINGS, "", backup.route_settings.fault())?;
             let record = SettingsRecord { settings: backup.route_settings.clone(), version: 1 };
             self.write(Kind::ROUTE_SETTINGS, "", encode(&record));
+        }
+        if let Some(policy) = &backup.acme {
+            check(Kind::ACME_SETTING, "", policy.fault().map(|(_, message)| message))?;
+            self.write(Kind::ACME_SETTING, "", encode(&AcmeSetting { policy: Some(policy.clone()), version: 1 }));
         }
         // Peers receive one owner's records in order, so none learns of an app before it learns that its volume is gone.
         for volume in &backup.volumes {
@@ -215,6 +220,7 @@ mod tests {
     use crate::ledger::index::awaited::AwaitedVolume;
     use crate::ledger::index::namespaces::NamespaceRecord;
     use crate::model::backup_record::BackupRecord;
+    use crate::model::certificate::AcmePolicy;
     use crate::model::cluster_backup::ClusterBackupPolicy;
     use crate::model::namespace::Namespace;
 
@@ -235,6 +241,7 @@ mod tests {
             protocol: 0,
             repositories: vec![BackupRecord { name: "data".into(), ..BackupRecord::default() }],
             namespaces: vec![NamespaceRecord { namespace: Namespace::new("team"), version: 1, removed: false }],
+            acme: Some(AcmePolicy::new("https://ca.example/directory".into(), "ada@example.com".into(), None)),
             schedule: Some(ClusterBackupPolicy::new("/backups".into(), "@daily".into(), Default::default(), true)),
             route_settings: crate::model::route::RouteSettings { access_log: true, ..Default::default() },
         };

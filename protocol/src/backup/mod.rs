@@ -22,6 +22,7 @@ use crate::ledger::index::namespaces::NamespaceRecord;
 use crate::ledger::record::RECORD_BYTES;
 use crate::model::Outcome;
 use crate::model::backup_record::BackupRecord;
+use crate::model::certificate::AcmePolicy;
 use crate::model::cluster_backup::ClusterBackupPolicy;
 use crate::model::rollout::Progress;
 use crate::model::route::RouteSettings;
@@ -46,6 +47,9 @@ pub struct LedgerBackup {
     /// The cluster's own scheduled backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     schedule: Option<ClusterBackupPolicy>,
+    /// The ACME setting. The account and the certificates are secrets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    acme: Option<AcmePolicy>,
     #[serde(default, skip_serializing_if = "crate::base::codec::is_default")]
     route_settings: RouteSettings,
 }

@@ -110,6 +110,7 @@ impl Dirty {
             }
             Applied::ClusterBackup => self.machines_changed = true,
             Applied::RouteSettings => self.machines_changed = true,
+            Applied::Certificates => self.machines_changed = true,
             Applied::Secret | Applied::Seal => (self.machines_changed, self.secrets) = (true, true),
             Applied::Suspicion { .. }
             | Applied::TokenRevocationLost { .. }

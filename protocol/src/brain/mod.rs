@@ -298,6 +298,10 @@ impl Brain {
                 resources::note_backup(&mut self.env, request, &name, event);
                 Event::Woke
             }
+            Input::Request { id, request: ClientRequest::Certificates(change) } => {
+                resources::change_certificates(&mut self.env, id, change);
+                Event::Woke
+            }
             Input::Request { id, request: ClientRequest::ClusterBackup { at, change } } => {
                 resources::change_backups(&mut self.env, id, at, change);
                 Event::Woke

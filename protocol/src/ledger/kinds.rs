@@ -85,6 +85,9 @@ kinds! {
     pub(crate) BACKUP = 102, "backup", is_backed_up;
     pub(crate) BACKUP_SETTING = 104, "backup setting", is_backed_up;
     pub(crate) BACKUP_RUN = 105, "backup run", describes_machine;
+    pub(crate) ACME_SETTING = 110, "acme setting", is_backed_up;
+    pub(crate) CHALLENGE_TYPES = 111, "challenge types", describes_machine;
+    pub(crate) ORDER = 112, "order", describes_machine;
     pub(crate) ROUTE_SETTINGS = 107, "route settings", is_backed_up;
 }
 

@@ -15,6 +15,7 @@
 //! - The snapshots of volumes: [`snapshots`]. Their schedules and those of backups: [`protection`].
 //! - Backups of volumes: `backup_policy`, [`backup_target`], [`backup_task`] and [`backup_record`].
 //! - The scheduled backup of the cluster: [`cluster_backup`].
+//! - The certificates of routes: [`certificate`].
 //! - Services that sleep: `sleep`. Other decisions from the requests of routes: [`traffic`].
 //! - Routes through the proxy: [`route`], and the syntax of their parts in `route_names`.
 //! - Queue order: [`rank`].
@@ -28,6 +29,7 @@ mod backup_policy;
 pub mod backup_record;
 pub mod backup_target;
 pub mod backup_task;
+pub mod certificate;
 pub mod change;
 pub mod cluster_backup;
 pub mod constraint;

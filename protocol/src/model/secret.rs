@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{KeyId, PeerId};
-use crate::model::cluster_backup;
 use crate::model::namespace::stored_fault;
 use crate::model::tls::RootName;
 use crate::model::volume::{SECRET_BYTES_MAX, STAMP_MS_MAX, whole_name_fault};
+use crate::model::{certificate, cluster_backup};
 
 /// The maximum size of an encrypted secret, in bytes.
 const SEALED_BYTES_MAX: usize = SECRET_BYTES_MAX + 256;
@@ -135,7 +135,7 @@ pub fn registry_of(name: &str) -> Option<&str> {
 
 /// Returns an error message if `name` is not a valid secret name.
 pub fn name_fault(name: &str) -> Option<String> {
-    if RootName::parse(name).is_some() || name == cluster_backup::SECRET {
+    if RootName::parse(name).is_some() || name == cluster_backup::SECRET || certificate::is_secret_name(name) {
         return None;
     }
     match registry_of(name) {

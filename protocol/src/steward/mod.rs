@@ -9,6 +9,7 @@
 //! - [`cron`] and [`mod@array`]: schedules and job arrays. `overlap`: requested runs of a schedule.
 //!   `last_run`: the result of a schedule's latest run.
 //! - `backups`: when the backup of a volume is due, retried or overdue.
+//! - `certificates`: the time, the challenge and the machine of the next order for a certificate.
 //! - `cluster_backup`: the time and the machine of the cluster's next backup.
 //! - [`snapshots`]: when a volume gets its next snapshot, and which ones go.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement.
@@ -17,6 +18,7 @@
 pub mod array;
 pub(crate) mod autoscale;
 pub(crate) mod backups;
+pub(crate) mod certificates;
 pub(crate) mod cluster_backup;
 pub mod cron;
 pub(crate) mod failures;

@@ -197,6 +197,7 @@ impl View<'_> {
                 .chain(self.disk_limit_warnings(reach))
                 .chain(self.snapshot_warnings(reach))
                 .chain(self.cluster_backup_warnings(reach))
+                .chain(self.certificate_warnings(reach))
                 .chain(self.namesakes())
                 .chain(self.floods())
                 .chain(self.floor_warning())

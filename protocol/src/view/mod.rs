@@ -7,6 +7,8 @@ mod apps;
 mod autoscale;
 mod awaited;
 mod budgets;
+mod certificate_work;
+mod certificates;
 mod cluster_backups;
 mod copies;
 pub mod cursor;
@@ -80,6 +82,8 @@ use crate::model::ClaimState;
 use crate::model::app::NAMESPACE;
 
 pub use app_claims::AppClaims;
+pub use certificate_work::{CertificateNeeds, CertificateWork};
+pub use certificates::CertificateSource;
 pub use cluster_backups::{BackupTurn, OwnImage};
 pub use disk_use::DiskWatch;
 pub use endpoints::{Endpoint, Endpoints};

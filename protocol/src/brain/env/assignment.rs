@@ -82,6 +82,12 @@ impl Assignment {
         self.stale = true;
     }
 
+    /// Whether a peer may be a steward.
+    pub fn is_eligible(&self, peer: &PeerId) -> bool {
+        // The list is in the order of the IDs.
+        self.eligible.binary_search_by_key(peer, |(one, _)| *one).is_ok()
+    }
+
     /// Deduplicates memory with another brain in this process.
     pub fn share(&mut self, other: &Self) {
         if self.eligible == other.eligible {

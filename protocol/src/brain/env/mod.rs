@@ -20,7 +20,7 @@ mod records;
 mod shares;
 mod versions;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use self::assignment::Assignment;
 use self::event_log::EventLog;
@@ -32,6 +32,7 @@ use crate::brain::state::State;
 use crate::ledger::record::RecordKey;
 use crate::membership::Membership;
 use crate::model::Machine;
+use crate::model::certificate::Inspection;
 pub(super) use assignment::{CLOCK_TOLERANCE_MS, DOUBT_MS, maturity_ms};
 pub(super) use changes::{Change, Signal};
 pub(super) use clocks::CLOCKS_AGREE_MS;
@@ -48,6 +49,8 @@ pub(crate) struct Env {
     pub(super) standing: Standing,
     /// The only voter of the lock group, as the driver has reported it.
     pub(crate) sole_voter: Option<PeerId>,
+    /// What the daemon has found in the secrets with certificates, by their stored names.
+    pub(crate) inspections: BTreeMap<String, Inspection>,
     accounts: Option<Accounts>,
     event_log: EventLog,
     /// The changes that the components have not seen yet. It is empty between two steps.
@@ -74,6 +77,7 @@ impl Env {
             assignment: Assignment::new(cx.now()),
             standing: Standing::default(),
             sole_voter: None,
+            inspections: BTreeMap::new(),
             accounts: None,
             event_log: EventLog::default(),
             changes: VecDeque::new(),

@@ -6,6 +6,7 @@
 //! - `presence`: records which volumes are missing from this machine's disks, and those that the ledger lacks.
 //! - `restores`: records a volume whose data a restore has written.
 //! - `cluster_backups`: records the scheduled backup of the cluster, and the recoveries of volumes.
+//! - `certificates`: records the ACME setting, and this machine's orders.
 //! - `listeners`: publishes the addresses and ports of this machine.
 //! - `namespaces`: stores namespaces and applies their policies.
 //! - `routes`: checks the routes of a deploy, and stores the cluster's settings for routes.
@@ -14,6 +15,7 @@
 
 mod awaited;
 mod backups;
+mod certificates;
 mod cluster_backups;
 mod listeners;
 mod namespaces;
@@ -27,6 +29,8 @@ mod volumes;
 use crate::base::ids::VolumeId;
 use crate::model::network::OverflowSetting;
 pub(super) use backups::note_backup;
+pub(super) use certificates::change_certificates;
+pub(crate) use certificates::planner;
 pub(super) use cluster_backups::change_backups;
 pub(super) use listeners::set_listeners;
 pub(super) use namespaces::{check_policy, existing_namespace, raise_floor_for_api, remove_namespace, set_namespace};

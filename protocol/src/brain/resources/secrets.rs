@@ -11,6 +11,7 @@ use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::membership::State;
 use crate::model::app::NAMESPACE;
+use crate::model::certificate::{AUTHORITY_PREFIX, is_cluster_secret};
 use crate::model::namespace::unqualify;
 use crate::model::pool;
 use crate::model::secret::{KeyMaintenance, SEALED_TO_MAX, Seal, Secret, registry_of};
@@ -67,8 +68,12 @@ fn check_secret(env: &Env, secret: &Secret) -> Result<(), RequestError> {
     let Some(sealed) = &secret.sealed else {
         return if is_new { Err(RequestError::NotFound(format!("secret {name}"))) } else { Ok(()) };
     };
-    // A TLS root must be replaceable however many secrets users have set.
-    if RootName::parse(&secret.name).is_some() {
+    // The API and the daemon may both find that the authority is missing.
+    if secret.name.starts_with(AUTHORITY_PREFIX) && index.secrets.with_prefix(AUTHORITY_PREFIX).next().is_some() {
+        return Err(RequestError::Denied("the cluster already has an authority".into()));
+    }
+    // A TLS root or a certificate must be replaceable however many secrets users have set.
+    if RootName::parse(&secret.name).is_some() || is_cluster_secret(&secret.name) {
         return Ok(());
     }
     if index.namespaces.get(namespace).is_none() {
@@ -84,7 +89,7 @@ pub(in crate::brain) fn check_secret_room(
     namespace: &str,
     secrets: &[(&str, usize)],
 ) -> Result<(), RequestError> {
-    let stored = env.state.index().secrets.iter();
+    let stored = env.state.index().secrets.iter().filter(|secret| !is_cluster_secret(&secret.name));
     let mut sizes: BTreeMap<&str, usize> =
         stored.map(|secret| (secret.name.as_str(), secret.sealed.as_ref().map_or(0, Vec::len))).collect();
     for &(name, bytes) in secrets {

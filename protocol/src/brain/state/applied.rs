@@ -133,6 +133,8 @@ pub(in crate::brain) enum Applied {
     },
     /// The setting or a run of the cluster's scheduled backup, or the recovery of a volume.
     ClusterBackup,
+    /// The ACME setting, or a machine's challenge types or orders.
+    Certificates,
     /// The cluster's settings for routes.
     RouteSettings,
     Secret,

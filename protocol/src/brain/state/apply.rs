@@ -136,6 +136,7 @@ impl State {
             Kind::BACKUP => self.read_backup(cx, owner, id, bytes),
             Kind::BACKUP_SETTING | Kind::BACKUP_RUN => self.read_cluster_backup(cx, owner, key, bytes),
             Kind::ROUTE_SETTINGS => self.read_route_settings(cx, owner, id, bytes),
+            Kind::ACME_SETTING | Kind::CHALLENGE_TYPES | Kind::ORDER => self.read_certificates(cx, owner, key, bytes),
             Kind::SECRET => self.read_secret(cx, owner, id, bytes),
             Kind::SEAL => self.read_seal(cx, owner, id, bytes),
             Kind::EVENT => self.read_event(cx, owner, id, value),

@@ -4,6 +4,7 @@
 //! only through the methods here.
 //!
 //! - `apply`: decodes each kind of record, updates the index and the documents, and returns what changed.
+//! - `certificates`: applies the records about the certificates of routes.
 //! - `claims`: applies claims.
 //! - `declared`: what the deployed apps say about a named volume.
 //! - `cluster_backups`: applies the records of the cluster's scheduled backup.
@@ -22,6 +23,7 @@
 
 mod applied;
 mod apply;
+mod certificates;
 mod claims;
 mod cluster_backups;
 mod declared;

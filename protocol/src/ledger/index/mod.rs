@@ -5,6 +5,7 @@
 
 pub(crate) mod awaited;
 pub(crate) mod backups;
+pub(crate) mod certificates;
 mod changes;
 pub(crate) mod cluster_backups;
 pub(crate) mod copies;
@@ -253,6 +254,8 @@ pub struct LedgerIndex {
     pub(crate) namespaces: Arc<Namespaces>,
     /// The scheduled backup of the cluster, and the recoveries of awaited volumes.
     pub(crate) cluster_backups: Arc<cluster_backups::ClusterBackups>,
+    /// The ACME setting, and the orders for the certificates of routes.
+    pub(crate) certificates: Arc<certificates::Certificates>,
     /// The measured use of the namespaces that have a disk limit.
     pub(crate) disk_uses: disk_use::DiskUses,
     pub stewardships: Table<AppId, Arc<BTreeMap<PeerId, Stewardship>>>,

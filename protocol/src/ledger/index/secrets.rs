@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{KeyId, PeerId};
+use crate::model::certificate::is_cluster_secret;
 use crate::model::namespace::unqualify;
 use crate::model::pool::sort_for_eviction;
 use crate::model::secret::{KeyMaintenance, SEALED_TO_MAX, Seal, Sealed, Secret};
@@ -56,9 +57,13 @@ impl Secrets {
 
     /// The cluster's TLS roots, each with its creation time.
     pub(crate) fn tls_roots(&self) -> impl Iterator<Item = (RootName, u64)> {
-        let names = self.secrets.range(ROOT_PREFIX.to_string()..).map(|(name, _)| name);
-        let names = names.take_while(|name| name.starts_with(ROOT_PREFIX));
-        names.filter_map(|name| Some((RootName::parse(name)?, self.get(name)?.at)))
+        self.with_prefix(ROOT_PREFIX).filter_map(|secret| Some((RootName::parse(&secret.name)?, secret.at)))
+    }
+
+    /// The secrets that are set and whose names start with `prefix`.
+    pub(crate) fn with_prefix(&self, prefix: &'static str) -> impl Iterator<Item = &Secret> {
+        let names = self.secrets.range(prefix.to_string()..).map(|(name, _)| name);
+        names.take_while(move |name| name.starts_with(prefix)).filter_map(|name| self.get(name))
     }
 
     /// The lowest timestamp that wins over every known record for this name.
@@ -147,7 +152,8 @@ impl Secrets {
             }
         }
         removed.sort();
-        sort_for_eviction(&mut removed, |(_, name)| unqualify(name).0);
+        // Removed certificates must not displace the removals of the default namespace.
+        sort_for_eviction(&mut removed, |(_, name)| if is_cluster_secret(name) { "" } else { unqualify(name).0 });
         let over = removed.len().saturating_sub(REMOVED_MAX);
         names.extend(removed.iter().take(over).map(|(_, name)| (*name).clone()));
         let current = self.current(members);

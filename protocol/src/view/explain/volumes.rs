@@ -6,6 +6,7 @@ use crate::base::ids::{AppId, KeyId, PeerId, VolumeId};
 use crate::base::time::rfc3339;
 use crate::brain::{resources, steward, volumes};
 use crate::membership::State;
+use crate::model::certificate::is_cluster_secret;
 use crate::model::cluster_backup::SECRET;
 use crate::model::container::unallowed;
 use crate::model::namespace::{cli_for, qualify, unqualify};
@@ -277,7 +278,7 @@ impl View<'_> {
             let name = self.local_name(&secret.name).filter(|name| registry_of(name).is_none() && *name != SECRET)?;
             Some(SecretRow { name: name.into(), set_at: rfc3339(secret.at), services: self.services_with_secret(name) })
         };
-        self.brain.index().secrets.iter().filter_map(row).collect()
+        self.brain.index().secrets.iter().filter(|secret| !is_cluster_secret(&secret.name)).filter_map(row).collect()
     }
 
     /// Whether a secret is set in the view's namespace.

@@ -1,0 +1,152 @@
+//! Writes the ACME setting, and the records of this machine's orders.
+
+use crate::base::codec::encode;
+use crate::base::time::rfc3339;
+use crate::brain::context::Urgency;
+use crate::brain::env::Env;
+use crate::effect::{Effect, Reply, RequestError};
+use crate::ledger::record::Kind;
+use crate::membership::State;
+use crate::model::certificate::{
+    AcmePolicy, AcmeSetting, BEGUN_MAX, CertificateChange, FEATURE, Failure, Order, OrderEnd, Orders, Running, Success,
+    one_line,
+};
+use crate::steward::certificates::{Candidate, Planner};
+use crate::wire::PROTOCOL_POOL;
+
+/// How long a minority waits before it orders new certificates, in ms.
+const CUT_OFF_MS: u64 = 300_000;
+/// The delay after a rate limit whose end the directory has not stated, in ms.
+const LIMITED_MS: u64 = 3_600_000;
+
+/// The decisions about orders, as this peer sees the cluster at the monotonic time `now_ms` and the cluster's time
+/// `at`. `None` unless ACME is enabled.
+pub(crate) fn planner(env: &Env, now_ms: u64, at: u64) -> Option<Planner<'_>> {
+    let (all, members, me) = (&*env.state.index().certificates, env.peers.members(), env.cx.me());
+    let policy = all.policy()?;
+    let candidate = |peer| Candidate { peer, is_eligible: env.assignment.is_eligible(&peer) };
+    // A peer that is cut off suspects all others before it marks the first one down.
+    let reached = members.live().filter(|peer| *peer == me || members.state(peer) == State::Alive).count();
+    Some(Planner {
+        policy,
+        all,
+        now: at,
+        live: members.live().map(candidate).collect(),
+        is_minority: 2 * reached <= members.known_count(),
+        is_newly_cut_off: 2 * reached <= members.expected_count(now_ms, CUT_OFF_MS),
+    })
+}
+
+/// Makes a change, and replies once it is durable.
+pub(in crate::brain) fn change_certificates(env: &mut Env, request: u64, change: CertificateChange) {
+    let at = env.majority_now().wall;
+    match change {
+        CertificateChange::Inspected(all) => {
+            env.inspections = all;
+            // Nothing is written, so a full disk must not delay the reply.
+            return env.cx.emit(Effect::Reply { request, reply: Ok(Reply::Done) });
+        }
+        CertificateChange::Set { user, policy } => {
+            if let Err(refusal) = set(env, &user, policy) {
+                return env.cx.emit(Effect::Reply { request, reply: Err(refusal) });
+            }
+        }
+        CertificateChange::CanAnswer(types) => {
+            env.write_and_apply(Kind::CHALLENGE_TYPES, "", Some(encode(&types)), Urgency::Now);
+        }
+        CertificateChange::Begin(order) => begin(env, at, order),
+        CertificateChange::Answer { host, key_authorization } => {
+            let mut own = own_orders(env, &host);
+            if let Some(running) = &mut own.running {
+                running.key_authorization = Some(one_line(&key_authorization));
+                write(env, &host, &own);
+            }
+        }
+        CertificateChange::End(order, how) => {
+            let text = end(env, at, &order.host, how);
+            text.into_iter().for_each(|text| env.note_in(&order.namespace, "certificate", order.app.clone(), text));
+        }
+        CertificateChange::Interrupted { host } => {
+            end(env, at, &host, OrderEnd::Failed("its peer stopped during the order".into()));
+        }
+        CertificateChange::Forget { host } => env.write_and_apply(Kind::ORDER, &host, None, Urgency::Ordinary),
+    }
+    env.cx.reply_when_durable(request, Reply::Done);
+}
+
+fn set(env: &mut Env, user: &str, policy: Option<AcmePolicy>) -> Result<(), RequestError> {
+    let old = env.state.index().certificates.setting().cloned().unwrap_or_default();
+    let text = match &policy {
+        Some(policy) => {
+            policy.fault().map_or(Ok(()), |(_, message)| Err(RequestError::Invalid(message)))?;
+            env.require_protocol(PROTOCOL_POOL, FEATURE)?;
+            format!("ACME with {} was enabled by {user}, who agreed to its terms", policy.directory)
+        }
+        None if old.policy.is_none() => return Ok(()),
+        None => format!("ACME was disabled by {user}"),
+    };
+    // As with the account's secret, the later of two concurrent changes wins.
+    let setting = AcmeSetting { policy, version: old.version.saturating_add(1).max(env.cx.now().wall) };
+    env.write_and_apply(Kind::ACME_SETTING, "", Some(encode(&setting)), Urgency::Now);
+    env.cx.note_here("certificate", "cluster", text);
+    Ok(())
+}
+
+fn begin(env: &mut Env, at: u64, order: Order) {
+    let Order { host, challenge, policy, namespace, is_renewal, .. } = order;
+    // The order must count as later than every known result, whatever the clocks say.
+    let last = planner(env, env.cx.now().ms, at).and_then(|planner| {
+        let failed = planner.last_failure(&host).map(|(_, failure)| failure.began_at);
+        failed.or(planner.last_success(&host).map(|(_, success)| success.began_at))
+    });
+    let began_at = last.map_or(at, |last| at.max(last + 1));
+    let mut own = Some(own_orders(env, &host)).filter(|own| own.directory == policy.directory).unwrap_or_default();
+    (own.directory, own.namespace, own.is_renewal) = (policy.directory, namespace, is_renewal);
+    own.running = Some(Running { began_at, challenge, key_authorization: None });
+    own.begun.push(began_at);
+    own.begun.drain(..own.begun.len().saturating_sub(BEGUN_MAX));
+    write(env, &host, &own);
+}
+
+/// Ends this machine's order. Returns the text of an event.
+fn end(env: &mut Env, at: u64, host: &str, how: OrderEnd) -> Option<String> {
+    let mut own = own_orders(env, host);
+    let Running { began_at, challenge, .. } = own.running.take()?;
+    let count = planner(env, env.cx.now().ms, at).map_or(0, |planner| planner.failures(host)).saturating_add(1);
+    let version = env.state.index().certificates.setting().map_or(0, |setting| setting.version);
+    let machine = env.state.machine_name(&env.cx.me());
+    let mut fail = |message: &str, is_challenge, refused_until| {
+        let (message, ended_at) = (one_line(message), at);
+        let text = format!("{machine} failed to obtain a certificate for {host} with {challenge}: {message}");
+        own.failure =
+            Some(Failure { began_at, ended_at, count, version, challenge, is_challenge, refused_until, message });
+        Some(text)
+    };
+    let text = match how {
+        OrderEnd::ChallengeFailed(message) => fail(&message, true, 0),
+        OrderEnd::Failed(message) => fail(&message, false, 0),
+        OrderEnd::Limited { message, retry_after_ms } => {
+            fail(&message, false, at.saturating_add(retry_after_ms.unwrap_or(LIMITED_MS)))
+        }
+        OrderEnd::Withdrawn => {
+            own.begun.pop();
+            None
+        }
+        OrderEnd::Issued { not_after } => {
+            (own.success, own.failure) = (Some(Success { began_at, challenge }), None);
+            own.first_issued = if own.is_renewal { own.first_issued } else { Some(at) };
+            let expiry = rfc3339(not_after);
+            Some(format!("{machine} obtained a certificate for {host} with {challenge}; it expires at {expiry}"))
+        }
+    };
+    write(env, host, &own);
+    text
+}
+
+fn own_orders(env: &Env, host: &str) -> Orders {
+    env.state.index().certificates.orders.get(&(host.to_string(), env.cx.me())).cloned().unwrap_or_default()
+}
+
+fn write(env: &mut Env, host: &str, orders: &Orders) {
+    env.write_and_apply(Kind::ORDER, host, Some(encode(orders)), Urgency::Now);
+}

@@ -1,0 +1,202 @@
+//! What this peer's daemon must do for the certificates of routes: read them, order them and delete them.
+
+use std::collections::BTreeMap;
+
+use super::View;
+use super::certificates::{CertificateSource, Host};
+use crate::base::ids::{PeerId, rendezvous};
+use crate::model::certificate::{
+    AUTHORITY_PREFIX, ChallengeAnswer, ChallengeTypes, HOST_PREFIX, Order, Orders, is_private,
+};
+use crate::steward::certificates::{Next, Planner, WEEK};
+
+/// How long a peer with other members waits after its start, so that its ledger can catch up, in ms.
+const START_MS: u64 = 3_000;
+/// The longest time without a look at the clock, in ms.
+const DELAY_MS_MAX: u64 = 60_000;
+/// How long an order is announced before it is placed, in ms. Peers that disagree about the machines learn of each
+/// other's orders in that time.
+const ANNOUNCE_MS: u64 = 1_000;
+/// The number of certificates without a route that stay until they expire. Further ones go once they are a week old.
+const UNUSED_MAX: usize = 256;
+/// The maximum number of machines that are asked for the answer to an unknown challenge.
+const ASKED_MAX: usize = 4;
+
+/// What the proxy must present, and the secrets that hold it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CertificateNeeds {
+    /// The served hosts.
+    pub hosts: BTreeMap<String, CertificateSource>,
+    /// The stored names of the secrets with certificates, each with its timestamp.
+    pub secrets: BTreeMap<String, u64>,
+    /// The name of the secret with the cluster's authority.
+    pub authority: Option<String>,
+    pub answers: Vec<ChallengeAnswer>,
+    /// The cluster's time, in ms since the Unix epoch.
+    pub now: u64,
+}
+
+/// The changes that this peer must make.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CertificateWork {
+    /// The orders to announce now.
+    pub orders: Vec<Order>,
+    /// The time between the announcement of an order and [`View::may_place`], in ms.
+    pub announce_ms: u64,
+    /// The hosts for which this machine's records show an order.
+    pub running: Vec<String>,
+    /// The hosts whose orders this machine can forget.
+    pub forgotten: Vec<String>,
+    /// The secrets to remove.
+    pub obsolete: Vec<String>,
+    pub creates_authority: bool,
+    /// Whether the machine must publish its challenge types.
+    pub publishes_types: bool,
+    /// The time after which there may be work although nothing has changed, in ms.
+    pub delay_ms: Option<u64>,
+}
+
+impl<'a> View<'a> {
+    /// The name of the secret with the cluster's authority. Of two that were created in a partition, the older stays.
+    pub fn authority(&self) -> Option<&'a str> {
+        let all = self.brain.index().secrets.with_prefix(AUTHORITY_PREFIX);
+        all.min_by_key(|secret| (secret.at, &secret.name)).map(|secret| secret.name.as_str())
+    }
+
+    /// The live machine that creates the authority and removes obsolete certificates.
+    pub fn certificate_keeper(&self) -> PeerId {
+        self.brain.members().live().max_by_key(|peer| rendezvous(0, peer.ring())).unwrap_or(self.brain.me())
+    }
+
+    /// The certificates that the daemon must read or issue.
+    pub fn certificate_needs(&self) -> CertificateNeeds {
+        let hosts: BTreeMap<String, CertificateSource> =
+            self.certified_hosts().into_iter().map(|(name, host)| (name, host.source)).collect();
+        let stored = &self.brain.index().secrets;
+        let of_users = hosts.values().filter_map(|source| match source {
+            CertificateSource::Secret(name) => stored.get(name),
+            _ => None,
+        });
+        let secrets = stored.with_prefix(HOST_PREFIX).chain(of_users);
+        CertificateNeeds {
+            secrets: secrets.map(|secret| (secret.name.clone(), secret.at)).collect(),
+            hosts,
+            authority: self.authority().map(String::from),
+            answers: self.brain.index().certificates.orders.iter().filter_map(|one| self.answer_of(one)).collect(),
+            now: self.cluster_time(),
+        }
+    }
+
+    /// The answer in a live machine's record of a host's orders.
+    fn answer_of(&self, ((host, owner), orders): (&(String, PeerId), &Orders)) -> Option<ChallengeAnswer> {
+        let key_authorization = orders.running.as_ref()?.key_authorization.clone()?;
+        self.is_up_now(owner).then(|| ChallengeAnswer { host: host.clone(), key_authorization })
+    }
+
+    /// The answers to a host's challenges that this peer knows.
+    pub fn challenge_answers(&self, host: &str) -> Vec<ChallengeAnswer> {
+        let all = self.brain.index().certificates.orders_of(host);
+        all.filter_map(|(owner, orders)| self.answer_of((&(host.into(), owner), orders))).collect()
+    }
+
+    /// The other machines that are most likely to be ordering a host's certificate. This peer may not have received
+    /// the order, the route or even the ACME setting yet.
+    pub fn likely_orderers(&self, host: &str) -> Vec<PeerId> {
+        let mut peers: Vec<PeerId> = match self.planner() {
+            Some(planner) => {
+                let (mut ranking, running) = (planner.ranking(host), planner.running(host).map(|(owner, _)| owner));
+                ranking.sort_by_key(|peer| Some(*peer) != running);
+                ranking
+            }
+            None => self.brain.members().live().take(ASKED_MAX + 1).collect(),
+        };
+        peers.retain(|peer| *peer != self.brain.me() && !is_private(host));
+        peers.truncate(ASKED_MAX);
+        peers
+    }
+
+    /// Whether this machine's announced order is still needed, and no other machine has announced one earlier.
+    pub fn may_place(&self, order: &Order) -> bool {
+        let hosts = self.certified_hosts();
+        let Some(planner) = self.planner().filter(|planner| *planner.policy == order.policy) else { return false };
+        let host = hosts.get(&order.host).filter(|host| host.source == CertificateSource::Acme);
+        let own = planner.running(&order.host).filter(|(owner, _)| *owner == self.brain.me());
+        let need = host.and_then(|host| self.need(&order.host, host));
+        need.zip(own).is_some_and(|(need, (_, own))| planner.obstacle(&need, Some(own.began_at)).is_none())
+    }
+
+    /// The work of this peer, whose machine can answer the challenges of `types`.
+    pub fn certificate_work(&self, types: &ChallengeTypes) -> CertificateWork {
+        let (index, me, hosts) = (self.brain.index(), self.brain.me(), self.certified_hosts());
+        let own = || index.certificates.orders.iter().filter(move |((_, owner), _)| *owner == me);
+        let (planner, has_secrets) = (self.planner(), index.secrets.with_prefix(HOST_PREFIX).next().is_some());
+        let has_others = self.brain.members().known_count() > 1;
+        let mut work = CertificateWork {
+            announce_ms: if has_others { ANNOUNCE_MS } else { 0 },
+            running: own().filter(|(_, orders)| orders.running.is_some()).map(|((host, _), _)| host.clone()).collect(),
+            publishes_types: (planner.is_some() || !hosts.is_empty())
+                && index.certificates.challenge_types.get(&me) != Some(types),
+            delay_ms: (!hosts.is_empty() || has_secrets || own().next().is_some()).then_some(DELAY_MS_MAX),
+            ..CertificateWork::default()
+        };
+        let age_ms = index.machines.get(&me).map_or(0, |machine| self.now.wall.abs_diff(machine.life_since));
+        if has_others && age_ms < START_MS {
+            work.delay_ms = work.delay_ms.map(|_| START_MS - age_ms);
+            return work;
+        }
+        planner.iter().for_each(|planner| self.add_orders(&mut work, planner, &hosts));
+        let now = self.cluster_time();
+        for ((host, _), orders) in own().filter(|(_, orders)| orders.running.is_none()) {
+            // The last success tells the renewal which challenge works.
+            let last = planner.as_ref().filter(|_| hosts.contains_key(host)).and_then(|one| one.last_success(host));
+            if last.is_none_or(|(owner, _)| owner != me) && orders.begun.iter().all(|at| now.abs_diff(*at) > WEEK) {
+                work.forgotten.push(host.clone());
+            }
+        }
+        let needs_authority = hosts.values().any(|host| host.source == CertificateSource::Authority);
+        if (needs_authority || has_secrets || self.authority().is_some()) && self.certificate_keeper() == me {
+            work.creates_authority = needs_authority && self.authority().is_none();
+            work.obsolete = self.obsolete_certificates(&hosts);
+        }
+        work
+    }
+
+    fn add_orders(&self, work: &mut CertificateWork, planner: &Planner<'a>, hosts: &BTreeMap<String, Host<'a>>) {
+        for (host, next) in self.order_plan(planner, hosts) {
+            match next {
+                Next::Order { by, challenge, is_renewal } if by == self.brain.me() => {
+                    let (app, policy) = (hosts[host].app, planner.policy.clone());
+                    let (host, namespace, app) = (host.into(), app.namespace.clone(), app.name.clone());
+                    work.orders.push(Order { host, challenge, policy, namespace, app, is_renewal });
+                }
+                Next::Renew(at) | Next::Retry(at) | Next::Limited(_, at) => {
+                    work.delay_ms = work.delay_ms.min(Some(at.saturating_sub(planner.now)));
+                }
+                _ => {}
+            }
+        }
+        work.orders.sort_by_key(|order| !order.is_renewal);
+    }
+
+    /// The authorities that have lost, and the certificates that no route is likely to need again. A route that is
+    /// removed and deployed again finds its certificate.
+    fn obsolete_certificates(&self, hosts: &BTreeMap<String, Host<'a>>) -> Vec<String> {
+        let (secrets, now, authority) = (&self.brain.index().secrets, self.cluster_time(), self.authority());
+        let is_used = |name: &str| {
+            name.strip_prefix(HOST_PREFIX)
+                .and_then(|host| hosts.get(host))
+                .is_some_and(|host| host.source == CertificateSource::Acme)
+        };
+        let mut unused: Vec<_> = secrets.with_prefix(HOST_PREFIX).filter(|secret| !is_used(&secret.name)).collect();
+        unused.sort_by_key(|secret| secret.at);
+        let surplus = unused.len().saturating_sub(UNUSED_MAX);
+        let old = unused.into_iter().enumerate().filter(|(place, secret)| {
+            self.inspected(&secret.name).is_some_and(|held| !held.as_ref().is_ok_and(|held| now < held.not_after))
+                || *place < surplus && now.saturating_sub(secret.at) > WEEK
+        });
+        let lost = secrets.with_prefix(AUTHORITY_PREFIX).filter(|secret| Some(secret.name.as_str()) != authority);
+        old.map(|(_, secret)| secret).chain(lost).map(|secret| secret.name.clone()).collect()
+    }
+}
