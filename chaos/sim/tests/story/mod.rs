@@ -3,6 +3,7 @@
 mod autoscale;
 mod awards;
 mod backup;
+mod certificates;
 mod clones;
 mod corruption;
 mod disk_quotas;
