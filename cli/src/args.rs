@@ -52,7 +52,7 @@ pub use machines::{AddMachine, Invite, InviteAction, Machine};
 pub use man::write_man_pages;
 pub use namespaces::{Namespace, NamespaceSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};
-pub use routes::{Route, RouteConfig};
+pub use routes::{Acme, Route, RouteConfig};
 pub use run::{Gpus, Run};
 pub use scheduling::{Explain, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};

@@ -1,6 +1,8 @@
 //! Arguments of `rialto route`.
 
-use clap::Subcommand;
+use std::path::PathBuf;
+
+use clap::{Args as Group, Subcommand};
 
 /// List routes, and manage their settings and certificates.
 #[derive(Debug, Subcommand)]
@@ -18,6 +20,19 @@ pub enum Route {
     /// Show or change the cluster's settings for routes.
     #[command(after_help = "Examples:\n  rialto route config\n  rialto route config --domain apps.example.com")]
     Config(RouteConfig),
+    /// Enable, show or disable the ordering of certificates through ACME.
+    ///
+    /// Without options, it shows the setting and the challenges that the machines can answer.
+    #[command(after_help = "\
+Examples:
+  rialto route acme --directory letsencrypt --contact admin@example.com --agree-terms
+  rialto route acme --retry")]
+    Acme(Acme),
+    /// Print the certificate of the cluster's authority for private names.
+    ///
+    /// The authority signs only names in `.internal`, `.test`, `.localhost` and `.home.arpa`.
+    #[command(after_help = "Example:\n  rialto route root > rialto-root.crt")]
+    Root,
 }
 
 #[derive(Debug, clap::Args)]
@@ -34,4 +49,26 @@ pub struct RouteConfig {
     /// Log no request; this is the initial setting.
     #[arg(long, conflicts_with = "access_log")]
     pub no_access_log: bool,
+}
+
+#[derive(Debug, Default, Group)]
+pub struct Acme {
+    /// URL of the ACME directory, `letsencrypt` or `letsencrypt-staging`.
+    #[arg(long, value_name = "URL", requires = "contact")]
+    pub directory: Option<String>,
+    /// Email address for the account.
+    #[arg(long, value_name = "MAIL", requires = "directory")]
+    pub contact: Option<String>,
+    /// Agree to the authority's terms of service.
+    #[arg(long, requires = "directory")]
+    pub agree_terms: bool,
+    /// File with the root certificate of a private directory's HTTPS server.
+    #[arg(long, value_name = "FILE", requires = "directory")]
+    pub root: Option<PathBuf>,
+    /// Retry the failed orders now, as far as the rate limits allow.
+    #[arg(long, conflicts_with_all = ["directory", "contact", "agree_terms", "root", "disable"])]
+    pub retry: bool,
+    /// Stop ordering and renewing certificates, and delete the account's key.
+    #[arg(long, conflicts_with_all = ["directory", "contact", "agree_terms", "root"])]
+    pub disable: bool,
 }

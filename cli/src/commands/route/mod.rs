@@ -1,16 +1,20 @@
 //! `rialto route`. Each submodule implements a subcommand.
 
+mod certificates;
 mod config;
 mod ls;
 
 use rialto_client::Client;
 
+pub(super) use self::certificates::certificate_notes;
 use crate::args::Route;
 use crate::exit::Failure;
 use crate::output::Output;
 
 pub async fn route(client: &Client, out: Output, action: Route) -> Result<(), Failure> {
     match action {
+        Route::Acme(options) => certificates::acme(client, out, options).await,
+        Route::Root => certificates::root(client, out).await,
         Route::Config(args) => config::config(client, out, args).await,
         Route::Ls { all_namespaces } => ls::ls(client, out, all_namespaces).await,
     }
