@@ -1,7 +1,7 @@
 //! Events: the inputs of a brain.
 
 use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, MoveId, PeerId, TokenId, VolumeId};
-use crate::base::injected_bug::CopyBug;
+use crate::base::injected_bug::{CopyBug, SleepBug};
 use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
 use crate::model::access::Scope;
@@ -16,6 +16,7 @@ use crate::model::secret::{Seal, Secret};
 use crate::model::snapshots::SnapshotRecord;
 use crate::model::tls::TlsListener;
 use crate::model::token::{Authority, Grant, TokenBody};
+use crate::model::traffic::Traffic;
 use crate::model::volume_move::TransferReport;
 use crate::model::volume_scan::VolumeScan;
 use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
@@ -68,6 +69,17 @@ pub enum Input {
     /// Injects a bug for the simulator: a route is served although its host belongs to another namespace.
     #[doc(hidden)]
     IgnoreHostOwners,
+    #[doc(hidden)]
+    InjectSleepBug(SleepBug),
+    /// What this machine's proxy has seen since the previous sample. The driver takes one every
+    /// [`SAMPLE_MS`](crate::model::traffic::SAMPLE_MS) while [a service needs it](crate::view::View::sampled_services). It is
+    /// empty if the machine has no proxy.
+    Traffic(Vec<Traffic>),
+    /// This machine's proxy holds a request for a service. The driver repeats this for as long as it does.
+    Demand {
+        app: AppId,
+        service: String,
+    },
 }
 
 /// Any request from a client to a brain. [`Request`] is closed, so a new request is a variant here.

@@ -87,6 +87,10 @@ pub fn check(spec: &AppSpec) -> Result<(), SpecFault> {
     if let Some(DependencyFault { service, message, .. }) = spec.dependency_fault() {
         return Err(SpecFault::new(format!("spec.services.{}.depends_on", short(&service)), message));
     }
+    if let Some((service, key, message)) = spec.traffic_fault() {
+        let parent = if key == "autoscale" { "" } else { "metadata.options." };
+        return Err(SpecFault::new(format!("spec.services.{}.{parent}{key}", short(service)), message));
+    }
     let tasks: u64 = spec.services.values().map(|service| u64::from(service.most_replicas())).sum();
     if tasks > u64::from(REPLICAS_MAX) {
         return Err(SpecFault::new("spec.services", format!("{tasks} tasks exceed the limit of {REPLICAS_MAX}")));

@@ -10,6 +10,9 @@ use super::ErrorBody;
 /// The `where` of the error that ends a wait because a job that a service depends on has failed.
 pub const FAILED_DEPENDENCY: &str = "depends_on";
 
+/// The state of a replica whose service sleeps. It has no task, and counts as ready.
+pub const SLEEPING: &str = "sleeping";
+
 /// The response of `GET /v1/tasks?app=&service=&all=true`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Tasks {
@@ -49,7 +52,7 @@ pub struct TaskRow {
     pub slot: String,
     /// The machine's name.
     pub machine: Option<String>,
-    /// The task's state, as `rialto ps` shows it.
+    /// The task's state, as `rialto ps` shows it. It is `sleeping` for each replica of a service that sleeps.
     pub state: String,
     /// The task's IP address, or its machine's if it uses the host network.
     pub address: Option<String>,

@@ -84,6 +84,9 @@ pub struct TypedStatus {
     /// The scheduled backup of the cluster, if there is one and the caller is a cluster administrator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<ClusterBackupStatus>,
+    /// The number of services that sleep. Their replicas are neither running nor pending.
+    #[serde(default, skip_serializing_if = "crate::base::codec::is_default")]
+    pub services_sleeping: u32,
 }
 
 /// The warning that replacements are held back after a mass failure.
@@ -106,11 +109,13 @@ struct ReceivedStatus {
     volume_backups: Vec<super::VolumeBackupStatus>,
     #[serde(default)]
     backup: Option<ClusterBackupStatus>,
+    #[serde(default)]
+    services_sleeping: u32,
 }
 
 impl From<ReceivedStatus> for TypedStatus {
-    fn from(ReceivedStatus { status, hold, volume_backups, backup }: ReceivedStatus) -> Self {
-        Self { hold: hold.or_else(|| find_legacy_hold(&status)), status, volume_backups, backup }
+    fn from(ReceivedStatus { status, hold, volume_backups, backup, services_sleeping }: ReceivedStatus) -> Self {
+        Self { hold: hold.or_else(|| find_legacy_hold(&status)), status, volume_backups, backup, services_sleeping }
     }
 }
 

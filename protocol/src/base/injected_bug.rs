@@ -118,6 +118,16 @@ pub enum CopyBug {
     DropEarly,
 }
 
+/// A bug in the decisions about services that sleep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SleepBug {
+    /// A request does not wake a service.
+    IgnoreDemand,
+    /// A steward that gets no reports puts a service to sleep without asking the machines.
+    TrustSilence,
+}
+
 // Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::InjectedBug as Plant;

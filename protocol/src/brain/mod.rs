@@ -87,6 +87,7 @@ use crate::effect::{Effect, Output};
 use crate::event::{ClientRequest, Event, Input};
 use crate::ledger::record::Stored;
 use crate::membership::{Membership, Tuning};
+use crate::model::traffic::Traffic;
 use crate::wire::{PROTOCOL, PROTOCOL_SAFETY, PeerMessage};
 pub use cluster::tls::TlsRoots;
 pub use repair::{LedgerRepair, RepairError};
@@ -284,6 +285,23 @@ impl Brain {
             }
             Input::Peer { from, message: PeerMessage::Message(message), verified } => {
                 Event::Received { from, message, verified }
+            }
+            Input::Peer { from, message: PeerMessage::Traffic(message), .. } => {
+                dispatch::traffic_received(&mut self.env, &self.agent, &mut self.steward, from, message);
+                Event::Woke
+            }
+            Input::Traffic(samples) => {
+                self.agent.proxy_sampled(&mut self.env, samples);
+                self.steward.resize_by_traffic(&mut self.env);
+                Event::Woke
+            }
+            Input::Demand { app, service } => {
+                self.agent.report_traffic(&mut self.env, vec![Traffic::of(app, service)]);
+                Event::Woke
+            }
+            Input::InjectSleepBug(bug) => {
+                self.env.cx.sleep_bug = Some(bug);
+                Event::Woke
             }
             Input::Request { id, request: ClientRequest::Request(request) } => Event::Request { id, request },
             Input::Volumes(scan) => {

@@ -6,7 +6,7 @@ use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::Node;
 use crate::model::ServiceSpec;
-use crate::model::autoscale::{Autoscale, CPU_PERCENT_DEFAULT, CPU_PERCENT_MAX, SCALE_DOWN_DELAY_MS_MAX};
+use crate::model::autoscale::{Autoscale, CPU_PERCENT_DEFAULT, CPU_PERCENT_MAX, REQUESTS_MAX, SCALE_DOWN_DELAY_MS_MAX};
 use crate::model::limits::REPLICAS_MAX;
 
 /// A number without a percent sign is a percentage from this value on. A smaller one may be meant as a factor.
@@ -32,20 +32,32 @@ fn policy(reader: &mut Reader, node: Node, path: &str) -> Option<Autoscale> {
         level.get(key).map(|entry| reader.value(&entry.value, &join(path, key), read))
     };
     let (min, max, cpu) = (number("min", replicas), number("max", replicas), number("cpu", cpu_percent));
+    let requests = number("requests", requests);
+    let idle_ms = level.get("idle").and_then(|entry| reader.value(&entry.value, &join(path, "idle"), duration));
     let delay = level.get("scale_down_delay");
     let delay = delay.and_then(|entry| reader.value(&entry.value, &join(path, "scale_down_delay"), delay_ms));
     if max.is_none() {
         reader.error_with_hint(place, path, "max is required", Some("use {min: 2, max: 10, cpu: 70%}".into()));
     }
-    let policy = Autoscale::new(min.unwrap_or(Some(1))?, max??, cpu.unwrap_or(Some(CPU_PERCENT_DEFAULT))?);
-    Some(Autoscale { scale_down_delay_ms: delay, ..policy })
+    let (requests, cpu_default) = match requests {
+        Some(requests) => (Some(requests?), 0),
+        None => (None, CPU_PERCENT_DEFAULT),
+    };
+    let policy = Autoscale::new(min.unwrap_or(Some(1))?, max??, cpu.unwrap_or(Some(cpu_default))?);
+    Some(Autoscale { scale_down_delay_ms: delay, requests, idle_ms, ..policy })
 }
 
 fn replicas(text: &str) -> Result<u32, String> {
     match text.parse::<u32>() {
-        Ok(count @ 1..=REPLICAS_MAX) => Ok(count),
-        Ok(0) => Err("a service cannot autoscale to 0 replicas, because it needs a task to measure; use 1".into()),
-        _ => Err(format!("invalid number of replicas '{}'; expected 1 to {REPLICAS_MAX}", shown(text))),
+        Ok(count @ 0..=REPLICAS_MAX) => Ok(count),
+        _ => Err(format!("invalid number of replicas '{}'; expected 0 to {REPLICAS_MAX}", shown(text))),
+    }
+}
+
+fn requests(text: &str) -> Result<u32, String> {
+    match text.parse::<u32>() {
+        Ok(count @ 1..=REQUESTS_MAX) => Ok(count),
+        _ => Err(format!("invalid number of requests '{}'; expected 1 to {REQUESTS_MAX}", shown(text))),
     }
 }
 
@@ -116,7 +128,11 @@ mod tests {
         for (options, extension, column, message) in [
             ("", "autoscale: {min: 2}", 27, "max is required"),
             ("", "autoscale: {min: 3, max: 2}", 27, "less than min"),
-            ("", "autoscale: {min: 0, max: 2}", 33, "autoscale to 0"),
+            ("", "autoscale: {min: 0, max: 2}", 27, "needs a route"),
+            ("", "autoscale: {min: 0, max: 0}", 27, "max must be at least 1"),
+            ("", "autoscale: {max: 2, idle: 1m}", 27, "set min: 0"),
+            ("", "autoscale: {max: 2, requests: 0}", 46, "invalid number of requests"),
+            ("", "autoscale: {max: 2, requests: 5}", 27, "needs a route"),
             ("", "autoscale: {max: 2, cpu: 1}", 41, "1% or 100%"),
             ("", "autoscale: {max: 2, scale_down_delay: 2d}", 54, "exceeds one day"),
             ("", "autoscale: true", 27, "expected a mapping"),

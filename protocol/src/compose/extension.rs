@@ -88,6 +88,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         let read = |text: &str| text.parse::<u32>().map_err(|_| format!("invalid number of tasks '{}'", shown(text)));
         service.rollout.canary = reader.value(&entry.value, &join(path, "canary"), read).unwrap_or(0);
     }
+    super::traffic::read(reader, &mut level, path, service);
     if let Some(entry) = level.remove("max_unavailable") {
         let read =
             |text: &str| text.parse::<u32>().map_err(|_| format!("invalid number of replicas '{}'", shown(text)));

@@ -58,6 +58,7 @@ mod shell_words;
 mod sidecar;
 mod static_addresses;
 mod suggest;
+mod traffic;
 mod tree;
 mod unused;
 mod volumes;

@@ -317,6 +317,7 @@ impl<'a> Reader<'a> {
         self.check_service_count(place, entries.len());
         let renamed = names::services(self, &mut entries);
         let sidecars = sidecar::places(&entries);
+        let traffic = super::traffic::places(&entries);
         let addresses = StaticAddresses::of(&entries);
         let mut services: BTreeMap<String, ServiceSpec> = BTreeMap::new();
         for Entry { key: name, at, value } in entries {
@@ -337,6 +338,7 @@ impl<'a> Reader<'a> {
         // This step copies names between services, so they must be valid.
         if self.problems.is_empty() {
             networks::connect(&mut services);
+            super::traffic::check(self, &traffic, &mut services);
         }
         renamed.add_aliases(&mut services);
         let tasks: u64 = services.values().map(|service| u64::from(service.most_replicas())).sum();

@@ -87,6 +87,7 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     if service.ports.is_empty() {
         service.ports = vec![PortSpec { protocol: "tcp".into(), ..PortSpec::default() }];
     }
+    let pauses = super::traffic::asks_for_pause(level.get("deploy"));
     let mut has_replicas = false;
     if let Some(entry) = level.remove("deploy")
         && !matches!(entry.value.value, Value::Null)
@@ -119,6 +120,9 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     super::docker_socket::read(reader, &mut level, at, path, &mut service.container.mounts);
     if let Some(entry) = level.remove("x-rialto") {
         extension::read(reader, entry.value, &join(path, "x-rialto"), &mut service, has_restart);
+    }
+    if pauses {
+        super::traffic::pause_on_errors(&mut service);
     }
     super::protection::of_service(reader, &mut service);
     super::replicas::find_templates(reader, at, path, &mut service);

@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::limits::REPLICAS_MAX;
+use super::placement::TIME_MS_MAX;
 use super::resources::CPU_MILLIS;
 use super::{AppSpec, Mode, ServiceSpec, Singleton};
 
@@ -11,7 +12,9 @@ use super::{AppSpec, Mode, ServiceSpec, Singleton};
 pub(crate) const CPU_PERCENT_DEFAULT: u32 = 80;
 /// The highest target. A task without a CPU limit can use more than it has reserved.
 pub(crate) const CPU_PERCENT_MAX: u32 = 1_000;
-/// The size stays as it is while the CPU use is within this percentage of the target.
+/// The highest target for the concurrent requests of a task.
+pub(crate) const REQUESTS_MAX: u32 = 1_000_000;
+/// The size stays as it is while the load is within this percentage of the target.
 pub(crate) const TOLERANCE_PERCENT: u64 = 10;
 /// The default time for which the load must stay low before a service shrinks, in ms.
 const SCALE_DOWN_DELAY_MS: u64 = 300_000;
@@ -61,15 +64,21 @@ impl Autoscale {
 
     /// Returns an error message if the policy is invalid.
     fn fault(&self) -> Option<String> {
-        let Self { min, max, cpu_percent, .. } = *self;
-        Some(if min == 0 {
-            "min must be at least 1, because a service without tasks has no CPU use to measure".into()
+        let Self { min, max, cpu_percent, requests, .. } = *self;
+        Some(if max == 0 {
+            "max must be at least 1".into()
         } else if max < min {
             format!("max ({max}) must not be less than min ({min})")
         } else if max > REPLICAS_MAX {
             format!("max ({max}) exceeds the limit of {REPLICAS_MAX} replicas")
-        } else if !(1..=CPU_PERCENT_MAX).contains(&cpu_percent) {
+        } else if cpu_percent > CPU_PERCENT_MAX || cpu_percent == 0 && requests.is_none() {
             format!("the CPU target ({cpu_percent}%) must be from 1% to {CPU_PERCENT_MAX}%")
+        } else if requests.is_some_and(|requests| !(1..=REQUESTS_MAX).contains(&requests)) {
+            format!("the target for requests must be from 1 to {REQUESTS_MAX}")
+        } else if self.idle_ms.is_some() && min > 0 {
+            "idle applies only to a service that sleeps; set min: 0".into()
+        } else if self.idle_ms.is_some_and(|ms| ms > TIME_MS_MAX) {
+            "the idle time cannot exceed 30 days".into()
         } else if self.down_delay_ms() > SCALE_DOWN_DELAY_MS_MAX {
             "the scale-down delay cannot exceed one day".into()
         } else {
@@ -99,7 +108,10 @@ impl ServiceSpec {
             (self.is_batch(), "a job cannot autoscale, because its tasks run to completion; set restart: always"),
             (self.mode == Mode::Global, "a global service cannot autoscale, because it has one task on each machine"),
             (self.gang, "a gang cannot autoscale, because its tasks start together"),
-            (self.singleton != Singleton::No, "a strict singleton cannot autoscale, because it has only one task"),
+            (
+                self.singleton != Singleton::No && (policy.min, policy.max) != (0, 1),
+                "a strict singleton cannot autoscale, because it has only one task; to let it sleep, set min: 0 and max: 1",
+            ),
         ];
         let conflict = conflicts.into_iter().find(|(applies, _)| *applies);
         conflict.map(|(_, message)| message.to_string()).or_else(|| policy.fault())

@@ -94,6 +94,11 @@ pub struct TaskOptions {
     /// Marks the task in which a peer runs restic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupTask>,
+    /// Makes the first health checks follow each other closely, because requests wait for the task. Its machine sets this
+    /// for a service that can sleep, so it is not part of a revision.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub eager_checks: bool,
     /// Lets tests give the options another value than the default.
     #[cfg(test)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]

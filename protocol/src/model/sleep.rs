@@ -1,10 +1,15 @@
 //! Services that sleep: which services can, and the record that says which do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::{AppSpec, ServiceSpec};
+
+/// The default time without requests after which a routed service sleeps, in ms.
+const IDLE_MS: u64 = 600_000;
+/// The shortest such time, in ms. Proxies are sampled only once a second.
+const IDLE_MS_MIN: u64 = 3_000;
 
 /// The value of a `sleep` record. Its key is the app.
 ///
@@ -20,7 +25,17 @@ pub(crate) struct SleepRecord {
 impl ServiceSpec {
     /// Whether the service sleeps while it is idle. A stopped service does not, so nothing can wake it.
     pub(crate) fn can_sleep(&self) -> bool {
-        self.replicas > 0 && self.autoscale.is_some_and(|policy| policy.min == 0)
+        self.replicas > 0 && self.scales_to_zero()
+    }
+
+    pub(crate) fn scales_to_zero(&self) -> bool {
+        self.autoscale.is_some_and(|policy| policy.min == 0)
+    }
+
+    /// The time without use after which the service sleeps, in ms.
+    pub(crate) fn idle_ms(&self, is_routed: bool) -> u64 {
+        let idle_ms = self.autoscale.and_then(|policy| policy.idle_ms);
+        if is_routed { idle_ms.unwrap_or(IDLE_MS).max(IDLE_MS_MIN) } else { idle_ms.unwrap_or(0) }
     }
 }
 
@@ -33,5 +48,50 @@ impl AppSpec {
     /// Whether a service can sleep, alone or with its owner.
     pub(crate) fn can_sleep(&self, name: &str) -> bool {
         self.services.get(self.leader(name)).is_some_and(ServiceSpec::can_sleep)
+    }
+
+    /// The services that get requests, themselves or through a sidecar.
+    pub(crate) fn routed_leaders(&self) -> BTreeSet<&str> {
+        self.services.iter().filter(|(_, service)| service.gets_requests()).map(|(name, _)| self.leader(name)).collect()
+    }
+
+    /// The services that `dependents` need, directly or through others, each with one such dependent. A service and its
+    /// sidecars count as one.
+    pub(crate) fn needed_by<'a>(&'a self, dependents: impl Iterator<Item = &'a str>) -> BTreeMap<&'a str, &'a str> {
+        let mut needs: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (name, service) in &self.services {
+            let (leader, others) = (self.leader(name), &service.container.network.shared_with);
+            let needed = service.depends_on.keys().chain(others).map(|other| self.leader(other));
+            needs.entry(leader).or_default().extend(needed.filter(|other| *other != leader));
+        }
+        let mut open: Vec<(&str, &str)> = dependents.map(|name| (self.leader(name), name)).collect();
+        let mut found = BTreeMap::new();
+        while let Some((name, dependent)) = open.pop() {
+            for needed in needs.remove(name).into_iter().flatten() {
+                found.entry(needed).or_insert(dependent);
+                open.push((needed, dependent));
+            }
+        }
+        found
+    }
+
+    /// Finds a service with `min: 0` that nothing could wake, or that could never sleep. Returns it and an error message.
+    pub(super) fn sleep_fault(&self, routed: &BTreeSet<&str>) -> Option<(&str, String)> {
+        let names = || self.services.keys().map(String::as_str);
+        let is_sleeper = |name: &str| self.services.get(self.leader(name)).is_some_and(ServiceSpec::scales_to_zero);
+        let mut unrouted =
+            names().filter(|name| self.services[*name].scales_to_zero() && !routed.contains(name)).peekable();
+        unrouted.peek()?;
+        let always = self.needed_by(names().filter(|name| !is_sleeper(name) && !self.services[*name].is_batch()));
+        let at_times = self.needed_by(names());
+        unrouted.find_map(|name| match always.get(name) {
+            Some(dependent) => Some((name, format!("{name} could never sleep, because {dependent} depends on it and never sleeps"))),
+            None if at_times.contains_key(name) => None,
+            None => {
+                let message = "min: 0 needs a route, because only a request wakes a service; add x-rialto.routes, or name \
+                               the service in depends_on of one that sleeps";
+                Some((name, message.into()))
+            }
+        })
     }
 }

@@ -32,6 +32,8 @@ pub(crate) struct Readiness {
     pub at_quota: bool,
     /// Whether that happened although no task of the service is about to free its resources.
     pub crowded: bool,
+    /// The cause of the failure, if the new revision has exceeded its limit on 5xx responses.
+    pub errors: Option<String>,
     /// The reasons from the auctions, once the shortage has lasted long enough to give up start-first.
     pub shortage: Option<String>,
 }

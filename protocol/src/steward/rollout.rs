@@ -196,7 +196,9 @@ pub(super) fn step_with(input: RolloutInput<'_>, readiness: &Readiness, prepare:
     let obstacle = readiness.obstacle();
     let stop_first = held.filter(|held| held.is_on()).and_then(|held| held.stop_first.clone());
     let began = began(input.progress, revision, now);
-    let (to, phase, word, reason) = (revision, Phase::Going, continuing_command(order, held), None);
+    // A rollback may carry its cause.
+    let reason = held.filter(|held| held.back && held.phase == Phase::Going).and_then(|held| held.reason.clone());
+    let (to, phase, word) = (revision, Phase::Going, continuing_command(order, held));
     let mut progress = Progress {
         from,
         to,
@@ -244,9 +246,18 @@ pub(super) fn step_with(input: RolloutInput<'_>, readiness: &Readiness, prepare:
     let is_proven = back || from == revision;
     let has_canaries = spec.rollout.canary > 0 && !is_proven && word.is_none();
     let canaries = if has_canaries { spec.rollout.canary } else { u32::MAX };
+    let error_limit = spec.options().error_limit.filter(|_| !is_proven);
+    let errors = error_limit.and(readiness.errors.as_ref());
+    let failure_action = match error_limit.filter(|_| errors.is_some()) {
+        Some(limit) if limit.pause => FailureAction::Pause,
+        Some(_) => FailureAction::Rollback,
+        None => pace.failure_action,
+    };
     let fault = if let Some(held) = held.filter(|held| held.phase == Phase::Failed) {
         // A failed rollout stays failed until a user intervenes, regardless of its tasks or a change of steward.
         Some(held.reason.clone().unwrap_or_default())
+    } else if errors.is_some() {
+        errors.cloned()
     } else if too_many && pace.failure_action != FailureAction::Continue {
         let cause = obstacle.filter(|obstacle| obstacle.is_failure).map(|obstacle| obstacle.text.clone());
         cause.or_else(|| Some(format!("{failed} of {total} tasks failed")))
@@ -268,7 +279,7 @@ pub(super) fn step_with(input: RolloutInput<'_>, readiness: &Readiness, prepare:
             progress.reason = Some(reason);
             // A rollout that is already failed was not rolled back because its previous revision is no longer known.
             let rests = held.is_some_and(|held| held.phase == Phase::Failed);
-            match pace.failure_action {
+            match failure_action {
                 FailureAction::Rollback if from != revision && !rests => {
                     step.revert = Some(from);
                     Phase::Reverting
@@ -284,7 +295,7 @@ pub(super) fn step_with(input: RolloutInput<'_>, readiness: &Readiness, prepare:
         if is_whole && is_settled {
             let since = *watch.whole_since.get_or_insert(now.ms);
             let until = since.saturating_add(pace.monitor_ms);
-            match spec.rollout.update.is_some() && !spec.is_batch() && now.ms < until {
+            match (spec.rollout.update.is_some() || error_limit.is_some()) && !spec.is_batch() && now.ms < until {
                 true => step.look(until),
                 false => progress.phase = Phase::Done,
             }

@@ -85,7 +85,7 @@ impl View<'_> {
                 back: held.back,
                 from: format!("{:016x}", held.from),
                 to: format!("{:016x}", held.to),
-                reason: held.reason.or(held.blocked).or(held.stop_first.filter(|_| held.failed == 0)),
+                reason: held.blocked.or(held.reason).or(held.stop_first.filter(|_| held.failed == 0)),
             })
         };
         Some(services.filter_map(row).collect())

@@ -228,7 +228,8 @@ impl View<'_> {
             let index = status.warnings.iter().position(|warning| *warning == hold_warning(&detail))?;
             Some(HoldWarning { index, detail })
         });
-        TypedStatus { status, hold, volume_backups, backup: None }
+        let services_sleeping = self.sleeping(reach).count() as u32;
+        TypedStatus { status, hold, volume_backups, backup: None, services_sleeping }
     }
 
     /// Warnings about peers that exceed their write budget.

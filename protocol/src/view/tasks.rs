@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::api::{PortRow, TaskRow};
+use crate::api::{PortRow, SLEEPING, TaskRow};
 use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
 use crate::base::time::rfc3339;
 use crate::brain::{edits, revision_of, steward};
@@ -104,6 +104,13 @@ impl View<'_> {
         let mut told: BTreeMap<ClaimId, &Outcome> = BTreeMap::new();
         for (app, document) in self.living_of(filter.app.as_deref()) {
             for (name, service) in &document.spec.services {
+                for slot in array::slots(None, if self.sleeps(app, name) { service.replicas } else { 0 }) {
+                    if filter.takes(&app.name, name, &slot)
+                        && !shown.contains(&(app.clone(), name.clone(), slot.clone()))
+                    {
+                        live.push(TaskRow { state: SLEEPING.into(), ..self.row(app, name, &slot) });
+                    }
+                }
                 let revision = revision_of(document, name, service);
                 let reasons = match self.waits_for_volume(app, service) {
                     Some(volume) => vec![volume],
@@ -397,6 +404,9 @@ impl View<'_> {
             return self.unplaced(&document.app, service);
         }
         let spec = &document.spec.services[service];
+        if self.sleeps(&document.app, service) {
+            return 0;
+        }
         if spec.mode == Mode::Global || spec.schedule.is_some() || document.runs.contains_key(service) {
             return self.waiting(document, service).count() as u32;
         }

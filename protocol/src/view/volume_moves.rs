@@ -123,6 +123,7 @@ impl View<'_> {
             service.mode == Mode::Replicated && !service.is_batch() && array::is_own(&task.slot, service.replicas)
         };
         service.is_some_and(is_desired)
+            && !self.sleeps(&task.app, &task.service)
             && !latest.is_some_and(|entry| entry.owner == *machine && entry.claim.state >= ClaimState::Running)
     }
 }

@@ -61,6 +61,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_POOL, Flag("a cache", |one| one.container.options().cache.is_some()), None),
         (PROTOCOL_POOL, Flag("a comma in an SMB password", has_comma_in_password), None),
         (PROTOCOL_POOL, FirstOf(volume_option), None),
+        (PROTOCOL_POOL, FirstOf(traffic_option), None),
         (PROTOCOL_POOL, Flag(route::FEATURE, |one| !one.options().routes.is_empty()), None),
     ]
 };
@@ -146,6 +147,15 @@ fn volume_option(service: &ServiceSpec) -> Option<String> {
             (true, "an option of a volume"),
         ])
     })
+}
+
+fn traffic_option(service: &ServiceSpec) -> Option<String> {
+    first_used([
+        (service.scales_to_zero(), "x-rialto.autoscale with min: 0"),
+        (service.autoscale.is_some_and(|policy| policy.requests.is_some()), "x-rialto.autoscale.requests"),
+        (service.options().canary_share.is_some(), "x-rialto.canary_share"),
+        (service.options().error_limit.is_some(), "x-rialto.error_limit"),
+    ])
 }
 
 fn replica_option(service: &ServiceSpec) -> Option<String> {

@@ -2,8 +2,9 @@
 
 use serde::Serialize;
 
+use super::traffic::TrafficMessage;
 use super::{Incoming, Message, receive};
-use crate::base::codec::DecodeError;
+use crate::base::codec::{DecodeError, decode};
 
 /// A message from one peer to another, of any protocol version that this peer supports.
 ///
@@ -15,6 +16,7 @@ use crate::base::codec::DecodeError;
 pub enum PeerMessage {
     /// A message of protocol 3 or older.
     Message(Message),
+    Traffic(TrafficMessage),
 }
 
 /// The result of [`PeerMessage::receive`].
@@ -35,7 +37,10 @@ impl PeerMessage {
     pub fn receive(bytes: &[u8]) -> Result<PeerIncoming, DecodeError> {
         Ok(match receive(bytes)? {
             Incoming::Message(message) => PeerIncoming::Message(message.into()),
-            Incoming::Unknown(name) => PeerIncoming::Unknown(name),
+            Incoming::Unknown(name) => match decode::<TrafficMessage>(bytes) {
+                Ok(message) => PeerIncoming::Message(message.into()),
+                Err(_) => PeerIncoming::Unknown(name),
+            },
         })
     }
 
@@ -43,6 +48,7 @@ impl PeerMessage {
     pub fn kind(&self) -> &'static str {
         match self {
             PeerMessage::Message(message) => message.kind(),
+            PeerMessage::Traffic(message) => message.kind(),
         }
     }
 }
@@ -50,6 +56,12 @@ impl PeerMessage {
 impl From<Message> for PeerMessage {
     fn from(message: Message) -> Self {
         PeerMessage::Message(message)
+    }
+}
+
+impl From<TrafficMessage> for PeerMessage {
+    fn from(message: TrafficMessage) -> Self {
+        PeerMessage::Traffic(message)
     }
 }
 
@@ -71,18 +83,12 @@ mod tests {
 
     #[test]
     fn older_peers_decode_the_names_of_a_further_variant_as_unknown() {
-        #[derive(Serialize)]
-        #[serde(rename_all = "snake_case")]
-        enum Song {
-            Sing { verses: u64 },
+        let query = TrafficMessage::IdleQuery { app: Default::default(), service: "web".into(), round: 7 };
+        for message in [TrafficMessage::Traffic(vec![Default::default()]), query].map(PeerMessage::from) {
+            let bytes = encode(&message);
+            assert_eq!(receive(&bytes).unwrap(), Incoming::Unknown(message.kind().into()));
+            assert_eq!(PeerMessage::receive(&bytes).unwrap(), PeerIncoming::Message(message));
         }
-        #[derive(Serialize)]
-        #[serde(untagged)]
-        enum Later {
-            Song(Song),
-        }
-        let bytes = encode(&Later::Song(Song::Sing { verses: 2 }));
-        assert_eq!(receive(&bytes).unwrap(), Incoming::Unknown("sing".into()));
-        assert_eq!(PeerMessage::receive(&bytes).unwrap(), PeerIncoming::Unknown("sing".into()));
+        assert_eq!(PeerMessage::receive(&encode(&"sing")).unwrap(), PeerIncoming::Unknown("sing".into()));
     }
 }

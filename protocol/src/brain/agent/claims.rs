@@ -28,7 +28,7 @@ use crate::model::container::unallowed;
 use crate::model::port_variable;
 use crate::model::ports::reserved;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
-use crate::model::{Claim, ClaimState, Guard, OnLost, PortBinding, Resources, TaskSpec};
+use crate::model::{Claim, ClaimState, Guard, OnLost, PortBinding, Resources, TaskOptions, TaskSpec};
 use crate::steward::{array, cron};
 use crate::wire::Message;
 use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason, Release, Slot, Solicit};
@@ -365,6 +365,9 @@ impl Agent {
             if !spec.listens.contains(&port) {
                 spec.listens.push(port);
             }
+        }
+        if env.state.can_sleep(&claim.task.app, &claim.task.service) {
+            spec.container.set_options(TaskOptions { eager_checks: true, ..spec.container.options().clone() });
         }
         if let Some(first) = claim.ports.first() {
             port_variable::assign(&mut spec, award.network_mode, &award.ports, listens(first));

@@ -25,6 +25,7 @@
 //! - `isolation`: stops the tasks that must not run on an isolated machine.
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
 //! - `volumes`: reserves disk space for this machine's volumes, and finds the tasks that use them.
+//! - `traffic`: reports the requests that this machine's proxy serves.
 //! - `machine`: follows this machine's description and measurements.
 
 mod budget;
@@ -52,6 +53,7 @@ mod shared_network;
 mod start_rate;
 mod stop;
 mod tasks;
+mod traffic;
 mod turns;
 mod volumes;
 
@@ -88,6 +90,7 @@ pub(crate) struct Agent {
     rights: rights::Rights,
     permits: permits::PermitState,
     order: order::StopOrder,
+    proxy: traffic::ProxyUse,
     /// Images that are present on this machine.
     images: BTreeSet<String>,
     /// The volumes that users have created or restored since this peer started, and that no task has used.

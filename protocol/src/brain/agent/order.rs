@@ -176,7 +176,7 @@ impl Agent {
         let news_ms = match held.why {
             StopReason::Draining if self.order.is_shutdown => TOGETHER_MS,
             StopReason::Unwanted | StopReason::Outdated
-                if !drains(env) && !is_unwanted(document, claim) && !is_outdated(document, claim) =>
+                if !drains(env) && !is_unwanted(env, document, claim) && !is_outdated(document, claim) =>
             {
                 CHANGE_MS
             }
@@ -192,7 +192,7 @@ impl Agent {
         let own = dependents(name);
         let is_last = |_: &&Claim| document.known_service(name).is_some_and(|one| outlasts_owner(document, one));
         let is_leaving = |owner: &&Claim| {
-            self.is_ending(document, owner)
+            self.is_ending(env, document, owner)
                 || is_drain(env, held.why)
                 || held.why == StopReason::Outdated && is_outdated(document, owner)
         };
@@ -209,8 +209,10 @@ impl Agent {
     }
 
     /// Whether a claim on any machine is stopping, or will be told to.
-    fn is_ending(&self, document: &Document, claim: &Claim) -> bool {
-        claim.state == ClaimState::Stopping || self.order.held.contains_key(&claim.id) || is_unwanted(document, claim)
+    fn is_ending(&self, env: &Env, document: &Document, claim: &Claim) -> bool {
+        claim.state == ClaimState::Stopping
+            || self.order.held.contains_key(&claim.id)
+            || is_unwanted(env, document, claim)
     }
 
     /// Examines the dependents of a service whose tasks stop for the reason `why`.
@@ -231,7 +233,7 @@ impl Agent {
             let is_ending = |entry: &ClaimEntry| {
                 !entry.claim.state.has_ended()
                     && env.peers.members().state(&entry.owner) <= State::Suspect
-                    && (self.is_ending(document, &entry.claim) || is_drain && env.state.is_draining(&entry.owner))
+                    && (self.is_ending(env, document, &entry.claim) || is_drain && env.state.is_draining(&entry.owner))
             };
             let slots = env.state.index().slots(&document.app, dependent);
             found.are_ending = slots.is_some_and(|slots| slots.values().flatten().any(is_ending))

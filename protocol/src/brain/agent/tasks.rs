@@ -98,7 +98,8 @@ impl Agent {
                 if !stopping {
                     claim.state = ClaimState::Running;
                 }
-                Urgency::Urgent
+                // Requests may be waiting for the task.
+                if env.state.can_sleep(&claim.task.app, &claim.task.service) { Urgency::Now } else { Urgency::Urgent }
             }
             TaskReport::Exited { exit_code, oom_killed, ended_at } => {
                 // A task that was stopped before it started gets no start time.

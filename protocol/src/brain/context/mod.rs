@@ -18,7 +18,7 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 use self::write_shares::WriteShares;
 use self::writer::{Durable, Writer};
 use crate::base::ids::PeerId;
-use crate::base::injected_bug::{CopyBug, InjectedBug};
+use crate::base::injected_bug::{CopyBug, InjectedBug, SleepBug};
 use crate::base::time::Now;
 use crate::brain::{Config, later};
 use crate::effect::{BadInput, Effect, Note, Output, Reply};
@@ -47,6 +47,7 @@ pub(super) struct Context {
     /// Bugs that the simulator injected.
     planted: BTreeSet<InjectedBug>,
     copy_bug: Option<CopyBug>,
+    pub(super) sleep_bug: Option<SleepBug>,
     /// The user whose request is being handled.
     user: Option<String>,
     /// The namespace of that request, which pays for its writes.
@@ -71,6 +72,7 @@ impl Context {
             write_shares: WriteShares::default(),
             planted: BTreeSet::new(),
             copy_bug: None,
+            sleep_bug: None,
             config,
         }
     }
@@ -173,6 +175,11 @@ impl Context {
     /// Schedules a flush for records that are encoded only when it is due. Held effects wait for them too.
     pub(super) fn promise_write(&mut self, urgency: Urgency) {
         self.writer.promise(self.now, urgency);
+    }
+
+    /// Flushes the queued writes without delay, because a client waits for an effect that they hold back.
+    pub(super) fn expedite_writes(&mut self) {
+        self.writer.expedite(self.now);
     }
 
     /// Whether this tick ends with a flush of own writes.

@@ -192,6 +192,13 @@ impl Writer {
         self.hurry(now, urgency);
     }
 
+    /// Gives the queued writes the highest urgency.
+    pub fn expedite(&mut self, now: Now) {
+        if self.due_ms.is_some() {
+            self.hurry(now, Urgency::Now);
+        }
+    }
+
     /// Queues a value for this peer's disk only.
     pub fn write_local(&mut self, now: Now, local: Local, urgency: Urgency) {
         self.local.push(local);

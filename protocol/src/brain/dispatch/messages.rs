@@ -2,8 +2,12 @@
 
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
+use crate::brain::agent::Agent;
+use crate::brain::env::Env;
+use crate::brain::steward::Steward;
 use crate::brain::{Brain, cluster, gossip, journals};
 use crate::effect::{BadInput, Output};
+use crate::wire::traffic::TrafficMessage;
 use crate::wire::{Message, PeerMessage};
 
 impl Brain {
@@ -86,12 +90,36 @@ impl Brain {
                 return;
             }
             for output in own {
-                if let Output::Peer { message: PeerMessage::Message(message), .. } = output {
-                    self.received(me, message, true);
-                    self.deliver_changes();
+                let Output::Peer { message, .. } = output else { continue };
+                match message {
+                    PeerMessage::Message(message) => self.received(me, message, true),
+                    PeerMessage::Traffic(message) => {
+                        traffic_received(&mut self.env, &self.agent, &mut self.steward, me, message);
+                    }
                 }
+                self.deliver_changes();
             }
             self.tick();
+        }
+    }
+}
+
+/// Routes a message about traffic, unless its sender is no member.
+pub(in crate::brain) fn traffic_received(
+    env: &mut Env,
+    agent: &Agent,
+    steward: &mut Steward,
+    from: PeerId,
+    message: TrafficMessage,
+) {
+    if !env.state.ledger().is_admitted(&from) || env.state.index().departed.contains_key(&from) {
+        return;
+    }
+    match message {
+        TrafficMessage::Traffic(samples) => steward.handle_traffic(env, from, &samples),
+        TrafficMessage::IdleQuery { app, service, round } => agent.report_idle(env, from, app, service, round),
+        TrafficMessage::Idle { app, service, round, idle_ms } => {
+            steward.handle_idle(env, from, (&app, &service), round, idle_ms);
         }
     }
 }

@@ -245,8 +245,11 @@ fn has_stewardship(env: &Env, app: &AppId) -> bool {
     env.state.index().stewardships.get(app).is_some_and(|all| all.contains_key(&env.cx.me()))
 }
 
-/// Deletes this peer's stewardship record for an app.
+/// Deletes the records that this peer wrote as an app's steward.
 pub(in crate::brain) fn delete_stewardship(env: &mut Env, app: &AppId) {
+    if env.state.index().sleep.get(app, &env.cx.me()).is_some() {
+        env.write_and_apply(Kind::SLEEP, &app.to_string(), None, Urgency::Ordinary);
+    }
     if has_stewardship(env, app) {
         env.write_and_apply(Kind::STEWARDSHIP, &app.to_string(), None, Urgency::Ordinary);
     }

@@ -14,11 +14,11 @@ use crate::steward::{global, graph};
 
 pub(in crate::brain) static NO_SLOTS: Slots = Slots::new();
 
-/// A service's regular slots, without those of scheduled or on-demand runs.
+/// A service's regular slots, without those of scheduled or on-demand runs. It has none while it sleeps.
 pub(in crate::brain) fn wanted_slots(env: &Env, app: &AppId, name: &str, service: &ServiceSpec) -> Vec<String> {
     match service.mode {
         Mode::Global => machine_slots(env, app, name, service).into_keys().collect(),
-        Mode::Replicated if service.schedule.is_some() => Vec::new(),
+        Mode::Replicated if service.schedule.is_some() || env.state.sleeps(app, name) => Vec::new(),
         Mode::Replicated => graph::own_slots(service),
     }
 }

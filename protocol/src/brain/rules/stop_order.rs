@@ -59,9 +59,10 @@ pub(in crate::brain) fn outlasts_owner(document: &Document, service: &ServiceSpe
     !service.depends_on.keys().any(needs_owner)
 }
 
-/// Whether the app no longer has the claim's task, because of a removal or a lower number of replicas.
-pub(in crate::brain) fn is_unwanted(document: &Document, claim: &Claim) -> bool {
-    let service = document.spec.services.get(&claim.task.service).filter(|_| !document.deleted);
+/// Whether the app no longer has the claim's task, because of a removal, a lower number of replicas or sleep.
+pub(in crate::brain) fn is_unwanted(env: &Env, document: &Document, claim: &Claim) -> bool {
+    let is_wanted = !document.deleted && !env.state.sleeps(&document.app, &claim.task.service);
+    let service = document.spec.services.get(&claim.task.service).filter(|_| is_wanted);
     service.is_none_or(|service| match (service.mode, array::parts(&claim.task.slot)) {
         (Mode::Global, _) => service.replicas == 0,
         (Mode::Replicated, (None, index)) => index > service.replicas,

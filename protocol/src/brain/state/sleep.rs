@@ -23,6 +23,11 @@ impl State {
         Some(Applied::Sleep { app })
     }
 
+    /// Whether a service of an existing app sleeps while it is idle.
+    pub(crate) fn can_sleep(&self, app: &AppId, service: &str) -> bool {
+        self.documents.get(app).is_some_and(|document| !document.deleted && document.spec.can_sleep(service))
+    }
+
     /// Whether a service sleeps, alone or with its owner.
     pub(crate) fn sleeps(&self, app: &AppId, service: &str) -> bool {
         let Some(record) = self.index.sleep.latest(app) else { return false };

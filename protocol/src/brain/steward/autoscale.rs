@@ -1,4 +1,4 @@
-//! Collects the CPU use of autoscaled services from their machines, and resizes them.
+//! Collects the CPU use and the concurrent requests of autoscaled services from the machines, and resizes them.
 //!
 //! Reports drive the decisions, so a steward without reports changes nothing. Only a new size is written to the ledger.
 
@@ -14,6 +14,7 @@ use crate::ledger::Edit;
 use crate::ledger::index::ClaimEntry;
 use crate::model::autoscale::Autoscale;
 use crate::model::resources::CPU_MILLIS;
+use crate::model::traffic::SAMPLE_FRESH_MS;
 use crate::model::{ClaimState, Health};
 use crate::steward::array;
 use crate::steward::autoscale::{FRESH_MS, Load, Stabilizer};
@@ -28,7 +29,15 @@ const LONG_DOWN_MS: u64 = 3_600_000;
 pub(super) struct Autoscaler {
     /// By claim, the last reported use in millicores, and the monotonic time of the report in ms.
     reports: BTreeMap<ClaimId, (u64, u64)>,
+    /// By machine and routed service, the last reported number of open requests in thousandths, and its time likewise.
+    pub concurrency: BTreeMap<(PeerId, String), (u64, u64)>,
     stabilizer: Stabilizer,
+}
+
+impl Autoscaler {
+    fn is_due(&self, now_ms: u64) -> bool {
+        self.stabilizer.decided_ms().is_none_or(|at_ms| now_ms >= at_ms + DECIDE_MS)
+    }
 }
 
 impl Steward {
@@ -45,11 +54,55 @@ impl Steward {
             let Some(stewarded) = self.stewarded.get_mut(&task.app) else { continue };
             let autoscaler = stewarded.autoscalers.entry(task.service.clone()).or_default();
             autoscaler.reports.insert(*claim, (*millis, now));
-            if autoscaler.stabilizer.decided_ms().is_none_or(|at_ms| now >= at_ms + DECIDE_MS) {
+            if autoscaler.is_due(now) {
                 due.insert((task.app.clone(), task.service.clone()));
             }
         }
         due.iter().for_each(|(app, service)| self.autoscale(env, app, service));
+    }
+
+    /// Makes the decisions that no CPU report drives: those for a target of requests, and those for sleeping services.
+    /// Machines do not report the absence of requests, so each sample of this machine's own proxy triggers them.
+    pub(in crate::brain) fn resize_by_traffic(&mut self, env: &mut Env) {
+        let mut due: Vec<(AppId, String)> = Vec::new();
+        for (app, stewarded) in &self.stewarded {
+            for (service, _) in stewarded.autoscalers.iter().filter(|(_, one)| one.is_due(env.cx.now().ms)) {
+                let Some((policy, _)) = autoscaling(env, app, service) else { continue };
+                if policy.requests.is_some() || env.state.sleeps(app, service) {
+                    due.push((app.clone(), service.clone()));
+                }
+            }
+        }
+        due.iter().for_each(|(app, service)| self.autoscale(env, app, service));
+    }
+
+    /// The size that the load asks for, and a description of the load. Of two targets, the one that needs more tasks wins.
+    fn recommend(&self, env: &Env, (app, service): (&AppId, &str), policy: &Autoscale, size: u32) -> (u32, String) {
+        if env.state.sleeps(app, service) {
+            return (1, "sleeping".into());
+        }
+        let cpu = self.cpu_load(env, app, service, size);
+        let mut wanted = Vec::new();
+        if let target @ 1.. = policy.cpu_percent {
+            wanted
+                .push((cpu.recommend(policy, size), format!("CPU {}%, target {target}%", cpu.percent().unwrap_or(0))));
+        }
+        if let Some(target) = policy.requests {
+            let open = self.open_requests_milli(env, app, service);
+            let (measured, used) = (cpu.started.len() as u32, open / u64::from(target.max(1)));
+            let size = Load { measured, used, ..cpu }.recommend(&Autoscale { cpu_percent: 100, ..*policy }, size);
+            wanted.push((size, format!("{} open requests, target {target} for each task", open.div_ceil(1_000))));
+        }
+        let (sizes, loads): (Vec<u32>, Vec<String>) = wanted.into_iter().unzip();
+        (sizes.into_iter().max().unwrap_or(size), loads.join("; "))
+    }
+
+    /// The number of a service's open requests on all machines, in thousandths.
+    pub(crate) fn open_requests_milli(&self, env: &Env, app: &AppId, service: &str) -> u64 {
+        let autoscaler = self.stewarded.get(app).and_then(|stewarded| stewarded.autoscalers.get(service));
+        let reports = autoscaler.into_iter().flat_map(|autoscaler| autoscaler.concurrency.values());
+        let fresh = reports.filter(|(_, at_ms)| env.cx.now().ms <= at_ms + SAMPLE_FRESH_MS);
+        fresh.map(|(milli, _)| *milli).fold(0, u64::saturating_add)
     }
 
     fn autoscale(&mut self, env: &mut Env, app: &AppId, service: &str) {
@@ -58,21 +111,21 @@ impl Steward {
             policy.scale_down_delay_ms = Some(0);
         }
         let now = env.cx.now().ms;
-        let load = self.cpu_load(env, app, service, size);
+        let (wanted, load) = self.recommend(env, (app, service), &policy, size);
         let recommended = match self.autoscale_hold(env, app, service) {
-            Some(Hold::Pending) => load.recommend(&policy, size).min(size),
+            Some(Hold::Pending) => wanted.min(size),
             Some(_) => size,
-            None => load.recommend(&policy, size),
+            None => wanted,
         };
         let stewarded = self.stewarded.get_mut(app);
         let Some(autoscaler) = stewarded.and_then(|stewarded| stewarded.autoscalers.get_mut(service)) else { return };
         autoscaler.reports.retain(|_, (_, at_ms)| now <= *at_ms + FRESH_MS);
+        autoscaler.concurrency.retain(|_, (_, at_ms)| now <= *at_ms + SAMPLE_FRESH_MS);
         let replicas = autoscaler.stabilizer.decide(now, &policy, size, recommended);
         if replicas == size {
             return;
         }
-        let (used, target) = (load.percent().unwrap_or(0), policy.cpu_percent);
-        let detail = format!("from {size} to {replicas} (CPU {used}%, target {target}%)");
+        let detail = format!("from {size} to {replicas} ({load})");
         env.note_in(&app.namespace, "autoscaled", format!("{}.{service}", app.name), detail.clone());
         let change = ChangeId(env.cx.draw16());
         edits::edit_as_steward(

@@ -48,6 +48,9 @@ impl Steward {
             true => env.cx.hold(Effect::Send { to: machine, message }),
             false => env.cx.send(machine, message),
         }
+        if award.container.mounts.has_named() && env.state.can_sleep(app, service) {
+            env.cx.expedite_writes();
+        }
         let again_ms = env.cx.now().ms + AWARD_RETRY_MS;
         let out = Outstanding { app: app.clone(), service: service.into(), machine, award, again_ms, claims: None };
         self.outstanding.insert(bid, out);

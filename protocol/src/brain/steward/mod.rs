@@ -11,7 +11,9 @@
 //! - `replicas`: places the replicas that have their own volumes.
 //! - `penalties`: the machines that a slot prefers or avoids.
 //! - `unhealthy`: replaces unhealthy tasks.
-//! - `autoscale`: resizes services by their CPU use.
+//! - `autoscale`: resizes services by their CPU use or their requests.
+//! - `sleep`: puts idle services to sleep, and wakes them.
+//! - `traffic`: handles the reports of proxies, and judges the responses of a new revision.
 //! - `frameworks`: places the tasks of frameworks.
 //! - `sidecars`: places each sidecar next to its owner.
 //! - `dependencies`: starts tasks in order after a reboot, a stop or a restart.
@@ -43,9 +45,11 @@ mod reconcile;
 mod replicas;
 mod runs;
 mod sidecars;
+mod sleep;
 mod status;
 mod successors;
 mod timings;
+mod traffic;
 mod unhealthy;
 mod volumes;
 
@@ -141,6 +145,9 @@ struct StewardedApp {
     replaced: BTreeMap<String, unhealthy::LastReplaced>,
     /// By service, the recent CPU reports and recommendations.
     autoscalers: BTreeMap<String, autoscale::Autoscaler>,
+    sleepers: BTreeMap<String, sleep::Sleeper>,
+    /// By service, the responses of the revision that is being rolled out.
+    responses: BTreeMap<String, traffic::Responses>,
     /// Queued migrations, in order.
     migrations: VecDeque<Migration>,
     /// Recent commands, each with the monotonic time at which it may be repeated, in ms. `true` is a start command and

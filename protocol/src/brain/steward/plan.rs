@@ -19,6 +19,7 @@ use crate::membership::Loss;
 use crate::model::rollout::{Phase, Progress};
 use crate::model::{AppSpec, Claim, Condition, Mode, Outcome, Pace, RolloutCommand, RolloutRequest, ServiceSpec};
 use crate::steward::overlap::RequestedRuns;
+use crate::steward::readiness::Readiness;
 use crate::steward::reconcile::{ClusterState, Plan, Work, reconcile, reconcile_with};
 use crate::steward::rollout::RolloutTimers;
 use crate::steward::{array, cron, graph};
@@ -86,6 +87,9 @@ impl Steward {
             document.into_iter().for_each(|document| self.await_successors(env, document, name, &mut plan));
             return plan;
         };
+        if env.state.sleeps(app, name) {
+            return reconcile(env.cx.now(), None, claims, &self.surroundings(env));
+        }
         let revision = revision_of(document, name, service);
         let outcomes = document.outcomes_by_slot(name).filter(|_| !env.cx.has(InjectedBug::ForgetFinished));
         let outcomes = outcomes.as_deref().unwrap_or(&NO_OUTCOMES);
@@ -112,11 +116,13 @@ impl Steward {
             watch: service_state.map(|service_state| service_state.watch).unwrap_or_default(),
         };
         let now = if service.schedule.is_some() { env.majority_now() } else { env.cx.now() };
-        let readiness = self.readiness(env, app, name, revision);
+        let errors = self.stewarded.get(app).and_then(|stewarded| stewarded.error_verdict(name, revision));
+        let readiness = Readiness { errors, ..self.readiness(env, app, name, revision) };
         let mut plan = reconcile_with(now, Some(work), claims, &self.surroundings(env), &readiness);
         if let Some(gate) = &gate {
             self.restart_in_order(env, (document, name, claims), gate, &readiness, &mut plan);
         }
+        self.await_waking(env, (app, spec), name, &mut plan);
         await_recovery(env, (app, spec), name, &mut plan);
         await_owners(env, app, service, &mut plan);
         self.withhold_for_volumes(env, (app, name, service), &mut plan);
@@ -189,6 +195,9 @@ impl Steward {
         if is_idle && !stewarded.service_states.contains_key(name) {
             return;
         }
+        let reverted = stewarded.service_states.get(name).and_then(|state| state.progress.as_ref());
+        let reverted = reverted.filter(|held| held.phase == Phase::Reverting);
+        let cause = reverted.and_then(|held| stewarded.error_verdict(name, held.to));
         let service_state = stewarded
             .service_states
             .entry(name.to_string())
@@ -196,6 +205,8 @@ impl Steward {
         service_state.watch = plan.watch;
         let mut notes: Vec<(&'static str, String)> = Vec::new();
         if let Some(mut progress) = progress {
+            // No failed task shows why this rollback happened, so its status keeps the cause.
+            progress.reason = progress.reason.or(cause.filter(|_| progress.back));
             let before = service_state.progress.as_ref();
             if before != Some(&progress) {
                 let moved = before.is_none_or(|before| before.phase != progress.phase || before.to != progress.to);

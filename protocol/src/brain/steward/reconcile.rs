@@ -60,6 +60,7 @@ impl Steward {
         stewarded.sent.retain(|_, again| *again > now.ms);
         let spec = if document.deleted { Arc::default() } else { document.spec.clone() };
         self.drop_settled_awards(env, app);
+        self.review_sleep(env, app, &spec);
         self.evaluate_conditions(env, app, &spec, size > UNPACED_SIZE_MAX);
         let mut services: BTreeSet<String> = spec.services.keys().cloned().collect();
         services.extend(env.state.index().services(app).into_iter().flat_map(|held| held.keys().cloned()));
@@ -99,6 +100,10 @@ impl Steward {
             stewarded.preparations.retain(|service, _| spec.services.contains_key(service));
             stewarded.replaced.retain(|service, _| spec.services.contains_key(service));
             stewarded.autoscalers.retain(|name, _| spec.services.get(name).is_some_and(|one| one.autoscale.is_some()));
+            for (name, _) in spec.services.iter().filter(|(_, one)| one.autoscale.is_some() && one.needs_traffic()) {
+                stewarded.autoscalers.entry(name.clone()).or_default();
+            }
+            stewarded.drop_old_responses();
         }
         self.write_stewardship(env, app, &spec);
     }

@@ -11,6 +11,7 @@ use super::resources::DEVICE;
 use super::routes::ROUTE;
 use super::top::NETWORKS_OF_SERVICE;
 use super::{Level, ignored, only, rejected, supported};
+use crate::model::autoscale::REQUESTS_MAX;
 use crate::model::disruption::UNAVAILABLE_MAX;
 use crate::model::limits::REPLICAS_MAX;
 use crate::model::placement::PRIORITY_MAX;
@@ -334,7 +335,11 @@ pub const EXTENSION: Level = Level {
             "the host names at which every machine serves the service over HTTPS: `NAME[/PATH]`, `auto` or a mapping",
         ),
         supported("drain", Duration, "the time between removing a task from load balancing and stopping it"),
-        supported("autoscale", Needs(&AUTOSCALE, &["max"]), "set the number of replicas from the measured CPU use"),
+        supported(
+            "autoscale",
+            Needs(&AUTOSCALE, &["max"]),
+            "set the number of replicas from the CPU use or the requests",
+        ),
         supported("schedule", Either(&[Text, Map(&SCHEDULE)]), "run on a cron schedule"),
         supported(
             "count",
@@ -352,6 +357,12 @@ pub const EXTENSION: Level = Level {
             "canary",
             Integer(0, u32::MAX as i64),
             "the number of new tasks that start before the rollout must be promoted",
+        ),
+        supported("canary_share", Text, "the percentage of the routes' requests that the canaries get, such as `10%`"),
+        supported(
+            "error_limit",
+            Either(&[Text, Needs(&ERROR_LIMIT, &["rate"])]),
+            "a rollout is rolled back if a larger share of the new tasks' responses has a 5xx status, such as `5%`",
         ),
         supported(
             "max_unavailable",
@@ -377,10 +388,41 @@ pub const AUTOSCALE: Level = Level {
     name: "autoscale",
     path: "services.NAME.x-rialto.autoscale",
     keys: &[
-        supported("min", Integer(1, REPLICAS_MAX as i64), "the smallest number of replicas; default 1"),
+        supported(
+            "min",
+            Integer(0, REPLICAS_MAX as i64),
+            "the smallest number of replicas; default 1; with 0 an idle service sleeps",
+        ),
         supported("max", Integer(1, REPLICAS_MAX as i64), "the largest number of replicas"),
-        supported("cpu", Text, "the target use as a share of the reserved CPU: `70%`, `70` or `0.7`; default 80%"),
+        supported(
+            "cpu",
+            Text,
+            "the target use as a share of the reserved CPU: `70%`, `70` or `0.7`; default 80%, or none with `requests`",
+        ),
+        supported(
+            "requests",
+            Integer(1, REQUESTS_MAX as i64),
+            "the target number of concurrent requests for each task",
+        ),
+        supported(
+            "idle",
+            Duration,
+            "the time without requests after which a service with `min: 0` sleeps; default `10m`",
+        ),
         supported("scale_down_delay", Duration, "how long the load must stay low before tasks stop; default `5m`"),
+    ],
+};
+
+pub const ERROR_LIMIT: Level = Level {
+    name: "error_limit",
+    path: "services.NAME.x-rialto.error_limit",
+    keys: &[
+        supported("rate", Text, "the highest share of 5xx responses: `5%` or `0.05`"),
+        supported(
+            "min_requests",
+            Integer(1, u32::MAX as i64),
+            "the number of requests from which it counts; default 20",
+        ),
     ],
 };
 

@@ -71,7 +71,7 @@ impl View<'_> {
             let no_service = || ExplainError::NoService { app: app.name.clone(), service: service.clone(), has: has() };
             let spec = services.get(service).ok_or_else(no_service)?;
             let shown = steward::shown_slots(&self.brain.env, app, document, service, spec);
-            let is_one = |slot: &String| app.is_framework() || shown.contains(slot);
+            let is_one = |slot: &String| app.is_framework() || shown.contains(slot) || self.sleeps(app, service);
             if let Some(slot) = subject.slot.as_ref().filter(|slot| !is_one(slot)) {
                 let (app, service, replicas) = (app.name.clone(), service.clone(), spec.replicas);
                 return Err(ExplainError::NoTask { app, service, slot: slot.clone(), replicas });
@@ -129,6 +129,7 @@ impl View<'_> {
         told.steward.extend(prepared.take(TASKS_MAX));
         told.steward.extend(self.explain_budget(app, name, slot));
         told.steward.extend(self.explain_health(app, name, spec, slot));
+        told.steward.extend(self.explain_sleep(app, &document.spec, name));
         told.steward.extend(self.explain_autoscale(app, name).filter(|_| slot.is_none()));
         if placeless > 0 {
             told.machines = self.explain_machines(app, spec, &attempts);

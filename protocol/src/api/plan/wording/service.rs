@@ -51,7 +51,9 @@ fn workload(all: &mut Settings, service: &ServiceSpec) {
     if let Some(policy) = &service.autoscale {
         all.set("x-rialto.autoscale.min", policy.min);
         all.set("x-rialto.autoscale.max", policy.max);
-        all.set("x-rialto.autoscale.cpu", format!("{}%", policy.cpu_percent));
+        all.optional("x-rialto.autoscale.cpu", (policy.cpu_percent > 0).then(|| format!("{}%", policy.cpu_percent)));
+        all.optional("x-rialto.autoscale.requests", policy.requests);
+        all.optional("x-rialto.autoscale.idle", policy.idle_ms.map(duration));
         all.optional("x-rialto.autoscale.scale_down_delay", policy.scale_down_delay_ms.map(duration));
     }
     if let Some(Schedule { cron, time_zone, overlap, catch_up, starting_deadline_ms, exactly_once, .. }) =
@@ -183,6 +185,12 @@ fn rollout(all: &mut Settings, service: &ServiceSpec) {
         all.optional(format!("{key}.max_failure_ratio"), ratio);
     }
     all.unless_default("x-rialto.canary", &policy.canary);
+    all.optional("x-rialto.canary_share", service.options().canary_share.map(|share| format!("{share}%")));
+    if let Some(limit) = service.options().error_limit {
+        let rate = format!("{}%", decimal(limit.rate_ppm.into(), 4));
+        all.set("x-rialto.error_limit.rate", with_details(rate, [limit.pause.then(|| "pauses the rollout".into())]));
+        all.set("x-rialto.error_limit.min_requests", limit.min_requests);
+    }
     all.optional("x-rialto.progress_deadline", policy.progress_deadline_ms.map(duration));
     all.optional("x-rialto.max_unavailable", policy.max_unavailable);
 }
