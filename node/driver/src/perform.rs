@@ -29,14 +29,17 @@ impl Driver {
         let (mut outputs, mut jobs) = (VecDeque::from(std::mem::take(&mut self.outputs)), Vec::new());
         let mut result = Ok(());
         while let Some(output) = outputs.pop_front() {
-            if let Output::Copy { volume, order } = output {
-                self.ports.network.order_copy(volume, *order);
-                continue;
-            }
-            let Ok(effect) = output.into_effect() else {
-                // The output may hold a secret, so the log does not show it.
-                tracing::error!("the driver has no port for an output of the brain");
-                continue;
+            let effect = match output.into_effect() {
+                Ok(effect) => effect,
+                Err(newer) => {
+                    match *newer {
+                        Output::Copy { volume, order } => self.ports.network.order_copy(volume, *order),
+                        Output::Peer { to, message } => self.ports.network.send_newer(to, message),
+                        // The output may hold a secret, so the log does not show it.
+                        _ => tracing::error!("the driver has no port for an output of the brain"),
+                    }
+                    continue;
+                }
             };
             match effect {
                 Effect::Send { to, message: Message::Frame(frame) } if self.brain.reads_packed_frames(&to) => {

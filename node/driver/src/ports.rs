@@ -10,7 +10,7 @@ use rialto_protocol::model::copies::CopyOrder;
 use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::permits::PermitRequest;
 use rialto_protocol::rights::RightsRequest;
-use rialto_protocol::wire::Message;
+use rialto_protocol::wire::{Message, PeerMessage};
 use tokio::sync::oneshot;
 
 use super::counters::Counters;
@@ -24,6 +24,8 @@ pub trait Network: Send {
     fn send_packed(&self, to: PeerId, frame: Arc<Frame>) {
         self.send(to, Message::Frame(frame));
     }
+    /// Sends a message that is newer than [`Message`].
+    fn send_newer(&self, _to: PeerId, _message: PeerMessage) {}
     fn links(&self, peers: Vec<(PeerId, Vec<String>)>);
     fn members(&self, peers: Vec<(PeerId, Vec<String>)>);
     /// Allows or refuses new connections of the lock group.

@@ -26,6 +26,12 @@ impl Packet {
         Self { kind: message.kind(), bytes: wire::encode(message).into() }
     }
 
+    /// Encodes a message of any protocol version.
+    #[doc(hidden)]
+    pub fn newer(message: &wire::PeerMessage) -> Self {
+        Self { kind: message.kind(), bytes: wire::encode(message).into() }
+    }
+
     /// Encodes a frame for a peer that reads the packed encoding.
     #[doc(hidden)]
     pub fn packed(frame: &Arc<Frame>) -> Self {

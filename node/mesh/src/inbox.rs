@@ -5,15 +5,15 @@ use std::sync::Arc;
 use futures::{SinkExt, StreamExt};
 use libp2p::Stream;
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::wire::{self, Incoming};
+use rialto_protocol::wire::{PeerIncoming, PeerMessage};
 use tokio::time::timeout;
 use tokio_util::codec::LengthDelimitedCodecError;
 
-use super::MeshEvent;
 use super::access::StreamPermit;
 use super::context::Shared;
 use super::frames::{HEADER_BYTES, framed};
 use super::outbox::{Outbox, STALL_MAX};
+use super::{MeshEvent, MeshNotice};
 
 /// Reads messages until the stream ends. Messages from a newer version are counted and ignored. A malformed message
 /// closes the stream, because the data after it cannot be trusted.
@@ -58,20 +58,22 @@ async fn messages(shared: &Shared, from: PeerId, stream: Stream, outbox: &Outbox
             // A lost connection is not the peer's fault.
             Err(_) => return Ok(()),
         };
-        let came = wire::receive(&bytes).map_err(|error| error.to_string())?;
+        let came = PeerMessage::receive(&bytes).map_err(|error| error.to_string())?;
         outbox.touch();
         shared.counters.received.add(1);
         match came {
-            Incoming::Message(message) => {
+            PeerIncoming::Message(PeerMessage::Message(message)) => {
                 shared.incoming.add(message.kind(), bytes.len() + HEADER_BYTES);
                 shared.emit(MeshEvent::Message { from, message }).await;
             }
-            Incoming::Unknown(name) => {
+            PeerIncoming::Message(message) => shared.emit(MeshNotice::Newer { from, message }).await,
+            PeerIncoming::Unknown(name) => {
                 shared.counters.unknown.add(1);
                 if shared.log_limits.unknown.allows() {
                     tracing::info!(peer = %from, name, "ignoring a message from a newer protocol version");
                 }
             }
+            _ => shared.counters.unknown.add(1),
         }
     }
     Ok(())

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
 use rialto_protocol::ledger::record::Stored;
+use rialto_protocol::wire::PeerMessage;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::MeshEvent;
@@ -14,6 +15,8 @@ use crate::MeshEvent;
 pub enum MeshNotice {
     /// Any event but [`MeshEvent::Hello`].
     Event(MeshEvent),
+    /// Like [`MeshEvent::Message`], for a message that is newer than that event.
+    Newer { from: PeerId, message: PeerMessage },
     /// [`MeshEvent::Hello`], with the highest protocol version of the joining machine.
     Join {
         from: PeerId,
@@ -44,6 +47,7 @@ impl Sink {
         match (self, notice) {
             (Self::Notices(queue), notice) => drop(queue.send(notice).await),
             (Self::Events(queue), MeshNotice::Event(event)) => drop(queue.send(event).await),
+            (Self::Events(_), MeshNotice::Newer { .. }) => {}
             (Self::Events(queue), MeshNotice::Join { from, cluster, invitation, secret_hash, reply, .. }) => {
                 drop(queue.send(MeshEvent::Hello { from, cluster, invitation, secret_hash, reply }).await);
             }

@@ -385,7 +385,7 @@ impl Peer {
         tokio::spawn(adapters::network::carry(
             mesh.clone(),
             mesh_events,
-            brain_events.clone(),
+            (brain_events.clone(), brain_inputs.clone()),
             handle.clone(),
             router.clone(),
             locks.clone(),

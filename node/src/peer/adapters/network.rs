@@ -11,19 +11,22 @@ use rialto_node_block::Copies;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::ports::Network;
 use rialto_node_mesh::{Mesh, MeshEvent, MeshNotice, Packet};
-use rialto_protocol::Event;
 use rialto_protocol::base::ids::{MoveId, PeerId, VolumeId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::ledger::record::Frame;
 use rialto_protocol::model::copies::CopyOrder;
 use rialto_protocol::model::volume_move::Transfer;
-use rialto_protocol::wire::Message;
+use rialto_protocol::wire::{Message, PeerMessage};
+use rialto_protocol::{Event, Input};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::peer::services::locks::Locks;
 use crate::peer::services::volume_moves::Transfers;
+
+/// The maximum number of newer messages that wait for the brain. Their senders repeat what matters.
+const NEWER_QUEUED_MAX: usize = 1_024;
 
 /// Opens streams to other peers' APIs.
 pub struct Opener(pub Mesh);
@@ -85,6 +88,10 @@ impl Network for Net {
         self.mesh.send(to, self.packed.packet(frame, Packet::packed));
     }
 
+    fn send_newer(&self, to: PeerId, message: PeerMessage) {
+        self.mesh.send(to, Packet::newer(&message));
+    }
+
     fn links(&self, peers: Vec<(PeerId, Vec<String>)>) {
         self.mesh.set_links(peers);
     }
@@ -112,7 +119,7 @@ impl Network for Net {
 pub async fn carry(
     mesh: Mesh,
     mut mesh_events: mpsc::Receiver<MeshNotice>,
-    events: mpsc::Sender<Event>,
+    (events, inputs): (mpsc::Sender<Event>, mpsc::Sender<Input>),
     handle: Handle,
     router: Router,
     locks: Option<Locks>,
@@ -123,11 +130,23 @@ pub async fn carry(
         let handle = reader.clone();
         async move { handle.read(move |brain, now| brain.view(now).invitation_route(&id)).await.flatten() }.boxed()
     }));
+    // The brain takes one input at a time, and heartbeats must not wait behind them.
+    let (newer, mut queued) = mpsc::channel(NEWER_QUEUED_MAX);
+    tokio::spawn(async move {
+        while let Some(input) = queued.recv().await
+            && inputs.send(input).await.is_ok()
+        {}
+    });
     while let Some(event) = mesh_events.recv().await {
         let event = match event {
             MeshNotice::Event(MeshEvent::Link { peer, up }) => Event::Link { peer, up },
             MeshNotice::Event(MeshEvent::Message { from, message }) => {
                 Event::Received { from, message, verified: false }
+            }
+            MeshNotice::Newer { from, message } => {
+                // Such messages carry no signatures.
+                let _ = newer.try_send(Input::Peer { from, message, verified: true });
+                continue;
             }
             MeshNotice::Event(MeshEvent::ApiStream { from, stream }) => {
                 let (handle, router, closing) = (handle.clone(), router.clone(), closing.clone());
