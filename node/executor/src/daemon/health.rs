@@ -27,6 +27,9 @@ const RETRIES: u32 = 3;
 const START_INTERVAL_MS: u64 = 5_000;
 /// The shortest allowed interval or timeout.
 const INTERVAL_MS_MIN: u64 = 50;
+/// With eager checks, the interval while a task starts is its age divided by this number, and at least [`EAGER_MIN`].
+const EAGER_CHECKS_PER_AGE: u32 = 4;
+const EAGER_MIN: Duration = Duration::from_millis(5);
 /// The most bytes to read while waiting for an HTTP status line.
 const RESPONSE_BYTES_MAX: usize = 4096;
 
@@ -129,7 +132,12 @@ pub fn watch(
         let mut state = HealthState { health: before, failures: 0 };
         let ran = Duration::from_millis(wall_ms().saturating_sub(started_at));
         let begun = Instant::now().checked_sub(ran).unwrap_or_else(Instant::now);
-        let mut next = Instant::now() + first_wait(&check, state.health);
+        let is_eager = plan.container.options().eager_checks;
+        let hurried = |wait: Duration, health: Health| match is_eager && health == Health::Starting {
+            true => eager_wait(&check, begun.elapsed(), wait),
+            false => wait,
+        };
+        let mut next = Instant::now() + hurried(first_wait(&check, state.health), state.health);
         loop {
             tokio::select! {
                 () = sleep_until(next) => {}
@@ -155,7 +163,7 @@ pub fn watch(
             }
             state = now;
             let starts = state.health == Health::Starting && begun.elapsed() < check.start_period;
-            next = Instant::now() + if starts { check.start_interval } else { check.interval };
+            next = Instant::now() + hurried(if starts { check.start_interval } else { check.interval }, state.health);
         }
     });
     receiver
@@ -168,6 +176,13 @@ fn first_wait(check: &Check, health: Health) -> Duration {
         Health::Starting => check.start_interval.min(SOON),
         _ => check.interval.min(Duration::from_secs(1)),
     }
+}
+
+/// Shortens the wait for a starting task that requests are waiting for. Failures count after the start period, so the
+/// usual interval applies from then on.
+fn eager_wait(check: &Check, age: Duration, usual: Duration) -> Duration {
+    let wait = (age / EAGER_CHECKS_PER_AGE).max(EAGER_MIN);
+    if age < check.start_period { wait.min(usual) } else { usual }
 }
 
 /// Runs one check. The error is a message for users. It omits the command's output, because every machine receives it.
@@ -330,6 +345,14 @@ mod tests {
         assert_eq!(healthy, HealthState { health: Health::Healthy, failures: 0 });
         assert_eq!(healthy.after(false, false, 2).health, Health::Healthy);
         assert_eq!(healthy.after(false, false, 2).after(false, false, 2).health, Health::Unhealthy);
+    }
+
+    #[test]
+    fn eager_checks_slow_down_with_the_age_of_the_task() {
+        let own = HealthCheck { test: Some(HealthTest::Tcp { port: 80 }), ..HealthCheck::default() };
+        let check = Check::over(Some(&own), None).unwrap();
+        let wait_ms = |age_ms| eager_wait(&check, Duration::from_millis(age_ms), check.start_interval).as_millis();
+        assert_eq!([0, 100, 4_000, 29_000, 31_000].map(wait_ms), [5, 25, 1_000, 5_000, 5_000]);
     }
 
     #[test]
