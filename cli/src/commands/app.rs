@@ -1,9 +1,9 @@
 //! `rialto app`: lists apps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_client::Client;
-use rialto_protocol::api::{has_ended, present};
+use rialto_protocol::api::{SLEEPING, has_ended, present};
 use serde::Serialize;
 
 use crate::args::App;
@@ -23,6 +23,9 @@ struct Row<'a> {
     /// The scheduled services whose latest run has failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     failed_schedules: Vec<&'a str>,
+    /// The services that sleep.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    sleeping: BTreeSet<&'a str>,
 }
 
 pub async fn app(client: &Client, out: Output, App::Ls { all }: App) -> Result<(), Failure> {
@@ -31,7 +34,11 @@ pub async fn app(client: &Client, out: Output, App::Ls { all }: App) -> Result<(
     for task in present(&tasks.data.tasks).into_values().filter(|task| !has_ended(task) && !task.lost) {
         let (running, desired) = counts.entry(&task.app).or_default();
         *running += usize::from(task.state == "running");
-        *desired += usize::from(task.state != "stopping");
+        *desired += usize::from(task.state != "stopping" && task.state != SLEEPING);
+    }
+    let mut asleep: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for task in tasks.data.tasks.iter().filter(|task| task.state == SLEEPING) {
+        asleep.entry(&task.app).or_default().insert(&task.service);
     }
     let mut rows = Vec::new();
     for app in apps.data.list.apps.iter().filter(|app| all || !app.spec.single_run) {
@@ -39,7 +46,9 @@ pub async fn app(client: &Client, out: Output, App::Ls { all }: App) -> Result<(
         let services = app.spec.services.keys().map(String::as_str).collect();
         let failed = apps.data.failed_runs.iter().filter(|run| run.app == app.app);
         let failed_schedules = failed.map(|run| run.service.as_str()).collect();
-        rows.push(Row { app: &app.app, services, running, desired, single_run: app.spec.single_run, failed_schedules });
+        let sleeping = asleep.remove(app.app.as_str()).unwrap_or_default();
+        let single_run = app.spec.single_run;
+        rows.push(Row { app: &app.app, services, running, desired, single_run, failed_schedules, sleeping });
     }
     if rows.is_empty() {
         report("no apps yet; start one with `rialto deploy`");
@@ -48,6 +57,7 @@ pub async fn app(client: &Client, out: Output, App::Ls { all }: App) -> Result<(
     let cells = |row: &Row| {
         let marked = |name: &&str| match row.failed_schedules.contains(name) {
             true => format!("{name} (last run failed)"),
+            false if row.sleeping.contains(name) => format!("{name} ({SLEEPING})"),
             false => name.to_string(),
         };
         let services: Vec<String> = row.services.iter().map(marked).collect();

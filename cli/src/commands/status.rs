@@ -30,6 +30,9 @@ fn shown(answer: &Envelope<TypedStatus>) -> String {
         ("machines", format!("{} alive of {} known", status.machines_alive, status.machines_known)),
         ("tasks", format!("{} running, {} pending", status.tasks_running, status.tasks_pending)),
     ];
+    if let count @ 1.. = answer.data.services_sleeping {
+        pairs.push(("services", format!("{count} sleeping")));
+    }
     if let Some(subnet) = &status.subnet {
         pairs.push(("task network", format!("{subnet}{}", links(&status.links))));
     }

@@ -1,10 +1,11 @@
 //! `rialto wait`, and the helpers that retry requests while a peer restarts.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use rialto_client::{Client, Error, Wait as Until};
-use rialto_protocol::api::{ErrorCode, TaskRow, has_ended, present};
+use rialto_protocol::api::{ErrorCode, SLEEPING, TaskRow, has_ended, present};
 use tokio::time::{Instant, sleep};
 
 use super::deadline::Deadline;
@@ -42,6 +43,8 @@ pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline)
     let rows = long_poll(deadline.left(), async |at_most| request(client, name, until, at_most).await);
     let rows = explained(client, name.whole, until, rows).await?;
     out.data(&rows, String::new)?;
+    let asleep: BTreeSet<&String> = rows.iter().filter(|row| row.state == SLEEPING).map(|row| &row.service).collect();
+    asleep.iter().for_each(|service| report(format!("{}.{service} is sleeping", name.app)));
     // Only the latest attempt of each task counts.
     let last = present(&rows).into_values();
     // For a running app or service, the failures of other tasks do not matter.

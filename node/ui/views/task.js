@@ -107,7 +107,7 @@ export function task({ root, params, query, signal }) {
       pageHeader(name, { parent, status: taskBadge(row), actions }),
       row.reason && !reasons && notice(stateOf(row)[1] === "bad" ? "bad" : "warn", sentence(row.reason)),
       reasons,
-      row.state !== "pending" && summary(row),
+      !["pending", "sleeping"].includes(row.state) && summary(row),
       setup(`${row.claim} ${row.outdated}`, (own) => setupCards(row, own)),
     ];
   });

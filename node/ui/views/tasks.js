@@ -12,7 +12,7 @@ import { current, isLive, stateOf, taskTable } from "../workloads/tasks.js";
 /** @type {Array<[name: string, label: string, fits: (row: Api.TaskRow) => boolean]>} */
 const SELECTIONS = [
   ["all", "All", () => true],
-  ["running", "Running", (row) => isLive(row) && row.state !== "pending"],
+  ["running", "Running", (row) => isLive(row) && !["pending", "sleeping"].includes(row.state)],
   ["pending", "Pending", (row) => row.state === "pending"],
   ["failed", "Failed", (row) => stateOf(row)[1] === "bad"],
 ];

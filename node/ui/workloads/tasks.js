@@ -21,6 +21,7 @@ const STATES = {
   updating: "info",
   starting: "info",
   running: "ok",
+  sleeping: "muted",
   scheduled: "muted",
   completed: "muted",
   stopped: "muted",
@@ -76,6 +77,8 @@ export function stateOf(row) {
       return ["failed", "bad"];
     case "pending":
       return row.exit_code ? [`crashed (${row.exit_code})`, "bad"] : ["pending", "warn"];
+    case "sleeping":
+      return [row.state, "muted"];
     case "preempted":
       return [row.state, "warn"];
     default:
@@ -104,6 +107,7 @@ export function summarize(spec, rows) {
   else if (has("bad")) state = "failed";
   else if (has("warn")) state = "pending";
   else if (has("info")) state = "starting";
+  else if (live.some((row) => row.state === "sleeping")) state = "sleeping";
   else if (!live.length) state = spec.schedule ? "scheduled" : tasks.length ? "completed" : "pending";
   return { state, tone: STATES[state] ?? "muted", tasks, ready, wanted };
 }

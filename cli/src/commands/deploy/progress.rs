@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 
-use rialto_protocol::api::{PullRow, TaskRow, present};
+use rialto_protocol::api::{PullRow, SLEEPING, TaskRow, present};
 use rialto_protocol::model::{AppSpec, Mode, ServiceSpec};
 
 use super::tree::tree;
@@ -40,6 +40,7 @@ pub struct ServiceProgress<'a> {
     /// The further slots in which a task of an earlier revision still serves.
     pub outdated: usize,
     pub wanted: usize,
+    pub sleeps: bool,
     /// The tasks that are not ready.
     pub waiting: Vec<&'a TaskRow>,
 }
@@ -49,6 +50,7 @@ impl ServiceProgress<'_> {
     pub fn counts(&self) -> String {
         let Self { name, running, outdated, wanted, .. } = self;
         match outdated {
+            _ if self.sleeps => format!("{name} {SLEEPING}"),
             0 => format!("{name} {running}/{wanted}"),
             _ => format!("{name} {}/{wanted} ({running} updated)", running + outdated),
         }
@@ -118,7 +120,8 @@ impl Progress {
             // Tasks of the old revision are counted but not listed. The rollout replaces them later.
             waiting.retain(|row| !row.outdated);
             waiting.sort_by_key(|row| (row.slot.parse().unwrap_or(u32::MAX), &row.slot));
-            ServiceProgress { name, image: &service.image, running: up.len(), outdated: old.len(), wanted, waiting }
+            let (running, outdated, sleeps) = (up.len(), old.len(), up.iter().any(|row| row.state == SLEEPING));
+            ServiceProgress { name, image: &service.image, running, outdated, wanted, sleeps, waiting }
         };
         self.services.iter().map(of).collect()
     }
@@ -155,9 +158,9 @@ impl Progress {
     }
 }
 
-/// Returns whether a task of the current revision is running and healthy, or has succeeded.
+/// Returns whether a task of the current revision is running and healthy, has succeeded, or sleeps.
 pub fn is_up(row: &TaskRow) -> bool {
-    !row.outdated && (serves(row) || row.state == "exited" && row.exit_code == Some(0))
+    !row.outdated && (serves(row) || row.state == "exited" && row.exit_code == Some(0) || row.state == SLEEPING)
 }
 
 /// Returns whether a task of any revision is running and healthy.

@@ -129,8 +129,12 @@ impl RolloutTracker {
         let is_other = self.submitted.services.get(&row.service) != current.services.get(&row.service);
         is_other.then(|| {
             let service = format!("{}.{}", self.app, row.service);
-            Failure::new(Exit::Failed, format!("{service} was rolled back because too many of its new tasks failed"))
-                .hint(format!("see `rialto events {}` and `rialto logs {service}`", self.app))
+            let detail = row.reason.as_ref().map(|reason| format!(" ({})", one_line(reason))).unwrap_or_default();
+            Failure::new(
+                Exit::Failed,
+                format!("{service} was rolled back because too many of its new tasks failed{detail}"),
+            )
+            .hint(format!("see `rialto events {}` and `rialto logs {service}`", self.app))
         })
     }
 
@@ -224,7 +228,7 @@ mod tests {
         assert!(fresh.unprepared(&row("going", false)).is_some() && fresh.unprepared(&waits).is_none());
         assert_eq!([fresh.note(&waits).is_some(), fresh.note(&waits).is_some()], [true, false]);
         let back = tracker(None).rolled_back(&row("done", true), &app("old"));
-        assert!(message_of(back).unwrap().ends_with("was rolled back because too many of its new tasks failed"));
+        assert!(message_of(back).unwrap().ends_with("because too many of its new tasks failed (1 of 3 tasks failed)"));
         assert_eq!(
             message_of(tracker(None).rolled_back(&row("done", true), &app("new"))),
             None,

@@ -93,8 +93,15 @@ mod tests {
             row("3", "pending", None, Some("no machine has 64 GiB free")),
             row("4", "starting", Some("m3"), None),
         ];
-        let of =
-            |name, running, waiting| ServiceProgress { name, image: "nginx", running, outdated: 0, wanted: 4, waiting };
+        let of = |name, running, waiting| ServiceProgress {
+            name,
+            image: "nginx",
+            running,
+            outdated: 0,
+            wanted: 4,
+            sleeps: false,
+            waiting,
+        };
         let services = [of("db", 4, vec![]), of("web", 1, rows.iter().collect())];
         let pull = PullRow { machine: "m2".into(), image: "nginx".into(), bytes: 12 << 20, bytes_total: 48 << 20 };
         let remarks = ["holding back 1 replacement".to_string()];

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rialto_protocol::api::{TaskRow, present};
+use rialto_protocol::api::{SLEEPING, TaskRow, listed, present};
 use rialto_protocol::model::app::RESTARTED_AFTER_SUCCESS;
 use rialto_protocol::model::{AppSpec, Mode, ServiceSpec};
 
@@ -59,7 +59,13 @@ pub fn describe(spec: &AppSpec, readiness: &Readiness, rows: &[TaskRow], seconds
     }
     let has = |is_meant: fn(&ServiceSpec) -> bool| active.iter().any(|(_, service)| is_meant(service));
     let runs = current.iter().any(|row| row.state == "running");
-    Ok(if runs || has(|service| !service.is_batch() && service.mode == Mode::Replicated) {
+    let asleep: BTreeSet<&String> =
+        current.iter().filter(|row| row.state == SLEEPING).map(|row| &row.service).collect();
+    Ok(if !asleep.is_empty() && !runs {
+        "is sleeping".into()
+    } else if !asleep.is_empty() {
+        format!("is running after {seconds:.1} s; sleeping: {}", listed(asleep.into_iter().cloned()))
+    } else if runs || has(|service| !service.is_batch() && service.mode == Mode::Replicated) {
         format!("is running after {seconds:.1} s")
     } else if has(|service| service.schedule.is_some()) {
         "waits for its next scheduled run".into()

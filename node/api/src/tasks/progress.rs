@@ -1,6 +1,6 @@
 //! Derives from an app's task rows whether the app is running or has finished.
 
-use rialto_protocol::api::TaskRow;
+use rialto_protocol::api::{SLEEPING, TaskRow};
 pub use rialto_protocol::api::{has_ended, present};
 use rialto_protocol::model::{AppSpec, Mode, Restart, ServiceSpec};
 
@@ -105,11 +105,11 @@ pub fn is_running(target: &Target, app: &AppSpec, rows: &[TaskRow]) -> bool {
     })
 }
 
-/// Whether a task is running, up to date, and healthy if it has a health check.
+/// Whether a task is running, up to date, and healthy if it has a health check. A replica that sleeps counts too.
 pub fn is_up(row: &TaskRow) -> bool {
     let is_fit = row.health.as_deref().is_none_or(|health| health == "healthy");
     // A running task with a reason is on an unresponsive machine.
-    row.state == "running" && row.reason.is_none() && !row.outdated && is_fit
+    row.state == "running" && row.reason.is_none() && !row.outdated && is_fit || row.state == SLEEPING
 }
 
 fn wanted<'a>(target: &'a Target, app: &'a AppSpec) -> impl Iterator<Item = (&'a String, &'a ServiceSpec)> {
@@ -216,5 +216,6 @@ pub mod tests {
         assert!(is_running(&target, &app(0, Restart::Always), &[row("1", "stopped", 1)]));
         assert!(is_running(&target, &app(1, Restart::No), &[row("1", "exited", 1)]));
         assert!(is_running(&Target::of("shop.web.1"), &two, &one_runs));
+        assert!(is_running(&target, &app(1, Restart::Always), &[row("1", "stopped", 1), row("1", SLEEPING, 0)]));
     }
 }

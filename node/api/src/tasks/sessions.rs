@@ -14,12 +14,13 @@ use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use rialto_node_base::pool::Permit;
 use rialto_node_executor::Usage;
-use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::UPGRADE;
+use rialto_protocol::api::{ErrorCode, SLEEPING};
 use rialto_protocol::base::ids::{ClaimId, PeerId, VolumeId};
 use rialto_protocol::model::Volume;
 use rialto_protocol::model::access::Role;
-use rialto_protocol::view::{ClaimAt, LookupError};
+use rialto_protocol::view::explain::Subject;
+use rialto_protocol::view::{ClaimAt, LookupError, TaskFilter};
 
 use super::progress::has_ended;
 use super::session_relay::relay;
@@ -201,6 +202,9 @@ pub async fn running(api: &Shared, name: &str) -> Result<ClaimAt, Problem> {
     let asked = name.to_string();
     let claims = api.read(move |view| view.find_claims(&asked));
     let claims = claims.await??;
+    if claims.iter().all(|claim| claim.row.state != "running") {
+        refuse_if_sleeping(api, name).await?;
+    }
     let Some(newest) = claims.first() else {
         let hint = "name a task as APP.SERVICE.SLOT; `rialto ps` lists the tasks";
         return Err(Problem::not_found(format!("task {name}")).at("task").hint(hint));
@@ -227,6 +231,17 @@ pub async fn running(api: &Shared, name: &str) -> Result<ClaimAt, Problem> {
             Err(Problem::invalid(message).at("task"))
         }
     }
+}
+
+/// Fails if a name stands for a service that sleeps.
+async fn refuse_if_sleeping(api: &Shared, name: &str) -> Result<(), Problem> {
+    let Subject { app, service, slot } = Subject::of(name);
+    let filter = TaskFilter { app: Some(app), service, slot, all: false };
+    let rows = api.read(move |view| view.tasks(&filter)).await?;
+    let Some(row) = rows.iter().find(|row| row.state == SLEEPING) else { return Ok(()) };
+    let service = format!("{}.{}", row.app, row.service);
+    let hint = format!("wake it with a request, or with `rialto restart {service}`");
+    Err(Problem::new(ErrorCode::Conflict, format!("{service} is sleeping, so it has no task")).at("task").hint(hint))
 }
 
 /// Rejects a session with `subject` if it would give the caller a higher API role.

@@ -94,6 +94,15 @@ services:
   api:
     image: api
     x-rialto: { autoscale: { min: 2, max: 9, cpu: 60%, scale_down_delay: 2m }, health: "http://:80/up" }
+  preview:
+    image: api
+    deploy: { update_config: { failure_action: pause } }
+    x-rialto:
+      routes: [{ host: preview.example.com, port: 80 }]
+      autoscale: { min: 0, max: 3, requests: 8, idle: 90s }
+      canary: 1
+      canary_share: 10%
+      error_limit: { rate: 0.5%, min_requests: 50 }
   proxy:
     image: proxy
     x-rialto: { sidecar_of: api }

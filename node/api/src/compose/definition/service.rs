@@ -77,6 +77,11 @@ const KEYS: &[(&str, &str)] = &[
     ("x-rialto.autoscale.max", "autoscale.max"),
     ("x-rialto.autoscale.cpu", "autoscale.cpu_percent"),
     ("x-rialto.autoscale.scale_down_delay", "autoscale.scale_down_delay_ms"),
+    ("x-rialto.autoscale.requests", "autoscale.requests"),
+    ("x-rialto.autoscale.idle", "autoscale.idle_ms"),
+    ("x-rialto.canary_share", "metadata.options.canary_share"),
+    ("x-rialto.error_limit.rate", "metadata.options.error_limit.rate_ppm"),
+    ("x-rialto.error_limit.min_requests", "metadata.options.error_limit.min_requests"),
     ("x-rialto.schedule.cron", "schedule.cron"),
     ("x-rialto.schedule.time_zone", "schedule.time_zone"),
     ("x-rialto.schedule.overlap", "schedule.overlap"),
@@ -121,6 +126,9 @@ pub fn keys(file: &mut File, app: &AppSpec, service: &ServiceSpec) -> Value {
             put(&mut keys, &format!("deploy.{section}.{key}"), in_unit(field, fields["rollout"][pace][field].clone()));
         }
     }
+    if service.options().error_limit.is_some_and(|limit| limit.pause) {
+        put(&mut keys, "deploy.update_config.failure_action", "pause");
+    }
     // An owner sets the size of its sidecars, and an autoscaler that of a service that is not stopped.
     let is_autoscaled = service.autoscale.is_some() && service.replicas > 0;
     if service.replicas != 1 && !is_autoscaled && !service.container.network.sidecar {
@@ -151,6 +159,7 @@ fn in_unit(field: &str, value: Value) -> Value {
         Some("bytes") => json!(size(number)),
         Some("millis") => decimal(1_000),
         Some("ppm") => decimal(1_000_000),
+        Some("percent") if number == 0 => Value::Null,
         Some("percent") => json!(format!("{number}%")),
         Some("ms") if number == 0 => json!("0s"),
         Some("ms") => {
