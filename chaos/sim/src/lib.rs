@@ -15,6 +15,7 @@
 //! | The phase of ordered stops, also as a run of its own | [`stop_order`] |
 //! | The phase of block volumes, also as a run of its own | [`mirrors`] |
 //! | The phase of routes, also as a run of its own | [`routes`] |
+//! | Proxies, and the phase of sleeping services, also as a run of its own | [`sleep`] |
 //! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
@@ -65,6 +66,7 @@ pub mod run;
 pub mod scenario;
 pub mod signing;
 pub mod size;
+pub mod sleep;
 mod steps;
 pub mod stop_order;
 mod tenants;

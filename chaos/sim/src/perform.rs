@@ -7,7 +7,7 @@ use rialto_protocol::ledger::clock_report::clock_report_to_sign;
 use rialto_protocol::ledger::record::{Draft, Kind, Stored};
 use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use rialto_protocol::model::Health;
-use rialto_protocol::wire::Message;
+use rialto_protocol::wire::{Message, PeerMessage};
 use rialto_protocol::{Effect, Event, Output};
 
 use crate::disk::{Completion, Transaction};
@@ -26,6 +26,10 @@ impl World {
             if let Output::Copy { volume, order } = output {
                 self.trace.mix_bytes(&volume.0);
                 self.order_copy(machine, volume, *order);
+                continue;
+            }
+            if let Output::Peer { to, message: PeerMessage::Traffic(message) } = output {
+                self.send_traffic(machine, &to, message);
                 continue;
             }
             let effect = output.into_effect().expect("the simulator performs every output");

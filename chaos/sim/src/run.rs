@@ -222,6 +222,9 @@ pub fn run(settings: &Settings) -> Outcome {
                     run.world.exercise_mirrors(*seed);
                 }
             }
+            if run.world.promises.is_kept() && SimRng::new(*seed, "has sleepers").chance(0.25) {
+                run.world.exercise_sleep(*seed);
+            }
             run.world.exercise_routes(*seed);
         }
     }

@@ -11,6 +11,7 @@ use rialto_protocol::lease::{LockRequest, LockResponse as LeaseAnswer};
 use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::wire::Message;
+use rialto_protocol::wire::traffic::TrafficMessage;
 use rialto_protocol::{Brain, Event, FORGET_AFTER_MS};
 
 use crate::clones::Clones;
@@ -52,6 +53,8 @@ pub(super) enum SimEvent {
     Wake { machine: usize, process: u64, due_ms: u64 },
     /// A message arrives.
     Deliver { from: usize, to: usize, process: u64, message: Message },
+    /// A message about traffic arrives.
+    DeliverTraffic { from: usize, to: usize, process: u64, message: TrafficMessage },
     /// The disk has written all transactions up to this number.
     Durable { machine: usize, process: u64, number: u64 },
     /// A brain receives an event.
@@ -248,6 +251,7 @@ impl World {
             SimEvent::Copies => self.step_copies(),
             SimEvent::Wake { machine, process, due_ms } => self.wake(machine, process, due_ms),
             SimEvent::Deliver { from, to, process, message } => self.deliver(from, to, process, message),
+            SimEvent::DeliverTraffic { from, to, process, message } => self.deliver_traffic(from, to, process, message),
             SimEvent::Durable { machine, process, number } => self.durable(machine, process, number),
             SimEvent::Feed { machine, process, event } => {
                 if self.machines[machine].process == process {

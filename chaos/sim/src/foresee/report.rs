@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rialto_protocol::api::{Explanation, TaskRow};
+use rialto_protocol::api::{Explanation, TaskRow, listed};
 use rialto_protocol::view::explain::Subject;
 use rialto_protocol::view::{TaskFilter, View};
 use serde::Serialize;
@@ -118,10 +118,18 @@ pub fn forecast(world: &World, before: &Placement, after: Placement, under_way: 
         unmoved,
         waited_before,
         why: apps.into_iter().filter_map(|app| explanation(world, app)).collect(),
-        remarks: read_view(world, |view| [view.cluster_remarks(), view.budget_waits()].concat()).unwrap_or_default(),
+        remarks: read_view(world, |view| [view.cluster_remarks(), view.budget_waits(), sleep_remarks(view)].concat())
+            .unwrap_or_default(),
         waiting: after.waiting,
         ..Forecast::default()
     }
+}
+
+/// Names the services that sleep. The simulation has no requests, so none of them wakes.
+fn sleep_remarks(view: View<'_>) -> Vec<String> {
+    let names = view.sleeping_services();
+    let remark = |names: Vec<String>| format!("sleeping, so not placed until a request arrives: {}", listed(names));
+    (!names.is_empty()).then(|| remark(names)).into_iter().collect()
 }
 
 /// Returns the steward's explanation for an app's pending tasks.

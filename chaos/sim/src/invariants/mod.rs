@@ -130,6 +130,8 @@ pub const FAILURES_MOVE: &str = "failures-move";
 pub const UNHEALTHY_REPLACED: &str = "unhealthy-replaced";
 /// An autoscaled service follows its load within its bounds, and does not shrink within its scale-down delay.
 pub const AUTOSCALE: &str = "autoscale-steady";
+/// A request wakes a sleeping service, a busy one does not sleep, and a stopped one never wakes.
+pub const SLEEP: &str = "sleeps-when-idle";
 /// Pending tasks are placed in priority order.
 pub const PRIORITY: &str = "priority-order";
 /// Namespaces that compete for capacity reach their weighted shares and keep them.

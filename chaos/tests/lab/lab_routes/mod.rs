@@ -12,6 +12,7 @@
 //! ```
 
 pub mod client;
+mod sleep;
 
 use std::path::PathBuf;
 
