@@ -22,6 +22,8 @@ pub enum Output {
     Peer { to: PeerId, message: PeerMessage },
     /// Like [`Effect::Reply`], for any reply.
     Reply { request: u64, reply: Result<ClientReply, RequestError> },
+    /// Report [`crate::Input::RequestsEnded`] once no proxy is connected to these ports of a stopping task.
+    AwaitRequests { claim: ClaimId, ports: Vec<u16> },
     /// Replaces the order for one of this machine's copies of a block volume. The copy reports [`crate::Input::Copy`].
     Copy { volume: VolumeId, order: Box<CopyOrder> },
 }

@@ -52,6 +52,8 @@ pub enum Input {
         volume: VolumeId,
         record: Box<SnapshotRecord>,
     },
+    /// The response to [`crate::Output::AwaitRequests`].
+    RequestsEnded(ClaimId),
     /// The bytes that are left on the data directory's disk.
     DiskFree(u64),
     /// The state of one of this machine's copies of a block volume has changed.

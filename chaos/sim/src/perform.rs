@@ -32,6 +32,11 @@ impl World {
                 self.send_traffic(machine, &to, message);
                 continue;
             }
+            if let Output::AwaitRequests { claim, .. } = output {
+                let (process, at_us) = (self.machines[machine].process, self.now_us + self.rng.between(1, 300_000));
+                self.schedule(at_us, SimEvent::RequestsEnded { machine, process, claim });
+                continue;
+            }
             let effect = output.into_effect().expect("the simulator performs every output");
             self.trace.mix_effect(&effect);
             if self.trace.print {

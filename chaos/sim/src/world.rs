@@ -59,6 +59,8 @@ pub(super) enum SimEvent {
     Durable { machine: usize, process: u64, number: u64 },
     /// A brain receives an event.
     Feed { machine: usize, process: u64, event: Event },
+    /// The last request from a proxy to a stopping task ends.
+    RequestsEnded { machine: usize, process: u64, claim: ClaimId },
     /// A container changes state.
     Container { machine: usize, boot: u64, claim: ClaimId, course: ContainerStep },
     /// The daemon samples its machine's load.
@@ -256,6 +258,11 @@ impl World {
             SimEvent::Feed { machine, process, event } => {
                 if self.machines[machine].process == process {
                     self.feed(machine, event);
+                }
+            }
+            SimEvent::RequestsEnded { machine, process, claim } => {
+                if self.machines[machine].process == process {
+                    self.tell(machine, rialto_protocol::Input::RequestsEnded(claim));
                 }
             }
             SimEvent::Container { machine, boot, claim, course } => self.container_moves(machine, boot, claim, course),

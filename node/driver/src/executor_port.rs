@@ -29,4 +29,8 @@ impl Tasks for Executor {
     fn discard(&self, job: ClaimId) {
         self.discard_job(job);
     }
+
+    fn await_requests(&self, claim: ClaimId, ports: Vec<u16>) -> Option<oneshot::Receiver<()>> {
+        self.watch_requests(claim, ports)
+    }
 }

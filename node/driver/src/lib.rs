@@ -131,7 +131,7 @@ impl Channels {
                     brain,
                     ports,
                     writer,
-                    preparations: FuturesUnordered::new(),
+                    awaited: FuturesUnordered::new(),
                     outputs: first,
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
@@ -164,8 +164,8 @@ struct Driver {
     brain: Brain,
     ports: Ports,
     writer: crate::store::Writer,
-    /// The results of preparations. A discarded one yields no event.
-    preparations: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
+    /// The results of the executor's preparations and waits. A discarded one yields no input.
+    awaited: FuturesUnordered<BoxFuture<'static, Option<Input>>>,
     /// The outputs that have not been performed yet, in order.
     outputs: Vec<Output>,
     pending: Pending,
@@ -194,7 +194,7 @@ impl Driver {
                     () = stop.cancelled() => return Err(Ended::Stopped),
                     report = done.recv() => self.on_durable(report.unwrap_or_else(writer_is_gone))?,
                     Some(submission) = submissions.recv() => self.on_submission(submission),
-                    Some(result) = self.preparations.next() => result.into_iter().for_each(|event| self.take(event)),
+                    Some(result) = self.awaited.next() => result.into_iter().for_each(|input| self.take(input)),
                     Some(input) = inputs.recv() => self.outputs.append(&mut self.brain.step_queued(clock::now(), input)),
                     Some(event) = events.recv() => self.on_event(event),
                     Some(call) = calls.recv() => self.on_call(call),
@@ -294,8 +294,8 @@ impl Driver {
         }
     }
 
-    fn take(&mut self, event: Event) {
-        self.outputs.append(&mut self.brain.step_queued(clock::now(), event.into()));
+    fn take(&mut self, input: impl Into<Input>) {
+        self.outputs.append(&mut self.brain.step_queued(clock::now(), input.into()));
     }
 
     /// Does the work that is due, which includes the flush of what the drained input has written.

@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use rialto_protocol::base::ids::AppId;
+use rialto_protocol::base::ids::{AppId, ClaimId};
 use rialto_protocol::ledger::clock_report::clock_report_to_sign;
 use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::wire::Message;
-use rialto_protocol::{Effect, Event, Output};
+use rialto_protocol::{Effect, Event, Input, Output};
 
 use super::{Driver, Ended, clock};
 use crate::store::Job;
@@ -35,6 +35,7 @@ impl Driver {
                     match *newer {
                         Output::Copy { volume, order } => self.ports.network.order_copy(volume, *order),
                         Output::Peer { to, message } => self.ports.network.send_newer(to, message),
+                        Output::AwaitRequests { claim, ports } => self.await_requests(claim, ports),
                         // The output may hold a secret, so the log does not show it.
                         _ => tracing::error!("the driver has no port for an output of the brain"),
                     }
@@ -57,12 +58,12 @@ impl Driver {
                 Effect::Members { peers } => self.ports.network.members(peers),
                 Effect::Prepare { job, spec } => {
                     let pending = self.ports.tasks.prepare(job, spec);
-                    self.preparations.push(Box::pin(async move {
+                    self.awaited.push(Box::pin(async move {
                         let result = match pending {
                             Some(pending) => pending.await.ok()?,
                             None => Ok(()),
                         };
-                        Some(Event::Prepared { job, result })
+                        Some(Event::Prepared { job, result }.into())
                     }));
                 }
                 Effect::Discard { job } => self.ports.tasks.discard(job),
@@ -93,5 +94,15 @@ impl Driver {
         }
         self.writer.write_together(jobs);
         result
+    }
+
+    fn await_requests(&mut self, claim: ClaimId, ports: Vec<u16>) {
+        let pending = self.ports.tasks.await_requests(claim, ports);
+        self.awaited.push(Box::pin(async move {
+            if let Some(pending) = pending {
+                pending.await.ok()?;
+            }
+            Some(Input::RequestsEnded(claim))
+        }));
     }
 }

@@ -50,6 +50,11 @@ pub trait Tasks: Send + Sync {
 
     /// Cancels a preparation, or releases its image.
     fn discard(&self, _job: ClaimId) {}
+
+    /// Returns a channel that resolves once no proxy is connected to these ports of a task, or `None` if none can be.
+    fn await_requests(&self, _claim: ClaimId, _ports: Vec<u16>) -> Option<oneshot::Receiver<()>> {
+        None
+    }
 }
 
 /// Acquires and releases the leases of tasks. Calls never block; results arrive as events.

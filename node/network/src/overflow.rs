@@ -39,7 +39,8 @@ impl Network {
     }
 
     /// Returns the ranges that the rules cover.
-    pub(super) fn ranges(&self) -> Ranges {
+    #[doc(hidden)]
+    pub fn ranges(&self) -> Ranges {
         Ranges::new(self.range(), self.overflow().in_use)
     }
 

@@ -251,6 +251,10 @@ impl Brain {
                 self.copies.reported(volume, *report);
                 Event::Woke
             }
+            Input::RequestsEnded(claim) => {
+                self.agent.requests_ended(&self.env, claim);
+                Event::Woke
+            }
             Input::CopySupport(support) => {
                 copies::set_support(&mut self.env, support);
                 Event::Woke

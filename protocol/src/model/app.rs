@@ -43,6 +43,8 @@ pub const DEFAULT_CPU_MILLIS: u64 = 100;
 /// The default time between removing a task from load balancing and stopping it, in ms. It is twice the time that the
 /// update needs to reach every peer.
 pub const DRAIN_MS: u64 = 1_000;
+/// After its drain period, a task with a route has this long to finish its open requests, in ms.
+pub(crate) const OPEN_REQUESTS_MS: u64 = 30_000;
 /// The default memory reservation, 64 MiB. See [`DEFAULT_CPU_MILLIS`].
 pub const DEFAULT_MEMORY_BYTES: u64 = 64 << 20;
 
@@ -249,6 +251,12 @@ impl ServiceSpec {
             NetworkMode::Task if !self.is_batch() => self.drain_ms.unwrap_or(DRAIN_MS),
             _ => self.drain_ms.unwrap_or(0),
         }
+    }
+
+    /// The longest time from the decision to stop a task until it is killed, in ms.
+    pub fn stop_ms(&self) -> u64 {
+        let requests_ms = if self.options().routes.is_empty() { 0 } else { OPEN_REQUESTS_MS };
+        self.drain_ms().saturating_add(requests_ms).saturating_add(self.grace_ms())
     }
 
     /// A hash of the fields that affect a running container.

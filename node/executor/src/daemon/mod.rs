@@ -13,6 +13,7 @@
 //! | `shim_client` | The client side of a shim's control socket |
 //! | `adopt` | Takes over the tasks of an earlier run |
 //! | `health`, `port_readiness` | Health checks, and readiness of tasks without a check |
+//! | `open_requests`, `socket_table` | Waits for the requests of a stopping task; reads the sockets of a task |
 //! | `deadlines` | Lease deadlines on their way to shims |
 //! | `sessions`, `logs`, `stats` | Exec, attach and copy; logs; resource usage |
 //! | `docker_socket` | The socket of the read-only Docker API |
@@ -33,12 +34,14 @@ pub mod logs;
 pub(super) mod messages;
 mod name_files;
 mod null;
+mod open_requests;
 mod parent_cgroups;
 mod port_readiness;
 mod prepare;
 pub(super) mod sessions;
 mod shim_client;
 mod shipped;
+mod socket_table;
 pub(super) mod stats;
 mod supervisor;
 mod task_table;
@@ -114,6 +117,15 @@ impl Executor {
     pub fn discard_job(&self, job: ClaimId) {
         if let Kind::Container(supervisor) = &self.0 {
             supervisor.preparations.discard(job);
+        }
+    }
+
+    /// Watches a task until no proxy is connected to one of its `ports`. Returns `None` for the null executor.
+    #[doc(hidden)]
+    pub fn watch_requests(&self, claim: ClaimId, ports: Vec<u16>) -> Option<oneshot::Receiver<()>> {
+        match &self.0 {
+            Kind::Container(supervisor) => Some(open_requests::watch(supervisor, claim, ports)),
+            Kind::Null(_) => None,
         }
     }
 

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::health::HealthStatus;
+use super::socket_table::{self, LISTEN};
 use crate::daemon::supervisor::Supervisor;
 
 /// After this time a task counts as ready anyway: the app file may name a port that the task never opens.
@@ -22,8 +23,6 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(200)];
 /// While a task has no TCP socket, the interval is its age divided by this number. Such polls are cheap.
 const POLLS_PER_AGE: u32 = 16;
-/// The socket state `LISTEN` in `/proc/net/tcp`.
-const LISTEN: &str = "0A";
 
 /// Returns the ports to wait for. There are none if the service or its image defines or disables a health check.
 pub fn ports(plan: &Plan) -> &[u16] {
@@ -62,7 +61,7 @@ pub fn watch(
         let (end, mut backoff, mut init) = (began + left(started_at), shortest, None);
         while Instant::now() < end && !sender.is_closed() {
             init = init.or_else(|| dir.read_shim_info().ok()?.init);
-            if let Some(init) = init.filter(|init| used_tables(*init).next().is_some()) {
+            if let Some(init) = init.filter(|init| socket_table::is_used(*init)) {
                 if listens(init, &ports) {
                     break;
                 }
@@ -81,48 +80,13 @@ fn left(started_at: u64) -> Duration {
 
 /// Returns whether every port in `ports` has a listener in the network namespace of `init`.
 fn listens(init: Process, ports: &[u16]) -> bool {
-    let open: Vec<u16> = used_tables(init).flat_map(|name| listening(&read(init, name))).collect();
-    // Verify the process last: its PID may have been reused while the tables were read.
-    ports.iter().all(|port| open.contains(port)) && Process::of(init.pid) == Some(init)
-}
-
-/// Returns the names of the socket tables that may have entries. Reading even an empty one takes milliseconds, because
-/// the kernel visits a hash table that all network namespaces share.
-fn used_tables(init: Process) -> impl Iterator<Item = &'static str> {
-    let tables = [("tcp", "sockstat", "TCP: inuse 0 "), ("tcp6", "sockstat6", "TCP6: inuse 0\n")];
-    tables.into_iter().filter_map(move |(table, counters, unused)| {
-        let counters = read(init, counters);
-        (!counters.is_empty() && !counters.contains(unused)).then_some(table)
-    })
-}
-
-fn read(init: Process, name: &str) -> String {
-    std::fs::read_to_string(format!("/proc/{}/net/{name}", init.pid)).unwrap_or_default()
-}
-
-/// Returns the listening ports in a socket table. The kernel's `proc_net_tcp.rst` describes the format.
-fn listening(table: &str) -> Vec<u16> {
-    let port = |line: &str| {
-        let mut fields = line.split_ascii_whitespace().skip(1);
-        let (local, _, state) = (fields.next()?, fields.next()?, fields.next()?);
-        (state == LISTEN).then(|| u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok())?
-    };
-    table.lines().filter_map(port).collect()
+    let sockets = socket_table::of(init);
+    ports.iter().all(|port| sockets.iter().any(|socket| socket.state == LISTEN && socket.port == *port))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn listening_ports_are_parsed_from_the_socket_table() {
-        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid\n   \
-            0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0\n   \
-            1: 0100007F:1F91 0100007F:1F90 01 00000000:00000000 00:00000000 00000000     0\n   \
-            2: 00000000000000000000000000000000:0050 00000000000000000000000000000000:0000 0A 0:0 0:0 0\n   \
-            3: nonsense\n";
-        assert_eq!(listening(table), [8080, 80]);
-    }
 
     #[test]
     fn a_port_is_ready_while_it_has_a_listener() {

@@ -145,7 +145,7 @@ fn live_tasks(view: View<'_>, me: &PeerId) -> Vec<u64> {
         for claim in view.claims(&app) {
             if claim.owner == *me && may_live.contains(&claim.row.state.as_str()) {
                 let service = spec.services.get(&claim.row.service);
-                let grace_ms = service.map_or(10_000, |service| service.grace_ms() + service.drain_ms());
+                let grace_ms = service.map_or(10_000, |service| service.stop_ms());
                 match service.is_some_and(|service| service.mode == Mode::Global) {
                     true => global.push(grace_ms),
                     false => live.push(grace_ms),

@@ -16,6 +16,7 @@
 //! - `container`: adapts a container to this machine and to its namespace.
 //! - `cpu`: reports the CPU use of autoscaled tasks.
 //! - `stop`: stops tasks, after a drain period where one is configured.
+//! - `open_requests`: extends that period until the requests from proxies have ended.
 //! - `order`: holds back a stop until the task's dependents have ended.
 //! - `budget`, `permits`: keep voluntary stops within the disruption budgets of their services.
 //! - `shared_network`: places and stops the tasks that join the network namespace of another.
@@ -42,6 +43,7 @@ mod leases;
 mod live_changes;
 mod machine;
 mod offers;
+mod open_requests;
 mod order;
 mod permits;
 mod prepare;
@@ -109,6 +111,8 @@ pub(crate) struct Agent {
     no_executor: Option<String>,
     /// Stopping claims that receive no new traffic, each with the monotonic end of its drain period in ms.
     draining: BTreeMap<ClaimId, u64>,
+    /// Stopping claims that have had their time for open requests, or have it now.
+    awaited: BTreeSet<ClaimId>,
     /// Global tasks that stop once the other tasks of this draining machine have ended.
     deferred: BTreeMap<ClaimId, StopReason>,
     /// The monotonic time until which stop commands from a cancelled drain may still arrive, in ms.

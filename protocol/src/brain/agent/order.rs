@@ -80,7 +80,7 @@ pub(super) fn may_wait(env: &Env, why: StopReason) -> bool {
 
 /// The longest time that a task of a service takes to stop, in ms.
 fn stop_ms(service: &ServiceSpec) -> u64 {
-    service.drain_ms().saturating_add(service.grace_ms()).saturating_add(MARGIN_MS)
+    service.stop_ms().saturating_add(MARGIN_MS)
 }
 
 impl Agent {

@@ -188,6 +188,7 @@ impl Agent {
             *spec = Arc::new(TaskSpec { grace_ms, drain_ms, ..TaskSpec::clone(spec) });
             env.cx.write_local(Local { key: spec_key(&id), value: Some(encode(&**spec)) }, Urgency::Ordinary);
         }
+        self.awaited.insert(id);
         match self.draining.get_mut(&id) {
             Some(until_ms) => *until_ms = (env.cx.now().ms + DRAIN_MS).min(*until_ms),
             None if !was_stopping => {

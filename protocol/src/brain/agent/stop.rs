@@ -86,7 +86,7 @@ impl Agent {
         let guests_ms = guests.into_iter().map(|(_, stop_ms)| stop_ms).max();
         self.order.hosts.extend(guests_ms.map(|guests_ms| (id, drained_ms.saturating_add(guests_ms))));
         match (drain_ms, guests_ms) {
-            (0, None) => self.order_stop(env, &id),
+            (0, None) if self.ports_to_await(env, &id).is_empty() => self.order_stop(env, &id),
             _ => drop(self.draining.insert(id, drained_ms)),
         }
         if env.cx.has(InjectedBug::FreeRoomEarly) {
@@ -170,6 +170,9 @@ impl Agent {
             self.draining.iter().filter(|(_, until_ms)| **until_ms <= now).map(|(id, _)| *id).collect();
         for id in over {
             self.draining.remove(&id);
+            if self.await_requests(env, id) {
+                continue;
+            }
             if self.awaits_guests(env, id) {
                 self.draining.insert(id, now + REVIEW_MS);
             } else if self.bidder.claims.get(&id).is_some_and(|mine| !mine.claim.state.has_ended()) {

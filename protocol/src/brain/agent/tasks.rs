@@ -167,6 +167,7 @@ impl Agent {
     pub(super) fn end(&mut self, env: &mut Env, claim: &Claim) {
         let freed = self.bidder.ended(&claim.id);
         self.order.held.remove(&claim.id);
+        self.awaited.remove(&claim.id);
         self.stop_guests(env, claim);
 
         self.release_lease(&mut env.cx, &claim.id);
@@ -232,7 +233,9 @@ impl Agent {
             if mine.started {
                 if state == ClaimState::Stopping {
                     let grace_ms = mine.spec.as_ref().map_or(0, |spec| spec.grace_ms);
-                    env.cx.emit(Effect::Stop { claim: id, grace_ms });
+                    if !self.await_requests(env, id) {
+                        env.cx.emit(Effect::Stop { claim: id, grace_ms });
+                    }
                 }
                 continue;
             }
