@@ -13,6 +13,7 @@
 
 pub mod client;
 mod sleep;
+mod under_load;
 
 use std::path::PathBuf;
 
