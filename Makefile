@@ -141,7 +141,8 @@ soak: upgrade package-test guest guest-hosts guest-volumes faults model
 	ETCD_SEEDS=100 cargo test --workspace --test etcdctl differential
 
 # It measures the programs of `make build`. Another selection of crates would change their features.
-bench: setup build
+bench: build
+	@scripts/setup bench
 	$(call release,bench)
 	$(TARGET)/bench $(BENCH)
 	cargo test --release --workspace --test peer -- --ignored --nocapture

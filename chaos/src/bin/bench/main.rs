@@ -16,6 +16,7 @@ mod namespaces;
 mod nomad;
 mod placement;
 mod propagation;
+mod proxy;
 mod python;
 mod reclaim;
 mod results;
@@ -29,17 +30,17 @@ mod tenants;
 mod volume_move;
 
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Parser;
-use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
+use rialto_chaos::netns::{Binaries, Lab, can_build, clear_on_interrupt, sweep};
 
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 24] = [
+const PARTS: [&str; 25] = [
     "run",
     "start",
     "place",
@@ -50,6 +51,7 @@ const PARTS: [&str; 24] = [
     "ship",
     "move",
     "mirror",
+    "proxy",
     "rest",
     "crowd",
     "death",
@@ -72,8 +74,8 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, rest, crowd, death,
-    /// exit, revoke, names, tenants, namespaces, reclaim, python, framework, framework-memory, nomad, nomad-death.
+    /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, proxy, rest, crowd,
+    /// death, exit, revoke, names, tenants, namespaces, reclaim, python, framework, framework-memory, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -88,10 +90,10 @@ struct Arguments {
     /// Measure only this system in the parts nomad and nomad-death.
     #[arg(long, value_name = "SYSTEM")]
     side: Option<nomad::Side>,
-    /// The duration of each run of pgbench and fio in the part mirror.
+    /// The duration of each run in the parts mirror and proxy.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// The directory of `rialtod` and `rialto` for the part mirror [default: that of this program].
+    /// The directory of `rialtod` and `rialto` for the parts mirror and proxy [default: that of this program].
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
 }
@@ -104,6 +106,17 @@ impl Arguments {
     /// The number of samples for a quick or a full run.
     fn samples(&self, quick: usize, full: usize) -> usize {
         if self.quick { quick } else { full }
+    }
+
+    /// Machines that run the programs of `--binaries`.
+    fn lab(&self, machines: usize) -> Result<Lab> {
+        let Some(dir) = self.binaries.as_deref().map(Path::canonicalize).transpose()? else {
+            return Ok(Lab::new(machines)?);
+        };
+        let (mut lab, binaries) =
+            (Lab::bare(machines)?, Binaries { rialtod: dir.join("rialtod"), rialto: dir.join("rialto") });
+        (0..machines).for_each(|index| lab.machine_mut(index).set_binaries(binaries.clone()));
+        Ok(lab)
     }
 }
 
@@ -146,7 +159,10 @@ fn main() -> Result<()> {
         volume_move::measure(&mut results, arguments.samples(1, 5))?;
     }
     if arguments.wants("mirror") {
-        mirror::measure(&mut results, arguments.samples(1, 5), arguments.seconds, arguments.binaries.as_deref())?;
+        mirror::measure(&mut results, || arguments.lab(3), arguments.samples(1, 5), arguments.seconds)?;
+    }
+    if arguments.wants("proxy") {
+        proxy::measure(&mut results, || arguments.lab(2), arguments.samples(1, 5), arguments.seconds)?;
     }
     if arguments.wants("rest") {
         idle::measure(&mut results, Duration::from_secs(arguments.samples(10, 60) as u64))?;

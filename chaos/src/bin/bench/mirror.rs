@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rialto_chaos::netns::{Binaries, Lab, can_mirror, resident_bytes, run_within, until};
+use rialto_chaos::netns::{Lab, can_mirror, resident_bytes, run_within, until};
 use rialto_protocol::api::{MIRROR_DEGRADED, MIRROR_HEALTHY, MIRROR_RESYNCING};
 
 use crate::results::{Results, Target};
@@ -48,8 +48,8 @@ const FIO: [(&str, &str, &str, Target); 3] = [
     ("1 MiB sequential writes", "--rw=write --bs=1m --iodepth=4 --end_fsync=1", "/jobs/0/write/iops", Target::None),
 ];
 
-/// Each run lasts `seconds`. `binaries` is a directory with other programs than those beside the benchmark.
-pub fn measure(results: &mut Results, rounds: usize, seconds: u64, binaries: Option<&Path>) -> Result<()> {
+/// Each run lasts `seconds`.
+pub fn measure(results: &mut Results, lab: impl FnOnce() -> Result<Lab>, rounds: usize, seconds: u64) -> Result<()> {
     let programs = match can_mirror().and_then(|()| postgres_programs()) {
         Ok(programs) => programs,
         Err(reason) => {
@@ -57,7 +57,7 @@ pub fn measure(results: &mut Results, rounds: usize, seconds: u64, binaries: Opt
             return Ok(());
         }
     };
-    let mut bench = Bench { lab: start_lab(binaries)?, primary: 0, seconds };
+    let mut bench = Bench { lab: start_lab(lab()?)?, primary: 0, seconds };
     let secondary = bench.deploy(&programs)?;
     bench.measure_memory(results, "new")?;
     for side in SIDES {
@@ -88,12 +88,7 @@ fn postgres_programs() -> Result<PathBuf, String> {
     versions.map(|version| version.path().join("bin")).max().ok_or("PostgreSQL is not installed".into())
 }
 
-fn start_lab(binaries: Option<&Path>) -> Result<Lab> {
-    let mut lab = if binaries.is_some() { Lab::bare(3)? } else { Lab::new(3)? };
-    if let Some(dir) = binaries.map(fs::canonicalize).transpose()? {
-        let binaries = Binaries { rialtod: dir.join("rialtod"), rialto: dir.join("rialto") };
-        (0..lab.len()).for_each(|index| lab.machine_mut(index).set_binaries(binaries.clone()));
-    }
+fn start_lab(mut lab: Lab) -> Result<Lab> {
     let backups = lab.folder().join("backups");
     fs::create_dir(&backups)?;
     lab.set_flags(&["--allow", &format!("bind={}/*", backups.display())]);
