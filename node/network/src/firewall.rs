@@ -13,7 +13,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::rules::PUBLISHED_MARK;
-use super::{firewalld, ufw};
+use super::{firewalld, proxy_ports, ufw};
 
 /// How many seconds to wait for the `iptables` lock.
 const LOCKED_S_MAX: &str = "5";
@@ -38,7 +38,7 @@ pub async fn open(bridge: &str, listed: &str) -> Vec<String> {
     iptables.into_iter().chain(firewalld).chain(nftables).collect()
 }
 
-/// Removes the rules that [`open`] added.
+/// Removes the rules that [`open`] added, and those for the proxy.
 pub async fn close(bridge: &str) -> io::Result<()> {
     let listed = match iptables(&["-S"]).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -50,6 +50,7 @@ pub async fn close(bridge: &str) -> io::Result<()> {
             change("-D", chain, &own).await?;
         }
     }
+    proxy_ports::open(bridge, &listed, &[]).await;
     Ok(())
 }
 
@@ -68,7 +69,7 @@ fn rules(bridge: &str) -> [(&'static str, String); 5] {
 }
 
 /// Tags a rule with a comment, so that cleanup leaves an identical rule of the administrator in place.
-fn signed(rule: &str, bridge: &str) -> String {
+pub fn signed(rule: &str, bridge: &str) -> String {
     rule.replace(" -j ACCEPT", &format!(" -m comment --comment {bridge} -j ACCEPT"))
 }
 
@@ -97,7 +98,7 @@ async fn open_iptables(bridge: &str, listed: &str) -> Option<String> {
 
 /// Returns whether a chain accepts a packet that matches only the rules `wanted` and unconditional rules. Returns
 /// `None` if the chain's policy decides.
-fn accepts(listed: &str, chain: &str, wanted: &[&str]) -> Option<bool> {
+pub fn accepts(listed: &str, chain: &str, wanted: &[&str]) -> Option<bool> {
     // Every packet in INPUT has a local destination, so the second rule always matches too.
     const LEAVES: [&str; 2] = ["-j RETURN", "-m addrtype --dst-type LOCAL -j RETURN"];
     let rules = listed.lines().filter_map(|line| line.strip_prefix("-A ")?.strip_prefix(chain)?.strip_prefix(' '));
@@ -114,12 +115,12 @@ fn accepts(listed: &str, chain: &str, wanted: &[&str]) -> Option<bool> {
     })
 }
 
-fn has(listed: &str, wanted: &str) -> bool {
+pub fn has(listed: &str, wanted: &str) -> bool {
     listed.lines().any(|line| line == wanted)
 }
 
 /// Appends a rule. Returns whether the rule is now present.
-async fn append(chain: &str, rule: &str) -> bool {
+pub async fn append(chain: &str, rule: &str) -> bool {
     // Check first: another `iptables` version may print the rule differently, and it must not be added repeatedly.
     if change("-C", chain, rule).await.is_ok() {
         return true;
@@ -132,7 +133,7 @@ async fn append(chain: &str, rule: &str) -> bool {
 }
 
 /// Inserts a rule, or moves it there from a later position. Returns whether the rule is now present.
-async fn insert(listed: &str, chain: &str, position: usize, rule: &str) -> bool {
+pub async fn insert(listed: &str, chain: &str, position: usize, rule: &str) -> bool {
     let inserted = async {
         if has(listed, &format!("-A {chain} {rule}")) {
             change("-D", chain, rule).await?;
@@ -144,7 +145,7 @@ async fn insert(listed: &str, chain: &str, position: usize, rule: &str) -> bool 
     inserted.await.inspect_err(|error| tracing::debug!(%error, chain, rule, "cannot insert an iptables rule")).is_ok()
 }
 
-async fn change(how: &str, chain: &str, rule: &str) -> io::Result<()> {
+pub async fn change(how: &str, chain: &str, rule: &str) -> io::Result<()> {
     let words: Vec<&str> = [how, chain].into_iter().chain(rule.split(' ')).collect();
     iptables(&words).await.map(drop)
 }
@@ -165,9 +166,13 @@ async fn run(program: &str, arguments: &[&str]) -> io::Result<String> {
     Err(io::Error::other(format!("{program}: {}", String::from_utf8_lossy(&output.stderr).trim())))
 }
 
+pub async fn list_chains() -> String {
+    run("nft", &["list", "chains"]).await.unwrap_or_default()
+}
+
 /// Warns about each chain with a drop policy that does not mention the bridge, such as one from `/etc/nftables.conf`.
 async fn check_nftables(bridge: &str) -> Vec<String> {
-    let chains = run("nft", &["list", "chains"]).await.unwrap_or_default();
+    let chains = list_chains().await;
     let mut firewall_warnings = Vec::new();
     for chain in closed(&chains) {
         let [family, table, name, _] = chain;
@@ -182,7 +187,7 @@ async fn check_nftables(bridge: &str) -> Vec<String> {
 /// Returns the family, table, name and hook of each input or forward chain with a drop policy.
 ///
 /// Tasks use only IPv4, so IPv6 chains are skipped. The chains of `iptables` and `firewalld` are checked separately.
-fn closed(listed: &str) -> Vec<[&str; 4]> {
+pub fn closed(listed: &str) -> Vec<[&str; 4]> {
     let (mut family, mut table, mut chain) = ("", "", "");
     let mut closed = Vec::new();
     for line in listed.lines() {

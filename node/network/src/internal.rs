@@ -31,6 +31,8 @@ pub async fn restrict_routes(namespace: &Namespace, range: Ranges, address: Ipv4
 }
 
 /// Returns the script that adds the fixed rules to the main table.
+///
+/// Such a task cannot reply to another machine's address, so it sees that machine's connections at its own gateway.
 pub fn table(name: &str, range: Ranges) -> String {
     let range = any_of(range.blocks());
     let deny =
@@ -45,6 +47,10 @@ pub fn table(name: &str, range: Ranges) -> String {
   chain internal_forward {{
     type filter hook forward priority -5; policy accept;
     {deny}
+  }}
+  chain internal_clients {{
+    type nat hook postrouting priority 99; policy accept;
+    ip daddr @{SET} ip saddr != {range} masquerade
   }}
 }}
 "

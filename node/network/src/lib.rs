@@ -35,6 +35,7 @@
 //! | `forwarding` | Enables IP forwarding for the traffic of tasks only |
 //! | `dns_port` | Leads the DNS queries of tasks to the peer's port |
 //! | `firewall`, `ufw` | Opens the host's firewall; lets the rules of `ufw` close published ports |
+//! | `proxy_ports` | Opens the host's firewall for the proxy |
 //! | `firewalld` | Detects a `firewalld` that blocks tasks |
 //! | `probe` | Tests the network for `rialto doctor` |
 
@@ -63,6 +64,7 @@ mod ping;
 mod ports;
 #[doc(hidden)]
 pub mod probe;
+mod proxy_ports;
 mod published_ports;
 mod reconciler;
 mod return_probe;
@@ -80,7 +82,7 @@ mod ufw;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -148,6 +150,8 @@ struct Status {
     dns_trouble: Option<String>,
     /// Whether the peer has taken over from a release that made the machine a router.
     has_inherited_routing: bool,
+    /// The listeners of the proxy.
+    proxy: Vec<SocketAddrV4>,
 }
 
 /// The names of the machines on this machine's segments whose direct route does not answer probes.

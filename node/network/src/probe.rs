@@ -73,6 +73,8 @@ pub struct Host {
     listen: Option<SocketAddr>,
     /// Some of the TCP ports that apps publish here.
     app_ports: Vec<u16>,
+    /// The ports at which the proxy listens on all addresses.
+    proxy_ports: Vec<u16>,
     /// Why its DNS server for tasks is not running.
     dns_trouble: Option<String>,
     /// Whether the machine has several networks, and nothing but the peer has a reason to forward between them.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::ops::RangeInclusive;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -126,6 +126,15 @@ impl PublishedPorts {
                     format!("cannot listen on {missing} of the published ports {ports} on this machine; port {number}: {error}")
                 }
             });
+        }
+    }
+
+    /// Gives up a TCP port at which the proxy listens. That can happen while the port has no task, because its socket is
+    /// then only bound. Binding it again fails, which is reported.
+    pub fn release(&mut self, listener: SocketAddrV4) {
+        let is_at = |ip: IpAddr| ip.is_unspecified() || listener.ip().is_unspecified() || ip == *listener.ip();
+        for (_, entry) in self.open.iter_mut().filter(|(ports, _)| !is_udp(ports) && ports.ip.is_none_or(is_at)) {
+            entry.proxies.remove(&listener.port()).iter().for_each(JoinHandle::abort);
         }
     }
 
@@ -306,6 +315,19 @@ mod tests {
         published_ports.open(&wanted, &[]).await;
         assert!(published_ports.troubles().is_empty());
         published_ports.open(&PortMap::new(), &[]).await;
+        assert!(published_ports.held().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_port_without_tasks_gives_way_to_the_proxy() {
+        let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
+        let wanted = BTreeMap::from([(HostPorts::one(free, "tcp"), Tasks::new())]);
+        let mut published_ports = PublishedPorts::new(Departures::default());
+        published_ports.open(&wanted, &[]).await;
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, free);
+        let _proxy = TcpListener::bind(address).await.unwrap();
+        published_ports.release(address);
+        published_ports.open(&wanted, &[]).await;
         assert!(published_ports.held().is_empty());
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4, UdpSocket};
 use std::sync::PoisonError;
 use std::time::Instant;
 
@@ -31,7 +31,7 @@ use super::tables::Tables;
 use super::ufw::Ufw;
 use super::{
     LocalNetwork, Network, Overlay, RoutingFaults, Separation, bridge_is_filtered, conntrack, firewall, ingress,
-    link_of, translations,
+    link_of, proxy_ports, translations,
 };
 
 /// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
@@ -50,6 +50,8 @@ pub struct Reconciler {
     filtered: bool,
     /// Warnings about the host's firewall.
     firewall_warnings: Vec<String>,
+    /// The listeners of the proxy.
+    proxy: Vec<SocketAddrV4>,
     ufw: Ufw,
     forwarding: Forwarding,
     own: Vec<IpAddr>,
@@ -85,6 +87,7 @@ impl Reconciler {
             routes: None,
             filtered: bridge_is_filtered(),
             firewall_warnings: Vec::new(),
+            proxy: Vec::new(),
             ufw: Ufw::default(),
             forwarding: Forwarding::new(),
             own: Vec::new(),
@@ -185,7 +188,25 @@ impl Reconciler {
         if let Some(listed) = &listed {
             self.ufw.update(listed, Instant::now());
         }
-        self.firewall_warnings = firewall::open(&self.network.0.names.bridge, &listed.unwrap_or_default()).await;
+        let (bridge, listed) = (&self.network.0.names.bridge, listed.unwrap_or_default());
+        self.firewall_warnings = firewall::open(bridge, &listed).await;
+        // The rules above may have moved the others.
+        let listed = if self.proxy.is_empty() { listed } else { firewall::list().await.unwrap_or_default() };
+        self.firewall_warnings.extend(proxy_ports::open(bridge, &listed, &self.proxy).await);
+    }
+
+    /// Opens the firewall for the proxy's listeners, and keeps published ports from capturing their connections.
+    #[doc(hidden)]
+    pub async fn set_proxy(&mut self, listeners: &[SocketAddrV4]) {
+        if self.proxy == listeners {
+            return;
+        }
+        self.proxy = listeners.to_vec();
+        self.network.0.seen.lock().unwrap_or_else(PoisonError::into_inner).proxy = listeners.to_vec();
+        listeners.iter().for_each(|listener| self.published_ports.release(*listener));
+        if self.local_net.is_some() {
+            self.check_firewall().await;
+        }
     }
 
     /// Waits until the host's firewall or its IP forwarding has changed. Cancel-safe.

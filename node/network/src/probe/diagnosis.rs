@@ -192,6 +192,11 @@ impl<'a> Run<'a> {
             Kind::NameOverUdp | Kind::NameOverTcp if firewall != Firewall::Firewalld => {
                 curable(format!("{subject} blocks the DNS queries of tasks"), Need::Names, dropped, member)
             }
+            // The rule may be deliberate.
+            Kind::PeerPort if member.host.proxy_ports.contains(&dropped.port) => {
+                let fault = format!("{subject} closes the proxy's TCP port {}", dropped.port);
+                Cause { is_failure: false, ..curable(fault, Need::Port, dropped, member) }
+            }
             Kind::PeerPort => {
                 let fault = format!("{subject} closes the peer's TCP port {}", dropped.port);
                 // A machine on its own needs no open port, and its firewall may admit only certain hosts.

@@ -139,7 +139,7 @@ impl Running {
         let listener =
             listen_in(&namespace, port).await.map_err(|error| format!("its probe cannot listen: {error}"))?;
         let should_not_route = neighbour::should_not_route(&self.network).await;
-        let Status { links, dns_trouble, has_inherited_routing, .. } =
+        let Status { links, dns_trouble, has_inherited_routing, proxy, .. } =
             inner.seen.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let path_to = |probe: &Probe| {
             let subnet = Subnet::of(probe.address).to_string();
@@ -157,6 +157,7 @@ impl Running {
             paths: self.plan.probes.iter().filter_map(path_to).collect(),
             listen: Some(listen),
             app_ports,
+            proxy_ports: proxy.iter().filter(|at| at.ip().is_unspecified()).map(|at| at.port()).collect(),
             dns_trouble,
             has_inherited_routing,
             should_not_route,

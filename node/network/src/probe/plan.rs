@@ -222,6 +222,9 @@ pub fn attempts(plan: &Plan, members: &[Member]) -> Vec<Attempt> {
             for port in member.host.app_ports.iter().take(APP_PORTS_MAX) {
                 add(Kind::AppPort, Origin::Neighbour, &[from], gateway, *port);
             }
+            for port in member.host.proxy_ports.iter().take(2) {
+                add(Kind::PeerPort, Origin::Neighbour, &[from], gateway, *port);
+            }
             let is_reachable = |ip: IpAddr| ip.is_unspecified() || ip.is_ipv4() && !ip.is_loopback();
             if let Some(listen) = member.host.listen.filter(|listen| is_reachable(listen.ip())) {
                 let ip = if listen.ip().is_unspecified() { gateway } else { listen.ip() };
@@ -250,6 +253,9 @@ pub fn attempts(plan: &Plan, members: &[Member]) -> Vec<Attempt> {
                 }
                 for port in other.host.app_ports.iter().take(APP_PORTS_MAX) {
                     add(Kind::AppPort, Origin::Machine, &[from, to], via, *port);
+                }
+                for port in other.host.proxy_ports.iter().take(2) {
+                    add(Kind::PeerPort, Origin::Machine, &[from, to], via, *port);
                 }
             }
         }
