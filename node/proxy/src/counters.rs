@@ -23,6 +23,8 @@ pub struct Counters {
     pub services: BTreeMap<String, ServiceCounters>,
     /// The total of requests that matched no route.
     pub unrouted: u64,
+    /// The open connections of clients.
+    pub connections: u64,
 }
 
 /// The totals of a route, including the responses that the proxy itself gave.

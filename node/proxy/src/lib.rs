@@ -1,4 +1,21 @@
 //! The HTTP proxy that serves the routes, and the daemon's access to its process.
+//!
+//! | Module | Runs in | Purpose |
+//! |---|---|---|
+//! | [`table`], [`certificates`] | Both | What the daemon sends |
+//! | [`counters`] | Both | What the proxy reports |
+//! | `control` | Both | The protocol between them |
+//! | [`client`] | The daemon | Starts, adopts, replaces and ends the process |
+//! | `process` | `rialtod proxy` | Threads, listeners, TLS and ACME challenges |
+//! | `http` | `rialtod proxy` | Everything between a decrypted connection and the backends |
 
+pub mod certificates;
+pub mod client;
+mod control;
 pub mod counters;
 pub mod table;
+
+/// Locks a mutex. A panic ends only one connection, so the others go on with the value.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
