@@ -8,7 +8,7 @@ use clap::Parser;
 use serde::Deserialize;
 
 use super::layer::{Addition, Layers, Variable};
-use super::{Config, ConfigError, Environment, Flags, default_config};
+use super::{Address, Config, ConfigError, Environment, Flags, default_config};
 
 /// The distance of the default volume port from the peer port. Many peers serve their API one port above that.
 const VOLUME_PORT_OFFSET: u16 = 10;
@@ -22,13 +22,23 @@ pub struct Settings {
     pub(crate) log_filter: Option<String>,
     /// The port for the copies of block volumes on other machines. `None` selects the default.
     pub volume_port: Option<u16>,
+    /// The proxy's address for plain HTTP. `None` selects the default.
+    pub http: Option<Address>,
+    /// The proxy's address for HTTPS. `None` selects the default.
+    pub https: Option<Address>,
 }
 
 impl Settings {
     /// Reads the flags, the variables and the file. `args` starts with the program name.
     pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Self, ConfigError> {
-        let (config, Added { volume_port }) = read(args, environment)?;
-        Ok(Self { config, log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE), volume_port })
+        let (config, Added { volume_port, http, https }) = read(args, environment)?;
+        Ok(Self {
+            config,
+            log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE),
+            volume_port,
+            http,
+            https,
+        })
     }
 
     /// The address at which the copies on other machines connect. If the kernel chooses the peer port, it also chooses
@@ -45,7 +55,7 @@ impl Settings {
 /// Gives every other setting its default.
 impl From<Config> for Settings {
     fn from(config: Config) -> Self {
-        Self { config, log_filter: None, volume_port: None }
+        Self { config, log_filter: None, volume_port: None, http: None, https: None }
     }
 }
 
@@ -57,14 +67,25 @@ pub(super) struct Added {
     /// --listen]
     #[arg(long, value_name = "PORT")]
     volume_port: Option<u16>,
+    /// Address at which the proxy serves plain HTTP while routes exist [default: port 80 of all addresses]
+    #[arg(long, value_name = "IP:PORT|none")]
+    http: Option<Address>,
+    /// Address at which the proxy serves HTTPS while routes exist [default: port 443 of all addresses]
+    #[arg(long, value_name = "IP:PORT|none")]
+    https: Option<Address>,
 }
 
 impl Addition for Added {
-    const VARIABLES: &[Variable] = &[("VOLUME_PORT", "volume-port", false)];
-    const KEYS: &[&str] = &["volume-port"];
+    const VARIABLES: &[Variable] =
+        &[("VOLUME_PORT", "volume-port", false), ("HTTP", "http", false), ("HTTPS", "https", false)];
+    const KEYS: &[&str] = &["volume-port", "http", "https"];
 
     fn or(self, lower: Self) -> Self {
-        Self { volume_port: self.volume_port.or(lower.volume_port) }
+        Self {
+            volume_port: self.volume_port.or(lower.volume_port),
+            http: self.http.or(lower.http),
+            https: self.https.or(lower.https),
+        }
     }
 }
 

@@ -34,6 +34,7 @@ use rialto_node_images::{Fetch, PullElection};
 use rialto_node_mesh as mesh;
 use rialto_node_mesh::{Mesh, MeshError, MeshNotice};
 use rialto_node_network::Network;
+use rialto_node_proxy::client::Proxy;
 use rialto_protocol::Restored;
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
@@ -42,7 +43,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::config::{Config, LogFormat, Settings};
+use crate::config::{Config, LogFormat, ProxySettings, Settings};
 use crate::signals::{Signals, Stop};
 
 use adapters::containers::ContainersForApi;
@@ -135,6 +136,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     let warnings = Warnings::default();
     let progress = Progress::watch("verifying or repairing the data directory");
     let volume_listen = settings.volume_listen();
+    let proxy = settings.proxy(data_dir.path(), crate::machine::is_root());
     let config = settings.config.with_detected_gpus();
     config.cdi_gpus.warnings().iter().for_each(|sentence| warnings::warn(&warnings, sentence.clone()));
     integrity::check_identity(&data_dir, &warnings)?;
@@ -197,7 +199,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         membership.save(data_dir.path())?;
     }
     let ledger = ledger.map_or_else(|| Store::open(&data_dir.file(LEDGER_FILE)), Ok)?;
-    let sockets = Sockets { mesh, mesh_events, listeners, volume_listen, warnings };
+    let sockets = Sockets { mesh, mesh_events, listeners, volume_listen, proxy, warnings };
     progress.begin("loading the ledger, and setting up containers and their network");
     let peer = Peer::start(config, data_dir, identity, membership, ledger, sockets).await?;
     drop(progress);
@@ -212,6 +214,8 @@ struct Sockets {
     listeners: Listeners,
     /// It is opened only while the machine has copies of block volumes.
     volume_listen: SocketAddr,
+    /// Its addresses are opened only while routes exist.
+    proxy: ProxySettings,
     warnings: Warnings,
 }
 
@@ -225,10 +229,11 @@ struct TaskNetwork {
 }
 
 impl TaskNetwork {
-    /// Removes the network, unless running tasks still need it.
-    async fn leave(self) {
+    /// Removes the network, unless running tasks or the proxy still need it.
+    async fn leave(self, proxy: &Proxy) {
         let _ = self.kept.await;
-        if (self.is_idle)() {
+        let proxy = proxy.status().borrow().clone();
+        if (self.is_idle)() && proxy.is_known && !proxy.is_running {
             self.network.remove().await;
         }
     }
@@ -246,6 +251,7 @@ struct Peer {
     leases: LeaseManager,
     /// Present if the machine runs containers.
     copies: Option<Copies>,
+    proxy: Proxy,
     /// Stops the listeners and background services.
     closing: CancellationToken,
     /// Tracks the listeners' tasks.
@@ -262,7 +268,7 @@ impl Peer {
         identity: Identity,
         membership: ClusterMembership,
         (store, restored): (Store, Restored),
-        Sockets { mesh, mesh_events, mut listeners, volume_listen, warnings }: Sockets,
+        Sockets { mesh, mesh_events, mut listeners, volume_listen, proxy, warnings }: Sockets,
     ) -> Result<Self, PeerError> {
         let me = identity.peer();
         let brain = bootstrap::brain_config(&config, &identity, &membership)?;
@@ -313,7 +319,17 @@ impl Peer {
         let sources = network.as_ref().map(Network::sources).unwrap_or_default();
         let listening = copies.clone();
         let of_copies = move || listening.as_ref().filter(|copies| !copies.volumes().is_empty()).map(|_| volume_listen);
-        tokio::spawn(services::addresses::follow(listeners.ports(), of_copies, sources.clone(), handle.clone()));
+        let ProxySettings { settings, ports: proxy_ports } = proxy;
+        let (proxy, _proxy_events) = services::routes::start(settings, me, &handle, &secrets, &closing);
+        proxy.set_certificates(Default::default());
+        let of_proxy = (proxy.clone(), proxy_ports);
+        tokio::spawn(services::addresses::follow(
+            listeners.ports(),
+            of_copies,
+            of_proxy,
+            sources.clone(),
+            handle.clone(),
+        ));
         listeners.identify_dns_clients(sources.clone());
         let kept = network.clone().map(|network| {
             let (ports, etcd) = (listeners.ports(), etcd.map(|etcd| etcd.port()));
@@ -414,7 +430,8 @@ impl Peer {
         tokio::spawn(host_monitor::measure(describe, present, count, handle.clone(), (brain_events, brain_inputs)));
 
         let task_net = network.zip(kept).map(|(network, kept)| TaskNetwork { network, kept, is_idle });
-        let peer = Self { task_net, me, config, data_dir, handle, mesh, leases, copies, closing, serving, stop, ended };
+        let peer =
+            Self { task_net, me, config, data_dir, handle, mesh, leases, copies, proxy, closing, serving, stop, ended };
         peer.announce_ready(&membership).await;
         Ok(peer)
     }
@@ -454,6 +471,7 @@ impl Peer {
                 () = ended => {}
                 _ = signals.next() => tracing::warn!("received a second signal; leaving the remaining tasks to their shims"),
             }
+            self.proxy.stop().await;
         } else {
             tracing::info!("shutting down; tasks keep running");
             shutdown::announce_restart(&self.handle).await;
@@ -461,7 +479,7 @@ impl Peer {
         self.closing.cancel();
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.serving.wait()).await;
         if let Some(task_net) = self.task_net {
-            task_net.leave().await;
+            task_net.leave(&self.proxy).await;
         }
         self.stop.cancel();
         let _ = (&mut self.ended).await;
@@ -472,6 +490,9 @@ impl Peer {
 
     /// Cleans up after the brain has stopped by itself.
     async fn on_brain_exit(self, ended: Option<Ended>) -> Result<(), PeerError> {
+        if matches!(ended, Some(Ended::Retired(_))) {
+            self.proxy.stop().await;
+        }
         self.closing.cancel();
         self.mesh.shutdown().await;
         match ended {
@@ -484,7 +505,7 @@ impl Peer {
                             copies.stop_all().await;
                         }
                         if let Some(task_net) = self.task_net {
-                            task_net.leave().await;
+                            task_net.leave(&self.proxy).await;
                         }
                     }
                     Err(error) => {

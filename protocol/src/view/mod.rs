@@ -42,7 +42,7 @@ pub mod network_tenancy;
 mod one_off;
 mod outgoing;
 mod overview;
-mod proxies;
+pub mod proxies;
 mod reach;
 mod rebalance;
 mod recoveries;

@@ -3,13 +3,25 @@
 use std::collections::BTreeSet;
 
 use super::View;
+use super::network::is_selected;
+use crate::base::ids::AppId;
 use crate::membership::State;
 use crate::model::proxy::ProxyState;
 
 /// The maximum number of machines with their own warning.
 const WARNINGS_MAX: usize = 5;
 
+/// The key under which a proxy counts the requests of a service, and asks for its tasks.
+pub fn service_key(app: &AppId, service: &str) -> String {
+    format!("{}/{}/{}/{service}", app.namespace, app.name, app.generation)
+}
+
 impl View<'_> {
+    /// Whether one of these apps has a route. Their names are qualified.
+    pub fn has_routes_in(&self, apps: &BTreeSet<String>) -> bool {
+        self.brain.state().routed_apps().keys().any(|app| is_selected(Some(apps), app))
+    }
+
     /// The TCP ports that the proxy of some member uses while routes exist.
     pub fn proxy_ports(&self) -> BTreeSet<u16> {
         self.brain.index().proxy_ports()

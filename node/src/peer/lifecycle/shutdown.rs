@@ -86,8 +86,9 @@ async fn rights_returned(handle: &Handle) {
     }
 }
 
-/// Stops the tasks and the copies of a data directory that no peer manages. Must be called within a tokio runtime.
+/// Stops the tasks, the copies and the proxy of a data directory that no peer manages. Must be called within a tokio runtime.
 pub async fn end_orphans(data: &Path) -> io::Result<()> {
+    rialto_node_proxy::client::end_orphans(data).await;
     end_orphaned_tasks(data).await?;
     let data = std::path::absolute(data)?;
     Ok(tokio::task::spawn_blocking(move || rialto_node_block::end_orphans(&data)).await?)

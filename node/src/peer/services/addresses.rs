@@ -1,11 +1,12 @@
 //! Follows this machine's addresses. It publishes them with the ports of the peer's listeners, if the task network,
-//! the separation of namespaces or service discovery needs them.
+//! the separation of namespaces, service discovery or the proxy needs them.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
 use rialto_node_driver::handle::Handle;
 use rialto_node_network::Sources;
+use rialto_node_proxy::client::Proxy;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::listeners::Listeners;
 use tokio::time::sleep;
@@ -25,14 +26,23 @@ pub fn over_ipv4(listeners: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketA
 }
 
 /// Runs until the brain stops. `of_copies` returns the listener for the copies of block volumes while there is one.
+/// `proxy_ports` is absent if the proxy has its default settings.
 pub async fn follow(
     mut listeners: Listeners,
     of_copies: impl Fn() -> Option<SocketAddr>,
+    (proxy, proxy_ports): (Proxy, Option<Vec<u16>>),
     sources: Sources,
     handle: Handle,
 ) {
-    let (mut published, always_closed) = (None, listeners.closed.clone());
+    let (mut published, always_open, always_closed) = (None, listeners.open.clone(), listeners.closed.clone());
+    let mut status = proxy.status();
+    // The record of the earlier run describes an adopted proxy until then.
+    let _ = status.wait_for(|status| status.is_known).await;
+    listeners.proxy.ports = proxy_ports;
     loop {
+        let proxy = status.borrow_and_update().clone();
+        listeners.open = [always_open.clone(), over_ipv4(proxy.listening.iter().copied())].concat();
+        (listeners.proxy.listening, listeners.proxy.trouble) = (proxy.listening, proxy.trouble);
         let changed = handle.cluster_change();
         let own = machine::interface_addresses(true);
         listeners.addresses =
@@ -40,11 +50,12 @@ pub async fn follow(
         listeners.addresses.sort_unstable();
         listeners.closed = [always_closed.clone(), over_ipv4(of_copies())].concat();
         sources.set_own(own.into_iter().collect());
-        let has_api = listeners.plain_api.is_some();
+        let has_more = listeners.plain_api.is_some() || !listeners.proxy.is_default();
         let is_needed = handle.read(move |brain, now| {
             let view = brain.view(now);
             // The record of an earlier run may name a listener that no longer exists.
-            has_api
+            has_more
+                || !view.own_proxy().is_default()
                 || view.advertises_plain_api()
                 || view.separates_namespaces()
                 || view.network_machines().own.is_some()
@@ -57,6 +68,7 @@ pub async fn follow(
         // A new namespace or subnet is reported as a change to everything.
         tokio::select! {
             _ = changed, if !is_needed => {}
+            _ = status.changed() => {}
             () = sleep(CHECK_INTERVAL) => {}
         }
     }

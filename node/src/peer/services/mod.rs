@@ -14,6 +14,7 @@
 //! - `copies` connects the copies of block volumes to the brain, and `registers` stores their registers in the lock group.
 //! - `volume_scan` reports missing and unrecorded volumes, and deletes obsolete anonymous ones.
 //! - `snapshots` takes and deletes the scheduled snapshots of volumes, and reports all snapshots to the brain.
+//! - `routes` runs the proxy, and keeps its table up to date.
 //! - `secrets` encrypts secrets and distributes their keys.
 //! - `tls` issues or reloads the certificates of the TLS listener.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
@@ -43,6 +44,7 @@ pub mod overflow;
 mod permits;
 mod registers;
 mod rights;
+pub mod routes;
 pub mod secrets;
 pub mod shipped;
 mod short_names;

@@ -16,6 +16,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::addresses::over_ipv4;
+
 /// Interval between checks that the kernel's state has not drifted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay between a change of the host's firewall and the next check. A reload consists of many changes.
@@ -42,7 +44,8 @@ pub fn keep(
     })
 }
 
-async fn follow(network: Network, handle: Handle, listeners: Listeners, etcd: Option<u16>) {
+async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd: Option<u16>) {
+    let always_open = listeners.open.clone();
     let mut doctor_probes = network.probe_changes();
     let mut reconciler = Reconciler::new(network);
     let mut probe_results = reconciler.probe_results();
@@ -58,7 +61,7 @@ async fn follow(network: Network, handle: Handle, listeners: Listeners, etcd: Op
     // A failure is retried every second but logged only once.
     let mut last_error: Option<String> = None;
     let mut check_is_near = false;
-    let mut pace = Pace(Instant::now());
+    let mut pace = Pace::full();
     loop {
         let only = match &scope {
             Scope::Everything => None,
@@ -66,14 +69,18 @@ async fn follow(network: Network, handle: Handle, listeners: Listeners, etcd: Op
         };
         let look = move |brain: &rialto_protocol::Brain, now| {
             let view = brain.view(now);
-            let cluster = only.is_none().then(|| (view.network_machines(), view.network_tenancy()));
+            let cluster = only.is_none().then(|| (view.network_machines(), view.network_tenancy(), view.own_proxy()));
             (cluster, view.network_apps(only.as_ref()), view.network_host_ports(only.as_ref()))
         };
         let Some((cluster, changed_apps, changed_ports)) = handle.watch(look).await else { return };
         replace(&mut apps, &scope, changed_apps);
         replace(&mut host_ports, &scope, changed_ports);
-        if let Some(cluster) = cluster {
-            (machines, tenancy) = cluster;
+        if let Some((new_machines, new_tenancy, proxy)) = cluster {
+            (machines, tenancy) = (new_machines, new_tenancy);
+            // The record outlasts a restart, so the rules for a running proxy stay in force.
+            let proxy = over_ipv4(proxy.listening);
+            reconciler.set_proxy(&proxy).await;
+            listeners.open = [always_open.clone(), proxy].concat();
         }
         let separation = tenancy.as_ref().map(|tenancy| Separation {
             tenancy,
@@ -111,11 +118,15 @@ async fn follow(network: Network, handle: Handle, listeners: Listeners, etcd: Op
 }
 
 /// A token bucket for updates, represented by the time at which it is full again.
-struct Pace(Instant);
+pub(super) struct Pace(Instant);
 
 impl Pace {
+    pub fn full() -> Self {
+        Self(Instant::now())
+    }
+
     /// Takes a token. Returns the time until which the update must wait, if it must.
-    fn next_turn(&mut self, now: Instant) -> Option<Instant> {
+    pub fn next_turn(&mut self, now: Instant) -> Option<Instant> {
         self.0 = self.0.max(now) + UPDATE_INTERVAL;
         self.0.checked_sub(BURST * UPDATE_INTERVAL).filter(|turn| *turn > now)
     }

@@ -1,0 +1,54 @@
+//! Converts the view of the routes into the proxy's table.
+
+use std::collections::BTreeMap;
+
+use rialto_node_proxy::table::{Auth, Backend, Redirect, Route, Table};
+use rialto_protocol::model::namespace::qualify;
+use rialto_protocol::model::route::RouteSettings;
+use rialto_protocol::view::proxies::service_key;
+use rialto_protocol::view::{RouteBackend, RouteEntry};
+
+/// The qualified name of a route's app.
+pub(super) fn app_of(entry: &RouteEntry) -> String {
+    qualify(&entry.app.namespace, &entry.app.name)
+}
+
+/// The stored name of the secret for a route's basic authentication.
+pub(super) fn secret_of(entry: &RouteEntry) -> Option<String> {
+    Some(entry.route.basic_auth.as_ref()?.stored(&entry.app))
+}
+
+/// `users` has the content of each secret. A route whose secret is missing admits nobody.
+pub(super) fn of(routes: Vec<RouteEntry>, settings: RouteSettings, users: &BTreeMap<String, Auth>) -> Table {
+    let mut table = Table::default();
+    table.routes =
+        routes.into_iter().filter(|entry| entry.refusal.is_none()).map(|entry| route(entry, users)).collect();
+    (table.trusted_proxies, table.access_log) = (settings.trusted_proxies, settings.access_log);
+    table
+}
+
+fn route(entry: RouteEntry, users: &BTreeMap<String, Auth>) -> Route {
+    let mut route = Route::default();
+    route.id = entry.id();
+    route.service = service_key(&entry.app, &entry.service);
+    route.auth = secret_of(&entry).map(|name| users.get(&name).cloned().unwrap_or_default());
+    route.backends = entry.backends.iter().map(backend).collect();
+    route.hold = entry.availability.holds_requests();
+    let stated = entry.route;
+    (route.namespace, route.host, route.path) = (entry.app.namespace, entry.host, stated.path);
+    (route.strip_prefix, route.plain_http, route.h2c) = (stated.strip_prefix, stated.plain_http, stated.h2c);
+    (route.max_body, route.allow) = (stated.max_body_bytes, stated.allow);
+    (route.response_timeout_ms, route.idle_timeout_ms) = (stated.response_timeout_ms, stated.idle_timeout_ms);
+    route.redirect = stated.redirect.map(|stated| {
+        let mut redirect = Redirect::default();
+        (redirect.to, redirect.keep_path, redirect.status) = (stated.to, stated.keep_path, stated.status);
+        redirect
+    });
+    route
+}
+
+fn backend(task: &RouteBackend) -> Backend {
+    let mut backend = Backend::new(task.address);
+    (backend.task, backend.revision, backend.weight) = (task.claim.hex(), task.revision.to_string(), task.weight);
+    backend
+}
