@@ -108,6 +108,29 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }} has reserved {{ $value | humanizePercentage }} of its limit of {{ $labels.resource }}."
 
+  - name: rialto-routes
+    rules:
+      - alert: RialtoRouteErrors
+        expr: |
+          sum by (job, namespace, route) (rate(rialto_route_responses_total{class="5xx"}[5m]))
+            / sum by (job, namespace, route) (rate(rialto_route_responses_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.route }} fail. See `rialto --namespace {{ $labels.namespace }} route ls`."
+      - alert: RialtoCertificateExpiring
+        expr: min by (job, namespace, host) (rialto_route_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.host }} expires within 14 days. See `rialto --namespace {{ $labels.namespace }} route ls`."
+      - alert: RialtoProxyDown
+        expr: rialto_proxy_up == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The proxy of {{ $labels.instance }} does not serve its routes. See `rialto status`."
+
   - name: rialto-locks
     rules:
       - alert: RialtoLocksNoQuorum

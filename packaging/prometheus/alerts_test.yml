@@ -357,3 +357,37 @@ tests:
           - exp_labels: {job: rialto, instance: m1, severity: warning}
             exp_annotations:
               summary: "20% of the DNS queries to m1 fail. Check its name servers."
+
+  - name: a route fails, its certificate nears its end, and a proxy stops
+    interval: 1m
+    input_series:
+      - series: 'rialto_route_responses_total{job="rialto", instance="m1", namespace="a", route="a.test", class="4xx"}'
+        values: 0+90x40
+      - series: 'rialto_route_responses_total{job="rialto", instance="m2", namespace="a", route="a.test", class="5xx"}'
+        values: 0x15 10+10x24
+      - series: 'rialto_route_certificate_expiry_timestamp_seconds{job="rialto", namespace="a", host="a.example.com"}'
+        values: 1210200x90
+      - series: 'rialto_proxy_up{job="rialto", instance="m1"}'
+        values: 1x9 0x10
+    alert_rule_test:
+      - {alertname: RialtoRouteErrors, eval_time: 15m}
+      - alertname: RialtoRouteErrors
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {job: rialto, namespace: a, route: a.test, severity: warning}
+            exp_annotations:
+              summary: "10% of the requests to a.test fail. See `rialto --namespace a route ls`."
+      - {alertname: RialtoCertificateExpiring, eval_time: 65m}
+      - alertname: RialtoCertificateExpiring
+        eval_time: 75m
+        exp_alerts:
+          - exp_labels: {job: rialto, namespace: a, host: a.example.com, severity: warning}
+            exp_annotations:
+              summary: "The certificate of a.example.com expires within 14 days. See `rialto --namespace a route ls`."
+      - {alertname: RialtoProxyDown, eval_time: 12m}
+      - alertname: RialtoProxyDown
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: rialto, instance: m1, severity: critical}
+            exp_annotations:
+              summary: "The proxy of m1 does not serve its routes. See `rialto status`."

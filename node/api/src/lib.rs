@@ -91,6 +91,7 @@ use rialto_node_base::identity::Identity as PeerKey;
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::PullElection;
 use rialto_node_network::Network;
+use rialto_node_proxy::client::Proxy;
 use rialto_protocol::api::Envelope;
 use rialto_protocol::base::ids::PeerId;
 use serde::Serialize;
@@ -174,11 +175,12 @@ pub struct Setup {
     token_key: Option<PeerKey>,
     snapshots: Option<Snapshots>,
     backs_up_cluster: bool,
+    proxy: Option<Proxy>,
 }
 
 impl From<State> for Setup {
     fn from(state: State) -> Self {
-        Self { state, token_key: None, snapshots: None, backs_up_cluster: false }
+        Self { state, token_key: None, snapshots: None, backs_up_cluster: false, proxy: None }
     }
 }
 
@@ -194,6 +196,12 @@ impl Setup {
         Self { snapshots, ..self }
     }
 
+    /// Lets the API report the traffic of this machine's proxy.
+    #[doc(hidden)]
+    pub fn with_proxy(self, proxy: Proxy) -> Self {
+        Self { proxy: Some(proxy), ..self }
+    }
+
     /// Lets the peer take the cluster's scheduled backups and recover volumes, until [`State::closing`] is cancelled.
     pub fn backing_up_cluster(self) -> Self {
         Self { backs_up_cluster: true, ..self }
@@ -205,6 +213,8 @@ struct Api {
     state: State,
     /// `None` if this machine runs no containers.
     snapshots: Option<Snapshots>,
+    proxy: Option<Proxy>,
+    recent_traffic: routing::recent::Samples,
     watches: Watches,
     terminals: tasks::terminal::Terminals,
     meter: usage::Meter,
@@ -292,13 +302,15 @@ pub fn router(state: State) -> Router {
 }
 
 /// Like [`router`], with the dependencies that [`State`] lacks.
-pub fn router_with(Setup { state, token_key, snapshots, backs_up_cluster }: Setup) -> Router {
+pub fn router_with(Setup { state, token_key, snapshots, backs_up_cluster, proxy }: Setup) -> Router {
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
     let api = Arc::new(Api {
         state,
         snapshots,
+        proxy,
+        recent_traffic: Default::default(),
         watches,
         terminals: Default::default(),
         meter: usage::Meter::default(),
@@ -317,6 +329,9 @@ pub fn router_with(Setup { state, token_key, snapshots, backs_up_cluster }: Setu
     });
     tokio::spawn(usage::history::sample_every_minute(Arc::downgrade(&api)));
     tokio::spawn(volume_backups::run_schedules(Arc::downgrade(&api)));
+    if api.proxy.is_some() {
+        tokio::spawn(api.closing.clone().run_until_cancelled_owned(routing::recent::sample(api.clone())));
+    }
     if backs_up_cluster {
         tokio::spawn(cluster::scheduled_backups::serve(api.clone()));
     }

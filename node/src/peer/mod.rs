@@ -396,7 +396,11 @@ impl Peer {
             closing: closing.clone(),
         };
         let router = api::router_with(
-            api::Setup::from(state).signing_tokens(token_key).with_snapshots(snapshots).backing_up_cluster(),
+            api::Setup::from(state)
+                .signing_tokens(token_key)
+                .with_proxy(proxy.clone())
+                .with_snapshots(snapshots)
+                .backing_up_cluster(),
         );
         tokio::spawn(adapters::network::carry(
             mesh.clone(),

@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct RouteList {
     /// Sorted by host name and path.
     pub routes: Vec<RouteRow>,
-    /// One sentence for each machine that did not answer, or whose proxy does not work. Its requests are missing from
-    /// `traffic`.
+    /// One sentence for each machine that did not answer. Its requests are missing from `traffic`.
     pub remarks: Vec<String>,
 }
 
@@ -26,7 +25,7 @@ pub struct RouteRow {
     pub path: String,
     pub app: String,
     pub service: String,
-    /// `ready`, `redirect`, `waiting` (for a ready task), `sleeping`, `stopped` or `refused`.
+    /// `ready`, `redirect`, `starting`, `unhealthy`, `sleeping`, `stopped` or `refused`.
     pub state: String,
     /// Why a route is `refused`, or the target of a `redirect`.
     pub reason: Option<String>,
@@ -43,7 +42,7 @@ pub struct RouteRow {
 pub struct RouteCertificate {
     /// `acme`, `cluster` (the cluster's authority) or `secret`.
     pub source: String,
-    /// RFC 3339. Absent until there is a certificate.
+    /// RFC 3339. Absent until there is a certificate, and for `cluster`, whose certificates each machine renews daily.
     pub expires_at: Option<String>,
     /// Why the certificate is missing or cannot be renewed.
     pub problem: Option<String>,

@@ -61,7 +61,7 @@ impl Availability {
         match self {
             Self::Ready => "ready",
             Self::Starting => "starting",
-            Self::Asleep => "asleep",
+            Self::Asleep => "sleeping",
             Self::Unhealthy => "unhealthy",
             Self::Stopped => "stopped",
         }

@@ -17,6 +17,9 @@ const HEADER: [&str; 10] =
 /// The number of namespaces that are queried at once. Each query reaches every machine.
 const QUERIES_MAX: usize = 4;
 
+/// The routes of a namespace, with its name if the command lists several.
+type Answer = (Option<String>, Envelope<RouteList>);
+
 pub async fn ls(client: &Client, out: Output, all_namespaces: bool) -> Result<(), Failure> {
     let answers = if all_namespaces { of_all_namespaces(client).await? } else { vec![(None, client.routes().await?)] };
     let remarks: BTreeSet<&String> = answers.iter().flat_map(|(_, answer)| &answer.data.remarks).collect();
@@ -39,7 +42,7 @@ pub async fn ls(client: &Client, out: Output, all_namespaces: bool) -> Result<()
     out.data(&objects, || table::table(&HEADER, &["NAMESPACE", "NOTE"], &lines))
 }
 
-async fn of_all_namespaces(client: &Client) -> Result<Vec<(Option<String>, Envelope<RouteList>)>, Error> {
+async fn of_all_namespaces(client: &Client) -> Result<Vec<Answer>, Error> {
     let namespaces = client.namespaces().await?.data.namespaces;
     let queries = namespaces.into_iter().map(|namespace| async move {
         let answer = client.clone().with_namespace(&namespace.name).routes().await;

@@ -100,6 +100,21 @@ catalog! {
             "1 if the latest run of an active schedule has failed, and 0 for any other schedule";
     }
 
+    "Routes",
+    "A peer reports the requests that its own proxy has served. `route` is the host and the path from the app file. The \
+     metrics exist only while the cluster has [routes](../apps/routes.md)." {
+        ROUTE_RESPONSES: COUNTER "rialto_route_responses" [namespace, app, service, route, class]
+            "Responses, by status class (1xx to 5xx); a request that its client abandoned counts as 4xx";
+        ROUTE_DURATION: HISTOGRAM "rialto_route_duration_seconds" [namespace, app, service, route]
+            "Time until the response began";
+        ROUTE_CERTIFICATE_EXPIRY: GAUGE "rialto_route_certificate_expiry_timestamp_seconds" [namespace, host]
+            "When a certificate from ACME or from a secret expires, in seconds since 1970";
+        PROXY_UP: GAUGE "rialto_proxy_up" []
+            "1 while the proxy runs and listens at all its addresses; absent if it is turned off";
+        PROXY_CONNECTIONS: GAUGE "rialto_proxy_connections" [] "Open connections of clients";
+        PROXY_UNROUTED: COUNTER "rialto_proxy_unrouted_requests" [] "Requests that matched no route";
+    }
+
     "Backups of volumes",
     "A volume's machine reports its [backup](../apps/backups.md). While that machine is down, every peer does." {
         VOLUME_BACKUP_AGE: GAUGE "rialto_volume_backup_age_seconds" [namespace, volume]

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `catalog`, `reference` | The definition of each metric, and the page that lists them |
 //! | `sample`, `scrape` | Samples and their encoding |
-//! | `peer`, `namespaces`, `tasks`, `volume_backups`, `requests` | The collectors |
+//! | `peer`, `namespaces`, `tasks`, `routes`, `volume_backups`, `requests` | The collectors |
 //! | `discovery` | The lists of targets |
 
 pub mod catalog;
@@ -16,6 +16,7 @@ mod namespaces;
 mod peer;
 mod reference;
 mod requests;
+mod routes;
 mod sample;
 mod scrape;
 mod tasks;

@@ -19,6 +19,7 @@ pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>
     let measured = api.last_measurement.refresh(api).await;
     let disk = api.disk_meter.read(api).await;
     super::volume_backups::collect(scrape, api, only.clone()).await?;
+    super::routes::collect(scrape, api, only.clone()).await?;
     let state = api.handle.read(move |brain, now| {
         let (view, is_meant) = (brain.view(now), |name: &str| only.as_deref().is_none_or(|only| only == name));
         // A task that keeps crashing has no live claim for most of the time.

@@ -8,7 +8,7 @@ const HEAD: &str = "\
 
 <!-- Generated from node/api/src/metrics/catalog.rs. Do not edit. -->
 
-These are the metrics of `GET /metrics`. `GET /v1/prometheus/metrics` has the first three sections, for one namespace.
+These are the metrics of `GET /metrics`. `GET /v1/prometheus/metrics` has those with the label `namespace`, for one namespace.
 [Monitoring](../clusters/monitoring.md) explains how to collect them.
 ";
 

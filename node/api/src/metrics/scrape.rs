@@ -37,7 +37,8 @@ struct Family {
 enum Value {
     Counter(f64),
     Gauge(f64),
-    Histogram(Box<Histogram>),
+    /// The sum in seconds, and each bucket's upper bound and own count.
+    Histogram(f64, Vec<(f64, u64)>),
 }
 
 impl Scrape {
@@ -60,8 +61,13 @@ impl Scrape {
     }
 
     pub fn add_histogram(&mut self, metric: &Definition, labels: &[&str], histogram: Histogram) {
+        self.add_buckets(metric, labels, histogram.sum().as_secs_f64(), histogram.buckets().collect());
+    }
+
+    /// Adds a histogram from its sum, and from each bucket's upper bound and own count.
+    pub fn add_buckets(&mut self, metric: &Definition, labels: &[&str], sum: f64, buckets: Vec<(f64, u64)>) {
         let series = self.series_of(metric.name, metric.help, MetricType::Histogram);
-        series.insert(metric.labelled(labels), Value::Histogram(Box::new(histogram)));
+        series.insert(metric.labelled(labels), Value::Histogram(sum, buckets));
     }
 
     fn series_of(&mut self, name: &'static str, help: &'static str, kind: MetricType) -> &mut BTreeMap<Labels, Value> {
@@ -94,10 +100,9 @@ impl Collector for Scrape {
                 match value {
                     Value::Counter(value) => ConstCounter::new(*value).encode(series)?,
                     Value::Gauge(value) => series.encode_gauge(value)?,
-                    Value::Histogram(histogram) => {
-                        let buckets: Vec<(f64, u64)> = histogram.buckets().collect();
+                    Value::Histogram(sum, buckets) => {
                         let count = buckets.iter().map(|(_, count)| count).sum();
-                        series.encode_histogram::<NoLabelSet>(histogram.sum().as_secs_f64(), count, &buckets, None)?;
+                        series.encode_histogram::<NoLabelSet>(*sum, count, buckets, None)?;
                     }
                 }
             }

@@ -1,12 +1,17 @@
 //! The part of the route table that concerns the proxy: the routes of apps, their settings and their certificates.
 
 use super::route::{Section, get, patch};
-use super::table::{ANY_USER, CLUSTER};
-use crate::routing::settings;
+use super::table::{ANY_USER, CLUSTER, VIEWER};
+use crate::routing::{list, settings};
 
 pub fn section() -> Section {
-    let introduction = "The host names under which every machine serves HTTPS.";
+    let introduction = "The host names under which every machine serves HTTPS. See [Routes](apps/routes.md).";
     let routes = vec![
+        get("/v1/routes", VIEWER, list::list)
+            .about("List the routes with their certificates and traffic. It queries every machine that is up."),
+        get("/v1/routes/traffic", VIEWER, list::traffic)
+            .for_peers()
+            .about("Get the requests that this machine has served in the last minute."),
         get("/v1/routes/settings", ANY_USER, settings::read).about("Get the cluster's settings for routes."),
         patch("/v1/routes/settings", CLUSTER, settings::change).about("Change the cluster's settings for routes."),
     ];

@@ -133,7 +133,7 @@ fn monitoring_routes() -> Section {
         ),
         get("/v1/prometheus/metrics", VIEWER, metrics::of_namespace)
             .returns::<(OpenMetrics, PrometheusText)>()
-            .about("Get the peer's metrics of one namespace. They cover its quota, its services and its tasks."),
+            .about("Get the peer's metrics of one namespace. They cover its quota, services, routes and tasks."),
         get("/v1/prometheus/peers", ANY_USER, discovery::peers)
             .about("List the peers as targets. See [Discovering peers](clusters/monitoring.md#discovering-peers)."),
         get("/v1/prometheus/tasks", VIEWER, discovery::tasks).about(

@@ -1,3 +1,5 @@
 //! The endpoints for the routes of apps, their settings and their certificates. `routes::routing` has their rows.
 
+pub mod list;
+pub mod recent;
 pub mod settings;

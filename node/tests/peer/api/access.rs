@@ -126,6 +126,8 @@ const EXPECTED: &str = "
     POST   /v1/registries/gate                cluster  peer
     GET    /v1/routes/settings                user
     PATCH  /v1/routes/settings                cluster
+    GET    /v1/routes                         viewer
+    GET    /v1/routes/traffic                 viewer   peer
     POST   /v1/runs                           deployer
     GET    /v1/schedules                      viewer
     GET    /v1/secrets                        viewer

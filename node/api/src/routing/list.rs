@@ -1,0 +1,84 @@
+//! `GET /v1/routes`: the routes of a namespace, with the traffic of every machine.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use futures::stream::{self, StreamExt};
+use rialto_protocol::api::{Envelope, RouteList};
+use rialto_protocol::base::ids::PeerId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::recent::RecentRequests;
+use crate::Shared;
+use crate::http::error::Problem;
+use crate::http::extract::{NoOptions, Options, switch};
+use crate::http::forward;
+
+/// The maximum number of machines that are queried at once.
+const QUERIES_MAX: usize = 32;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListOptions {
+    /// Counts only the requests that this machine has served.
+    #[serde(default, deserialize_with = "switch")]
+    here: bool,
+}
+
+/// The requests that one machine has served in a namespace.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub struct MachineTraffic {
+    /// By `NAMESPACE/APP/SERVICE/HOST[/PATH]`. Routes without requests are left out.
+    routes: BTreeMap<String, RecentRequests>,
+}
+
+pub async fn list(api: Shared, Options(options): Options<ListOptions>) -> Result<Json<Envelope<RouteList>>, Problem> {
+    let addresses = api.proxy.as_ref().map(|proxy| [proxy.settings().http, proxy.settings().https]);
+    let [http, https] = addresses.unwrap_or_default().map(|address| address.map(|address| address.port()));
+    let rows = api.read(move |view| view.route_rows(http, https)).await?;
+    let (mut list, mut sum) = (RouteList::default(), own(&api).await);
+    if !options.here && !rows.is_empty() {
+        list.remarks = add_others(&api, &mut sum).await?;
+    }
+    for (id, mut row) in rows {
+        row.traffic = id.and_then(|id| sum.routes.get(&id)).map(RecentRequests::summary).unwrap_or_default();
+        list.routes.push(row);
+    }
+    api.answer_with(list).await
+}
+
+pub async fn traffic(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<MachineTraffic>>, Problem> {
+    api.answer_with(own(&api).await).await
+}
+
+async fn own(api: &Shared) -> MachineTraffic {
+    let Some(proxy) = &api.proxy else { return MachineTraffic::default() };
+    let mut routes = proxy.counters().await.map(|counters| api.recent_traffic.until(&counters)).unwrap_or_default();
+    routes.retain(|id, _| id.split('/').next() == Some(api.namespace()));
+    MachineTraffic { routes }
+}
+
+/// Adds the traffic of the other machines that are up. Returns a remark for each one that fails to answer.
+async fn add_others(api: &Shared, sum: &mut MachineTraffic) -> Result<Vec<String>, Problem> {
+    let me = api.me.hex();
+    let machines = api.read(move |view| {
+        let others = view.machines().into_iter().filter(|row| !["down", "left"].contains(&&*row.state) && row.id != me);
+        others.filter_map(|row| Some((PeerId::from_hex(&row.id)?, row.name))).collect::<Vec<_>>()
+    });
+    let queries = machines.await?.into_iter().map(|(peer, name)| async move {
+        let answer = forward::read::<Envelope<MachineTraffic>>(&*api.peers, peer, "/v1/routes/traffic".into()).await;
+        answer.map_err(|why| format!("the requests at {name} are not counted: {why}"))
+    });
+    let (mut answers, mut remarks) = (stream::iter(queries).buffer_unordered(QUERIES_MAX), Vec::new());
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(theirs) => {
+                theirs.data.routes.into_iter().for_each(|(id, more)| sum.routes.entry(id).or_default().add(&more))
+            }
+            Err(remark) => remarks.push(remark),
+        }
+    }
+    remarks.sort();
+    Ok(remarks)
+}

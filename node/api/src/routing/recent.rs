@@ -1,0 +1,147 @@
+//! The requests of the last minute, as the difference between the proxy's counters and an earlier sample of them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use rialto_node_proxy::counters::{Counters, LATENCY_BOUNDS_MS, RouteCounters};
+use rialto_protocol::api::RouteTraffic;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Api;
+
+const WINDOW_MS: u64 = 60_000;
+const INTERVAL: Duration = Duration::from_secs(15);
+/// The age at which the next sample drops an earlier one.
+const KEPT_MS: u64 = WINDOW_MS + 5_000;
+
+/// A route's requests in about the last minute.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct RecentRequests {
+    per_second: f64,
+    /// The responses with a status of 500 or more.
+    errors: u64,
+    /// The responses in each bucket of `rialto_route_duration_seconds`. A response is in one bucket.
+    latency: Vec<u64>,
+}
+
+/// The proxy's uptime, and the routes' counters at that time.
+type Sample = (u64, BTreeMap<String, RouteCounters>);
+
+/// The samples of the window, oldest first.
+#[derive(Default)]
+pub struct Samples(Mutex<Vec<Sample>>);
+
+/// Samples the counters while the proxy runs, and does nothing otherwise.
+pub async fn sample(api: Arc<Api>) {
+    let Some(proxy) = &api.proxy else { return };
+    let mut status = proxy.status();
+    while status.wait_for(|status| status.is_running).await.is_ok() {
+        if let Some(counters) = proxy.counters().await {
+            api.recent_traffic.add(counters);
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+impl Samples {
+    fn add(&self, counters: Counters) {
+        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        samples.retain(|(at_ms, _)| (counters.uptime_ms.saturating_sub(KEPT_MS)..counters.uptime_ms).contains(at_ms));
+        samples.push((counters.uptime_ms, counters.routes));
+    }
+
+    /// The recent requests of the routes that have any, by route ID.
+    pub fn until(&self, now: &Counters) -> BTreeMap<String, RecentRequests> {
+        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // A young proxy's counters cover less than the window by themselves.
+        let earlier = samples.first().filter(|(at_ms, _)| now.uptime_ms > WINDOW_MS && *at_ms <= now.uptime_ms);
+        let seconds = (now.uptime_ms - earlier.map_or(0, |(at_ms, _)| *at_ms)).max(1_000) as f64 / 1e3;
+        let zero = RouteCounters::default();
+        let growth = |(id, totals): (&String, &RouteCounters)| {
+            // The totals of a route that was removed and added again have started anew.
+            let is_below = |before: &&RouteCounters| before.latency.iter().zip(totals.latency).all(|(a, b)| *a <= b);
+            let before = earlier.and_then(|(_, routes)| routes.get(id)).filter(is_below).unwrap_or(&zero);
+            let latency: Vec<u64> = totals.latency.iter().zip(before.latency).map(|(now, then)| now - then).collect();
+            let (count, errors) = (total(&latency), totals.responses[4].saturating_sub(before.responses[4]));
+            (count > 0).then(|| (id.clone(), RecentRequests { per_second: count as f64 / seconds, errors, latency }))
+        };
+        now.routes.iter().filter_map(growth).collect()
+    }
+}
+
+impl RecentRequests {
+    /// Adds the requests of another machine.
+    pub fn add(&mut self, more: &Self) {
+        self.per_second += more.per_second;
+        self.errors = self.errors.saturating_add(more.errors);
+        self.latency.resize(LATENCY_BOUNDS_MS.len() + 1, 0);
+        self.latency.iter_mut().zip(&more.latency).for_each(|(sum, more)| *sum = sum.saturating_add(*more));
+    }
+
+    pub fn summary(&self) -> RouteTraffic {
+        let mut traffic = RouteTraffic::default();
+        (traffic.requests, traffic.errors) = (total(&self.latency), self.errors);
+        traffic.requests_per_second = self.per_second;
+        (traffic.p50_ms, traffic.p99_ms) = (self.quantile_ms(0.5), self.quantile_ms(0.99));
+        traffic
+    }
+
+    /// Interpolates within a bucket, as Prometheus does. The bucket without a bound gives the highest bound.
+    fn quantile_ms(&self, share: f64) -> Option<f64> {
+        let (mut rank, mut lower) = (share * total(&self.latency) as f64, 0.0);
+        for (at, count) in self.latency.iter().map(|count| *count as f64).enumerate() {
+            let upper = LATENCY_BOUNDS_MS.get(at).map_or(lower, |ms| *ms as f64);
+            if count > 0.0 && rank <= count {
+                return Some(lower + (upper - lower) * rank / count);
+            }
+            (rank, lower) = (rank - count, upper);
+        }
+        None
+    }
+}
+
+fn total(counts: &[u64]) -> u64 {
+    counts.iter().copied().fold(0, u64::saturating_add)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The counters of a route whose responses are all fast errors.
+    fn counters(seconds: u64, responses: u64) -> Counters {
+        let (mut counters, mut route) = (Counters::default(), RouteCounters::default());
+        (counters.uptime_ms, route.responses[4], route.latency[0]) = (seconds * 1_000, responses, responses);
+        counters.routes.insert("a".into(), route);
+        counters
+    }
+
+    #[test]
+    fn only_the_last_minute_counts() {
+        let samples = Samples::default();
+        let seen = |seconds, responses| {
+            samples.until(&counters(seconds, responses)).get("a").map(|one| (one.errors, one.per_second))
+        };
+        samples.add(counters(1, 5));
+        assert_eq!(seen(10, 20), Some((20, 2.0)));
+        (1..=8).for_each(|step| samples.add(counters(15 * step, 1_000)));
+        assert_eq!(seen(120, 1_000), None);
+        assert_eq!(seen(120, 1_030), Some((30, 0.5)));
+        assert_eq!(seen(120, 6), Some((6, 0.1)), "the route was added again");
+        assert_eq!(seen(4, 8), Some((8, 2.0)), "the proxy was started again");
+    }
+
+    #[test]
+    fn the_quantiles_cover_the_requests_of_all_machines() {
+        let machine = |latency: &[u64]| RecentRequests { per_second: 1.5, errors: 1, latency: latency.into() };
+        let mut sum = RecentRequests::default();
+        assert_eq!(sum.summary(), RouteTraffic::default());
+        sum.add(&machine(&[0, 0, 0, 100]));
+        sum.add(&machine(&[[0; 14].as_slice(), &[25]].concat()));
+        let traffic = sum.summary();
+        assert_eq!((traffic.requests, traffic.errors, traffic.requests_per_second), (125, 2, 3.0));
+        assert_eq!((traffic.p50_ms, traffic.p99_ms), (Some(8.125), Some(30_000.0)));
+    }
+}
