@@ -1,0 +1,131 @@
+//! The cluster's authority and users' certificates, checked with OpenSSL and curl.
+
+use std::fs;
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
+use rialto_test_support::require_program;
+use tempfile::TempDir;
+
+use super::servers::{listeners, serve_https};
+use crate::{Authority, Certificate, self_signed};
+
+const DAY: u64 = 86_400;
+
+/// Runs a command line in `folder`. Returns its standard output, or all output if it fails.
+fn run(folder: &TempDir, line: &str) -> Result<String, String> {
+    let output = Command::new("sh").args(["-c", line]).current_dir(folder).output().unwrap();
+    let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    if output.status.success() { Ok(stdout) } else { Err(stdout + &stderr) }
+}
+
+/// An authority, and a directory with its `root.pem` and `root.key`.
+fn authority() -> (Authority, TempDir) {
+    let (encoded, folder) = (Authority::generate().unwrap().encode(), TempDir::new().unwrap());
+    let stored: serde_json::Value = serde_json::from_slice(&encoded).unwrap();
+    fs::write(folder.path().join("root.pem"), stored["certificate"].as_str().unwrap()).unwrap();
+    fs::write(folder.path().join("root.key"), stored["key"].as_str().unwrap()).unwrap();
+    (Authority::decode(&encoded).unwrap(), folder)
+}
+
+#[test]
+fn clients_accept_private_names() {
+    if !require_program("openssl") || !require_program("curl") {
+        return;
+    }
+    let ((authority, folder), now) = (authority(), UNIX_EPOCH.elapsed().unwrap().as_secs());
+    let long = format!("{0}.{0}.test", "a".repeat(60));
+    for host in ["shop.internal", "localhost", "a.b.localhost", "*.home.arpa", "*.apps.test", &long] {
+        let leaf = authority.issue(host, now).unwrap();
+        assert_eq!((leaf.not_before, leaf.not_after), (now - DAY, now + 90 * DAY));
+        fs::write(folder.path().join("leaf.pem"), &leaf.chain).unwrap();
+        run(&folder, "openssl verify -x509_strict -purpose sslserver -CAfile root.pem leaf.pem").unwrap();
+
+        let [listener] = listeners();
+        let (address, host) = (listener.local_addr().unwrap(), host.replace('*', "any"));
+        serve_https(listener, leaf.chain, leaf.key, |_| ("200 OK".into(), "hello".into()));
+        let curl = format!("curl -sS --noproxy '*' --cacert root.pem --connect-to ::{address} https://{host}");
+        assert_eq!(run(&folder, &curl).unwrap(), "hello");
+    }
+}
+
+#[test]
+fn the_root_cannot_sign_other_names() {
+    let (authority, folder) = authority();
+    for host in ["example.com", "latest", "a.test.com", "myhome.arpa", "10.0.0.1", "*.test", "A.test", "a..test", ""] {
+        assert!(authority.issue(host, 0).is_err(), "{host}");
+    }
+    assert!(authority.issue("a.test", 0).is_ok() && authority.issue("a.test", u64::MAX).is_ok());
+    if !require_program("openssl") {
+        return;
+    }
+    let text = run(&folder, "openssl x509 -in root.pem -noout -text").unwrap();
+    assert!(text.contains("Name Constraints: critical") && text.contains("pathlen:0"), "{text}");
+    // Clients enforce the limit on someone who has the root's key.
+    let verify = |name: &str| {
+        let sign =
+            "openssl req -x509 -newkey ed25519 -nodes -keyout leaf.key -subj /CN=leaf -CA root.pem -CAkey root.key";
+        run(&folder, &format!("{sign} -addext subjectAltName={name} -out leaf.pem")).unwrap();
+        run(&folder, "openssl verify -CAfile root.pem leaf.pem")
+    };
+    verify("DNS:a.test").unwrap();
+    for name in ["DNS:example.com", "DNS:latest", "DNS:a.test,DNS:example.com", "IP:10.0.0.1", "IP:::1"] {
+        assert!(verify(name).unwrap_err().contains("subtree violation"), "{name}");
+    }
+}
+
+#[test]
+fn the_stored_authority_is_stable() {
+    let stored = r#"{"version":1,"name":"n","certificate":"c","key":"k"}"#;
+    assert_eq!(Authority::decode(stored.as_bytes()).unwrap().encode(), stored.as_bytes());
+    assert!(Authority::decode(stored.replace('1', "2").as_bytes()).is_err());
+}
+
+#[test]
+fn a_users_files_are_read_in_any_order() {
+    if !require_program("openssl") {
+        return;
+    }
+    let (_, folder) = authority();
+    let sign = |name: &str, issuer: &str, more: &str| {
+        let files = format!("-key {name}.key -CA {issuer}.pem -CAkey {issuer}.key");
+        run(&folder, &format!("openssl req -x509 -subj /CN={name} {files} {more} | tee {name}.pem")).unwrap()
+    };
+    run(&folder, "openssl genpkey -algorithm ed25519 -out middle.key").unwrap();
+    let (root, middle) = (run(&folder, "cat root.pem").unwrap(), sign("middle", "root", ""));
+    for generate in ["genrsa -traditional 2048", "ecparam -genkey -name secp384r1", "genpkey -algorithm ed25519"] {
+        let key = run(&folder, &format!("openssl {generate} | tee leaf.key")).unwrap();
+        let expiring = sign("leaf", "middle", "-days 1 -addext subjectAltName=DNS:old.example.com");
+        let leaf = sign("leaf", "middle", "-days 20000 -addext 'subjectAltName=DNS:Example.com,DNS:*.example.com'");
+        let read = Certificate::from_pem(format!("text\n{root}{expiring}{key}{}{leaf}", middle.trim_end()).as_bytes());
+        let read = read.unwrap();
+        assert_eq!(read.chain, format!("{leaf}{middle}{root}"));
+        assert_eq!((read.not_after - read.not_before) / DAY, 20_000);
+        assert_eq!(Certificate::from_pem(read.to_pem().replace('\n', "\r\n").as_bytes()).unwrap(), read);
+        assert!(["example.com", "a.example.com", "*.example.com"].iter().all(|host| read.covers(host)));
+        assert!(!["a.b.example.com", "*.a.example.com", "com", "aexample.com"].iter().any(|host| read.covers(host)));
+    }
+}
+
+#[test]
+fn errors_name_the_fault_and_never_quote_the_key() {
+    let [one, other] = ["a.example.com", "b.example.com"].map(|host| self_signed(host, 0).unwrap());
+    let (_, folder) = authority();
+    for (pem, cause) in [
+        (String::new(), "0 private keys"),
+        (one.key.clone(), "0 certificates"),
+        (one.chain.repeat(11) + &one.key, "11 certificates"),
+        (one.to_pem() + &other.key, "2 private keys"),
+        (other.chain.clone() + &one.key, "matches none"),
+        (one.to_pem().replace("PRIVATE", "ENCRYPTED PRIVATE"), "encrypted"),
+        (one.to_pem().replace("-----END PRIVATE KEY-----", ""), "damaged"),
+        (one.key.replace("PRIVATE KEY", "CERTIFICATE") + &one.key, "damaged"),
+        (one.chain.replace("CERTIFICATE", "PRIVATE KEY") + &one.chain, "is not RSA"),
+        (one.to_pem() + &" ".repeat(70_000), "larger"),
+        (run(&folder, "cat root.pem root.key").unwrap(), "no host name"),
+    ] {
+        let message = Certificate::from_pem(pem.as_bytes()).unwrap_err().to_string();
+        assert!(message.contains(cause) && !one.key.lines().any(|line| message.contains(line)), "{message}");
+    }
+    assert_eq!(format!("{one:?}"), format!("Certificate([\"a.example.com\"], 0..{})", 91 * DAY));
+}

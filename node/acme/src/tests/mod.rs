@@ -1,0 +1,6 @@
+//! Tests against real programs on loopback: Pebble as the authority, Knot as the name server, and OpenSSL and curl as
+//! clients.
+
+mod certificates;
+mod orders;
+pub mod servers;
