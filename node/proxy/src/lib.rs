@@ -13,6 +13,7 @@ pub mod certificates;
 pub mod client;
 mod control;
 pub mod counters;
+pub mod http;
 pub mod table;
 
 /// Locks a mutex. A panic ends only one connection, so the others go on with the value.

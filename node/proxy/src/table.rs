@@ -30,12 +30,12 @@ pub struct Table {
 pub struct Route {
     /// The key in [`Counters::routes`](crate::counters::Counters::routes). The proxy does not interpret it.
     pub id: String,
-    /// Namespaces share the proxy's capacity, and a wildcard never serves a name of another namespace.
+    /// Namespaces share the proxy's capacity, and never a client's TLS connection.
     pub namespace: String,
     /// The key in [`Counters::services`](crate::counters::Counters::services), which is unique in the cluster. The proxy
     /// does not interpret it.
     pub service: String,
-    /// A name, or `*.` and a name. The wildcard stands for one label.
+    /// A name, or `*.` and a name. The wildcard stands for one label, in a name without a route of its own.
     pub host: String,
     /// A prefix of whole segments. An empty one, like `/`, matches every path.
     pub path: String,

@@ -1,0 +1,266 @@
+//! A client's connection: its protocol, its timeouts and its end.
+
+use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
+use std::io::{self, IoSlice};
+use std::net::IpAddr;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use hyper::body::Incoming;
+use hyper::header::HeaderValue;
+use hyper::server::conn::{http1, http2};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::framing::Framing;
+use super::response::{Outgoing, Record, Refusal};
+use super::tunnel::Tunnel;
+use super::{Accepted, LocalExecutor, MAX_HEAD, STREAM_WINDOW, Worker, headers, request};
+
+/// The concurrent streams of an HTTP/2 connection.
+const MAX_STREAMS: u32 = 128;
+/// The unread data of all of them.
+const CONNECTION_WINDOW: u32 = 1 << 20;
+
+pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
+
+/// The state that a connection shares with its requests.
+pub(super) struct Client {
+    pub worker: Rc<Worker>,
+    pub accepted: Accepted,
+    pub address: IpAddr,
+    pub address_text: HeaderValue,
+    /// The rest of the connection's life, after a 101 response.
+    pub tunnel: Cell<Option<Box<Tunnel>>>,
+    /// The responses that wait for the client to read.
+    pub unread: Cell<u32>,
+    /// Whether the client has read anything of those since the last check.
+    pub has_read: Cell<bool>,
+    stream: RefCell<Box<dyn Stream>>,
+    /// Input that hyper's HTTP/1 server has read but not used.
+    pub unused: RefCell<Bytes>,
+    /// Present while the connection speaks HTTP/1.
+    framing: RefCell<Option<Framing>>,
+    requests: Cell<u64>,
+    open: Cell<u32>,
+    is_blocked: Cell<bool>,
+    /// The end of the last request, or the first byte of the next one's head.
+    since: Cell<Instant>,
+}
+
+#[derive(PartialEq)]
+enum Expiry {
+    Idle,
+    SlowHead,
+    Stalled,
+}
+
+pub(super) async fn serve(worker: Rc<Worker>, stream: Box<dyn Stream>, accepted: Accepted) {
+    let address = accepted.client.ip().to_canonical();
+    let is_h2 = accepted.tls.as_ref().is_some_and(|tls| tls.is_h2);
+    let client = Rc::new(Client {
+        worker,
+        accepted,
+        address,
+        address_text: headers::value(address.to_string()),
+        tunnel: Cell::default(),
+        unread: Cell::default(),
+        has_read: Cell::default(),
+        stream: RefCell::new(stream),
+        unused: RefCell::default(),
+        framing: RefCell::default(),
+        requests: Cell::default(),
+        open: Cell::default(),
+        is_blocked: Cell::default(),
+        since: Cell::new(Instant::now()),
+    });
+    // Each phase is boxed, so a connection takes only the memory of the current one.
+    let mut last_words = None;
+    if is_h2 || Box::pin(serve_http1(&client, &mut last_words)).await {
+        Box::pin(serve_http2(&client)).await;
+    }
+    if let Some(tunnel) = client.tunnel.take() {
+        Box::pin(tunnel.run(Wire(client.clone()))).await;
+    }
+    let closing = client.worker.proxy.limits.closing;
+    let _ = Box::pin(timeout(closing, close(Wire(client), last_words))).await;
+}
+
+/// Returns whether the client has sent the preface of HTTP/2.
+async fn serve_http1(client: &Rc<Client>, last_words: &mut Option<Refusal>) -> bool {
+    client.framing.replace(Some(Framing::default()));
+    let mut connection = http1::Builder::new()
+        .max_buf_size(MAX_HEAD)
+        .max_header_size(MAX_HEAD)
+        .title_case_headers(true)
+        .serve_connection(TokioIo::new(Wire(client.clone())), Wire(client.clone()));
+    let mut is_h2 = false;
+    tokio::select! {
+        biased;
+        result = &mut connection => if let Err(error) = result {
+            is_h2 = error.is_parse_version_h2() && client.requests.get() == 0;
+            *last_words = (client.is_target_too_long() && !error.is_parse()).then_some(Refusal::LONG_TARGET);
+        },
+        expiry = client.expiry(false) => *last_words = (expiry == Expiry::SlowHead).then_some(Refusal::SLOW),
+    }
+    client.framing.replace(None);
+    client.unused.replace(connection.into_parts().read_buf);
+    is_h2
+}
+
+async fn serve_http2(client: &Rc<Client>) {
+    let connection = http2::Builder::new(LocalExecutor)
+        .max_concurrent_streams(MAX_STREAMS)
+        .max_header_list_size(MAX_HEAD as u32)
+        .max_send_buf_size(MAX_HEAD)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .serve_connection(TokioIo::new(Wire(client.clone())), Wire(client.clone()));
+    let mut connection = pin!(connection);
+    tokio::select! {
+        biased;
+        _ = &mut connection => return,
+        expiry = client.expiry(false) => if expiry == Expiry::Stalled { return },
+        () = client.worker.draining.cancelled() => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    client.since.set(Instant::now());
+    tokio::select! {
+        biased;
+        _ = connection => {}
+        _ = client.expiry(true) => {}
+    }
+}
+
+/// Closes the sending side and discards the input. Unread input would cause a reset, which can destroy the last response.
+async fn close(mut wire: Wire, last_words: Option<Refusal>) -> io::Result<u64> {
+    if let Some(refusal) = last_words {
+        wire.write_all(refusal.to_http1().as_bytes()).await?;
+    }
+    wire.shutdown().await?;
+    tokio::io::copy(&mut wire, &mut tokio::io::sink()).await
+}
+
+impl Client {
+    /// Registers a request, and returns whether its framing is ambiguous.
+    pub fn begin_request(&self) -> bool {
+        let earlier = self.requests.replace(self.requests.get() + 1);
+        self.open.set(self.open.get() + 1);
+        self.framing.borrow().as_ref().is_some_and(|framing| framing.ambiguous == Some(earlier))
+    }
+
+    pub fn end_request(&self) {
+        self.open.set(self.open.get() - 1);
+        self.since.set(Instant::now());
+    }
+
+    /// Whether the next response belongs to a request line that is too long.
+    fn is_target_too_long(&self) -> bool {
+        let is_next = |framing: &Framing| self.open.get() == 0 && framing.heads == self.requests.get();
+        self.framing.borrow().as_ref().is_some_and(|framing| framing.is_target_too_long() && is_next(framing))
+    }
+
+    /// Waits until the connection exceeds a limit. Requests only update fields, which is cheaper than moving a timer.
+    async fn expiry(&self, is_closing: bool) -> Expiry {
+        let proxy = &self.worker.proxy;
+        let limits = &proxy.limits;
+        let mut last_read = Instant::now();
+        loop {
+            let now = Instant::now();
+            if self.has_read.take() || (self.unread.get() == 0 && !self.is_blocked.get()) {
+                last_read = now;
+            }
+            let since = self.since.get();
+            let is_in_head = self.framing.borrow().as_ref().map(Framing::is_in_head);
+            let (deadline, expiry) = match (is_in_head, proxy.draining_since.get()) {
+                _ if self.open.get() > 0 || self.is_blocked.get() => (last_read + limits.stall, Expiry::Stalled),
+                (Some(true), _) => (since + limits.head, Expiry::SlowHead),
+                (Some(false), _) if self.requests.get() == 0 => (since + limits.head, Expiry::Idle),
+                _ if is_closing => (since + limits.closing, Expiry::Idle),
+                (_, Some(&draining)) => (since.max(draining) + limits.closing, Expiry::Idle),
+                _ => (since + limits.idle, Expiry::Idle),
+            };
+            if deadline <= now {
+                return expiry;
+            }
+            sleep((deadline - now).min(limits.head).min(limits.closing)).await;
+        }
+    }
+
+    fn write<T>(&self, write: impl FnOnce(Pin<&mut dyn Stream>) -> Poll<T>) -> Poll<T> {
+        let result = write(Pin::new(&mut **self.stream.borrow_mut()));
+        if self.is_blocked.replace(result.is_pending()) && result.is_ready() {
+            self.has_read.set(true);
+        }
+        result
+    }
+}
+
+/// A handle to a connection, as a stream and as hyper's service.
+#[derive(Clone)]
+pub(super) struct Wire(pub Rc<Client>);
+
+impl hyper::service::Service<Request<Incoming>> for Wire {
+    type Response = Response<Outgoing>;
+    type Error = Infallible;
+    type Future = LocalBoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn call(&self, request: Request<Incoming>) -> Self::Future {
+        Box::pin(request::handle(Record::new(self.0.clone()), request))
+    }
+}
+
+impl AsyncRead for Wire {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let client = &self.0;
+        let mut unused = client.unused.borrow_mut();
+        if !unused.is_empty() {
+            let length = unused.len().min(buffer.remaining());
+            buffer.put_slice(&unused.split_to(length));
+            return Poll::Ready(Ok(()));
+        }
+        let start = buffer.filled().len();
+        ready!(Pin::new(&mut **client.stream.borrow_mut()).poll_read(cx, buffer))?;
+        if let Some(framing) = client.framing.borrow_mut().as_mut() {
+            let was_in_head = framing.is_in_head();
+            framing.scan(&buffer.filled()[start..]);
+            if !was_in_head && framing.is_in_head() {
+                client.since.set(Instant::now());
+            }
+        }
+        Poll::Ready(if client.is_target_too_long() { Err(io::ErrorKind::InvalidData.into()) } else { Ok(()) })
+    }
+}
+
+impl AsyncWrite for Wire {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.0.write(|stream| stream.poll_write(cx, bytes))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.0.write(|stream| stream.poll_write_vectored(cx, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.stream.borrow().is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.write(|stream| stream.poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.write(|stream| stream.poll_shutdown(cx))
+    }
+}

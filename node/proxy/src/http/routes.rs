@@ -1,0 +1,185 @@
+//! The table in the form that requests use: the lookup of a route, and its guards.
+
+use std::cell::LazyCell;
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hyper::HeaderMap;
+use hyper::header::AUTHORIZATION;
+use ipnet::IpNet;
+use sha2::{Digest, Sha256};
+
+use super::backend::{Backend, Backends, Task};
+use super::path::{self, Loose};
+use super::response::Refusal;
+use super::stats::{RouteStats, ServiceStats, Stats};
+use crate::table::{self, Table};
+
+#[derive(Default)]
+pub(super) struct Routes {
+    /// By name, and by `.` and the domain for a wildcard. The longest path comes first.
+    hosts: HashMap<String, Vec<Arc<Route>>>,
+    tasks: HashMap<(SocketAddr, String), Arc<Task>>,
+    pub stats: Stats,
+    pub trusted_proxies: Ranges,
+    pub access_log: bool,
+}
+
+pub(super) struct Route {
+    /// The route without its backends.
+    pub rules: table::Route,
+    pub prefix: Vec<u8>,
+    loose_prefix: Vec<u8>,
+    allowed: Ranges,
+    digests: Vec<[u8; 32]>,
+    pub backends: Backends,
+    pub stats: Arc<RouteStats>,
+    pub service: Arc<ServiceStats>,
+}
+
+/// Addresses and CIDR ranges. An entry that is neither matches nothing.
+#[derive(Default)]
+pub(super) struct Ranges(Vec<IpNet>);
+
+impl Ranges {
+    fn new(entries: &[String]) -> Self {
+        let parse = |entry: &String| entry.parse().ok().or_else(|| entry.parse::<IpAddr>().ok().map(IpNet::from));
+        Self(entries.iter().filter_map(parse).collect())
+    }
+
+    pub fn contains(&self, address: IpAddr) -> bool {
+        self.0.iter().any(|range| range.contains(&address))
+    }
+}
+
+fn host_key(host: &str) -> String {
+    host.trim_start_matches('*').trim_end_matches('.').to_ascii_lowercase()
+}
+
+impl Routes {
+    /// The routes of a new table, with the counters and the tasks' health from this one.
+    pub fn replaced_by(&self, table: &Table) -> Self {
+        let trusted_proxies = Ranges::new(&table.trusted_proxies);
+        let mut new = Self { trusted_proxies, access_log: table.access_log, ..Self::default() };
+        for route in &table.routes {
+            let compiled = new.compile(self, route.clone());
+            new.hosts.entry(host_key(&route.host)).or_default().push(Arc::new(compiled));
+        }
+        for routes in new.hosts.values_mut() {
+            routes.sort_by_key(|route| std::cmp::Reverse(route.prefix.len()));
+        }
+        for (_, task) in self.tasks.iter().filter(|(key, _)| !new.tasks.contains_key(key)) {
+            task.is_removed.store(true, Relaxed);
+        }
+        new
+    }
+
+    fn compile(&mut self, old: &Self, mut rules: table::Route) -> Route {
+        let service = self.stats.service(&old.stats, &rules.namespace, &rules.service);
+        let mut backends = Backends::default();
+        for table::Backend { address, task, revision, weight, timeout_ms } in std::mem::take(&mut rules.backends) {
+            let find = |key: &_| old.tasks.get(key).cloned().unwrap_or_else(|| Arc::new(Task::new(address)));
+            backends.push(Backend {
+                task: self.tasks.entry((address, task)).or_insert_with_key(find).clone(),
+                revision: service.revision(&revision),
+                weight: weight.into(),
+                timeout: Duration::from_millis(timeout_ms.clamp(20, 60_000)),
+            });
+        }
+        let digests = rules.auth.iter().flat_map(|auth| &auth.digests);
+        Route {
+            prefix: path::prefix(&rules.path),
+            loose_prefix: Loose::new(&rules.path).path,
+            allowed: Ranges::new(&rules.allow),
+            digests: digests.filter_map(|digest| STANDARD.decode(digest).ok()?.try_into().ok()).collect(),
+            backends,
+            stats: self.stats.route(&old.stats, &rules.id),
+            service,
+            rules,
+        }
+    }
+
+    /// The routes of a name, longest path first. A wildcard covers only names without a route of their own.
+    pub fn of_host(&self, host: &str) -> &[Arc<Route>] {
+        self.hosts.get(host).or_else(|| self.hosts.get(&host[host.find('.')?..])).map_or(&[], Vec::as_slice)
+    }
+
+    /// The version in this table of a route from an earlier one.
+    pub fn successor(&self, old: &Route) -> Option<Arc<Route>> {
+        let is_same = |route: &&Arc<Route>| route.prefix == old.prefix && route.rules.namespace == old.rules.namespace;
+        self.hosts.get(&host_key(&old.rules.host))?.iter().find(is_same).cloned()
+    }
+
+    /// Applies the guards of the chosen route, and of every other route under which a backend could place the path.
+    pub fn admit(
+        &self,
+        chosen: &Route,
+        host: &str,
+        path: &str,
+        client: IpAddr,
+        headers: &HeaderMap,
+    ) -> Result<(), Refusal> {
+        chosen.admit(client, headers)?;
+        let is_other_guard = |route: &Route| !std::ptr::eq(route, chosen) && route.is_guarded();
+        let loose = LazyCell::new(|| Loose::new(path));
+        for route in self.of_host(host) {
+            if is_other_guard(route) && (loose.climbs || path::is_under(&loose.path, &route.loose_prefix)) {
+                route.admit(client, headers)?;
+            }
+            // No reading of the path reaches the routes after this one.
+            if route.prefix.is_empty() || (path::is_under(path.as_bytes(), &route.prefix) && !loose.climbs) {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Route {
+    fn is_guarded(&self) -> bool {
+        !self.rules.allow.is_empty() || self.rules.auth.is_some()
+    }
+
+    fn admit(&self, client: IpAddr, headers: &HeaderMap) -> Result<(), Refusal> {
+        if !self.rules.allow.is_empty() && !self.allowed.contains(client) {
+            return Err(Refusal::FORBIDDEN);
+        }
+        match &self.rules.auth {
+            None => Ok(()),
+            Some(_) if self.digests.is_empty() => Err(Refusal::NO_USERS),
+            Some(_) => self.knows_user(headers).filter(|&knows| knows).map(drop).ok_or(Refusal::UNAUTHORIZED),
+        }
+    }
+
+    fn knows_user(&self, headers: &HeaderMap) -> Option<bool> {
+        let mut values = headers.get_all(AUTHORIZATION).iter();
+        // A backend could believe the user in a second header.
+        let (Some(value), None) = (values.next(), values.next()) else { return None };
+        let (scheme, credentials) = value.to_str().ok()?.split_once(' ')?;
+        let given = Sha256::digest(STANDARD.decode(credentials.trim()).ok()?);
+        // Every byte of every digest is compared, so the time reveals nothing.
+        let difference = |known: &[u8; 32]| known.iter().zip(&given).fold(0, |sum, (a, b)| sum | (a ^ b));
+        let is_known =
+            self.digests.iter().fold(false, |found, known| found | (std::hint::black_box(difference(known)) == 0));
+        Some(is_known && scheme.eq_ignore_ascii_case("basic"))
+    }
+
+    /// The longest silence in a body or a tunnel.
+    pub fn idle_timeout(&self, default: Option<Duration>) -> Option<Duration> {
+        timeout(self.rules.idle_timeout_ms, default)
+    }
+
+    /// The wait for a response's head.
+    pub fn response_timeout(&self, default: Option<Duration>) -> Option<Duration> {
+        timeout(self.rules.response_timeout_ms, default)
+    }
+}
+
+fn timeout(millis: Option<u64>, default: Option<Duration>) -> Option<Duration> {
+    millis.map_or(default, |millis| (millis > 0).then(|| Duration::from_millis(millis)))
+}

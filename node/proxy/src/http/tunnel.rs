@@ -1,0 +1,74 @@
+//! A connection that has switched protocols, as for a WebSocket.
+
+use std::cell::Cell;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::TICK;
+use super::backend::Backend;
+use super::client::Wire;
+use super::link::Link;
+use super::stats::Open;
+
+/// The buffer of each direction.
+const BUFFER: usize = 8 << 10;
+
+pub(super) struct Tunnel {
+    pub link: Link,
+    pub backend: Arc<Backend>,
+    /// What the task has sent with its response.
+    pub unused: Bytes,
+    pub idle_timeout: Option<Duration>,
+    pub _open: Open,
+}
+
+impl Tunnel {
+    /// Copies both directions until the task closes, either side fails, or the silence is too long.
+    pub async fn run(mut self, wire: Wire) {
+        let stall = wire.0.worker.proxy.limits.stall;
+        let moved = Cell::new(Instant::now());
+        let idle_timeout = Cell::new(self.idle_timeout);
+        // The copy releases hyper's buffer.
+        let unused = std::mem::take(&mut self.unused).to_vec();
+        let up = async {
+            copy(wire.clone(), self.link.clone(), &moved, stall).await?;
+            self.link.clone().shutdown().await?;
+            // The task may still answer, but the client may be gone.
+            idle_timeout.set(Some(self.idle_timeout.map_or(stall, |limit| limit.min(stall))));
+            std::future::pending::<io::Result<()>>().await
+        };
+        let down = copy(unused.as_slice().chain(self.link.clone()), wire.clone(), &moved, stall);
+        let silence = async {
+            while idle_timeout.get().is_none_or(|limit| moved.get().elapsed() < limit)
+                && !self.link.is_dead(&self.backend)
+            {
+                sleep(TICK).await;
+            }
+        };
+        tokio::select! {
+            _ = up => {}
+            _ = down => {}
+            () = silence => {}
+        }
+    }
+}
+
+async fn copy(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    moved: &Cell<Instant>,
+    stall: Duration,
+) -> io::Result<()> {
+    let mut buffer = Vec::with_capacity(BUFFER);
+    while from.read_buf(&mut buffer).await? > 0 {
+        timeout(stall, async { to.write_all(&buffer).await.and(to.flush().await) }).await??;
+        buffer.clear();
+        moved.set(Instant::now());
+    }
+    Ok(())
+}
