@@ -63,6 +63,7 @@ impl Stats {
             routes: self.routes.iter().map(|(id, route)| (id.clone(), route.report())).collect(),
             services: self.services.iter().map(|(key, service)| (key.clone(), service.report())).collect(),
             unrouted: totals.unrouted.load(Relaxed),
+            ..Counters::default()
         }
     }
 }
