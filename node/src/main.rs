@@ -1,6 +1,6 @@
 //! The entry point of `rialtod`. Under the name `rialto` it is the CLI. Otherwise it selects a role: a task's shim, a
-//! container session, a volume's copy, a forecast, the generator of the manual page and completions, a stop request to a
-//! running peer, a request to join a cluster, or the peer itself.
+//! container session, a volume's copy, the proxy, a forecast, the generator of the manual page and completions, a stop
+//! request to a running peer, a request to join a cluster, or the peer itself.
 
 mod allocator;
 
@@ -16,6 +16,8 @@ use rialto_node::invitation::{Invitation, TOKEN_CHARS_MAX};
 use rialto_node::peer::data_dir::{self, DataDir, DataDirError};
 use rialto_node::peer::{PeerError, RestoreError, end_orphans, orphans};
 use rialto_node::{executor, logging, machine, peer, signals};
+use rialto_node_base::sys::cgroup::Hierarchies;
+use rialto_node_base::sys::delegation;
 use rialto_protocol::api::BACKUP_PASSPHRASE_VARIABLE;
 
 const VERSION: &str = rialto_version::version!();
@@ -48,6 +50,12 @@ fn main() -> ExitCode {
     }
     if role.as_ref().is_some_and(|role| role == "volume") {
         rialto_node_block::volume_main(args);
+    }
+    if role.as_ref().is_some_and(|role| role == "proxy") {
+        // Under systemd it runs beside the shims. If that fails, the peer's unit does not kill it either.
+        let cgroup = format!("{}/proxy", delegation::parent_cgroup());
+        let _ = Hierarchies::find().and_then(|hierarchies| delegation::enter(&hierarchies, &cgroup));
+        rialto_node_proxy::proxy_main(args);
     }
     if role.as_ref().is_some_and(|role| role == "foresee") {
         return rialto_node::foresee::main();
@@ -213,7 +221,7 @@ fn stop_other(data: &Path) -> anyhow::Result<()> {
     println!("no peer is running in {}; nothing to stop", data.display());
     let failed = "cannot stop the tasks that an earlier peer left running";
     if orphans(data).context(failed)?.is_empty() {
-        // The copies of block volumes run without tasks too.
+        // The proxy and the copies of block volumes run without tasks too.
         return wait_for(end_orphans(data))?.context(failed);
     }
     if is_unusable {

@@ -13,6 +13,8 @@
 mod link;
 mod sockets;
 mod supervisor;
+#[cfg(test)]
+mod tests;
 mod totals;
 
 use std::net::SocketAddr;

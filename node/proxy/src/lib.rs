@@ -13,8 +13,11 @@ pub mod certificates;
 pub mod client;
 mod control;
 pub mod counters;
-pub mod http;
+mod http;
+mod process;
 pub mod table;
+
+pub use process::proxy_main;
 
 /// Locks a mutex. A panic ends only one connection, so the others go on with the value.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

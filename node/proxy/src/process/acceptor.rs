@@ -1,0 +1,209 @@
+//! Accepts connections within the limits, and gives each to the worker that has the fewest.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpStream};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::mpsc;
+use tokio::task::{LocalSet, spawn_local};
+use tokio::time::sleep;
+
+use super::ACCEPT_PAUSE;
+use super::tls::Tls;
+use crate::control::Listener;
+use crate::http::{self, Accepted, Worker};
+use crate::lock;
+
+/// The most connections of clients.
+const CONNECTIONS_MAX: usize = 40_000;
+/// The last eighth of the connections is only for clients that have fewer than this.
+const LIGHT_CLIENT_MAX: usize = 16;
+/// The most connections that are taken from the queue of a closing socket.
+const QUEUED_MAX: usize = 16_384;
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const IDLE_POLL: Duration = Duration::from_millis(20);
+
+/// Leaves a third of the descriptors to the backends.
+pub(super) fn connections_max(descriptors: u64) -> usize {
+    (descriptors as usize / 3 * 2).min(CONNECTIONS_MAX)
+}
+
+pub(super) struct Acceptor {
+    /// The limit on connections bounds these queues.
+    workers: Vec<mpsc::UnboundedSender<Job>>,
+    load: Arc<Mutex<Load>>,
+    warned: Mutex<Option<Instant>>,
+}
+
+/// The number of connections of each worker and of each client.
+struct Load {
+    max: usize,
+    workers: Vec<usize>,
+    clients: HashMap<IpAddr, usize>,
+}
+
+/// Counts one connection until it is dropped.
+struct Slot {
+    load: Arc<Mutex<Load>>,
+    worker: usize,
+    client: IpAddr,
+}
+
+struct Job {
+    stream: TcpStream,
+    client: SocketAddr,
+    is_https: bool,
+    https_port: Option<u16>,
+    slot: Slot,
+}
+
+impl Slot {
+    fn take(shared: &Arc<Mutex<Load>>, client: IpAddr) -> Option<Self> {
+        // One IPv6 client has a whole /64.
+        let client = match client {
+            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+            ip => ip,
+        };
+        let mut load = lock(shared);
+        let is_light = load.clients.get(&client).is_none_or(|count| *count < LIGHT_CLIENT_MAX);
+        if load.workers.iter().sum::<usize>() >= if is_light { load.max } else { load.max / 8 * 7 } {
+            return None;
+        }
+        let worker = (0..load.workers.len()).min_by_key(|worker| load.workers[*worker])?;
+        load.workers[worker] += 1;
+        *load.clients.entry(client).or_default() += 1;
+        Some(Self { load: shared.clone(), worker, client })
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut load = lock(&self.load);
+        load.workers[self.worker] -= 1;
+        match load.clients.get_mut(&self.client) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(load.clients.remove(&self.client)),
+        }
+    }
+}
+
+impl Acceptor {
+    /// Starts the worker threads.
+    pub fn start(proxy: &Arc<http::Proxy>, tls: Tls, workers: usize, max: usize) -> io::Result<Arc<Self>> {
+        let tls = Arc::new(tls);
+        let start = |_| {
+            let ((sender, jobs), proxy, tls) = (mpsc::unbounded_channel(), proxy.clone(), tls.clone());
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let run = move || LocalSet::new().block_on(&runtime, work(proxy, tls, jobs));
+            std::thread::Builder::new().name("proxy-worker".into()).spawn(run).map(|_| sender)
+        };
+        let load = Arc::new(Mutex::new(Load { max, workers: vec![0; workers], clients: HashMap::new() }));
+        Ok(Arc::new(Self { workers: (0..workers).map(start).collect::<io::Result<_>>()?, load, warned: None.into() }))
+    }
+
+    pub async fn accept(self: Arc<Self>, listener: Listener, https_port: Option<u16>) {
+        // SAFETY: the reference keeps the descriptor open.
+        let socket = match unsafe { AsyncFd::register_with_interest(listener.socket.clone(), Interest::READABLE) } {
+            Ok(socket) => socket,
+            Err(error) => super::exit(1, format_args!("cannot watch a listening socket: {error}")),
+        };
+        loop {
+            match socket.async_io(Interest::READABLE, |_| self.accept_one(&listener, https_port)).await {
+                // A flood of connections must not starve the session with the daemon.
+                Ok(()) => tokio::task::coop::consume_budget().await,
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    self.warn(format_args!("cannot accept a connection: {error}"));
+                    sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    pub fn accept_queued(&self, listener: &Listener, https_port: Option<u16>) {
+        (0..QUEUED_MAX).all(|_| self.accept_one(listener, https_port).is_ok());
+    }
+
+    /// A connection beyond the limits is closed at once, so that its client can try another machine.
+    fn accept_one(&self, listener: &Listener, https_port: Option<u16>) -> io::Result<()> {
+        let (stream, client) = listener.socket.accept()?;
+        let client = SocketAddr::new(client.ip().to_canonical(), client.port());
+        let Some(slot) = Slot::take(&self.load, client.ip()) else {
+            self.warn(format_args!("too many connections are open; refusing {}", client.ip()));
+            return Ok(());
+        };
+        let worker = &self.workers[slot.worker];
+        if worker.send(Job { stream, client, is_https: listener.binding.is_https, https_port, slot }).is_err() {
+            super::exit(1, "a worker thread has ended");
+        }
+        Ok(())
+    }
+
+    fn warn(&self, text: std::fmt::Arguments<'_>) {
+        let mut warned = lock(&self.warned);
+        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned = Some(Instant::now());
+            tracing::warn!("{text}");
+        }
+    }
+
+    pub fn connections(&self) -> usize {
+        lock(&self.load).workers.iter().sum()
+    }
+
+    /// Waits until no connection is open.
+    pub async fn until_idle(&self) {
+        while self.connections() > 0 {
+            sleep(IDLE_POLL).await;
+        }
+    }
+}
+
+async fn work(proxy: Arc<http::Proxy>, tls: Arc<Tls>, mut jobs: mpsc::UnboundedReceiver<Job>) {
+    let worker = Worker::new(proxy);
+    while let Some(Job { stream, client, is_https, https_port, slot }) = jobs.recv().await {
+        let Ok(stream) = stream.set_nonblocking(true).and_then(|()| tokio::net::TcpStream::from_std(stream)) else {
+            continue;
+        };
+        let (worker, tls) = (Rc::clone(&worker), tls.clone());
+        if is_https {
+            spawn_local(async move {
+                let _slot = slot;
+                let Some(stream) = tls.accept(stream).await else { return };
+                let session = stream.get_ref().1;
+                let (server_name, is_h2) =
+                    (session.server_name().map(Into::into), session.alpn_protocol() == Some(b"h2"));
+                let tls = Some(http::Tls { server_name, is_h2 });
+                worker.serve(stream, Accepted { client, tls, https_port }).await;
+            });
+        } else {
+            spawn_local(async move {
+                let _slot = slot;
+                worker.serve(stream, Accepted { client, tls: None, https_port }).await;
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_client_cannot_take_all_connections() {
+        let load = Arc::new(Mutex::new(Load { max: 80, workers: vec![0; 2], clients: HashMap::new() }));
+        let take = |prefix: &str| -> Vec<Slot> {
+            (0..100).filter_map(|last| Slot::take(&load, format!("{prefix}{last}").parse().unwrap())).collect()
+        };
+        let (heavy, light) = (take("2001:db8::"), take("192.0.2."));
+        assert_eq!((heavy.len(), light.len()), (70, 10));
+        assert_eq!(lock(&load).workers, [40, 40]);
+        drop((heavy, light));
+        assert!(lock(&load).clients.is_empty());
+    }
+}

@@ -1,0 +1,140 @@
+//! Chooses the certificate for a server name, and performs the handshake.
+
+use std::collections::{HashMap, HashSet};
+use std::error::Error;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use rustls::ServerConfig;
+use rustls::crypto::ring;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{Acceptor, ClientHello, ResolvesServerCert};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use super::challenges::Challenges;
+use crate::certificates::{Certificate, Certificates};
+use crate::lock;
+use crate::table::Table;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The protocol of a TLS-ALPN-01 validation (RFC 8737).
+const ACME: &[u8] = b"acme-tls/1";
+const NOT_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 23\r\n\
+                         connection: close\r\n\r\nThis port needs HTTPS.\n";
+
+/// The routed hosts and their certificates.
+#[derive(Debug, Default)]
+pub(super) struct Names(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    routed: HashSet<String>,
+    certificates: Arc<Certificates>,
+    keys: HashMap<String, Arc<CertifiedKey>>,
+}
+
+impl Names {
+    pub fn set_routes(&self, table: &Table) {
+        let routed = table.routes.iter().map(|route| route.host.clone()).collect();
+        lock(&self.0).routed = routed;
+    }
+
+    pub fn is_routed(&self, host: &str) -> bool {
+        lock(&self.0).routed.contains(host)
+    }
+
+    pub fn certificates(&self) -> Arc<Certificates> {
+        lock(&self.0).certificates.clone()
+    }
+
+    /// Parses only the certificates that have changed.
+    pub fn set_certificates(&self, certificates: Arc<Certificates>) {
+        let (before, mut keys) = (self.certificates(), HashMap::new());
+        for (host, certificate) in &certificates.hosts {
+            let key = match before.hosts.get(host) == Some(certificate) {
+                true => lock(&self.0).keys.get(host).cloned(),
+                // The parser's error could quote the key.
+                false => load(certificate).inspect_err(|_| tracing::warn!(host, "cannot load a certificate")).ok(),
+            };
+            keys.extend(key.map(|key| (host.clone(), key)));
+        }
+        let mut known = lock(&self.0);
+        (known.certificates, known.keys) = (certificates, keys);
+    }
+}
+
+impl ResolvesServerCert for Names {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let (name, known) = (hello.server_name()?.trim_end_matches('.'), lock(&self.0));
+        // A name with a route of its own may belong to another namespace than the wildcard.
+        match known.routed.contains(name) {
+            true => known.keys.get(name).cloned(),
+            false => known.keys.get(&format!("*.{}", name.split_once('.')?.1)).cloned(),
+        }
+    }
+}
+
+/// `CertifiedKey::from_der` would reject the critical extension of a challenge's certificate.
+fn load(certificate: &Certificate) -> Result<Arc<CertifiedKey>, Box<dyn Error>> {
+    let chain = CertificateDer::pem_slice_iter(certificate.chain.as_bytes()).collect::<Result<Vec<_>, _>>()?;
+    chain.first().ok_or("the chain is empty")?;
+    let key = ring::sign::any_supported_type(&PrivateKeyDer::from_pem_slice(certificate.key.as_bytes())?)?;
+    Ok(Arc::new(CertifiedKey::new(chain, key)))
+}
+
+pub(super) struct Tls {
+    config: Arc<ServerConfig>,
+    challenges: Arc<Challenges>,
+}
+
+impl Tls {
+    pub fn new(names: Arc<Names>, challenges: Arc<Challenges>) -> Result<Self, rustls::Error> {
+        let mut config = config(names, &[b"h2", b"http/1.1", b"http/1.0"])?;
+        config.ticketer = ring::Ticketer::new()?;
+        Ok(Self { config: Arc::new(config), challenges })
+    }
+
+    /// Returns `None` if the connection has ended. A name without a certificate gets an alert.
+    pub async fn accept(&self, stream: TcpStream) -> Option<Box<TlsStream<TcpStream>>> {
+        // An open connection does not keep the memory of a boxed future.
+        Box::pin(timeout(HANDSHAKE_TIMEOUT, self.handshake(stream))).await.ok()?
+    }
+
+    async fn handshake(&self, mut stream: TcpStream) -> Option<Box<TlsStream<TcpStream>>> {
+        let mut first = [0];
+        stream.peek(&mut first).await.ok()?;
+        if first[0].is_ascii_uppercase() {
+            stream.write_all(NOT_TLS).await.ok()?;
+            stream.shutdown().await.ok()?;
+            // Closing with unread data would reset the connection, and the client could lose the response.
+            let _ = tokio::io::copy(&mut stream.take(1 << 16), &mut tokio::io::sink()).await;
+            return None;
+        }
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await.ok()?;
+        if !start.client_hello().alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME)) {
+            return start.into_stream(self.config.clone()).await.ok().map(Box::new);
+        }
+        let host = start.client_hello().server_name()?.to_owned();
+        let key = self.challenges.certificate(&host).await.and_then(|certificate| load(&certificate).ok());
+        let resolver: Arc<dyn ResolvesServerCert> = match key {
+            Some(key) => Arc::new(SingleCertAndKey::from(key)),
+            None => Arc::new(Names::default()),
+        };
+        let mut validated = start.into_stream(Arc::new(config(resolver, &[ACME]).ok()?)).await.ok()?;
+        let _ = validated.shutdown().await;
+        None
+    }
+}
+
+fn config(resolver: Arc<dyn ResolvesServerCert>, protocols: &[&[u8]]) -> Result<ServerConfig, rustls::Error> {
+    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let mut config = builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_cert_resolver(resolver);
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+    Ok(config)
+}
