@@ -12,6 +12,7 @@
 //! ```
 
 pub mod client;
+mod process;
 mod protocols;
 mod sleep;
 mod under_load;
