@@ -1,1 +1,13 @@
-//! Holds floating addresses on this machine's local network.
+//! Holds floating addresses on this machine. The caller decides when.
+//!
+//! - `kernel` finds the interface for an address, and adds or removes the address.
+//! - `arp` probes and announces an address on its network.
+//! - `command` runs the program that moves a cloud provider's address.
+
+mod arp;
+mod command;
+mod kernel;
+
+pub use arp::{Arp, Mac};
+pub use command::MoveCommand;
+pub use kernel::{Interface, Kernel, Site};
