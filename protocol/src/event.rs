@@ -129,6 +129,11 @@ pub enum ClientRequest {
         name: String,
         accept_data_loss: bool,
     },
+    /// Changes the records of a floating address. The reply is [`crate::effect::Reply::Done`].
+    Floating {
+        address: std::net::Ipv4Addr,
+        change: crate::model::floating::FloatingChange,
+    },
     /// Starts a scrub of all copies of a block volume. This machine must have one. The reply is
     /// [`crate::effect::Reply::Done`].
     ScrubVolume {

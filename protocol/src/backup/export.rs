@@ -36,6 +36,7 @@ impl View<'_> {
         LedgerBackup {
             apps,
             volumes,
+            floating: self.floating_addresses(),
             protocol,
             namespaces,
             schedule,

@@ -18,6 +18,7 @@ use crate::model::backup_target::Target;
 use crate::model::certificate::AcmeSetting;
 use crate::model::change::ChangeClass;
 use crate::model::cluster_backup::Setting;
+use crate::model::floating::{Listing, address_fault};
 use crate::model::route::SettingsRecord;
 use crate::model::secret::{Seal, Secret};
 use crate::wire::PROTOCOL_SAFETY;
@@ -95,6 +96,11 @@ impl Founding {
             let name = &record.namespace.name;
             check(Kind::NAMESPACE, name, record.namespace.fault().map(|(_, message)| message))?;
             self.write(Kind::NAMESPACE, name, encode(record));
+        }
+        for address in &backup.floating {
+            let id = address.to_string();
+            check(Kind::FLOATING_ADDRESS, &id, address_fault(*address))?;
+            self.write(Kind::FLOATING_ADDRESS, &id, encode(&Listing { version: 1, removed: false }));
         }
         for record in &backup.repositories {
             check(Kind::BACKUP, &record.name, record.fault())?;
@@ -238,6 +244,7 @@ mod tests {
         let backup = LedgerBackup {
             apps: vec![app],
             volumes: vec![AwaitedVolume { name: "data".into(), ..AwaitedVolume::default() }],
+            floating: vec![[192, 0, 2, 10].into()],
             protocol: 0,
             repositories: vec![BackupRecord { name: "data".into(), ..BackupRecord::default() }],
             namespaces: vec![NamespaceRecord { namespace: Namespace::new("team"), version: 1, removed: false }],

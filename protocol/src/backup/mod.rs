@@ -41,6 +41,9 @@ pub struct LedgerBackup {
     /// The namespaces, including the removed ones, whose incarnation must not be used again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     namespaces: Vec<NamespaceRecord>,
+    /// The floating addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    floating: Vec<std::net::Ipv4Addr>,
     /// Where the backups of the volumes are.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     repositories: Vec<BackupRecord>,

@@ -128,6 +128,16 @@ pub enum SleepBug {
     TrustSilence,
 }
 
+/// A bug in the [keeper](crate::steward::floating::Keeper) of a floating address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FloatingBug {
+    /// A holder keeps the address although another machine has taken it.
+    NeverGiveWay,
+    /// A holder gives way without raising its term, so the remaining one does not draw the traffic back.
+    GiveWaySilently,
+}
+
 // Names of release 0a461c7.
 #[doc(hidden)]
 pub use self::InjectedBug as Plant;

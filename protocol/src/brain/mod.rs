@@ -279,6 +279,10 @@ impl Brain {
                 copies::scrub(&mut self.env, id, &scope, &name);
                 Event::Woke
             }
+            Input::Request { id, request: ClientRequest::Floating { address, change } } => {
+                resources::change_floating(&mut self.env, id, address, change);
+                Event::Woke
+            }
             Input::Snapshots { volume, record } => {
                 volumes::publish_snapshots(&mut self.env, volume, &record);
                 Event::Woke

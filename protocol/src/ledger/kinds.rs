@@ -88,6 +88,8 @@ kinds! {
     pub(crate) ACME_SETTING = 110, "acme setting", is_backed_up;
     pub(crate) CHALLENGE_TYPES = 111, "challenge types", describes_machine;
     pub(crate) ORDER = 112, "order", describes_machine;
+    pub(crate) FLOATING_ADDRESS = 114, "floating address", is_backed_up;
+    pub(crate) FLOATING_REPORT = 115, "floating report", describes_machine;
     pub(crate) ROUTE_SETTINGS = 107, "route settings", is_backed_up;
 }
 

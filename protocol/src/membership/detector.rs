@@ -1,6 +1,7 @@
 //! The failure detector: decides when a silent peer becomes suspect, and allows for this peer's own slowness.
 
 use super::{Action, Membership, State};
+use crate::base::ids::PeerId;
 use crate::base::time::Now;
 use crate::membership::peer::Suspicion;
 
@@ -69,6 +70,11 @@ impl Membership {
                 suspicion.seen_ms = now.ms;
             }
         }
+    }
+
+    /// When a peer last showed a sign of life, in monotonic ms. Only peers with a link send heartbeats.
+    pub(crate) fn last_seen_ms(&self, peer: &PeerId) -> u64 {
+        self.index.get(peer).map_or(0, |at| self.peers[*at as usize].last_seen_ms)
     }
 
     /// The time at which a watched peer becomes suspect if it stays silent. `None` if it is already suspected.

@@ -18,6 +18,7 @@
 //! - The certificates of routes: [`certificate`].
 //! - Services that sleep: `sleep`. Other decisions from the requests of routes: [`traffic`].
 //! - Routes through the proxy: [`route`], and the syntax of their parts in `route_names`.
+//! - Addresses that move between machines: [`floating`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -41,6 +42,7 @@ pub mod disruption;
 pub(crate) mod docker_socket;
 pub mod event_log;
 pub mod filesystem;
+pub mod floating;
 pub(crate) mod format;
 pub mod gpus;
 pub mod hardware;

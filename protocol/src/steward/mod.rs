@@ -11,6 +11,7 @@
 //! - `backups`: when the backup of a volume is due, retried or overdue.
 //! - `certificates`: the time, the challenge and the machine of the next order for a certificate.
 //! - `cluster_backup`: the time and the machine of the cluster's next backup.
+//! - [`floating`]: when a machine takes, keeps or gives up a floating address.
 //! - [`snapshots`]: when a volume gets its next snapshot, and which ones go.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement.
 //! - [`graph`]: dependencies between services. `ordered`: the order in which replicas start.
@@ -22,6 +23,7 @@ pub(crate) mod certificates;
 pub(crate) mod cluster_backup;
 pub mod cron;
 pub(crate) mod failures;
+pub mod floating;
 mod gang;
 pub mod global;
 pub mod graph;

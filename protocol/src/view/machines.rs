@@ -199,6 +199,7 @@ impl View<'_> {
                 .chain(self.cluster_backup_warnings(reach))
                 .chain(self.certificate_warnings(reach))
                 .chain(self.namesakes())
+                .chain(self.floating_warnings(reach))
                 .chain(self.floods())
                 .chain(self.floor_warning())
                 .chain(self.subnet_warnings())

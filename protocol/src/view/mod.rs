@@ -21,6 +21,7 @@ mod events;
 mod exits;
 pub mod explain;
 mod failed_jobs;
+mod floating;
 mod framework_tasks;
 mod frameworks;
 mod hardware;

@@ -20,6 +20,10 @@ pub struct Tenancy {
     pub namespaces: BTreeMap<String, NamespaceNet>,
     /// The other members, including those that are down. The addresses include the advertised ones.
     pub machines: BTreeMap<PeerId, Listeners>,
+    /// The floating addresses, which count as addresses of machines whether or not one holds them.
+    pub floating: Vec<Ipv4Addr>,
+    /// The holder of each floating address that has one. `None` is this machine.
+    pub holders: BTreeMap<Ipv4Addr, Option<PeerId>>,
 }
 
 /// The network settings of a namespace.
@@ -77,7 +81,13 @@ impl View<'_> {
             listeners.addresses.dedup();
             (*peer, listeners)
         });
-        Some(Tenancy { namespaces: namespaces.collect(), machines: machines.collect() })
+        let floating = self.floating_addresses();
+        let holders = floating.iter().filter_map(|address| {
+            let holder = self.floating_holder(*address)?;
+            Some((*address, (holder != self.brain.me()).then_some(holder)))
+        });
+        let holders = holders.collect();
+        Some(Tenancy { namespaces: namespaces.collect(), machines: machines.collect(), floating, holders })
     }
 
     /// The host ports of the named apps, or of all apps, with the keys of [`View::network_apps`]. It is empty unless

@@ -136,6 +136,11 @@ impl Env {
         self.dirty.notify_machines();
     }
 
+    /// Whether the daemon is unsure that its identity is its own, as a clone is.
+    pub(crate) fn doubts_identity(&self) -> bool {
+        self.standing.is_held
+    }
+
     /// The monotonic time until which a machine's tasks wait for it to return, in ms.
     pub(crate) fn awaited_until(&self, now_ms: u64, machine: &PeerId) -> Option<u64> {
         let Awaited { machines, until_ms } = &self.peers.awaited;

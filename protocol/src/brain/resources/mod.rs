@@ -7,6 +7,7 @@
 //! - `restores`: records a volume whose data a restore has written.
 //! - `cluster_backups`: records the scheduled backup of the cluster, and the recoveries of volumes.
 //! - `certificates`: records the ACME setting, and this machine's orders.
+//! - `floating`: records floating addresses, and this machine's reports about them.
 //! - `listeners`: publishes the addresses and ports of this machine.
 //! - `namespaces`: stores namespaces and applies their policies.
 //! - `routes`: checks the routes of a deploy, and stores the cluster's settings for routes.
@@ -17,6 +18,7 @@ mod awaited;
 mod backups;
 mod certificates;
 mod cluster_backups;
+mod floating;
 mod listeners;
 mod namespaces;
 mod presence;
@@ -32,6 +34,7 @@ pub(super) use backups::note_backup;
 pub(super) use certificates::change_certificates;
 pub(crate) use certificates::planner;
 pub(super) use cluster_backups::change_backups;
+pub(super) use floating::change_floating;
 pub(super) use listeners::set_listeners;
 pub(super) use namespaces::{check_policy, existing_namespace, raise_floor_for_api, remove_namespace, set_namespace};
 pub(super) use restores::volume_restored;

@@ -127,6 +127,8 @@ pub(in crate::brain) enum Applied {
     },
     /// Whether a machine can store copies.
     CopySupport,
+    /// A floating address, or a machine's report about one.
+    Floating,
     /// Whether a restored cluster awaits the data of a volume.
     AwaitedVolume {
         name: String,

@@ -118,6 +118,7 @@ impl State {
                 self.index.disk_uses.take(owner, id, checked(cx, owner, bytes, DiskUse::is_valid)?);
                 None
             }
+            Kind::FLOATING_ADDRESS | Kind::FLOATING_REPORT => self.read_floating(cx, owner, key, bytes),
             Kind::VOLUME => self.read_volume(cx, owner, id, bytes),
             Kind::VOLUME_SIZE => self.read_volume_size(cx, owner, id, bytes),
             Kind::SNAPSHOTS => self.read_snapshots(cx, owner, id, bytes),

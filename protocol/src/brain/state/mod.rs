@@ -10,6 +10,7 @@
 //! - `cluster_backups`: applies the records of the cluster's scheduled backup.
 //! - `documents`: changes the documents, and limits the memory that they take.
 //! - `evictions`: applies the records that remove finished single runs.
+//! - `floating`: applies the records of floating addresses.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
 //! - `restore`: loads the stored records at startup.
@@ -29,6 +30,7 @@ mod cluster_backups;
 mod declared;
 mod documents;
 mod evictions;
+mod floating;
 mod frameworks;
 mod invitations;
 mod machines;

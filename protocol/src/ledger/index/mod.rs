@@ -12,6 +12,7 @@ pub(crate) mod copies;
 mod disk_use;
 mod ended_runs;
 pub(crate) mod evictions;
+pub(crate) mod floating;
 pub(crate) mod images;
 pub(crate) mod invitations;
 pub(crate) mod namespaces;
@@ -256,6 +257,7 @@ pub struct LedgerIndex {
     pub(crate) cluster_backups: Arc<cluster_backups::ClusterBackups>,
     /// The ACME setting, and the orders for the certificates of routes.
     pub(crate) certificates: Arc<certificates::Certificates>,
+    pub(crate) floating: Arc<floating::Floating>,
     /// The measured use of the namespaces that have a disk limit.
     pub(crate) disk_uses: disk_use::DiskUses,
     pub stewardships: Table<AppId, Arc<BTreeMap<PeerId, Stewardship>>>,
