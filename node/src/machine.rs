@@ -8,6 +8,7 @@ use std::path::Path;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use rialto_protocol::model::Resources;
+use rialto_protocol::model::floating::is_floating_label;
 use rialto_protocol::model::resources::DISK_BYTES;
 
 pub use rialto_node_base::host::host_name;
@@ -95,7 +96,8 @@ pub fn addresses(config: &Config, listen: SocketAddr) -> Vec<String> {
     own.into_iter().take(ADDRESSES_MAX).map(with_port).collect()
 }
 
-/// Returns the addresses of interfaces that are up, excluding loopback, link-local and container bridge addresses.
+/// Returns the addresses of interfaces that are up, excluding loopback, link-local, floating and container bridge
+/// addresses.
 pub(crate) fn interface_addresses(with_v6: bool) -> Vec<IpAddr> {
     let Ok(interfaces) = getifaddrs() else { return Vec::new() };
     let mut seen = HashSet::new();
@@ -103,6 +105,7 @@ pub(crate) fn interface_addresses(with_v6: bool) -> Vec<IpAddr> {
         .filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP))
         .filter(|interface| !interface.flags.contains(InterfaceFlags::IFF_LOOPBACK))
         .filter(|interface| !is_private_bridge(&interface.interface_name))
+        .filter(|interface| !is_floating_label(&interface.interface_name))
         .filter_map(|interface| {
             let address = interface.address?;
             let v4 = address.as_sockaddr_in().map(|a| IpAddr::from(a.ip()));

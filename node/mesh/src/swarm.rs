@@ -19,6 +19,7 @@ use libp2p::{Swarm, SwarmBuilder, Transport, TransportError, identity, noise, tc
 use nix::sys::socket::{setsockopt, sockopt};
 use rialto_node_base::identity::Identity;
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::floating::is_floating_label;
 use rialto_protocol::wire::CONNECTION_IDLE_MS;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -429,7 +430,7 @@ fn addresses(listen: SocketAddr) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![listen]);
     }
     let addresses = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
-        let address = interface.address?;
+        let address = interface.address.filter(|_| !is_floating_label(&interface.interface_name))?;
         let v4 = address.as_sockaddr_in().map(|v4| SocketAddr::new(v4.ip().into(), listen.port()));
         let v6 = address.as_sockaddr_in6().map(|v6| SocketAddr::new(v6.ip().into(), listen.port()));
         v4.or(v6).filter(|one| one.is_ipv4() == listen.is_ipv4())

@@ -167,13 +167,20 @@ fn machines(desired: &Desired<'_>, separation: Separation<'_>, rules: &mut Rules
         let addresses: Vec<Ipv4Addr> = listeners.addresses.iter().copied().filter(is_remote).collect();
         machines.insert(Some(*peer), (addresses, listeners));
     }
-    let members = machines.values().flat_map(|(addresses, _)| addresses).map(Ipv4Addr::to_string).collect();
+    let Tenancy { floating, holders, .. } = separation.tenancy;
+    let members = machines.values().flat_map(|(addresses, _)| addresses).chain(floating);
+    let members = members.map(Ipv4Addr::to_string).collect();
     machines.insert(None, (own, separation.listeners));
+    for (address, holder) in holders {
+        machines.entry(*holder).and_modify(|(addresses, _)| addresses.push(*address));
+    }
 
     let (mut open, mut closed, mut host_ports) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
     for (addresses, listeners) in machines.values() {
         open.extend(sockets(&listeners.open, addresses, "tcp"));
-        closed.extend(["tcp", "udp"].into_iter().flat_map(|protocol| sockets(&listeners.closed, addresses, protocol)));
+        // A floating address can move to any machine before this one learns of it.
+        let reached = [addresses.as_slice(), floating.as_slice()].concat();
+        closed.extend(["tcp", "udp"].into_iter().flat_map(|protocol| sockets(&listeners.closed, &reached, protocol)));
     }
     for HostPort { machine, port, protocol, backend, ip, following, .. } in separation.host_ports.values().flatten() {
         let Some((addresses, _)) = machines.get(machine) else { continue };
@@ -252,6 +259,21 @@ mod tests {
         allowed.reaches_machines = true;
         tenancy.namespaces.insert("n7".into(), allowed);
         assert_eq!(rules_of(&apps, &tenancy).script("ip t", &before), "add element ip t trusted { 10.208.4.7 }\n");
+    }
+
+    #[test]
+    fn a_floating_address_is_a_machine_address_with_the_open_ports_of_its_holder() {
+        let (mut tenancy, address) = (Tenancy::default(), Ipv4Addr::new(192, 0, 2, 10));
+        for number in [2, 3] {
+            let mut listeners = Listeners::default();
+            listeners.open = vec![SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, number.into())];
+            listeners.closed = vec![SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 50 + u16::from(number))];
+            tenancy.machines.insert(PeerId([number; 32]), listeners);
+        }
+        (tenancy.floating, tenancy.holders) = (vec![address], [(address, Some(PeerId([2; 32])))].into());
+        let sets = rules_of(&BTreeMap::new(), &tenancy).sets;
+        assert!(sets["members"].1.contains("192.0.2.10") && sets["closed_ports"].1.contains("192.0.2.10 . tcp . 53"));
+        assert_eq!(Vec::from_iter(&sets["open_ports"].1), ["192.0.2.10 . tcp . 2"]);
     }
 
     #[test]

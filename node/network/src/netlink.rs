@@ -10,6 +10,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 
 use futures::TryStreamExt;
 use nix::libc;
+use rialto_protocol::model::floating::is_floating_label;
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo};
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol};
@@ -151,7 +152,7 @@ impl Netlink {
         allowed(self.handle.address().add(link, address.into(), prefix).execute().await, libc::EEXIST)
     }
 
-    /// The IPv4 and IPv6 addresses of this machine.
+    /// The IPv4 and IPv6 addresses of this machine, without the floating ones.
     pub async fn addresses(&self) -> io::Result<Vec<Address>> {
         use rtnetlink::packet_route::address::AddressAttribute;
         let links = self.links().await?;
@@ -160,16 +161,17 @@ impl Netlink {
         while let Some(message) = addresses.try_next().await.map_err(to_io_error)? {
             let (prefix, link) = (message.header.prefix_len, message.header.index);
             let has_hops = links.iter().any(|one| one.index == link && one.has_hops);
-            let mut own = None;
+            let (mut own, mut is_floating) = (None, false);
             for attribute in message.attributes {
                 match attribute {
                     // On a point-to-point link, `Local` is this machine's address.
                     AddressAttribute::Local(address) => own = Some(address),
                     AddressAttribute::Address(address) => own = own.or(Some(address)),
+                    AddressAttribute::Label(label) => is_floating = is_floating_label(&label),
                     _ => {}
                 }
             }
-            found.extend(own.map(|ip| Address { ip, prefix, link, has_hops }));
+            found.extend(own.filter(|_| !is_floating).map(|ip| Address { ip, prefix, link, has_hops }));
         }
         Ok(found)
     }

@@ -47,6 +47,8 @@ pub struct PublishedPorts {
     departures: Departures,
     /// The most ports that may be bound.
     held_max: usize,
+    /// The floating addresses. Every machine binds their ports, so that its rules are ready when it gets one.
+    pub floating: Vec<Ipv4Addr>,
 }
 
 /// One published port or range.
@@ -71,7 +73,12 @@ impl PublishedPorts {
             setrlimit(Resource::RLIMIT_NOFILE, raised, hard).map_or(soft, |()| raised)
         });
         // The other half of the descriptors is for the rest of the peer.
-        Self { open: BTreeMap::new(), departures, held_max: (open_files / 2).min(HELD_MAX) as usize }
+        Self {
+            open: BTreeMap::new(),
+            departures,
+            held_max: (open_files / 2).min(HELD_MAX) as usize,
+            floating: Vec::new(),
+        }
     }
 
     /// Opens the ports in `wanted` and closes all others. `own` lists the machine's addresses, except its gateway
@@ -103,13 +110,15 @@ impl PublishedPorts {
         let mut budget = Budget::new(self.held_max, &self.open);
         for (ports, entry) in self.open.iter_mut().filter(|(ports, entry)| !entry.is_complete(ports)) {
             let mut failed = None;
+            let is_floating = matches!(ports.ip, Some(IpAddr::V4(ip)) if self.floating.contains(&ip));
             for number in ports.numbers() {
                 if entry.proxies.contains_key(&number) {
                     continue;
                 }
                 let (tasks, clients) = (entry.tasks.subscribe(), entry.clients.clone());
                 let backends = Backends { tasks, offset: number - ports.first, clients };
-                match budget.check(ports, number).and_then(|()| serve(ports, number, own, backends, &self.departures)) {
+                let start = |()| serve(ports, number, own, is_floating, backends, &self.departures);
+                match budget.check(ports, number).and_then(start) {
                     Ok(proxy) => {
                         budget.count(ports, number);
                         entry.proxies.insert(number, proxy);
@@ -221,11 +230,13 @@ fn serve(
     ports: &HostPorts,
     number: u16,
     own: &[IpAddr],
+    is_floating: bool,
     backends: Backends,
     departures: &Departures,
 ) -> io::Result<JoinHandle<()>> {
     let kind = if is_udp(ports) { SockType::Datagram } else { SockType::Stream };
     let socket = match (ports.ip, number) {
+        (Some(ip), _) if is_floating => bind(kind, (ip, number).into(), Sharing::Floating, true),
         (Some(ip), _) => bind(kind, (ip, number).into(), Sharing::None, true),
         (None, DNS_PORT) => bind_shared_with_dns(kind, DNS_PORT, own),
         (None, _) => bind_all(kind, number, Sharing::None),
@@ -241,6 +252,8 @@ fn serve(
 enum Sharing {
     None,
     Port,
+    /// Like `None`, at an address that another machine may have.
+    Floating,
 }
 
 /// Binds a port on all addresses while sharing it with the DNS server for tasks.
@@ -276,6 +289,7 @@ fn bind(kind: SockType, at: SocketAddr, sharing: Sharing, one_family: bool) -> i
     // port.
     socket::setsockopt(&socket, sockopt::ReuseAddr, &(kind == SockType::Stream))?;
     socket::setsockopt(&socket, sockopt::ReusePort, &(sharing == Sharing::Port))?;
+    socket::setsockopt(&socket, sockopt::IpFreebind, &(sharing == Sharing::Floating))?;
     socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(at))?;
     Ok(socket)
 }

@@ -163,6 +163,12 @@ impl Reconciler {
         reached
     }
 
+    /// Sets the cluster's floating addresses for the next update.
+    #[doc(hidden)]
+    pub fn set_floating(&mut self, addresses: Vec<Ipv4Addr>) {
+        self.published_ports.floating = addresses;
+    }
+
     /// Checks for outside changes: new host addresses, flushed rules, a newly enabled firewall or ports that became
     /// free.
     pub async fn look_again(&mut self) {

@@ -26,18 +26,21 @@ pub struct Settings {
     pub http: Option<Address>,
     /// The proxy's address for HTTPS. `None` selects the default.
     pub https: Option<Address>,
+    /// The command that moves a cloud provider's floating address to this machine.
+    pub address_command: Option<String>,
 }
 
 impl Settings {
     /// Reads the flags, the variables and the file. `args` starts with the program name.
     pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Self, ConfigError> {
-        let (config, Added { volume_port, http, https }) = read(args, environment)?;
+        let (config, Added { volume_port, http, https, address_command }) = read(args, environment)?;
         Ok(Self {
             config,
             log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE),
             volume_port,
             http,
             https,
+            address_command,
         })
     }
 
@@ -55,7 +58,7 @@ impl Settings {
 /// Gives every other setting its default.
 impl From<Config> for Settings {
     fn from(config: Config) -> Self {
-        Self { config, log_filter: None, volume_port: None, http: None, https: None }
+        Self { config, log_filter: None, volume_port: None, http: None, https: None, address_command: None }
     }
 }
 
@@ -73,18 +76,27 @@ pub(super) struct Added {
     /// Address at which the proxy serves HTTPS while routes exist [default: port 443 of all addresses]
     #[arg(long, value_name = "IP:PORT|none")]
     https: Option<Address>,
+    /// Command that moves a cloud provider's floating address to this machine; it runs without a shell, and gets the
+    /// address and the machine's name as its last arguments [default: announce the address with ARP]
+    #[arg(long, value_name = "COMMAND")]
+    address_command: Option<String>,
 }
 
 impl Addition for Added {
-    const VARIABLES: &[Variable] =
-        &[("VOLUME_PORT", "volume-port", false), ("HTTP", "http", false), ("HTTPS", "https", false)];
-    const KEYS: &[&str] = &["volume-port", "http", "https"];
+    const VARIABLES: &[Variable] = &[
+        ("VOLUME_PORT", "volume-port", false),
+        ("HTTP", "http", false),
+        ("HTTPS", "https", false),
+        ("ADDRESS_COMMAND", "address-command", false),
+    ];
+    const KEYS: &[&str] = &["volume-port", "http", "https", "address-command"];
 
     fn or(self, lower: Self) -> Self {
         Self {
             volume_port: self.volume_port.or(lower.volume_port),
             http: self.http.or(lower.http),
             https: self.https.or(lower.https),
+            address_command: self.address_command.or(lower.address_command),
         }
     }
 }

@@ -65,6 +65,7 @@ pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
 use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown, unmount};
 use services::copies::CopyService;
+use services::floating::{Floating, Parting};
 use services::host_monitor::Describe;
 use services::image_retention::ImageRetention;
 use services::image_stores::ImageStores;
@@ -204,7 +205,8 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     let peer = Peer::start(config, data_dir, identity, membership, ledger, sockets).await?;
     drop(progress);
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
-    peer.run_until_stopped(signals).await
+    let floating = Floating::start(peer.handle.clone(), peer.config.name.clone(), settings.address_command.as_deref());
+    peer.run_until_stopped(signals, floating).await
 }
 
 /// The network resources that are acquired before the peer starts.
@@ -456,7 +458,7 @@ impl Peer {
     }
 
     /// Runs until a signal arrives or the brain stops, then shuts down.
-    async fn run_until_stopped(mut self, mut signals: Signals) -> Result<(), PeerError> {
+    async fn run_until_stopped(mut self, mut signals: Signals, mut floating: Floating) -> Result<(), PeerError> {
         let stop = tokio::select! {
             stop = signals.next() => stop,
             ended = &mut self.ended => return self.on_brain_exit(ended.ok()).await,
@@ -464,6 +466,7 @@ impl Peer {
         let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Stopping]);
         if self.config.stop_tasks || stop == Stop::WithTasks {
             tracing::info!("shutting down and stopping this machine's tasks");
+            floating.stop(Parting::HandOver).await;
             let ended = async {
                 shutdown::end_tasks(self.me, &self.handle).await;
                 self.leases.wait_for_revocations().await;
@@ -478,6 +481,7 @@ impl Peer {
             self.proxy.stop().await;
         } else {
             tracing::info!("shutting down; tasks keep running");
+            floating.stop(Parting::Keep).await;
             shutdown::announce_restart(&self.handle).await;
         }
         self.closing.cancel();

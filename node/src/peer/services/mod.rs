@@ -8,6 +8,7 @@
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
+//! - `floating` takes, renews and gives up floating addresses.
 //! - `overflow` reports the overflow range, and any network of the machine that overlaps it.
 //! - `sibling_hosts` keeps `/etc/hosts` of the tasks on the host network up to date.
 //! - `volume_moves` copies and deletes the data of volumes that move or are converted.
@@ -29,6 +30,7 @@ pub mod copies;
 pub mod cpu_monitor;
 pub mod disk_monitor;
 mod etcd_clients;
+pub mod floating;
 mod hardware;
 pub mod host_monitor;
 mod image_copies;

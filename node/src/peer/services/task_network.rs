@@ -69,14 +69,17 @@ async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd
         };
         let look = move |brain: &rialto_protocol::Brain, now| {
             let view = brain.view(now);
-            let cluster = only.is_none().then(|| (view.network_machines(), view.network_tenancy(), view.own_proxy()));
+            let cluster = only.is_none().then(|| {
+                (view.network_machines(), view.network_tenancy(), view.own_proxy(), view.floating_addresses())
+            });
             (cluster, view.network_apps(only.as_ref()), view.network_host_ports(only.as_ref()))
         };
         let Some((cluster, changed_apps, changed_ports)) = handle.watch(look).await else { return };
         replace(&mut apps, &scope, changed_apps);
         replace(&mut host_ports, &scope, changed_ports);
-        if let Some((new_machines, new_tenancy, proxy)) = cluster {
+        if let Some((new_machines, new_tenancy, proxy, floating)) = cluster {
             (machines, tenancy) = (new_machines, new_tenancy);
+            reconciler.set_floating(floating);
             // The record outlasts a restart, so the rules for a running proxy stay in force.
             let proxy = over_ipv4(proxy.listening);
             reconciler.set_proxy(&proxy).await;
