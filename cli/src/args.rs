@@ -4,6 +4,7 @@
 //! This file defines the global options and the most common commands. `help` groups the commands under headings, and
 //! `reference` generates the reference page. The other submodules each define a family of commands.
 
+mod addresses;
 mod apps;
 mod backup;
 mod containers;
@@ -36,6 +37,7 @@ use clap::{Args as Group, Parser, Subcommand, ValueEnum};
 use rialto_protocol::compose;
 
 use crate::human;
+pub use addresses::Address;
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Start, Until, Wait};
 pub use backup::{Backup, Backups, EnableBackups};
 pub use containers::{Attach, Cp, Exec, Port, Stats};
@@ -142,6 +144,8 @@ pub enum CliCommand {
     Locks(Locks),
     #[command(subcommand)]
     Machine(Machine),
+    #[command(subcommand)]
+    Address(Address),
     Invite(Invite),
     #[command(subcommand)]
     Token(Token),

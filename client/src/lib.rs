@@ -15,6 +15,7 @@
 //! # }
 //! ```
 
+mod addresses;
 mod backup;
 mod calls;
 mod context;

@@ -14,7 +14,7 @@ use super::{Args, CliCommand, run};
 pub(super) const HEADINGS: &[(&str, &[&str])] = &[
     ("Apps", &["deploy", "plan", "app", "inspect", "scale", "restart", "stop", "start", "rm", "down", "wait"]),
     ("Revisions", &["history", "rollback", "rollout"]),
-    ("Web traffic", &["route"]),
+    ("Web traffic", &["route", "address"]),
     ("Tasks", &["run", "job", "framework", "ps", "logs", "exec", "attach", "cp", "port", "stats", "top", "usage"]),
     ("Images and data", &["image", "login", "logout", "volume", "secret"]),
     (

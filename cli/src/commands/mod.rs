@@ -8,6 +8,7 @@
 //! `ids` serves `invite` and `token`.
 //! `resume` continues a followed stream at another peer. `project` completes service names from the local Compose file.
 
+mod address;
 mod app;
 mod backup;
 mod backups;
@@ -162,6 +163,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Locks(locks) => locks::locks(&client, out, locks).await?,
         CliCommand::Status(status) => status::status(&client, out, &status).await?,
         CliCommand::Machine(machine) => machine::machine(&client, out, machine).await?,
+        CliCommand::Address(action) => address::address(&client, out, action).await?,
         CliCommand::Invite(invite) => invite::invite(&client, out, invite).await?,
         CliCommand::Token(token) => token::token(&client, out, token).await?,
         CliCommand::Whoami(_) => token::whoami(&client, out).await?,

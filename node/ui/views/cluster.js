@@ -1,5 +1,6 @@
 // The cluster page: warnings, totals, the picture, the last hour and the lock group.
 
+import { addressCard } from "../cluster/addresses.js";
 import { backupCard } from "../cluster/backup.js";
 import { followCluster, isUnseen } from "../cluster/overview.js";
 import { picture } from "../cluster/picture.js";
@@ -27,7 +28,7 @@ export function cluster({ root, signal }) {
     details ??= [
       keep(usageCharts(signal)),
       keep(lockGroup(signal)),
-      ...(can("cluster") ? [keep(backupCard(signal))] : []),
+      ...(can("cluster") ? [keep(addressCard(signal)), keep(backupCard(signal))] : []),
     ];
     const actions = [
       can("cluster") && h("a", { class: "button", href: href("/what-if") }, icon("whatif"), "What if"),

@@ -5,7 +5,9 @@
 //! and `scheduled_backups` stores them at a target.
 //! `hardware` confirms a machine's new hardware, and `invitations` manages join tokens.
 //! `tls` serves the root certificate, and `labels` changes a machine's labels. `probe` tests the task network.
+//! `addresses` manages the floating addresses.
 
+pub mod addresses;
 pub mod backup;
 mod backup_files;
 pub(super) mod disk;

@@ -157,6 +157,8 @@ catalog! {
         MACHINE_ALLOCATED: GAUGE "rialto_machine_allocated" [machine, resource]
             "Resources that the machine's tasks have reserved";
         MACHINE_DRAINING: GAUGE "rialto_machine_draining" [machine] "1 while the machine is being drained";
+        MACHINE_FLOATING_ADDRESS: GAUGE "rialto_machine_floating_address" [machine, address]
+            "1 while the machine holds the floating address; the sum over all machines should be 1";
         MACHINE_DISK_FULL: GAUGE "rialto_machine_disk_full" [machine]
             "1 while the disk of the data directory is full or does not respond";
     }

@@ -19,7 +19,8 @@ const DNS_CODES: [&str; 6] = ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOT
 
 /// Starts a scrape with these metrics.
 pub(super) async fn collect(api: &Api) -> Result<Scrape, Problem> {
-    let state = api.handle.read(|brain, now| (of_brain(brain, now), brain.view(now).own_machine()));
+    let me = api.me;
+    let state = api.handle.read(move |brain, now| (of_brain(brain, now, me), brain.view(now).own_machine()));
     let (mut scrape, own) = state.await.ok_or_else(Problem::going_down)?;
     if let Some(own) = own {
         collect_machine(&mut scrape, api, &own).await;
@@ -34,7 +35,7 @@ pub(super) async fn collect(api: &Api) -> Result<Scrape, Problem> {
     Ok(scrape)
 }
 
-fn of_brain(brain: &Brain, now: Now) -> Scrape {
+fn of_brain(brain: &Brain, now: Now, me: PeerId) -> Scrape {
     let mut scrape = Scrape::default();
     let status = brain.view(now).status();
     scrape.add(&metric::MACHINES_ALIVE, &[], status.machines_alive.into());
@@ -46,6 +47,10 @@ fn of_brain(brain: &Brain, now: Now) -> Scrape {
         backup.last.iter().for_each(|last| scrape.add(&metric::CLUSTER_BACKUP_AGE, &[], last.age_seconds as f64));
         scrape.add_flag(&metric::CLUSTER_BACKUP_FAILED, &[], backup.error.is_some());
         scrape.add_flag(&metric::CLUSTER_BACKUP_OVERDUE, &[], backup.overdue);
+    }
+    for address in brain.view(now).floating_addresses() {
+        let holds = brain.view(now).floating_holder(address) == Some(me);
+        scrape.add_flag(&metric::MACHINE_FLOATING_ADDRESS, &[&status.machine, &address.to_string()], holds);
     }
     let (records, bytes) = brain.held();
     scrape.add(&metric::LEDGER_RECORDS, &[], records as f64);

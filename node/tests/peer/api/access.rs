@@ -21,6 +21,9 @@ use super::fixture::users::{Issuer, forwarded, json_of, with_token};
 /// `viewer` and `deployer` need that role in the request's namespace. `user` and `admin` need no particular namespace.
 const EXPECTED: &str = "
     GET    /metrics                           cluster
+    GET    /v1/addresses                      cluster
+    PUT    /v1/addresses/{address}            cluster
+    DELETE /v1/addresses/{address}            cluster
     GET    /v1/apps                           viewer
     GET    /v1/apps/{app}                     viewer
     PUT    /v1/apps/{app}                     deployer
