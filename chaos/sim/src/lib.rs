@@ -16,6 +16,7 @@
 //! | The phase of block volumes, also as a run of its own | [`mirrors`] |
 //! | The phase of routes, also as a run of its own | [`routes`] |
 //! | Proxies, and the phase of sleeping services, also as a run of its own | [`sleep`] |
+//! | The phase of a floating address, also as a run of its own | [`floating`] |
 //! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
@@ -38,6 +39,7 @@ pub mod disk_use;
 pub mod disruptions;
 pub mod executor;
 pub mod faults;
+pub mod floating;
 pub mod foresee;
 pub mod frameworks;
 pub mod hard_limits;

@@ -208,6 +208,7 @@ pub fn run(settings: &Settings) -> Outcome {
             run.end_contention();
             run.world.exercise_hard_limits(*seed);
         } else if run.world.promises.is_kept() && run.plan.earlier.is_empty() {
+            let mut has_floating = false;
             run.check_autoscaling(*seed);
             if run.world.promises.is_kept() && SimRng::new(*seed, "has disruption budgets").chance(0.4) {
                 run.end_contention();
@@ -220,12 +221,17 @@ pub fn run(settings: &Settings) -> Outcome {
                 run.world.exercise_stop_order(*seed);
                 if run.world.promises.is_kept() && SimRng::new(*seed, "has mirrors").chance(0.5) {
                     run.world.exercise_mirrors(*seed);
+                } else {
+                    has_floating = true;
                 }
             }
             if run.world.promises.is_kept() && SimRng::new(*seed, "has sleepers").chance(0.25) {
                 run.world.exercise_sleep(*seed);
             }
             run.world.exercise_routes(*seed);
+            if has_floating && run.world.promises.is_kept() {
+                run.world.exercise_floating(*seed, None);
+            }
         }
     }
     Outcome {

@@ -14,7 +14,8 @@
 //! | Rollouts | [`rollout`], [`rollout_ends`] |
 //!
 //! The module `clones` checks [`ONE_IDENTITY`], `frameworks` checks [`FRAMEWORKS`], and `stop_order` checks
-//! [`STOP_ORDER`]. `copies` checks [`PRIMARY_ONLY`] and [`COPIES_KEPT`]. [`history`] records the container runs on which several checks rely.
+//! [`STOP_ORDER`]. `copies` checks [`PRIMARY_ONLY`] and [`COPIES_KEPT`]. `floating` checks [`ONE_HOLDER`].
+//! [`history`] records the container runs on which several checks rely.
 
 pub mod acknowledged;
 pub mod addresses;
@@ -98,6 +99,8 @@ pub const STEWARDS: &str = "stewards-only";
 pub const ADMISSIONS: &str = "admissions-valid";
 /// All members refuse revoked tokens and those of removed machines, and accept the others.
 pub const TOKENS: &str = "tokens-valid";
+/// After the faults end, exactly one healthy machine has a floating address, and gets its traffic.
+pub const ONE_HOLDER: &str = "one-holder";
 /// No task of a gang starts before all are claimed.
 pub const GANGS: &str = "gang-atomic";
 /// A task with a volume runs on the machine that has the volume.

@@ -12,6 +12,7 @@ mod dispatch;
 mod disruption_budgets;
 mod drains;
 mod fair_share;
+mod floating;
 mod foresee;
 mod frameworks;
 mod gc;
