@@ -111,7 +111,8 @@ async fn serve_http1(client: &Rc<Client>, last_words: &mut Option<Refusal>) -> b
         expiry = client.expiry(false) => *last_words = (expiry == Expiry::SlowHead).then_some(Refusal::SLOW),
     }
     client.framing.replace(None);
-    client.unused.replace(connection.into_parts().read_buf);
+    // The copy releases hyper's buffer.
+    client.unused.replace(Bytes::copy_from_slice(&connection.into_parts().read_buf));
     is_h2
 }
 

@@ -57,11 +57,7 @@ pub(super) async fn forward(
     let worker = record.client.worker.clone();
     let open = Open::new(&worker.proxy, &outbound.route.service).ok_or(Refusal::BUSY)?;
     let is_idempotent = outbound.method.is_idempotent();
-    let reuse = match upload.is_small() {
-        true if is_idempotent => Reuse::Any,
-        true => Reuse::Recent,
-        false => Reuse::Never,
-    };
+    let reuse = if is_idempotent && upload.is_small() { Reuse::Any } else { Reuse::Recent };
     let mut search =
         Search { worker: &worker, route: outbound.route.clone(), is_h2: outbound.is_h2, reuse, tried: Vec::new() };
     let mut crashes = 0;
@@ -121,6 +117,8 @@ async fn attempt(
     upload: &Upload,
 ) -> Result<Answer, Setback> {
     let (link, backend) = (connection.link.clone(), connection.backend.clone());
+    let is_new = connection.rested.is_none();
+    let may_repeat = outbound.method.is_idempotent() && search.tried.len() + 1 < MAX_ATTEMPTS;
     // A gRPC stream may be silent in either direction for any time.
     let default = |limit| (!outbound.is_grpc).then_some(limit);
     let response_limit = outbound.route.response_timeout(default(RESPONSE_TIMEOUT)).unwrap_or(Duration::MAX);
@@ -141,12 +139,12 @@ async fn attempt(
             let waited = start.elapsed();
             let silence = link.silence(backend.timeout).filter(|_| waited >= backend.timeout);
             if silence.is_some() {
-                backend.task.failed(Fault::Silent);
+                // A full listen queue also ignores the first data of a connection.
+                backend.task.failed(if is_new && link.is_unacknowledged() { Fault::Slow } else { Fault::Silent });
             }
             // Another request's link may have found the machine dead, long before a probe on this one does.
             let is_dead = silence.is_some() || backend.task.fault() == Some(Fault::Silent);
-            if is_dead && outbound.method.is_idempotent() && upload.is_repeatable() && search.has_alternative(&backend)
-            {
+            if is_dead && may_repeat && upload.is_repeatable() && search.has_alternative(&backend) {
                 break Setback::Dead;
             }
             if silence.is_some_and(|silence| silence.min(waited) >= backend.patience()) {

@@ -61,10 +61,15 @@ impl Link {
 
     /// Whether no byte of the current request has been acknowledged.
     pub fn is_unacknowledged(&self) -> bool {
+        self.queued() >= self.0.written.get()
+    }
+
+    /// The written bytes that the task's machine has not acknowledged.
+    fn queued(&self) -> usize {
         let mut queued: libc::c_int = 0;
-        // SAFETY: The descriptor is open, and this request writes one `int`.
-        let result = unsafe { libc::ioctl(self.0.stream.borrow().as_raw_fd(), libc::TIOCOUTQ, &raw mut queued) };
-        result == 0 && usize::try_from(queued).is_ok_and(|queued| queued >= self.0.written.get())
+        // SAFETY: The descriptor is open, and this request writes one `int`. After a failure, zero proves nothing.
+        unsafe { libc::ioctl(self.0.stream.borrow().as_raw_fd(), libc::TIOCOUTQ, &raw mut queued) };
+        queued.try_into().unwrap_or(0)
     }
 
     /// Makes the kernel probe a quiet connection every second, or ends that.
@@ -87,7 +92,9 @@ impl Link {
         unsafe { libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut size) };
         let quiet = Duration::from_millis(info.tcpi_last_ack_recv.into());
         let lost_data = info.tcpi_retransmits > 0 && quiet >= timeout;
-        let lost_probe = self.0.is_watched.get() && info.tcpi_probes > 0 && quiet >= WATCHED_PROBE_AFTER + timeout;
+        // Linux limits its answers to the probes of a closed window, so it may ignore one of those.
+        let is_overdue = self.0.is_watched.get() && quiet >= WATCHED_PROBE_AFTER + timeout;
+        let lost_probe = is_overdue && info.tcpi_probes > u8::from(self.queued() > 0);
         self.watch(true);
         (lost_data || lost_probe).then_some(quiet)
     }

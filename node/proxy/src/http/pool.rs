@@ -184,8 +184,9 @@ impl Http2 {
 pub(super) enum Reuse {
     /// The request can be repeated.
     Any,
-    /// It can be repeated only if the task has provably missed it, so the connection must be far from its timeout.
+    /// It may not be repeatable, so the connection must be far from its timeout.
     Recent,
+    /// It has already failed once.
     Never,
 }
 

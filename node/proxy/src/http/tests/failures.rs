@@ -63,8 +63,8 @@ async fn an_idle_connection_that_the_task_closes_fails_no_request() {
     let front = Front::new([route("a.test", &[task.1])]);
     let (mut client, mut peer) = warm(&front, &task).await;
     for request in [post("body"), get("a.test"), post("body")] {
-        client.write(&request).await;
         drop(peer);
+        client.write(&request).await;
         let received;
         (peer, received) = task.request().await;
         assert!(request.ends_with(&received.body) && request.starts_with(&received.head[..4]));
@@ -110,6 +110,25 @@ async fn a_get_survives_the_death_of_its_machine_and_a_post_is_not_repeated() {
         }
         assert_eq!(client.read().await.status(), status);
         assert_eq!(front.ask(post("x")).await.backend(), "spare");
+    }
+}
+
+#[tokio::test(flavor = "local")]
+async fn streams_end_when_their_machine_has_died() {
+    let task = Manual::new();
+    let front = Front::new([preferring(task.1, echo("spare"))]);
+    let mut streams = Vec::new();
+    for status in ["200 OK", "101 Switching Protocols"] {
+        let mut client = front.send(get_with("a.test", "Connection: upgrade\r\nUpgrade: websocket\r\n")).await;
+        let (mut peer, _) = task.request().await;
+        peer.write(format!("HTTP/1.1 {status}\r\n\r\n")).await;
+        client.read().await;
+        kill(peer.0.get_ref());
+        streams.push((client, peer));
+    }
+    front.set([]);
+    for (client, _) in &mut streams {
+        assert_eq!(client.rest().await, "");
     }
 }
 
@@ -192,7 +211,8 @@ async fn a_removed_task_finishes_its_requests_and_loses_its_connections() {
 #[tokio::test(flavor = "local")]
 async fn a_drain_closes_connections_without_failing_a_request() {
     let task = Manual::new();
-    let front = Front::new([route("a.test", &[echo("app")]), route("b.test", &[task.1])]);
+    let limits = Limits { closing: Duration::from_secs(60), ..Limits::default() };
+    let front = Front::with_limits([route("a.test", &[echo("app")]), route("b.test", &[task.1])], limits);
     let mut http1 = front.send(get("a.test")).await;
     assert_eq!(http1.read().await.header("connection"), None);
     let mut http2 = front.h2().await;
@@ -206,4 +226,14 @@ async fn a_drain_closes_connections_without_failing_a_request() {
     let reply = http1.ask(post("late")).await;
     assert_eq!((reply.status(), reply.header("connection")), (200, Some("close")));
     assert_eq!(http1.rest().await, "");
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_drain_ends_connections_that_stay_idle() {
+    let limits = Limits { closing: Duration::from_millis(50), ..Limits::default() };
+    let front = Front::with_limits([route("a.test", &[echo("app")])], limits);
+    let mut client = front.send(get("a.test")).await;
+    client.read().await;
+    front.proxy.drain();
+    assert_eq!(client.rest().await, "");
 }
