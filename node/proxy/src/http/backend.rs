@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::stats::{RevisionStats, lock};
+use super::stats::RevisionStats;
+use crate::lock;
 
 /// The draws among all backends before a request ranks them.
 const DRAWS: usize = 4;

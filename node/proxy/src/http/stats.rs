@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -12,14 +12,10 @@ use tokio::time::Instant;
 
 use super::{Hooks, Proxy, TICK};
 use crate::counters::{Counters, LATENCY_BOUNDS_MS, RevisionCounters, RouteCounters, ServiceCounters};
+use crate::lock;
 
 /// The revisions without tasks whose counters a service keeps.
 const EARLIER_REVISIONS: usize = 4;
-
-/// Locks plain data, which a panic cannot leave inconsistent.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The requests of a namespace, or of all.
 #[derive(Default)]
