@@ -322,7 +322,7 @@ impl Peer {
         let listening = copies.clone();
         let of_copies = move || listening.as_ref().filter(|copies| !copies.volumes().is_empty()).map(|_| volume_listen);
         let ProxySettings { settings, ports: proxy_ports } = proxy;
-        let (proxy, _proxy_events) = services::routes::start(settings, me, &handle, &secrets, &closing);
+        let (proxy, proxy_events) = services::routes::start(settings, me, &handle, &secrets, &closing);
         proxy.set_certificates(Default::default());
         let of_proxy = (proxy.clone(), proxy_ports);
         tokio::spawn(services::addresses::follow(
@@ -404,6 +404,8 @@ impl Peer {
                 .with_snapshots(snapshots)
                 .backing_up_cluster(),
         );
+        let traffic = services::traffic::run(proxy.clone(), proxy_events.needs, handle.clone(), brain_inputs.clone());
+        tokio::spawn(closing.clone().run_until_cancelled_owned(traffic));
         tokio::spawn(adapters::network::carry(
             mesh.clone(),
             mesh_events,

@@ -2,6 +2,7 @@
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
 //! - `cpu_monitor` reports the CPU use of autoscaled tasks, and `disk_monitor` the use under disk limits.
+//! - `traffic` reports the proxy's requests for the services that sleep, autoscale or limit their errors.
 //! - `cache_eviction` deletes the caches of tasks.
 //! - `shipped` keeps three copies of the content that ships with apps, and deletes old versions.
 //! - `image_copies` keeps three copies of imported images, and `image_retention` deletes the images that no app needs.
@@ -54,5 +55,6 @@ pub mod sibling_hosts;
 pub mod snapshots;
 pub mod task_network;
 pub mod tls;
+pub mod traffic;
 pub mod volume_moves;
 pub mod volume_scan;
