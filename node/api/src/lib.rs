@@ -121,6 +121,7 @@ pub use metrics::{Metric, MetricKind, MetricSource, metrics_reference};
 pub use openapi::openapi;
 pub use rialto_protocol::base::time::rfc3339;
 pub use routes::routes;
+pub use routing::certificates::{challenge_answers_at, create_authority};
 pub use secrets::SecretStore;
 pub use tasks::logs::store::{Chunk, LogRange, LogStream, Logs};
 pub use tasks::sessions::Containers;

@@ -17,6 +17,7 @@ use rialto_protocol::api::{BACKUP_SUMMARY_HEADER, BackupBody, BackupSummary, Err
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::ledger::budget::CHANGED_BYTES_MAX;
+use rialto_protocol::model::certificate::is_cluster_secret;
 use rialto_protocol::model::cluster_backup::SECRET;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::secret::registry_of;
@@ -92,7 +93,8 @@ pub(super) async fn collect_state(api: &Api, allow_stale: bool) -> Result<(Backu
     summary.taken_at = rfc3339(origin.taken_at);
     (summary.apps, summary.volumes) = (ledger.apps() as u64, ledger.volumes() as u64);
     summary.logins = secrets.iter().filter(|secret| registry_of(unqualify(&secret.name).1).is_some()).count() as u64;
-    let of_users = secrets.iter().filter(|secret| secret.name != SECRET).count() as u64;
+    let of_users =
+        secrets.iter().filter(|secret| secret.name != SECRET && !is_cluster_secret(&secret.name)).count() as u64;
     (summary.secrets, summary.lock_keys) = (of_users - summary.logins, locks.key_count() as u64);
     Ok((Backup { origin, ledger, secrets, locks, files: Default::default() }, summary))
 }

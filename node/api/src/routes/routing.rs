@@ -3,7 +3,7 @@
 use super::route::{Section, delete, get, patch, put};
 use super::table::{ANY_USER, CLUSTER, VIEWER};
 use crate::cluster::addresses;
-use crate::routing::{list, settings};
+use crate::routing::{certificates, list, settings};
 
 pub fn section() -> Section {
     let introduction = "The host names under which every machine serves HTTPS. See [Routes](apps/routes.md).";
@@ -20,6 +20,18 @@ pub fn section() -> Section {
         put("/v1/addresses/{address}", CLUSTER, addresses::add)
             .about("Add a floating address. The response does not wait until a machine holds it."),
         delete("/v1/addresses/{address}", CLUSTER, addresses::remove).about("Remove a floating address."),
+        get("/v1/routes/acme", CLUSTER, certificates::read_acme).about("Get the [ACME setting](apps/https.md#acme)."),
+        put("/v1/routes/acme", CLUSTER, certificates::enable_acme).about(
+            "Enable ACME. The peer first creates an account at the directory. An unchanged policy keeps its account, \
+             and retries the failed orders.",
+        ),
+        delete("/v1/routes/acme", CLUSTER, certificates::disable_acme).about("Disable ACME. The certificates stay."),
+        get("/v1/routes/root", ANY_USER, certificates::root)
+            .for_peers()
+            .about("Get the certificate of the cluster's authority for private names. The first call creates it."),
+        get("/v1/routes/challenges/{host}", CLUSTER, certificates::challenges)
+            .for_peers()
+            .about("List the answers to a host's open challenges. Peers ask for those that they have not received."),
     ];
     Section { name: "Routes", introduction, routes }
 }

@@ -131,6 +131,11 @@ const EXPECTED: &str = "
     PATCH  /v1/routes/settings                cluster
     GET    /v1/routes                         viewer
     GET    /v1/routes/traffic                 viewer   peer
+    GET    /v1/routes/acme                    cluster
+    PUT    /v1/routes/acme                    cluster
+    DELETE /v1/routes/acme                    cluster
+    GET    /v1/routes/challenges/{host}       cluster  peer
+    GET    /v1/routes/root                    user     peer
     POST   /v1/runs                           deployer
     GET    /v1/schedules                      viewer
     GET    /v1/secrets                        viewer

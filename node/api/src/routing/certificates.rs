@@ -1,0 +1,142 @@
+//! The endpoints for the ACME setting, the cluster's authority and the answers to challenges. None returns a key.
+
+use std::time::Duration;
+
+use axum::Json;
+use rialto_node_acme::{Account, Authority, Directory, ErrorKind};
+use rialto_node_base::identity::random;
+use rialto_node_driver::handle::Handle;
+use rialto_protocol::api::{AcmeBody, AcmeStatus, Envelope, ErrorCode, RouteRoot};
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::effect::RequestError;
+use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::model::certificate::{
+    ACCOUNT_SECRET, AcmePolicy, CertificateChange, ChallengeAnswer, FEATURE, authority_secret,
+};
+use rialto_protocol::wire::PROTOCOL_POOL;
+use tokio::time::timeout;
+
+use crate::http::error::Problem;
+use crate::http::extract::{self, NoOptions, Options, Segment};
+use crate::http::forward::{self, CallError};
+use crate::http::principal::Identity;
+use crate::{Peers, SecretStore, Shared};
+
+/// How long the directory may take to create an account.
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub async fn read_acme(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<AcmeStatus>>, Problem> {
+    api.answer(|view| Ok(view.acme_status())).await
+}
+
+/// Sets the policy, after the directory has created an account. An unchanged policy keeps its account.
+pub async fn enable_acme(
+    api: Shared,
+    _: Options<NoOptions>,
+    extract::Json(body): extract::Json<AcmeBody>,
+) -> Result<Json<Envelope<AcmeStatus>>, Problem> {
+    let AcmeBody { policy, agree_terms, .. } = body;
+    if let Some((field, message)) = policy.fault() {
+        return Err(Problem::invalid(message).at(field));
+    }
+    if !agree_terms {
+        return Err(Problem::invalid("ACME needs your consent to the directory's terms of service").at("agree_terms"));
+    }
+    let is_unchanged = api.read(|view| view.acme_status().policy).await?.as_ref() == Some(&policy);
+    if !is_unchanged || api.secrets.read(ACCOUNT_SECRET.into()).await?.is_none() {
+        let _slot = api.follower()?;
+        let account = register(&policy).await.map_err(|problem| problem.at("directory"))?;
+        require_protocol(&api.handle).await?;
+        api.secrets.put(ACCOUNT_SECRET.into(), Some(account.encode())).await?;
+    }
+    set_policy(&api, Some(policy)).await?;
+    api.answer(|view| Ok(view.acme_status())).await
+}
+
+async fn register(policy: &AcmePolicy) -> Result<Account, Problem> {
+    let directory = Directory::new(policy.directory.clone(), policy.root.clone());
+    let failed = |cause: String| Problem::invalid(format!("cannot create an account at {}: {cause}", policy.directory));
+    match timeout(REGISTER_TIMEOUT, Account::register(directory, &policy.contact, None)).await {
+        Ok(Ok(account)) => Ok(account),
+        Ok(Err(error)) if error.kind == ErrorKind::Unreachable && policy.root.is_none() => {
+            Err(failed(error.to_string()).hint("check the URL; a private directory may need --root"))
+        }
+        Ok(Err(error)) => Err(failed(error.to_string())),
+        Err(_) => Err(failed("it does not respond".into())),
+    }
+}
+
+pub async fn disable_acme(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<AcmeStatus>>, Problem> {
+    set_policy(&api, None).await?;
+    match api.secrets.put(ACCOUNT_SECRET.into(), None).await {
+        Ok(_) | Err(RequestError::NotFound(_)) => api.answer(|view| Ok(view.acme_status())).await,
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn set_policy(api: &Shared, policy: Option<AcmePolicy>) -> Result<(), RequestError> {
+    api.handle.submit(ClientRequest::Certificates(CertificateChange::Set { user: api.user(), policy })).await.map(drop)
+}
+
+/// Older peers would reject the names of the secrets.
+async fn require_protocol(handle: &Handle) -> Result<(), RequestError> {
+    handle.request(Request::RequireProtocol { protocol: PROTOCOL_POOL, feature: FEATURE.into() }).await.map(drop)
+}
+
+/// Returns the authority's certificate. The machine that would create the authority for a route also does so here, or
+/// the cluster could end up with another one than the user has seen.
+pub async fn root(
+    api: Shared,
+    identity: Identity,
+    _: Options<NoOptions>,
+) -> Result<Json<Envelope<RouteRoot>>, Problem> {
+    if let Ok(Some(root)) = stored_root(&api).await {
+        return api.answer_with(root).await;
+    }
+    let (keeper, machine) =
+        api.read(|view| (view.certificate_keeper(), view.name_of(&view.certificate_keeper()))).await?;
+    if keeper != api.me && !matches!(identity, Identity::Peer(_)) {
+        require_protocol(&api.handle).await?;
+        return match forward::read(&*api.peers, keeper, "/v1/routes/root".into()).await {
+            Ok(answer) => Ok(Json(answer)),
+            Err(CallError::Refused(problem)) => Err(problem),
+            Err(error) => Err(Problem::unreachable(&machine, format!("{machine} cannot be reached: {error}"))),
+        };
+    }
+    let created = create_authority(&api.handle, &*api.secrets).await;
+    match stored_root(&api).await? {
+        Some(root) => api.answer_with(root).await,
+        None => Err(created.err().map_or_else(Problem::going_down, Problem::from)),
+    }
+}
+
+async fn stored_root(api: &Shared) -> Result<Option<RouteRoot>, Problem> {
+    let Some(name) = api.read(|view| view.authority().map(String::from)).await? else { return Ok(None) };
+    let authority = api.secrets.read(name).await?.map(|stored| Authority::decode(&stored)).transpose();
+    let authority = authority.map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
+    Ok(authority.map(|authority| RouteRoot::new(authority.certificate().into())))
+}
+
+/// Creates the cluster's authority for private names.
+///
+/// # Errors
+///
+/// Fails if the cluster has one, or if a member is too old for routes.
+pub async fn create_authority(handle: &Handle, secrets: &dyn SecretStore) -> Result<(), RequestError> {
+    let failed = |cause: String| RequestError::Denied(format!("cannot create the cluster's authority: {cause}"));
+    require_protocol(handle).await?;
+    let authority = Authority::generate().map_err(|error| failed(error.to_string()))?;
+    let id = u64::from_le_bytes(random().map_err(|error| failed(error.to_string()))?);
+    secrets.put(authority_secret(id), Some(authority.encode())).await?;
+    tracing::info!("created the cluster's authority for private names");
+    Ok(())
+}
+
+pub async fn challenges(api: Shared, Segment(host): Segment) -> Result<Json<Vec<ChallengeAnswer>>, Problem> {
+    api.read(move |view| Json(view.challenge_answers(&host))).await
+}
+
+/// The answers to a host's challenges that another peer knows. A peer that does not respond knows none.
+pub async fn challenge_answers_at(peers: &dyn Peers, peer: PeerId, host: &str) -> Vec<ChallengeAnswer> {
+    forward::read(peers, peer, format!("/v1/routes/challenges/{}", forward::encode(host))).await.unwrap_or_default()
+}
