@@ -7,6 +7,7 @@
 //!
 //! [`Settings`] wraps [`Config`], and takes all new settings.
 
+mod acme_dns;
 mod attributes;
 mod bootstrap;
 mod generate;

@@ -131,12 +131,14 @@ async fn report_urls(client: &Client, app: &str, spec: &AppSpec) {
         return;
     }
     let Ok(listed) = client.routes().await else { return };
-    for row in listed.data.routes.iter().filter(|row| row.app == app && spec.services.contains_key(&row.service)) {
+    let own = listed.data.routes.iter().filter(|row| row.app == app && spec.services.contains_key(&row.service));
+    for row in own.clone() {
         report(one_line(&match row.reason.as_ref().filter(|_| row.state == "refused") {
             Some(reason) => format!("warning: the route {} of {} is not served: {reason}", row.host, row.service),
             None => format!("{app}.{} is at {}", row.service, row.url),
         }));
     }
+    super::route::certificate_notes(own).into_iter().for_each(report);
 }
 
 /// Returns the spec of an app, or `None` if the app is not deployed.

@@ -5,8 +5,10 @@
 use std::net::SocketAddr;
 
 use clap::Parser;
+use rialto_node_acme::Dns;
 use serde::Deserialize;
 
+use super::acme_dns::AcmeDns;
 use super::layer::{Addition, Layers, Variable};
 use super::{Address, Config, ConfigError, Environment, Flags, default_config};
 
@@ -28,12 +30,14 @@ pub struct Settings {
     pub https: Option<Address>,
     /// The command that moves a cloud provider's floating address to this machine.
     pub address_command: Option<String>,
+    /// How the machine changes DNS records for ACME challenges, if it can.
+    pub(crate) acme_dns: Option<Dns>,
 }
 
 impl Settings {
     /// Reads the flags, the variables and the file. `args` starts with the program name.
     pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Self, ConfigError> {
-        let (config, Added { volume_port, http, https, address_command }) = read(args, environment)?;
+        let (config, Added { volume_port, http, https, address_command, acme_dns }) = read(args, environment)?;
         Ok(Self {
             config,
             log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE),
@@ -41,6 +45,7 @@ impl Settings {
             http,
             https,
             address_command,
+            acme_dns: acme_dns.resolve().map_err(ConfigError::Invalid)?,
         })
     }
 
@@ -58,7 +63,15 @@ impl Settings {
 /// Gives every other setting its default.
 impl From<Config> for Settings {
     fn from(config: Config) -> Self {
-        Self { config, log_filter: None, volume_port: None, http: None, https: None, address_command: None }
+        Self {
+            config,
+            log_filter: None,
+            volume_port: None,
+            http: None,
+            https: None,
+            address_command: None,
+            acme_dns: None,
+        }
     }
 }
 
@@ -80,6 +93,9 @@ pub(super) struct Added {
     /// address and the machine's name as its last arguments [default: announce the address with ARP]
     #[arg(long, value_name = "COMMAND")]
     address_command: Option<String>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    acme_dns: AcmeDns,
 }
 
 impl Addition for Added {
@@ -88,8 +104,21 @@ impl Addition for Added {
         ("HTTP", "http", false),
         ("HTTPS", "https", false),
         ("ADDRESS_COMMAND", "address-command", false),
+        ("ACME_DNS_COMMAND", "acme-dns-command", false),
+        ("ACME_DNS_SERVER", "acme-dns-server", false),
+        ("ACME_DNS_KEY", "acme-dns-key", false),
+        ("ACME_DNS_CHECK", "acme-dns-check", false),
     ];
-    const KEYS: &[&str] = &["volume-port", "http", "https", "address-command"];
+    const KEYS: &[&str] = &[
+        "volume-port",
+        "http",
+        "https",
+        "address-command",
+        "acme-dns-command",
+        "acme-dns-server",
+        "acme-dns-key",
+        "acme-dns-check",
+    ];
 
     fn or(self, lower: Self) -> Self {
         Self {
@@ -97,6 +126,7 @@ impl Addition for Added {
             http: self.http.or(lower.http),
             https: self.https.or(lower.https),
             address_command: self.address_command.or(lower.address_command),
+            acme_dns: self.acme_dns.or(lower.acme_dns),
         }
     }
 }
@@ -165,6 +195,30 @@ mod tests {
             let args: Vec<String> =
                 format!("rialtod --config /dev/null {flags}").split(' ').map(String::from).collect();
             assert_eq!(Settings::read(&args, &environment).unwrap().volume_listen().to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn dns_challenges_need_a_command_or_a_server_with_a_key() {
+        let environment = Environment { variable: &|_| None, is_root: true, host_name: "host".into() };
+        let [file, key] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&key, "acme:aHVzaA==\n").unwrap();
+        let server = |key: &str| format!("acme-dns-server = 'ns'\nacme-dns-key = '{key}'");
+        for (text, expected) in [
+            (String::new(), Ok(false)),
+            ("acme-dns-command = '/bin/hook'\nacme-dns-check = '127.0.0.1:53'".into(), Ok(true)),
+            (server(&key.path().to_string_lossy()), Ok(true)),
+            ("acme-dns-command = 'hook'".into(), Err("absolute path")),
+            ("acme-dns-server = 'ns'".into(), Err("or both")),
+            (server("acme:aHVzaA=="), Err("cannot use the file")),
+        ] {
+            std::fs::write(&file, &text).unwrap();
+            let args = ["rialtod", "--config", &file.path().to_string_lossy()].map(String::from);
+            let read = Settings::read(&args, &environment).map(|settings| settings.acme_dns.is_some());
+            match (read.map_err(|error| error.to_string()), expected) {
+                (Err(error), Err(part)) => assert!(error.contains(part) && !error.contains("aHVzaA"), "{error}"),
+                (read, expected) => assert_eq!(read, expected.map_err(String::from), "{text}"),
+            }
         }
     }
 

@@ -200,7 +200,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         membership.save(data_dir.path())?;
     }
     let ledger = ledger.map_or_else(|| Store::open(&data_dir.file(LEDGER_FILE)), Ok)?;
-    let sockets = Sockets { mesh, mesh_events, listeners, volume_listen, proxy, warnings };
+    let sockets = Sockets { mesh, mesh_events, listeners, volume_listen, proxy, acme_dns: settings.acme_dns, warnings };
     progress.begin("loading the ledger, and setting up containers and their network");
     let peer = Peer::start(config, data_dir, identity, membership, ledger, sockets).await?;
     drop(progress);
@@ -218,6 +218,8 @@ struct Sockets {
     volume_listen: SocketAddr,
     /// Its addresses are opened only while routes exist.
     proxy: ProxySettings,
+    /// How the machine changes DNS records for ACME challenges, if it can.
+    acme_dns: Option<rialto_node_acme::Dns>,
     warnings: Warnings,
 }
 
@@ -270,7 +272,7 @@ impl Peer {
         identity: Identity,
         membership: ClusterMembership,
         (store, restored): (Store, Restored),
-        Sockets { mesh, mesh_events, mut listeners, volume_listen, proxy, warnings }: Sockets,
+        Sockets { mesh, mesh_events, mut listeners, volume_listen, proxy, acme_dns, warnings }: Sockets,
     ) -> Result<Self, PeerError> {
         let me = identity.peer();
         let brain = bootstrap::brain_config(&config, &identity, &membership)?;
@@ -323,7 +325,8 @@ impl Peer {
         let of_copies = move || listening.as_ref().filter(|copies| !copies.volumes().is_empty()).map(|_| volume_listen);
         let ProxySettings { settings, ports: proxy_ports } = proxy;
         let (proxy, proxy_events) = services::routes::start(settings, me, &handle, &secrets, &closing);
-        proxy.set_certificates(Default::default());
+        let questioner = (proxy.clone(), proxy_events.questions);
+        services::certificates::start(&handle, (secrets.clone(), peers.clone()), questioner, acme_dns, &closing);
         let of_proxy = (proxy.clone(), proxy_ports);
         tokio::spawn(services::addresses::follow(
             listeners.ports(),

@@ -17,6 +17,7 @@
 //! - `volume_scan` reports missing and unrecorded volumes, and deletes obsolete anonymous ones.
 //! - `snapshots` takes and deletes the scheduled snapshots of volumes, and reports all snapshots to the brain.
 //! - `routes` runs the proxy, and keeps its table up to date.
+//! - `certificates` gives the proxy its certificates, and orders and renews them.
 //! - `secrets` encrypts secrets and distributes their keys.
 //! - `tls` issues or reloads the certificates of the TLS listener.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
@@ -27,6 +28,7 @@
 
 pub mod addresses;
 pub mod cache_eviction;
+pub mod certificates;
 pub mod copies;
 pub mod cpu_monitor;
 pub mod disk_monitor;

@@ -1,0 +1,68 @@
+//! Gives the proxy the answers to challenges. For one whose record has not arrived, it asks the machines that may be
+//! ordering.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use rialto_node_acme::challenge_certificate;
+use rialto_node_api::{Peers, challenge_answers_at};
+use rialto_node_driver::handle::Handle;
+use rialto_node_proxy::certificates::{Answer, Certificate};
+use rialto_node_proxy::client::Question;
+use rialto_protocol::model::certificate::ChallengeAnswer;
+use sha2::{Digest, Sha256};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+
+/// The maximum number of lookups at once. Anybody on the internet can cause one, at a rate that the proxy limits.
+const LOOKUPS_MAX: usize = 64;
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Answers the proxy's questions until the proxy's client ends.
+pub(super) async fn serve(handle: Handle, peers: Arc<dyn Peers>, mut questions: mpsc::Receiver<Question>) {
+    let lookups = Arc::new(Semaphore::new(LOOKUPS_MAX));
+    while let Some(question) = questions.recv().await {
+        let Ok(permit) = lookups.clone().try_acquire_owned() else { continue };
+        let (handle, peers) = (handle.clone(), peers.clone());
+        tokio::spawn(async move {
+            let found = find(&handle, &*peers, &question.host).await.unwrap_or_default();
+            question.answer(found.iter().map(for_proxy).collect());
+            drop(permit);
+        });
+    }
+}
+
+async fn find(handle: &Handle, peers: &dyn Peers, host: &str) -> Option<Vec<ChallengeAnswer>> {
+    let read = || {
+        let host = host.to_owned();
+        handle.read(move |brain, now| {
+            let view = brain.view(now);
+            (view.challenge_answers(&host), view.likely_orderers(&host))
+        })
+    };
+    let (known, orderers) = read().await?;
+    let mut responses: FuturesUnordered<_> =
+        orderers.into_iter().map(|peer| challenge_answers_at(peers, peer, host)).collect();
+    let first = async {
+        loop {
+            let answers = responses.next().await?;
+            if !answers.is_empty() {
+                return Some(answers);
+            }
+        }
+    };
+    match timeout(LOOKUP_TIMEOUT, first).await {
+        Ok(Some(answers)) => Some([answers, known].concat()),
+        // The record may have arrived through another machine.
+        _ => Some(read().await?.0),
+    }
+}
+
+/// The answers to both types of challenge. Either one gives the directory only what it has sent to the account.
+pub(super) fn for_proxy(answer: &ChallengeAnswer) -> Answer {
+    let certificate = challenge_certificate(&answer.host, &Sha256::digest(&answer.key_authorization).into());
+    let certificate = certificate.ok().map(|one| Certificate::new(one.chain, one.key));
+    Answer::new(answer.host.clone(), Some(answer.key_authorization.clone()), certificate)
+}

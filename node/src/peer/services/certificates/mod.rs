@@ -1,0 +1,86 @@
+//! Provides the certificates that this machine's proxy presents, and does this peer's share of obtaining them.
+//!
+//! - `store` decrypts the stored certificates, and issues those that need no record.
+//! - `orders` places this machine's ACME orders, and makes the other changes that the brain calls for.
+//! - `challenges` answers challenges, also those whose record has not arrived yet.
+
+mod challenges;
+mod orders;
+mod store;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rialto_node_acme::Dns;
+use rialto_node_api::{Peers, SecretStore};
+use rialto_node_driver::handle::Handle;
+use rialto_node_proxy::certificates::{Certificate, Certificates};
+use rialto_node_proxy::client::{Proxy, Question};
+use rialto_protocol::event::ClientRequest;
+use rialto_protocol::model::certificate::{CertificateChange, ChallengeType, ChallengeTypes};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use orders::Orderer;
+use store::Store;
+
+/// The shortest interval between two looks at the ledger. Few changes concern certificates.
+const BATCH_DELAY: Duration = Duration::from_millis(100);
+/// The longest interval while there are routes. The certificates that this machine has issued itself age.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Starts the service. `dns` is how this machine changes DNS records, if it can.
+pub fn start(
+    handle: &Handle,
+    (secrets, peers): (Arc<dyn SecretStore>, Arc<dyn Peers>),
+    (proxy, questions): (Proxy, mpsc::Receiver<Question>),
+    dns: Option<Dns>,
+    closing: &CancellationToken,
+) {
+    let types = [
+        proxy.settings().http.map(|_| ChallengeType::Http),
+        proxy.settings().https.map(|_| ChallengeType::TlsAlpn),
+        dns.as_ref().map(|_| ChallengeType::Dns),
+    ];
+    let (types, news): (ChallengeTypes, _) = (types.into_iter().flatten().collect(), Arc::new(Notify::new()));
+    let orderer = Arc::new(Orderer { handle: handle.clone(), secrets: secrets.clone(), types, dns });
+    tokio::spawn(closing.clone().run_until_cancelled_owned(orderer.run(news.clone())));
+    tokio::spawn(closing.clone().run_until_cancelled_owned(challenges::serve(handle.clone(), peers, questions)));
+    tokio::spawn(closing.clone().run_until_cancelled_owned(present(handle.clone(), secrets, proxy, news)));
+}
+
+/// Follows the ledger until the brain stops. It writes no record, so a full disk does not block it.
+async fn present(handle: Handle, secrets: Arc<dyn SecretStore>, proxy: Proxy, news: Arc<Notify>) -> Option<()> {
+    let (mut store, mut changes) = (Store::default(), handle.changes());
+    let (mut hosts, mut presented) = (BTreeMap::new(), None);
+    loop {
+        changes.mark_unchanged();
+        let needs = handle.watch(|brain, now| brain.view(now).certificate_needs()).await?;
+        let has_read = store.read(&*secrets, &needs).await;
+        let next = (store.select(&needs).await, needs.answers);
+        if presented.as_ref() != Some(&next) {
+            let ((selected, answers), mut all) = (&next, Certificates::default());
+            for (host, one) in selected {
+                all.hosts.insert(host.clone(), Certificate::new(one.chain.clone(), one.key.clone()));
+            }
+            all.answers = answers.iter().map(challenges::for_proxy).collect();
+            proxy.set_certificates(all);
+            presented = Some(next);
+        }
+        if has_read {
+            handle.submit(ClientRequest::Certificates(CertificateChange::Inspected(store.inspections()))).await.ok()?;
+        }
+        if has_read || hosts != needs.hosts {
+            hosts = needs.hosts;
+            news.notify_one();
+        }
+        if hosts.is_empty() {
+            changes.changed().await.ok()?;
+        } else if let Ok(changed) = timeout(CHECK_INTERVAL, changes.changed()).await {
+            changed.ok()?;
+        }
+        sleep(BATCH_DELAY).await;
+    }
+}
