@@ -11,6 +11,7 @@
 //! assert_eq!(response.field("task"), "shop.web.1");
 //! ```
 
+mod certificates;
 pub mod client;
 mod process;
 mod protocols;
