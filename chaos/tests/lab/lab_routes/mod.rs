@@ -11,8 +11,10 @@
 //! assert_eq!(response.field("task"), "shop.web.1");
 //! ```
 
+mod acme;
 mod certificates;
 pub mod client;
+mod pebble;
 mod process;
 mod protocols;
 mod sleep;
