@@ -1,7 +1,7 @@
 //! An account at an ACME authority: its registration and its stored form.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use instant_acme::{AccountBuilder, ExternalAccountKey, NewAccount};
+use instant_acme::{AccountBuilder, NewAccount};
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
@@ -29,26 +29,12 @@ impl Directory {
     }
 }
 
-/// The credentials for an external account binding, which some authorities require for the registration.
-pub struct ExternalAccount(ExternalAccountKey);
-
-impl ExternalAccount {
-    /// `key` is in base64, as authorities hand it out.
-    pub fn new(id: &str, key: &str) -> Result<Self, Error> {
-        let key = key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
-        let key = BASE64_URL_SAFE_NO_PAD.decode(key);
-        let key = key.map_err(|_| Error::invalid("the key of the external account is not in base64"))?;
-        Ok(Self(ExternalAccountKey::new(id.to_owned(), &key)))
-    }
-}
-
 /// A registered account, with its directory and its private key. Any machine can use it.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Account {
     version: u32,
     directory: Directory,
     url: String,
-    thumbprint: String,
     /// PKCS #8 in base64.
     key: String,
 }
@@ -56,28 +42,17 @@ pub struct Account {
 impl Account {
     /// Creates an account with a new key, and agrees to the authority's terms. The caller has the user's consent.
     /// `contact` is an email address.
-    pub async fn register(
-        directory: Directory,
-        contact: &str,
-        external: Option<&ExternalAccount>,
-    ) -> Result<Self, Error> {
+    pub async fn register(directory: Directory, contact: &str) -> Result<Self, Error> {
         let contact = format!("mailto:{}", contact.trim_start_matches("mailto:"));
         let new = NewAccount { contact: &[&contact], terms_of_service_agreed: true, only_return_existing: false };
-        let created = directory.client()?.create(&new, directory.url.clone(), external.map(|external| &external.0));
+        let created = directory.client()?.create(&new, directory.url.clone(), None);
         let (account, credentials) = created.await.map_err(from_library)?;
         Ok(Self {
             version: VERSION,
             directory,
             url: account.id().to_owned(),
-            thumbprint: account.key_thumbprint().to_owned(),
             key: BASE64_URL_SAFE_NO_PAD.encode(credentials.private_key().secret_pkcs8_der()),
         })
-    }
-
-    /// The thumbprint is public. The response to every HTTP-01 challenge of this account is `TOKEN.THUMBPRINT`, so a
-    /// machine needs nothing else to answer one.
-    pub fn thumbprint(&self) -> &str {
-        &self.thumbprint
     }
 
     /// The result contains the key, so it must be stored as a secret.

@@ -8,6 +8,7 @@ use rcgen::{
     ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
 };
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use crate::{Certificate, Error, base_name};
 
@@ -88,14 +89,13 @@ pub fn self_signed(host: &str, now: u64) -> Result<Certificate, Error> {
     Certificate::from_pem((leaf.pem() + &key.serialize_pem()).as_bytes())
 }
 
-/// Creates the self-signed certificate with which any machine answers a TLS-ALPN-01 challenge (RFC 8737). `digest` is
-/// [`Challenge::digest`](crate::Challenge::digest).
+/// Creates the self-signed certificate with which any machine answers a TLS-ALPN-01 challenge (RFC 8737).
 ///
 /// It has a critical extension that rustls does not know, so a server must load it with `CertifiedKey::new`.
-pub fn challenge_certificate(host: &str, digest: &[u8; 32]) -> Result<Certificate, Error> {
+pub fn challenge_certificate(host: &str, key_authorization: &str) -> Result<Certificate, Error> {
     let mut params = host_params(host)?;
     params.distinguished_name = common_name("ACME challenge");
-    params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
+    params.custom_extensions = vec![CustomExtension::new_acme_identifier(&Sha256::digest(key_authorization))];
     let key = KeyPair::generate().map_err(failed)?;
     let chain = params.self_signed(&key).map_err(failed)?.pem();
     let not_after = params.not_after.unix_timestamp().unsigned_abs();

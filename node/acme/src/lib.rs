@@ -18,12 +18,12 @@ mod order;
 mod tests;
 mod transport;
 
-pub use account::{Account, Directory, ExternalAccount};
+pub use account::{Account, Directory};
 pub use authority::{Authority, challenge_certificate, self_signed};
 pub use certificate::Certificate;
 pub use dns::{Dns, TsigKey};
 pub use error::{Error, ErrorKind};
-pub use order::{Challenge, Method, ORDER_TIMEOUT};
+pub use order::{Method, ORDER_TIMEOUT};
 
 /// Whether `name` consists of DNS labels that are safe in a certificate and as the argument of a command.
 fn is_plain_name(name: &str) -> bool {

@@ -21,7 +21,7 @@ const TOKEN_MAX: usize = 256;
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub enum Method<'a> {
-    /// On port 80. See [`Account::thumbprint`].
+    /// On port 80, with the key authorization as the body of the response.
     Http,
     /// On port 443. See [`challenge_certificate`](crate::challenge_certificate).
     TlsAlpn,
@@ -29,40 +29,26 @@ pub enum Method<'a> {
     Dns(&'a Dns),
 }
 
-/// A challenge that the authority is about to validate. Nothing in it is secret.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Challenge {
-    /// The URL with which another machine can resume the order.
-    pub order: String,
-    pub token: String,
-    /// `TOKEN.THUMBPRINT`, the body of an HTTP-01 response.
-    pub key_authorization: String,
-    /// The SHA-256 digest of the key authorization, which the certificate of a TLS-ALPN-01 response contains.
-    pub digest: [u8; 32],
-}
-
 impl Account {
     /// Obtains a certificate with a new key. It creates at most one order.
     ///
-    /// `resume` is the [`Challenge::order`] of an interrupted call. That order is continued if it can still succeed.
-    ///
-    /// The authority is asked to validate only after `publish` has returned, which it should do once the machines can
-    /// answer the challenge. It is not called if the authority remembers an earlier validation.
+    /// `publish` gets the challenge's key authorization, `TOKEN.THUMBPRINT`, which is not secret. The authority is asked
+    /// to validate only after it has returned, which it should do once the machines can answer. It is not called if the
+    /// authority remembers an earlier validation.
     ///
     /// The future may be dropped at any time.
     pub async fn order<F: Future<Output = Result<(), String>>>(
         &self,
         host: &str,
         method: Method<'_>,
-        resume: Option<&str>,
-        publish: impl FnOnce(Challenge) -> F,
+        publish: impl FnOnce(String) -> F,
     ) -> Result<Certificate, Error> {
         if base_name(host)? != host && !matches!(method, Method::Dns(_)) {
             return Err(Error::invalid(format!("the wildcard {host} needs a DNS command or an RFC 2136 server")));
         }
         let steps = async {
-            let mut order = open(&self.connect().await?, host, resume).await?;
+            let (account, names) = (self.connect().await?, [Identifier::Dns(host.to_owned())]);
+            let mut order = account.new_order(&NewOrder::new(&names)).await.map_err(from_library)?;
             if order.state().status == OrderStatus::Pending {
                 validate(&mut order, host, method, publish).await?;
             }
@@ -73,55 +59,23 @@ impl Account {
     }
 }
 
-async fn open(account: &instant_acme::Account, host: &str, resume: Option<&str>) -> Result<Order, Error> {
-    if let Some(url) = resume {
-        match resumable(account, host, url).await.map_err(from_library) {
-            Ok(Some(order)) => return Ok(order),
-            Err(error) if error.kind != ErrorKind::Refused => return Err(error),
-            // The order has ended, or the authority has forgotten it.
-            Ok(None) | Err(_) => {}
-        }
-    }
-    account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await.map_err(from_library)
-}
-
-/// A finalized order is useless, because only the machine that finalized it had the key.
-async fn resumable(
-    account: &instant_acme::Account,
-    host: &str,
-    url: &str,
-) -> Result<Option<Order>, instant_acme::Error> {
-    // An order of an earlier account may be at another authority, whose failure must not block this one.
-    let origin = |url: &str| Some(url.parse::<hyper::Uri>().ok()?.authority()?.clone());
-    if origin(url) != origin(account.id()) {
-        return Ok(None);
-    }
-    let mut order = account.order(url.to_owned()).await?;
-    if !matches!(order.state().status, OrderStatus::Pending | OrderStatus::Ready) {
-        return Ok(None);
-    }
-    let is_for_host = order.identifiers().next().await.transpose()?.is_some_and(|name| name.to_string() == host);
-    Ok(is_for_host.then_some(order))
-}
-
 async fn validate<F: Future<Output = Result<(), String>>>(
     order: &mut Order,
     host: &str,
     method: Method<'_>,
-    publish: impl FnOnce(Challenge) -> F,
+    publish: impl FnOnce(String) -> F,
 ) -> Result<(), Error> {
     let (kind, label) = match method {
         Method::Http => (ChallengeType::Http01, "HTTP-01"),
         Method::TlsAlpn => (ChallengeType::TlsAlpn01, "TLS-ALPN-01"),
         Method::Dns(_) => (ChallengeType::Dns01, "DNS-01"),
     };
-    let url = order.url().to_owned();
     let mut authorizations = order.authorizations();
     let authorization = authorizations.next().await.transpose().map_err(from_library)?;
     let mut authorization = authorization.ok_or_else(|| Error::refused("the order has no authorization"))?;
     let mut record = None;
     if authorization.status == AuthorizationStatus::Pending {
-        // The machine that placed a resumed order may already have asked for validation.
+        // An authority may return the pending order of a machine that has died, whose validation may have started.
         let is_started = authorization.challenges.iter().any(|offered| offered.status != ChallengeStatus::Pending);
         let offered = authorization.challenge(kind);
         let mut offered = offered.ok_or_else(|| Error::refused(format!("the authority does not offer {label}")))?;
@@ -130,10 +84,7 @@ async fn validate<F: Future<Output = Result<(), String>>>(
             return Err(Error::refused("the authority's challenge has an invalid token"));
         }
         let response = offered.key_authorization();
-        let mut digest = [0; 32];
-        digest.copy_from_slice(response.digest().as_ref());
-        let (token, key_authorization) = (offered.token.clone(), response.as_str().to_owned());
-        publish(Challenge { order: url, token, key_authorization, digest }).await.map_err(Error::publication)?;
+        publish(response.as_str().to_owned()).await.map_err(Error::publication)?;
         if let Method::Dns(dns) = method {
             record = Some(dns.publish(base_name(host)?, response.dns_value()).await?);
         }

@@ -98,7 +98,7 @@ fn rejection(url: &str, status: StatusCode, problem: Option<&Problem>) -> Error 
             Error::new(ErrorKind::Unreachable, format!("the authority is unavailable: {cause}"))
         }
         Some("accountDoesNotExist") => refused(", because it does not know the account; enable ACME again"),
-        Some("externalAccountRequired") => refused(", because it requires an external account binding"),
+        Some("externalAccountRequired") => refused(", because it requires an external account, which is not supported"),
         _ => refused(""),
     }
 }

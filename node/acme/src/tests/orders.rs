@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use super::servers::{Knot, Pebble, identity, listeners, script, serve_https};
-use crate::{Account, Challenge, Directory, Dns, ErrorKind, Method};
+use crate::{Account, Directory, Dns, ErrorKind, Method};
 
 #[tokio::test]
 async fn each_challenge_yields_a_certificate() {
     let Some(pebble) = Pebble::start(None) else { return };
-    let unbound = Account::register(pebble.directory.clone(), "admin@example.com", None).await.err().unwrap();
-    assert!(unbound.to_string().contains("requires an external account binding"), "{unbound}");
     let account = pebble.register().await;
 
     let (calls, api) = (pebble.folder.path().join("calls"), pebble.dns_api);
@@ -35,32 +33,18 @@ async fn each_challenge_yields_a_certificate() {
 }
 
 #[tokio::test]
-async fn an_interrupted_order_is_resumed_and_a_failed_one_is_not() {
+async fn a_failed_validation_names_its_cause_and_a_valid_one_is_reused() {
     let Some(pebble) = Pebble::start(None) else { return };
     let (account, host) = (pebble.register().await, "shop.example.com");
-    // The hook's error carries the order's URL out.
-    let interrupt = async |host| {
-        let stop = |challenge: Challenge| async { Err(challenge.order) };
-        account.order(host, Method::Http, None, stop).await.unwrap_err().to_string()
-    };
-    let resume = async |url: &str| account.order(host, Method::Http, Some(url), |_| async { Ok(()) }).await;
-
-    let (failing, foreign) = (interrupt(host).await, interrupt("other.example.com").await);
-    let thumbprint = std::mem::take(&mut *pebble.thumbprint.lock().unwrap());
-    let failed = resume(&failing).await.unwrap_err();
-    assert_eq!((failed.kind, pebble.orders()), (ErrorKind::Validation, 2));
+    let unpublished = account.order(host, Method::Http, |_| async { Err("no peer".into()) }).await.unwrap_err();
+    assert_eq!((unpublished.kind, unpublished.to_string()), (ErrorKind::Publication, "no peer".into()));
+    let failed = account.order(host, Method::Http, |_| async { Ok(()) }).await.unwrap_err();
+    assert_eq!(failed.kind, ErrorKind::Validation);
     assert!(failed.to_string().contains("port 80") && failed.to_string().contains("did not match"), "{failed}");
 
-    *pebble.thumbprint.lock().unwrap() = thumbprint;
-    let pending = interrupt(host).await;
-    resume(&pending).await.unwrap();
-    assert_eq!(pebble.orders(), 3);
-
-    // Each of these needs a new order.
-    for (before, url) in (3..).zip([&failing, &foreign, &pending, &format!("{pending}-unknown"), "no URL"]) {
-        assert_eq!(resume(url).await.unwrap().names, [host]);
-        assert_eq!(pebble.orders(), before + 1, "{url}");
-    }
+    let first = pebble.order(&account, host, Method::Http).await.unwrap();
+    let renewed = account.order(host, Method::Http, |_| async { Err("validated again".into()) }).await.unwrap();
+    assert!(first.key != renewed.key && pebble.orders() == 4);
 }
 
 #[tokio::test]
@@ -96,7 +80,7 @@ async fn errors_name_their_cause() {
     let (root, key) = identity(address);
     serve_https(listener, root.clone(), key, faulty_authority);
     let register = async |url: String, root: &str| {
-        Account::register(Directory::new(url, Some(root.into())), "admin@example.com", None).await.err().unwrap()
+        Account::register(Directory::new(url, Some(root.into())), "admin@example.com").await.err().unwrap()
     };
     for (path, kind, seconds, text) in [
         ("limited", ErrorKind::RateLimited, Some(90), "one  two (rateLimited)"),
@@ -123,7 +107,7 @@ async fn errors_name_their_cause() {
 
 #[test]
 fn the_stored_account_is_stable() {
-    let stored = r#"{"version":1,"directory":{"url":"d","root":null},"url":"u","thumbprint":"t","key":"k"}"#;
+    let stored = r#"{"version":1,"directory":{"url":"d","root":null},"url":"u","key":"k"}"#;
     assert_eq!(Account::decode(stored.as_bytes()).unwrap().encode(), stored.as_bytes());
     assert!(Account::decode(stored.replace('1', "2").as_bytes()).is_err());
 }

@@ -18,9 +18,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::{Account, Certificate, Challenge, Directory, Error, ExternalAccount, Method, challenge_certificate};
-
-pub const EXTERNAL_KEY: &str = "c2VjcmV0LW9mLXRoZS1leHRlcm5hbC1hY2NvdW50LTEyMzQ";
+use crate::{Account, Certificate, Directory, Error, Method, challenge_certificate};
 
 pub fn listeners<const N: usize>() -> [TcpListener; N] {
     static NEXT: AtomicU8 = AtomicU8::new(2);
@@ -108,14 +106,13 @@ pub struct Pebble {
     /// The HTTP API of the DNS server.
     pub dns_api: SocketAddr,
     pub folder: TempDir,
-    /// What the responders know. They answer wrongly without it.
-    pub thumbprint: Arc<Mutex<String>>,
-    challenge: Arc<Mutex<Option<Certificate>>>,
+    /// The host and the key authorization that the responders know.
+    published: Arc<Mutex<(String, String)>>,
     _servers: [Server; 2],
 }
 
 impl Pebble {
-    /// `resolver` replaces Pebble's own DNS server. Registration requires the external account `kid`.
+    /// `resolver` replaces Pebble's own DNS server.
     pub fn start(resolver: Option<SocketAddr>) -> Option<Self> {
         if !require_program("pebble") {
             return None;
@@ -131,7 +128,6 @@ impl Pebble {
         let settings = json!({"pebble": {
             "listenAddress": api, "certificate": "api.pem", "privateKey": "api.key",
             "httpPort": http.local_addr().unwrap().port(), "tlsPort": alpn.local_addr().unwrap().port(),
-            "externalAccountBindingRequired": true, "externalAccountMACKeys": {"kid": EXTERNAL_KEY},
         }});
         for (name, text) in [("api.pem", &root), ("api.key", &key), ("pebble.json", &settings.to_string())] {
             fs::write(folder.path().join(name), text).unwrap();
@@ -142,37 +138,33 @@ impl Pebble {
         command.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0"), ("PEBBLE_AUTHZREUSE", "100")]);
         let pebble = Server::start(&mut command, &folder.path().join("pebble.log"), &[api]);
 
-        let (thumbprint, challenge) = (Arc::new(Mutex::new(String::new())), Arc::new(Mutex::new(None::<Certificate>)));
-        let known = thumbprint.clone();
-        let respond = move |path: &str| {
-            let token = path.trim_start_matches("/.well-known/acme-challenge/");
-            ("200 OK".to_owned(), format!("{token}.{}", known.lock().unwrap()))
-        };
+        let published = Arc::<Mutex<(String, String)>>::default();
+        let known = published.clone();
+        let respond = move |_: &str| ("200 OK".to_owned(), known.lock().unwrap().1.clone());
         serve(http, move |stream| answer(stream, &respond));
-        let known = challenge.clone();
+        let known = published.clone();
         serve(alpn, move |stream| {
-            let Some(certificate) = known.lock().unwrap().clone() else { return };
+            let (host, key_authorization) = known.lock().unwrap().clone();
+            let certificate = challenge_certificate(&host, &key_authorization).unwrap();
             let mut stream = tls(stream, &certificate.chain, &certificate.key, "acme-tls/1");
             stream.conn.complete_io(&mut stream.sock).ok();
         });
         let directory = Directory::new(format!("https://{api}/dir"), Some(root));
-        Some(Self { directory, dns, dns_api, folder, thumbprint, challenge, _servers: [names, pebble] })
+        Some(Self { directory, dns, dns_api, folder, published, _servers: [names, pebble] })
     }
 
     /// Returns the account as another machine would read it.
     pub async fn register(&self) -> Account {
-        let external = ExternalAccount::new("kid", EXTERNAL_KEY).unwrap();
-        let account = Account::register(self.directory.clone(), "admin@example.com", Some(&external)).await.unwrap();
-        *self.thumbprint.lock().unwrap() = account.thumbprint().to_owned();
+        let account = Account::register(self.directory.clone(), "admin@example.com").await.unwrap();
         Account::decode(&account.encode()).unwrap()
     }
 
     pub async fn order(&self, account: &Account, host: &str, method: Method<'_>) -> Result<Certificate, Error> {
-        let publish = |challenge: Challenge| async move {
-            *self.challenge.lock().unwrap() = challenge_certificate(host, &challenge.digest).ok();
+        let publish = |key_authorization| async move {
+            *self.published.lock().unwrap() = (host.to_owned(), key_authorization);
             Ok(())
         };
-        account.order(host, method, None, publish).await
+        account.order(host, method, publish).await
     }
 
     pub fn orders(&self) -> usize {

@@ -56,7 +56,7 @@ pub async fn enable_acme(
 async fn register(policy: &AcmePolicy) -> Result<Account, Problem> {
     let directory = Directory::new(policy.directory.clone(), policy.root.clone());
     let failed = |cause: String| Problem::invalid(format!("cannot create an account at {}: {cause}", policy.directory));
-    match timeout(REGISTER_TIMEOUT, Account::register(directory, &policy.contact, None)).await {
+    match timeout(REGISTER_TIMEOUT, Account::register(directory, &policy.contact)).await {
         Ok(Ok(account)) => Ok(account),
         Ok(Err(error)) if error.kind == ErrorKind::Unreachable && policy.root.is_none() => {
             Err(failed(error.to_string()).hint("check the URL; a private directory may need --root"))

@@ -12,7 +12,6 @@ use rialto_node_driver::handle::Handle;
 use rialto_node_proxy::certificates::{Answer, Certificate};
 use rialto_node_proxy::client::Question;
 use rialto_protocol::model::certificate::ChallengeAnswer;
-use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
@@ -62,7 +61,7 @@ async fn find(handle: &Handle, peers: &dyn Peers, host: &str) -> Option<Vec<Chal
 
 /// The answers to both types of challenge. Either one gives the directory only what it has sent to the account.
 pub(super) fn for_proxy(answer: &ChallengeAnswer) -> Answer {
-    let certificate = challenge_certificate(&answer.host, &Sha256::digest(&answer.key_authorization).into());
+    let certificate = challenge_certificate(&answer.host, &answer.key_authorization);
     let certificate = certificate.ok().map(|one| Certificate::new(one.chain, one.key));
     Answer::new(answer.host.clone(), Some(answer.key_authorization.clone()), certificate)
 }

@@ -112,14 +112,14 @@ impl Orderer {
             (ChallengeType::Dns, Some(dns)) => Method::Dns(dns),
             (other, _) => return Err(OrderEnd::ChallengeFailed(format!("its settings no longer allow {other}"))),
         };
-        let publish = |challenge: rialto_node_acme::Challenge| async move {
+        let publish = |key_authorization| async move {
             if order.challenge == ChallengeType::Dns {
                 return Ok(());
             }
-            let (host, key_authorization) = (order.host.clone(), challenge.key_authorization);
+            let host = order.host.clone();
             self.record(CertificateChange::Answer { host, key_authorization }).await.map_err(|error| error.to_string())
         };
-        let certificate = account.order(&order.host, method, None, publish).await.map_err(failure)?;
+        let certificate = account.order(&order.host, method, publish).await.map_err(failure)?;
         let stored = Ordered { directory: order.policy.directory.clone(), pem: certificate.to_pem() };
         let stored = serde_json::to_vec(&stored).map_err(|error| failed("store the certificate", &error))?;
         let stored = self.secrets.put(host_secret(&order.host), Some(stored)).await;
