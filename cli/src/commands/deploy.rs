@@ -130,7 +130,7 @@ async fn report_urls(client: &Client, app: &str, spec: &AppSpec) {
     if spec.routes().next().is_none() {
         return;
     }
-    let Ok(listed) = client.routes().await else { return };
+    let Ok(listed) = client.routes_here().await else { return };
     let own = listed.data.routes.iter().filter(|row| row.app == app && spec.services.contains_key(&row.service));
     for row in own.clone() {
         report(one_line(&match row.reason.as_ref().filter(|_| row.state == "refused") {

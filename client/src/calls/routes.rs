@@ -28,6 +28,11 @@ impl Client {
         self.call_json(Call::get("/v1/routes")).await
     }
 
+    /// Like [`Client::routes`], with only the traffic of the peer's own machine. It waits for no other machine.
+    pub async fn routes_here(&self) -> Result<Envelope<RouteList>, Error> {
+        self.call_json(Call::get("/v1/routes?here=true")).await
+    }
+
     /// Gets the cluster's ACME setting (`GET /v1/routes/acme`).
     pub async fn acme(&self) -> Result<Envelope<AcmeStatus>, Error> {
         self.call_json(Call::get("/v1/routes/acme")).await

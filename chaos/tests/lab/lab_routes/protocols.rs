@@ -23,7 +23,7 @@ const ETCD: &str = "services:
   etcd:
     image: host
     command: [etcd, --data-dir=/tmp/etcd, --listen-client-urls=http://0.0.0.0:2379, --advertise-client-urls=http://etcd.test]
-    x-rialto: {routes: [{host: etcd.test, port: 2379, protocol: h2c}]}";
+    x-rialto: {routes: [{host: etcd.test, port: 2379}]}";
 
 const WEBSOCKET: &str = "const socket = new WebSocket('wss://shop.test/chat');
 socket.onopen = () => socket.send('hello');
@@ -135,7 +135,10 @@ fn the_traffic_of_all_machines_is_summed(lab: &Lab, client: &Client) {
     let (row, _) = until("the requests of both machines", 4 * TIMEOUT, probe).unwrap();
     assert!(row.traffic.requests_per_second > 0.0, "{row:?}");
     assert!(row.traffic.p99_ms > Some(250.0), "{row:?}");
-    assert_eq!((row.state.as_str(), row.ready_tasks, row.certificate.unwrap().source.as_str()), ("ready", 1, "cluster"));
+    assert_eq!(
+        (row.state.as_str(), row.ready_tasks, row.certificate.unwrap().source.as_str()),
+        ("ready", 1, "cluster")
+    );
 
     let metrics = lab.machine(1).metrics().unwrap();
     let labels = r#"namespace="default",app="shop",service="web",route="shop.test/counted""#;

@@ -139,9 +139,9 @@ mod tests {
         let mut sum = RecentRequests::default();
         assert_eq!(sum.summary(), RouteTraffic::default());
         sum.add(&machine(&[0, 0, 0, 100]));
-        sum.add(&machine(&[[0; 14].as_slice(), &[25]].concat()));
+        sum.add(&machine(&[[0; LATENCY_BOUNDS_MS.len()].as_slice(), &[25]].concat()));
         let traffic = sum.summary();
         assert_eq!((traffic.requests, traffic.errors, traffic.requests_per_second), (125, 2, 3.0));
-        assert_eq!((traffic.p50_ms, traffic.p99_ms), (Some(8.125), Some(30_000.0)));
+        assert_eq!((traffic.p50_ms, traffic.p99_ms), (Some(8.125), Some(10_000.0)));
     }
 }
