@@ -22,9 +22,8 @@ pub(super) fn notes(spec: &AppSpec) -> Vec<String> {
 }
 
 fn collision(name: &str, service: &ServiceSpec) -> Option<String> {
-    let may_share_machine = service.mode == Mode::Replicated
-        && (service.replicas > 1 || service.autoscale.is_some())
-        && service.placement.max_per_machine != 1;
+    let may_share_machine =
+        service.mode == Mode::Replicated && service.most_replicas() > 1 && service.placement.max_per_machine != 1;
     if service.network_mode != NetworkMode::Host || !may_share_machine || !entries(&service.ports).is_empty() {
         return None;
     }
