@@ -13,6 +13,7 @@ mod earmarks;
 mod gpus;
 mod ports;
 mod reclaim;
+mod resting;
 #[cfg(test)]
 mod tests;
 
@@ -141,6 +142,7 @@ pub struct Bidder {
     /// The addresses of active claims.
     addresses: BTreeSet<Ipv4Addr>,
     last_address: Option<Ipv4Addr>,
+    pub(crate) resting: resting::Resting,
     waiting: VecDeque<Waiting>,
 }
 

@@ -52,6 +52,7 @@ impl Agent {
     /// Runs the cleanup if it is due.
     pub(super) fn clean_finished(&mut self, env: &mut Env) {
         if self.cleanup_ms <= env.cx.now().ms {
+            self.bidder.resting.expire(env.cx.now().ms);
             self.take_finished(env);
             let is_all = self.drop_finished(env);
             self.cleanup_ms = env.cx.now().ms + if is_all { CLEANUP_MS } else { CLEANUP_BACKLOG_MS };

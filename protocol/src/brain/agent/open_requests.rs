@@ -8,6 +8,7 @@ use super::order::may_wait;
 use crate::base::ids::ClaimId;
 use crate::brain::env::Env;
 use crate::effect::Output;
+use crate::model::Claim;
 use crate::model::app::OPEN_REQUESTS_MS;
 
 impl Agent {
@@ -30,6 +31,13 @@ impl Agent {
         self.draining.insert(claim, env.cx.now().ms + OPEN_REQUESTS_MS);
         env.cx.emit(Output::AwaitRequests { claim, ports });
         true
+    }
+
+    /// Withholds the address of an ended task if proxies may still know it.
+    pub(super) fn rest_address(&mut self, env: &Env, claim: &Claim) {
+        if let Some(address) = claim.address.filter(|_| !env.state.routed_ports(claim).is_empty()) {
+            self.bidder.resting.add(address, &claim.task.app.namespace, env.cx.now().ms);
+        }
     }
 
     pub(in crate::brain) fn requests_ended(&mut self, env: &Env, claim: ClaimId) {

@@ -168,6 +168,7 @@ impl Agent {
         let freed = self.bidder.ended(&claim.id);
         self.order.held.remove(&claim.id);
         self.awaited.remove(&claim.id);
+        self.rest_address(env, claim);
         self.stop_guests(env, claim);
 
         self.release_lease(&mut env.cx, &claim.id);
@@ -200,6 +201,9 @@ impl Agent {
         for claim in own {
             let spec = local.get(&spec_key(&claim.id)).and_then(|bytes| decode::<TaskSpec>(bytes).ok());
             let (id, has_run) = (claim.id, claim.state > ClaimState::Starting || claim.fence.is_some());
+            if claim.state.has_ended() {
+                self.rest_address(env, &claim);
+            }
             self.bidder.restore(claim, spec);
             if has_run {
                 self.rebuild_spec(env, &id);

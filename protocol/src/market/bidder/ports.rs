@@ -80,7 +80,7 @@ impl Bidder {
     /// The next free address in round-robin order. This delays reuse, so that clients of an old task do not reach a new
     /// one.
     fn address_of(&self, subnet: Subnet) -> Option<Ipv4Addr> {
-        subnet.tasks_after(self.last_address).find(|address| !self.addresses.contains(address))
+        self.resting.choose(subnet.tasks_after(self.last_address).filter(|address| !self.addresses.contains(address)))
     }
 
     /// Whether a port that the task publishes is already in use on the host network.
