@@ -37,7 +37,7 @@ pub(crate) enum Command {
     Retire {
         within_ms: u64,
     },
-    /// Asks for [`Notice::Counters`].
+    /// Asks for [`Notice::Counters`], and confirms the table. The daemon sends it at least every ten seconds.
     Count,
     /// Responds to [`Notice::Challenge`].
     Answers {

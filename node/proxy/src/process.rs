@@ -9,6 +9,7 @@
 //! | `acceptor` | Limits the connections, and distributes them among the workers |
 //! | `tls` | Certificates and handshakes |
 //! | `challenges` | Finds the answers to ACME challenges |
+//! | `expiry` | Withdraws the backends when no daemon confirms them |
 //! | `outbox` | Messages to the daemon, including the log |
 //! | `access_log` | The file of the access log |
 
@@ -16,6 +17,7 @@ mod acceptor;
 mod access_log;
 mod challenges;
 mod confinement;
+mod expiry;
 mod outbox;
 mod tls;
 
@@ -42,6 +44,7 @@ use crate::http::{self, Hooks, Limits};
 use acceptor::Acceptor;
 use access_log::AccessLog;
 use challenges::Challenges;
+use expiry::{Expiry, TABLE_LIFE};
 use outbox::Outbox;
 use tls::Names;
 
@@ -91,7 +94,10 @@ fn run(dir: &Path, program: String) -> io::Result<()> {
     let proxy = http::Proxy::new(hooks.clone(), limits);
     let tls = tls::Tls::new(names.clone(), challenges).map_err(io::Error::other)?;
     let acceptor = Acceptor::start(&proxy, tls, workers, connections_max)?;
-    let server = Server { program, proxy, shared: hooks, names, acceptor, listeners: Vec::new(), is_wanted: false };
+    let served = proxy.clone();
+    let expiry = Expiry::new(TABLE_LIFE, move |table| served.set_table(table));
+    let server =
+        Server { program, proxy, expiry, shared: hooks, names, acceptor, listeners: Vec::new(), is_wanted: false };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async { server.serve(UnixListener::from_std(control)?, &directory, notices).await })
 }
@@ -122,6 +128,7 @@ impl Hooks for Shared {
 struct Server {
     program: String,
     proxy: Arc<http::Proxy>,
+    expiry: Expiry,
     shared: Arc<Shared>,
     names: Arc<Names>,
     acceptor: Arc<Acceptor>,
@@ -144,6 +151,7 @@ impl Server {
                     self.shared.outbox.set_connected(true);
                     let _ = self.session(&Channel(stream), &mut notices).await;
                     self.shared.outbox.set_connected(false);
+                    self.expiry.end_session();
                     if !self.is_wanted {
                         return Ok(());
                     }
@@ -181,7 +189,7 @@ impl Server {
         match command {
             Command::Table(table) => {
                 self.names.set_routes(&table);
-                self.proxy.set_table(&table);
+                self.expiry.set(table);
             }
             Command::Certificates(certificates) => self.names.set_certificates(certificates),
             Command::Listen { https_port } => {
@@ -193,6 +201,7 @@ impl Server {
                 self.retire(Duration::from_millis(within_ms));
             }
             Command::Count => {
+                self.expiry.confirm();
                 let counters = Counters { connections: self.acceptor.connections() as u64, ..self.proxy.counters() };
                 self.shared.outbox.respond(Notice::Counters(counters)).await;
             }
