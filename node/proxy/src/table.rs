@@ -10,6 +10,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+/// The starts of the hashes that `htpasswd` writes.
+const HASHES: [&str; 7] = ["$apr1$", "$2a$", "$2b$", "$2y$", "$5$", "$6$", "{SHA}"];
+
 /// Everything that the proxy needs to answer a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -19,6 +22,8 @@ pub struct Table {
     pub routes: Vec<Route>,
     /// The addresses and CIDR ranges whose `X-Forwarded-*` and `Forwarded` headers are believed.
     pub trusted_proxies: Vec<String>,
+    /// The addresses and ranges from which tasks connect. Only an entry of `trusted_proxies` within one of them trusts it.
+    pub cluster: Vec<String>,
     /// Whether each request gets a line in the access log.
     pub access_log: bool,
 }
@@ -88,12 +93,15 @@ pub struct Auth {
 }
 
 impl Auth {
-    /// Reads the lines `user:password` of a secret. It skips comments, and lines without a user or a password.
+    /// Reads the lines `user:password` of a secret. It skips comments, and lines without a user or a password. It also
+    /// skips the lines of `htpasswd`, whose hashes would otherwise become passwords.
     pub fn from_secret(secret: &[u8]) -> Self {
         let lines = secret.split(|&byte| byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
         let users = lines.filter(|line| {
             let colon = line.iter().position(|&byte| byte == b':');
-            !line.starts_with(b"#") && colon.is_some_and(|colon| colon > 0 && colon + 1 < line.len())
+            let is_hash = |password: &[u8]| HASHES.iter().any(|start| password.starts_with(start.as_bytes()));
+            let is_user = |colon: usize| colon > 0 && colon + 1 < line.len() && !is_hash(&line[colon + 1..]);
+            !line.starts_with(b"#") && colon.is_some_and(is_user)
         });
         Self { digests: users.map(|line| STANDARD.encode(Sha256::digest(line))).collect() }
     }

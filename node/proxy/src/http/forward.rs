@@ -1,6 +1,7 @@
 //! Sends a request to a task, waits for the response, and decides whether a failed attempt is repeated.
 
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +32,8 @@ const MAX_CRASHES: usize = 3;
 /// A request in the form that the backends get.
 pub(super) struct Outbound {
     pub route: Arc<Route>,
+    /// The client, behind any trusted proxies.
+    pub origin: IpAddr,
     pub method: Method,
     pub target: PathAndQuery,
     pub headers: HeaderMap,
@@ -55,7 +58,7 @@ pub(super) async fn forward(
     upload: &Upload,
 ) -> Result<Response<Content>, Refusal> {
     let worker = record.client.worker.clone();
-    let open = Open::new(&worker.proxy, &outbound.route.service).ok_or(Refusal::BUSY)?;
+    let open = Open::new(&worker.proxy, &outbound.route.service, outbound.origin).ok_or(Refusal::BUSY)?;
     let is_idempotent = outbound.method.is_idempotent();
     let reuse = if is_idempotent && upload.is_small() { Reuse::Any } else { Reuse::Recent };
     let mut search =
@@ -84,7 +87,9 @@ pub(super) async fn forward(
         };
         let is_last = !may_repeat || !upload.is_repeatable() || search.tried.len() >= MAX_ATTEMPTS;
         // A revision that drops requests is faulty even if another one then answers them.
-        if is_blamed || (is_last && refusal.status.is_server_error()) {
+        let is_faulty = is_blamed || (is_last && refusal.status.is_server_error());
+        // Any client can ask for gRPC, and must not fail the rollout of tasks that speak only HTTP/1.
+        if is_faulty && (!outbound.is_h2 || outbound.route.rules.h2c) {
             backend.revision.count(refusal.status);
         }
         if is_last {

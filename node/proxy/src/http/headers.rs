@@ -7,7 +7,7 @@ use hyper::HeaderMap;
 use hyper::header::{self, HeaderName, HeaderValue};
 
 use super::client::Client;
-use super::routes::Ranges;
+use super::routes::Trusted;
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -66,7 +66,7 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    pub fn new(client: &Client, headers: &HeaderMap, trusted: &Ranges) -> Self {
+    pub fn new(client: &Client, headers: &HeaderMap, trusted: &Trusted) -> Self {
         let is_trusted = trusted.contains(client.address);
         let mut origin = Self { address: client.address, is_https: client.accepted.tls.is_some(), is_trusted };
         if !is_trusted {

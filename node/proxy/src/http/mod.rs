@@ -17,6 +17,7 @@ mod pool;
 mod request;
 mod response;
 mod routes;
+pub mod share;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,7 @@ mod tunnel;
 mod upload;
 
 use std::cell::{Ref, RefCell};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::{Rc, Weak};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -139,6 +140,11 @@ impl Proxy {
     /// Every request that starts after the call uses this table.
     pub fn set_table(&self, table: &Table) {
         self.routes.send_modify(|routes| *routes = Arc::new(routes.replaced_by(table)));
+    }
+
+    /// Whether an address belongs to a trusted proxy.
+    pub fn trusts(&self, address: IpAddr) -> bool {
+        self.routes.borrow().trusted_proxies.contains(address)
     }
 
     /// The current counters.

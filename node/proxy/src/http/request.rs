@@ -218,5 +218,5 @@ fn prepare(
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     }
     let is_h2 = (is_grpc || route.rules.h2c) && !is_upgrade;
-    Ok(Outbound { route, method, target, headers, is_h2, is_grpc, is_upgrade })
+    Ok(Outbound { route, origin: origin.address, method, target, headers, is_h2, is_grpc, is_upgrade })
 }

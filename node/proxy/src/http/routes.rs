@@ -26,7 +26,7 @@ pub(super) struct Routes {
     hosts: HashMap<String, Vec<Arc<Route>>>,
     tasks: HashMap<(SocketAddr, String), Arc<Task>>,
     pub stats: Stats,
-    pub trusted_proxies: Ranges,
+    pub trusted_proxies: Trusted,
     pub access_log: bool,
 }
 
@@ -57,6 +57,28 @@ impl Ranges {
     }
 }
 
+/// The proxies whose headers are believed. A wide range must not include the tasks of all namespaces by accident.
+#[derive(Default)]
+pub(super) struct Trusted {
+    ranges: Ranges,
+    /// The cluster's addresses within `ranges`, and the entries that name such addresses on purpose.
+    cluster: Ranges,
+    named: Ranges,
+}
+
+impl Trusted {
+    fn new(table: &Table) -> Self {
+        let (ranges, Ranges(mut cluster)) = (Ranges::new(&table.trusted_proxies), Ranges::new(&table.cluster));
+        let named = ranges.0.iter().filter(|range| cluster.iter().any(|own| own.contains(*range))).copied().collect();
+        cluster.retain(|own| ranges.0.iter().any(|range| range.contains(own)));
+        Self { ranges, cluster: Ranges(cluster), named: Ranges(named) }
+    }
+
+    pub fn contains(&self, address: IpAddr) -> bool {
+        self.ranges.contains(address) && (self.named.contains(address) || !self.cluster.contains(address))
+    }
+}
+
 fn host_key(host: &str) -> String {
     host.trim_start_matches('*').trim_end_matches('.').to_ascii_lowercase()
 }
@@ -64,7 +86,7 @@ fn host_key(host: &str) -> String {
 impl Routes {
     /// The routes of a new table, with the counters and the tasks' health from this one.
     pub fn replaced_by(&self, table: &Table) -> Self {
-        let trusted_proxies = Ranges::new(&table.trusted_proxies);
+        let trusted_proxies = Trusted::new(table);
         let mut new = Self { trusted_proxies, access_log: table.access_log, ..Self::default() };
         for route in &table.routes {
             let compiled = new.compile(self, route.clone());
@@ -109,10 +131,12 @@ impl Routes {
         self.hosts.get(host).or_else(|| self.hosts.get(&host[host.find('.')?..])).map_or(&[], Vec::as_slice)
     }
 
-    /// The version in this table of a route from an earlier one.
+    /// The version in this table of a route from an earlier one, unless it has guards that a request has not passed.
     pub fn successor(&self, old: &Route) -> Option<Arc<Route>> {
         let is_same = |route: &&Arc<Route>| route.prefix == old.prefix && route.rules.namespace == old.rules.namespace;
-        self.hosts.get(&host_key(&old.rules.host))?.iter().find(is_same).cloned()
+        self.hosts.get(&host_key(&old.rules.host))?.iter().find(is_same).cloned().filter(|new| {
+            !new.is_guarded() || (&new.rules.allow, &new.rules.auth) == (&old.rules.allow, &old.rules.auth)
+        })
     }
 
     /// Applies the guards of the chosen route, and of every other route under which a backend could place the path.

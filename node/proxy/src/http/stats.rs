@@ -1,6 +1,7 @@
 //! The live counters behind [`Counters`], and the shares of the proxy's capacity that they enforce.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
@@ -10,7 +11,7 @@ use hyper::StatusCode;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::{Hooks, Proxy, TICK};
+use super::{Hooks, Proxy, TICK, share};
 use crate::counters::{Counters, LATENCY_BOUNDS_MS, RevisionCounters, RouteCounters, ServiceCounters};
 use crate::lock;
 
@@ -129,6 +130,8 @@ pub(super) struct ServiceStats {
 struct Load {
     requests: u64,
     open: u64,
+    /// The open requests of each client.
+    clients: HashMap<IpAddr, u64>,
     held: u64,
     busy_nanos: u128,
     /// The last change of `open`.
@@ -207,18 +210,26 @@ fn take_slot(limit: u64, total: &AtomicU64, namespace: &AtomicU64, service: u64)
 
 /// A request that counts as open for its service.
 pub(super) struct Open {
+    client: IpAddr,
     service: Arc<ServiceStats>,
     totals: Arc<Totals>,
 }
 
 impl Open {
-    pub fn new(proxy: &Proxy, service: &Arc<ServiceStats>) -> Option<Self> {
-        let mut load = lock(&service.load);
+    pub fn new(proxy: &Proxy, service: &Arc<ServiceStats>, client: IpAddr) -> Option<Self> {
+        let (client, mut load) = (share::client_of(client), lock(&service.load));
+        // Each request counts for its service, its namespace and the total.
+        let used = load.open + service.namespace.open.load(Relaxed) + proxy.totals.usage.open.load(Relaxed);
+        let free = proxy.limits.requests.saturating_sub(used).div_ceil(3);
+        if !share::has_room(load.clients.get(&client).copied().unwrap_or(0), free) {
+            return None;
+        }
         take_slot(proxy.limits.requests, &proxy.totals.usage.open, &service.namespace.open, load.open).then(|| {
             let open = load.open + 1;
             load.set_open(open);
             load.requests += 1;
-            Self { service: service.clone(), totals: proxy.totals.clone() }
+            *load.clients.entry(client).or_default() += 1;
+            Self { client, service: service.clone(), totals: proxy.totals.clone() }
         })
     }
 }
@@ -230,6 +241,10 @@ impl Drop for Open {
         let mut load = lock(&self.service.load);
         let open = load.open - 1;
         load.set_open(open);
+        match load.clients.get_mut(&self.client) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(load.clients.remove(&self.client)),
+        }
     }
 }
 

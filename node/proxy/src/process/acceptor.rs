@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -16,13 +16,11 @@ use tokio::time::sleep;
 use super::ACCEPT_PAUSE;
 use super::tls::Tls;
 use crate::control::Listener;
-use crate::http::{self, Accepted, Worker};
+use crate::http::{self, Accepted, Worker, share};
 use crate::lock;
 
 /// The most connections of clients.
 const CONNECTIONS_MAX: usize = 40_000;
-/// The last eighth of the connections is only for clients that have fewer than this.
-const LIGHT_CLIENT_MAX: usize = 16;
 /// The most connections that are taken from the queue of a closing socket.
 const QUEUED_MAX: usize = 16_384;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -34,6 +32,7 @@ pub(super) fn connections_max(descriptors: u64) -> usize {
 }
 
 pub(super) struct Acceptor {
+    proxy: Arc<http::Proxy>,
     /// The limit on connections bounds these queues.
     workers: Vec<mpsc::UnboundedSender<Job>>,
     load: Arc<Mutex<Load>>,
@@ -63,15 +62,11 @@ struct Job {
 }
 
 impl Slot {
-    fn take(shared: &Arc<Mutex<Load>>, client: IpAddr) -> Option<Self> {
-        // One IPv6 client has a whole /64.
-        let client = match client {
-            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
-            ip => ip,
-        };
-        let mut load = lock(shared);
-        let is_light = load.clients.get(&client).is_none_or(|count| *count < LIGHT_CLIENT_MAX);
-        if load.workers.iter().sum::<usize>() >= if is_light { load.max } else { load.max / 8 * 7 } {
+    /// A trusted proxy stands for many clients, so it may take every free slot.
+    fn take(shared: &Arc<Mutex<Load>>, client: IpAddr, is_trusted: bool) -> Option<Self> {
+        let (client, mut load) = (share::client_of(client), lock(shared));
+        let held = load.clients.get(&client).filter(|_| !is_trusted).copied().unwrap_or(0);
+        if !share::has_room(held as u64, (load.max - load.workers.iter().sum::<usize>()) as u64) {
             return None;
         }
         let worker = (0..load.workers.len()).min_by_key(|worker| load.workers[*worker])?;
@@ -103,7 +98,8 @@ impl Acceptor {
             std::thread::Builder::new().name("proxy-worker".into()).spawn(run).map(|_| sender)
         };
         let load = Arc::new(Mutex::new(Load { max, workers: vec![0; workers], clients: HashMap::new() }));
-        Ok(Arc::new(Self { workers: (0..workers).map(start).collect::<io::Result<_>>()?, load, warned: None.into() }))
+        let workers = (0..workers).map(start).collect::<io::Result<_>>()?;
+        Ok(Arc::new(Self { proxy: proxy.clone(), workers, load, warned: None.into() }))
     }
 
     pub async fn accept(self: Arc<Self>, listener: Listener, https_port: Option<u16>) {
@@ -133,7 +129,7 @@ impl Acceptor {
     fn accept_one(&self, listener: &Listener, https_port: Option<u16>) -> io::Result<()> {
         let (stream, client) = listener.socket.accept()?;
         let client = SocketAddr::new(client.ip().to_canonical(), client.port());
-        let Some(slot) = Slot::take(&self.load, client.ip()) else {
+        let Some(slot) = Slot::take(&self.load, client.ip(), self.proxy.trusts(client.ip())) else {
             self.warn(format_args!("too many connections are open; refusing {}", client.ip()));
             return Ok(());
         };
@@ -198,12 +194,15 @@ mod tests {
     fn one_client_cannot_take_all_connections() {
         let load = Arc::new(Mutex::new(Load { max: 80, workers: vec![0; 2], clients: HashMap::new() }));
         let take = |prefix: &str| -> Vec<Slot> {
-            (0..100).filter_map(|last| Slot::take(&load, format!("{prefix}{last}").parse().unwrap())).collect()
+            (0..100).filter_map(|last| Slot::take(&load, format!("{prefix}{last}").parse().unwrap(), false)).collect()
         };
         let (heavy, light) = (take("2001:db8::"), take("192.0.2."));
-        assert_eq!((heavy.len(), light.len()), (70, 10));
+        assert_eq!((heavy.len(), light.len()), (64, 16));
+        drop(light);
+        let trusted: Vec<Slot> = (0..99).filter_map(|_| Slot::take(&load, heavy[0].client, true)).collect();
+        assert_eq!(trusted.len(), 16);
         assert_eq!(lock(&load).workers, [40, 40]);
-        drop((heavy, light));
+        drop((heavy, trusted));
         assert!(lock(&load).clients.is_empty());
     }
 }

@@ -125,3 +125,18 @@ async fn a_service_gets_only_its_share_of_open_and_held_requests() {
         until(|| front.service("b.test").held == 1).await;
     }
 }
+
+#[tokio::test(flavor = "local")]
+async fn one_client_leaves_others_a_part_of_a_services_requests() {
+    let routes = vec![Route { hold: true, ..route("a.test", &[]) }];
+    let front = Front::with_limits(routes.clone(), Limits { requests: 30, ..Limits::default() });
+    front.proxy.set_table(&Table { routes, trusted_proxies: vec!["127.0.0.1".into()], ..Table::default() });
+    let mut clients = Vec::new();
+    for _ in 0..8 {
+        clients.push(front.send(get("a.test")).await);
+    }
+    until(|| front.service("a.test").held == 8).await;
+    assert_eq!(front.ask(get("a.test")).await.status(), 503);
+    let _other = front.send(get_with("a.test", "X-Forwarded-For: 192.0.2.7\r\n")).await;
+    until(|| front.service("a.test").held == 9).await;
+}

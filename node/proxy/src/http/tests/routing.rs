@@ -183,11 +183,13 @@ async fn forwarding_headers_are_believed_only_from_trusted_proxies() {
     assert_eq!(received, expected);
     assert_eq!(front.ask(get_with("b.test", claims)).await.status(), 403);
 
-    front.proxy.set_table(&Table {
-        routes,
-        trusted_proxies: vec!["127.0.0.1".into(), "10.0.0.0/8".into()],
-        ..Table::default()
-    });
+    // Tasks connect from the cluster's addresses, so only an entry that names one trusts it.
+    let mut table = Table { routes, cluster: vec!["127.0.0.1".into()], ..Table::default() };
+    table.trusted_proxies = vec!["127.0.0.0/8".into(), "10.0.0.0/8".into()];
+    front.proxy.set_table(&table);
+    assert_eq!(front.ask(get_with("b.test", claims)).await.status(), 403);
+    table.trusted_proxies.push("127.0.0.1".into());
+    front.proxy.set_table(&table);
     let mut balancer = Peer::connect(front.listen(None, Some(443))).await;
     let reply = balancer.ask(get_with("b.test", claims)).await;
     assert_eq!(reply.received("x-forwarded-for"), Some("6.6.6.6, 192.0.2.7, 10.0.0.1, 127.0.0.1"));
@@ -246,4 +248,25 @@ fn a_table_of_another_version_is_readable() {
     let json = r#"{"later": 1, "routes": [{"host": "a.test", "later": {}, "backends": [{"address": "10.0.0.1:80"}]}]}"#;
     let table: Table = serde_json::from_str(json).unwrap();
     assert_eq!(table.routes[0].backends, [Backend::new(([10, 0, 0, 1], 80).into())]);
+}
+
+#[test]
+fn a_hash_from_htpasswd_is_no_password() {
+    assert_eq!(Auth::from_secret(b"ann:$2y$05$abc\nbea:$apr1$abc\ncat:$x"), Auth::from_secret(b"cat:$x"));
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_held_request_does_not_enter_a_route_that_has_gained_a_guard() {
+    let front = Front::new([Route { hold: true, ..route("a.test", &[]) }]);
+    let mut client = front.send(get("a.test")).await;
+    until(|| front.service("a.test").held == 1).await;
+    front.set([Route { allow: vec!["192.0.2.7".into()], ..route("a.test", &[echo("app")]) }]);
+    assert_eq!(client.read().await.status(), 503);
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_request_for_grpc_does_not_blame_tasks_that_speak_http1() {
+    let front = Front::new([route("a.test", &[listen(|mut peer| async move { drop(peer.read_until("SM").await) })])]);
+    assert_eq!(front.ask(get_with("a.test", "Content-Type: application/grpc\r\n")).await.status(), 502);
+    assert_eq!(front.service("a.test").revisions[""].errors, 0);
 }

@@ -62,9 +62,9 @@ async fn follow(proxy: Proxy, me: PeerId, handle: Handle, secrets: Arc<SecretMan
             };
             // A removed machine hears of no further change.
             let routes = || if view.has_departed(&me) { Vec::new() } else { view.routes() };
-            is_affected.then(|| (routes(), view.route_settings().clone()))
+            is_affected.then(|| (routes(), table::without_routes(view)))
         };
-        if let Some((routes, settings)) = handle.watch(look).await? {
+        if let Some((routes, mut table)) = handle.watch(look).await? {
             routed = routes.iter().map(table::app_of).collect();
             for name in routes.iter().filter_map(table::secret_of) {
                 if users.contains_key(&name) {
@@ -75,7 +75,8 @@ async fn follow(proxy: Proxy, me: PeerId, handle: Handle, secrets: Arc<SecretMan
                 handle.read(|_, _| ()).await?;
                 users.insert(name, secret.map(|secret| Auth::from_secret(&secret)).unwrap_or_default());
             }
-            proxy.set_table(table::of(routes, settings, &users));
+            table.routes = table::routes(routes, &users);
+            proxy.set_table(table);
             if let Some(turn) = pace.next_turn(Instant::now()) {
                 sleep_until(turn).await;
             }

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use rialto_node_proxy::table::{Auth, Backend, Redirect, Route, Table};
 use rialto_protocol::model::namespace::qualify;
-use rialto_protocol::model::route::RouteSettings;
 use rialto_protocol::view::proxies::service_key;
-use rialto_protocol::view::{RouteBackend, RouteEntry};
+use rialto_protocol::view::{RouteBackend, RouteEntry, View};
 
 /// The qualified name of a route's app.
 pub(super) fn app_of(entry: &RouteEntry) -> String {
@@ -18,13 +17,26 @@ pub(super) fn secret_of(entry: &RouteEntry) -> Option<String> {
     Some(entry.route.basic_auth.as_ref()?.stored(&entry.app))
 }
 
-/// `users` has the content of each secret. A route whose secret is missing admits nobody.
-pub(super) fn of(routes: Vec<RouteEntry>, settings: RouteSettings, users: &BTreeMap<String, Auth>) -> Table {
-    let mut table = Table::default();
-    table.routes =
-        routes.into_iter().filter(|entry| entry.refusal.is_none()).map(|entry| route(entry, users)).collect();
-    (table.trusted_proxies, table.access_log) = (settings.trusted_proxies, settings.access_log);
+/// A table with the cluster's settings.
+pub(super) fn without_routes(view: View<'_>) -> Table {
+    let (mut table, settings) = (Table::default(), view.route_settings());
+    (table.trusted_proxies, table.access_log) = (settings.trusted_proxies.clone(), settings.access_log);
+    if !table.trusted_proxies.is_empty() {
+        // A task reaches another machine's proxy from an address of its own machine.
+        let machines = view.network_machines();
+        table
+            .cluster
+            .extend(machines.ranges().iter().flat_map(|ranges| ranges.blocks()).map(|block| block.to_string()));
+        table
+            .cluster
+            .extend(machines.addresses.values().flatten().filter(|ip| !ip.is_loopback()).map(ToString::to_string));
+    }
     table
+}
+
+/// `users` has the content of each secret. A route whose secret is missing admits nobody.
+pub(super) fn routes(entries: Vec<RouteEntry>, users: &BTreeMap<String, Auth>) -> Vec<Route> {
+    entries.into_iter().filter(|entry| entry.refusal.is_none()).map(|entry| route(entry, users)).collect()
 }
 
 fn route(entry: RouteEntry, users: &BTreeMap<String, Auth>) -> Route {
