@@ -4,7 +4,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 /// Each module and its released target. A module comes before the crate that contains it.
-const TARGETS: [(&str, &str); 21] = [
+const TARGETS: [(&str, &str); 23] = [
     ("rialto_node_api::backup", "rialto_node::backup"),
     ("rialto_node_api::certificates", "rialto_node::certificates"),
     ("rialto_node_api", "rialto_node::api"),
@@ -23,6 +23,8 @@ const TARGETS: [(&str, &str); 21] = [
     ("rialto_node_images", "rialto_node::executor::images"),
     ("rialto_node_mesh", "rialto_node::mesh"),
     ("rialto_node_network", "rialto_node::executor::network"),
+    ("rialto_node_acme", "rialto_node::acme"),
+    ("rialto_node_floating", "rialto_node::floating"),
     ("rialto_node_proxy", "rialto_node::proxy"),
     ("rialto_node_task::transfer", "rialto_node::executor::transfer"),
     ("rialto_node_task", "rialto_node::executor::task"),
