@@ -8,6 +8,7 @@ use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::app::NAMESPACE;
+use crate::model::policy::HOST_NETWORK;
 use crate::model::route::{AUTO, Route, RouteRefusal, RouteSettings};
 use crate::model::{ClaimState, Health, Mode, ServiceSpec, Subnet};
 use crate::steward::array;
@@ -90,11 +91,6 @@ impl<'a> View<'a> {
     /// Whether any app has a route.
     pub fn has_routes(&self) -> bool {
         !self.brain.state().routed_apps().is_empty()
-    }
-
-    /// Whether an app exists and has a route. The tasks of other apps never affect [`View::routes`].
-    pub fn is_routed(&self, app: &AppId) -> bool {
-        self.brain.state().routed_apps().contains_key(app)
     }
 
     /// The routes of all namespaces, by app and service. Apps without routes cost nothing.
@@ -213,14 +209,24 @@ impl<'a> View<'a> {
         self.brain.index().slots(app, service).into_iter().flat_map(|slots| slots.values()).flatten()
     }
 
-    /// The address at which a task listens. Two machines can choose one subnet in a partition, and afterwards its
-    /// addresses lead to the tasks of the machine that keeps it.
+    /// The address at which a task listens.
     fn backend_address(&self, entry: &ClaimEntry) -> Option<IpAddr> {
         let (address, is_own) = self.task_address(entry)?;
         address.parse().ok().filter(|address| match address {
+            // Two machines can choose one subnet in a partition. Its addresses then lead to the one that keeps it.
             IpAddr::V4(address) if is_own => self.brain.index().owner_of(Subnet::of(*address)) == Some(entry.owner),
-            _ => true,
+            _ => self.listens_on_machine(entry) == Some(true),
         })
+    }
+
+    /// Whether a task without an address is on its machine's network, and may be. A task of an earlier revision may
+    /// have no network at all, and then has no ports. A route to it would lead to any port of the machine.
+    fn listens_on_machine(&self, entry: &ClaimEntry) -> Option<bool> {
+        let index = self.brain.index();
+        let owner = &entry.claim.network_of.map_or(Some(entry), |owner| index.find(&entry.owner, &owner))?.claim;
+        let revision = self.brain.documents().get(&owner.task.app)?.revisions.get(&owner.task.service);
+        let is_attached = !owner.ports.is_empty() || revision == Some(&owner.revision);
+        Some(is_attached && index.namespaces.get(&owner.task.app.namespace)?.policy.allows(HOST_NETWORK))
     }
 
     /// Why a service has no ready task.

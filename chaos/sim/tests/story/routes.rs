@@ -4,8 +4,9 @@ use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
+use rialto_protocol::model::namespace::Namespace;
 use rialto_protocol::model::route::RouteRefusal;
-use rialto_protocol::model::{AppSpec, Health, PortSpec, RolloutCommand, ServiceSpec};
+use rialto_protocol::model::{AppSpec, Health, NetworkMode, PortSpec, RolloutCommand, ServiceSpec};
 use rialto_protocol::view::{Availability, RouteEntry};
 use rialto_sim::invariants::ROUTES;
 use rialto_sim::oracle::AppEdit;
@@ -146,6 +147,9 @@ fn an_automatic_name_needs_only_the_cluster_domain_and_cannot_be_taken() {
     cluster.world.set_cluster_domain(0, "Test.");
     cluster.run(1_000);
     assert!(deploy(&mut cluster, "west/late/web", at("web-blog-east.test")).unwrap_err().contains("reserved"));
+    // The name was not reserved when the other namespace claimed it.
+    assert!(deploy(&mut cluster, "east/shop/web", at("auto")).unwrap_err().contains("another namespace"));
+    ask(&mut cluster, "west", |change| AppEdit::Remove.request(change, "early")).unwrap();
     deploy(&mut cluster, "east/shop/web", at("auto")).unwrap();
     assert_eq!(served(&cluster, 2), ["web-shop-east.test/ east/shop"]);
     cluster.world.set_cluster_domain(0, "");
@@ -164,6 +168,45 @@ fn routes_and_published_ports_of_the_proxy_exclude_each_other() {
     deploy(&mut cluster, "west/edge/traefik", at("b.test")).unwrap();
     assert!(deploy(&mut cluster, "east/edge/traefik", traefik.clone()).unwrap_err().contains("belongs to the proxy"));
     deploy(&mut cluster, "west/edge/traefik", traefik).unwrap();
+}
+
+#[test]
+fn a_route_leads_to_a_machine_only_for_a_task_on_its_network() {
+    let mut cluster = cluster();
+    let mut offline = service(2, 10);
+    offline.container.network.disabled = true;
+    deploy(&mut cluster, "east/shop/web", offline).unwrap();
+    cluster.wait("both tasks run", 30_000, |cluster| cluster.running("shop") == 2);
+    let mut local = ServiceSpec { network_mode: NetworkMode::Host, ..routed(2, 2379, &[("a.test", "/")]) };
+    local.rollout.canary = 1;
+    let revision = local.revision();
+    deploy(&mut cluster, "east/shop/web", local).unwrap();
+    let revisions = |cluster: &TestCluster| Vec::from_iter(only_route(cluster).backends.iter().map(|one| one.revision));
+    cluster.wait("the canary is ready", 30_000, |cluster| revisions(cluster).contains(&revision));
+    assert!(revisions(&cluster) == [revision] && cluster.running("shop") >= 2);
+    let mut confined = Namespace::new("east");
+    confined.policy.domains = Some(vec!["test".into()]);
+    cluster.world.call(0, Request::SetNamespace(confined)).unwrap().unwrap();
+    assert!(revisions(&cluster).is_empty());
+}
+
+#[test]
+fn the_routes_of_a_host_and_of_a_namespace_are_limited() {
+    let mut cluster = cluster();
+    let names: Vec<(String, String)> = (0..64).map(|n| (format!("h{n}.test"), format!("/{n}"))).collect();
+    let mut deploy_many = |app: &str, services: usize, host: Option<&str>| {
+        let service = |number: usize| {
+            let addresses = names.iter().map(|(name, path)| (host.unwrap_or(name), format!("/{app}{number}{path}")));
+            let addresses: Vec<_> = addresses.collect();
+            let addresses: Vec<_> = addresses.iter().map(|(host, path)| (*host, path.as_str())).collect();
+            (format!("s{number}"), routed(0, 80, &addresses))
+        };
+        let spec = AppSpec { services: (0..services).map(service).collect(), single_run: false };
+        ask(&mut cluster, "east", |change| AppEdit::Deploy(spec).request(change, app))
+    };
+    deploy_many("full", 4, Some("a.test")).unwrap();
+    assert!(deploy_many("more", 1, Some("a.test")).unwrap_err().contains("a.test can have at most 256"));
+    assert!(deploy_many("wide", 61, None).unwrap_err().contains("at most 4096 routes"));
 }
 
 #[test]

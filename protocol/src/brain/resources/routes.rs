@@ -1,7 +1,7 @@
 //! Checks the routes of a deploy against the other apps, gives them their histories, and stores the cluster's settings
 //! for routes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::codec::encode;
 use crate::base::ids::AppId;
@@ -17,6 +17,9 @@ use crate::wire::PROTOCOL_POOL;
 
 /// The maximum number of earlier revisions whose ports a route remembers.
 const EARLIER_PORTS_MAX: usize = 8;
+/// The maximum number of a namespace's routes, and of those with one host. They bound the work of every peer.
+const NAMESPACE_ROUTES_MAX: usize = 4_096;
+const HOST_ROUTES_MAX: usize = 256;
 
 /// Changes the cluster's settings for routes, and replies once that is durable.
 pub(in crate::brain) fn change_route_settings(env: &mut Env, request: u64, user: &str, change: RouteSettingsChange) {
@@ -44,6 +47,7 @@ pub(in crate::brain) fn check_routes(env: &Env, app: &AppId, spec: &AppSpec) -> 
     if let Some((_, message)) = spec.repeated_route() {
         return Err(RequestError::Invalid(message));
     }
+    check_counts(env, app, spec)?;
     for (name, _, route) in spec.routes() {
         let Some(refusal) = refusal(env, app, name, route) else { continue };
         let message = format!("cannot use the route {} of {name}: {refusal}", route.address());
@@ -53,19 +57,36 @@ pub(in crate::brain) fn check_routes(env: &Env, app: &AppId, spec: &AppSpec) -> 
     proxy_port_clash(env, app, spec).map_or(Ok(()), |message| Err(RequestError::Invalid(message)))
 }
 
+fn check_counts(env: &Env, app: &AppId, spec: &AppSpec) -> Result<(), RequestError> {
+    let mut own: BTreeMap<&str, usize> = BTreeMap::new();
+    spec.routes().for_each(|(.., route)| *own.entry(&route.host).or_default() += 1);
+    let is_neighbour = |other: &AppId| other.namespace == app.namespace && other != app;
+    let others = env.state.routed_apps().iter().filter(|(other, _)| is_neighbour(other));
+    if !own.is_empty()
+        && others.flat_map(|(_, other)| other.routes()).chain(spec.routes()).count() > NAMESPACE_ROUTES_MAX
+    {
+        let message =
+            format!("a namespace can have at most {NAMESPACE_ROUTES_MAX} routes; a wildcard can replace many");
+        return Err(RequestError::Denied(message));
+    }
+    // Each service has its own automatic name.
+    own.remove(AUTO);
+    for (host, count) in own {
+        if count + env.state.contenders(host).filter(|one| is_neighbour(&one.app)).count() > HOST_ROUTES_MAX {
+            return Err(RequestError::Denied(format!("{host} can have at most {HOST_ROUTES_MAX} routes")));
+        }
+    }
+    Ok(())
+}
+
 fn refusal(env: &Env, app: &AppId, service: &str, route: &Route) -> Option<RouteRefusal> {
     let Some(host) = env.state.route_host(app, service, route) else { return Some(RouteRefusal::NoClusterDomain) };
     if let Some(refusal) = env.state.domain_refusal(app, route) {
         return Some(refusal);
     }
-    if route.host == AUTO {
-        // An automatic name displaces the routes that state it, so only another automatic name is in its way.
-        let first = env.state.contenders(&host).next().filter(|one| one.is_auto);
-        return first.filter(|one| one.app.namespace != app.namespace).map(|_| RouteRefusal::HostTaken);
-    }
     let is_other = |name: &str| name != app.namespace && env.state.index().namespaces.get(name).is_some();
     let is_reserved = env.state.label_in_cluster_domain(&host).is_some_and(|label| may_be_auto_label(label, is_other));
-    if is_reserved && !env.state.contenders(&host).any(|one| one.app.namespace == app.namespace) {
+    if is_reserved && route.host != AUTO && !env.state.contenders(&host).any(|one| one.app.namespace == app.namespace) {
         return Some(RouteRefusal::Reserved);
     }
     match env.state.route_holder(&app.namespace, &host, &route.path) {

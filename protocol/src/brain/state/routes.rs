@@ -153,10 +153,15 @@ impl State {
         (self.route_settings().settings.domain.as_deref() == Some(parent)).then_some(label)
     }
 
-    /// All routes with this host: first those whose automatic name it is, and then the others, oldest first.
-    pub(crate) fn contenders(&self, host: &str) -> impl Iterator<Item = &Contender> + Clone + use<'_> {
+    /// The routes whose automatic name a host is, and those that state it. Each list has the oldest first.
+    fn contender_lists(&self, host: &str) -> impl Iterator<Item = &Vec<Contender>> + Clone + use<'_> {
         let auto = self.label_in_cluster_domain(host).and_then(|label| self.routes.hosts.get(&host[..=label.len()]));
-        auto.into_iter().chain(self.routes.hosts.get(host)).flatten()
+        auto.into_iter().chain(self.routes.hosts.get(host))
+    }
+
+    /// All routes with this host.
+    pub(crate) fn contenders(&self, host: &str) -> impl Iterator<Item = &Contender> + Clone + use<'_> {
+        self.contender_lists(host).flatten()
     }
 
     /// The refusal of a route whose host the namespace's policy does not cover.
@@ -183,13 +188,12 @@ impl State {
         path: &str,
     ) -> Result<Option<&Contender>, RouteRefusal> {
         let counts = |one: &&Contender| one.is_auto || self.allows_host(&one.app.namespace, host);
-        let all = self.contenders(host);
-        if all.clone().find(counts).is_some_and(|owner| owner.app.namespace != namespace) && !self.routes.ignores_owners
-        {
+        let owner = self.contender_lists(host).filter_map(|list| list.iter().find(counts)).min();
+        if owner.is_some_and(|owner| owner.app.namespace != namespace) && !self.routes.ignores_owners {
             return Err(RouteRefusal::HostTaken);
         }
-        let same = all.filter(|one| one.path == path && one.app.namespace == namespace).filter(counts);
-        Ok(same.min_by_key(|one| (!one.is_auto, one.path_since)))
+        let same = self.contenders(host).filter(|one| one.path == path && one.app.namespace == namespace);
+        Ok(same.filter(counts).min_by_key(|one| one.path_since))
     }
 
     /// The ports to which the routes of a task's service lead.
