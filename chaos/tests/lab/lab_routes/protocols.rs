@@ -22,7 +22,7 @@ const APP: &str = "services:
 const ETCD: &str = "services:
   etcd:
     image: host
-    command: [etcd, --data-dir=/tmp/etcd, --listen-client-urls=http://0.0.0.0:2379, --advertise-client-urls=http://etcd.test]
+    command: [etcd, --data-dir=/tmp/etcd, --listen-client-urls=http://0.0.0.0:2379, --advertise-client-urls=http://etcd:2379]
     x-rialto: {routes: [{host: etcd.test, port: 2379}]}";
 
 const WEBSOCKET: &str = "const socket = new WebSocket('wss://shop.test/chat');
