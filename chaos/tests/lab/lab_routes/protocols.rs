@@ -147,7 +147,7 @@ fn the_traffic_of_all_machines_is_summed(lab: &Lab, client: &Client) {
         (format!(r#"rialto_route_responses_total{{{labels},class="4xx"}}"#), 0.0),
         (format!(r#"rialto_route_responses_total{{{labels},class="5xx"}}"#), rounds),
         (format!("rialto_route_duration_seconds_count{{{labels}}}"), 2.0 * rounds),
-        ("rialto_proxy_up".into(), 1.0),
+        ("rialto_proxy_up{}".into(), 1.0),
     ] {
         assert_eq!(metrics.get(&name), Some(&expected), "{name} in {metrics:?}");
     }
