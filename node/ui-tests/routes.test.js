@@ -23,9 +23,8 @@ test("a viewer sees the routes, and an app links to its URLs", async (t) => {
   const { page } = await open(t, { role: "viewer", path: "/routes" });
   const row = (/** @type {string} */ url) => page.getByRole("row").filter({ hasText: url });
   const served = page.getByRole("row").filter({ has: page.getByRole("link", { name: "https://site.test" }) });
-  await served.getByText("1 ready").waitFor();
-  assert.match(await served.innerText(), /site\.web\s+1 ready\s+cluster\s+0\/s/);
-  assert.match(await row("https://site.example.com").innerText(), /redirect\s+\S+<b\/id=hostile>.*ACME/s);
+  await until(async () => /site\.web\s+1 ready\s+cluster\s+0\/s/.test(await served.innerText()));
+  assert.match(await row("https://site.example.com").innerText(), /redirect\s+to \S+<b\/id=hostile>.*ACME/s);
   assert.equal(await row("https://*.site.test").getByRole("link", { name: "https:" }).count(), 0);
 
   await served.getByRole("link", { name: "site.web" }).click();
@@ -36,5 +35,5 @@ test("a viewer sees the routes, and an app links to its URLs", async (t) => {
   await served.getByText("stopped").waitFor();
   await rialto(["rm", "--yes", "site"]);
   await page.keyboard.type("gr");
-  await until(() => page.getByText("No routes").isVisible());
+  await page.getByText("No routes").waitFor();
 });

@@ -1,6 +1,7 @@
 // The columns that describe a route, for the list of routes and for an app's page.
 
 import { h } from "../core/dom.js";
+import { prose } from "../core/states.js";
 import { badge, time } from "../core/widgets.js";
 import { detail } from "./tasks.js";
 import { serviceLinks } from "./users.js";
@@ -20,7 +21,7 @@ function address({ url, host, state }) {
 function state({ state, ready_tasks: ready, reason }) {
   const shown =
     state === "ready" ? badge(`${ready} ready`, "ok") : badge(state, state === "refused" ? "bad" : undefined);
-  return [shown, reason && detail(reason)];
+  return [shown, reason && detail(prose(reason))];
 }
 
 /** @param {Api.RouteRow} row */
@@ -30,7 +31,7 @@ function certificate({ certificate }) {
   return [
     problem ? badge(source, "warn") : source,
     expiry && detail(["expires ", time(expiry)]),
-    problem && detail(problem),
+    problem && detail(prose(problem)),
   ];
 }
 

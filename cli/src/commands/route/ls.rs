@@ -79,6 +79,7 @@ fn certificate(certificate: &RouteCertificate, now: u64) -> String {
     let expiry = certificate.expires_at.as_ref().and_then(|at| at.parse::<Timestamp>().ok());
     let state = match expiry.map(|at| u64::try_from(at.as_millisecond()).unwrap_or(0).saturating_sub(now)) {
         None if certificate.problem.is_some() => "missing".into(),
+        None if certificate.source == "cluster" => return certificate.source.clone(),
         None => "pending".into(),
         Some(0) => "expired".into(),
         Some(left_ms) => format!("{} left", human::seconds(left_ms / 1_000)),
@@ -121,6 +122,7 @@ mod tests {
     #[test]
     fn a_certificate_shows_its_state_and_the_cause_of_a_failure() {
         for (certificate, expected) in [
+            (json!({"source": "cluster"}), "cluster|0|-|-|-|"),
             (json!({"source": "acme"}), "acme, pending|0|-|-|-|"),
             (json!({"source": "acme", "problem": "refused"}), "acme, missing|0|-|-|-|refused"),
             (json!({"source": "secret", "expires_at": "2025-01-01T00:00:00Z"}), "secret, expired|0|-|-|-|"),
