@@ -21,7 +21,8 @@ impl View<'_> {
 
     /// Describes a service's policy and, on its steward, the measured load and any reason to keep the size.
     pub(super) fn explain_autoscale(&self, app: &AppId, service: &str) -> Option<String> {
-        let (policy, size) = steward::autoscaling(&self.brain.env, app, service)?;
+        let autoscaling = steward::autoscaling(&self.brain.env, app, service);
+        let (policy, size) = autoscaling.filter(|(policy, _)| (policy.min, policy.max) != (0, 1))?;
         let cpu = (policy.cpu_percent > 0).then(|| format!("{}% of the reserved CPU", policy.cpu_percent));
         let requests = policy.requests.map(|requests| format!("{requests} concurrent requests for each task"));
         let (min, max, target) =
@@ -32,7 +33,8 @@ impl View<'_> {
         }
         let load = self.brain.steward.cpu_load(&self.brain.env, app, service, size);
         if policy.requests.is_some() {
-            let open = self.brain.steward.open_requests_milli(&self.brain.env, app, service).div_ceil(1_000);
+            let open =
+                self.brain.steward.open_requests_milli(&self.brain.env, app, service).saturating_add(500) / 1_000;
             text += &format!("; {open} requests are open");
         }
         text += &match load.percent() {

@@ -210,6 +210,20 @@ mod tests {
     }
 
     #[test]
+    fn the_options_that_depend_on_requests_need_protocol_4() {
+        for (feature, fields) in [
+            ("min: 0", r#""autoscale":{"min":0,"max":1,"cpu_percent":80}"#),
+            ("requests", r#""autoscale":{"min":1,"max":2,"cpu_percent":0,"requests":5}"#),
+            ("canary_share", r#""metadata":{"options":{"canary_share":10}}"#),
+            ("error_limit", r#""metadata":{"options":{"error_limit":{"rate_ppm":1,"min_requests":1}}}"#),
+        ] {
+            let service = serde_json::from_str(&format!(r#"{{"image":"web",{fields}}}"#)).unwrap();
+            let required = required_protocol("shop", &app(service)).unwrap();
+            assert!(required.protocol == PROTOCOL_POOL && required.feature.ends_with(feature), "{required:?}");
+        }
+    }
+
+    #[test]
     fn each_fallback_removes_its_feature() {
         let mut service = ServiceSpec::default();
         let socket = Bind { host: "/var/run/docker.sock".into(), path: "/docker.sock".into(), ..Bind::default() };

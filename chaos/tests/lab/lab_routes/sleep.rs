@@ -15,7 +15,7 @@ const SHOP: &str = "services:
     depends_on: {db: {condition: service_healthy}}
     x-rialto:
       routes: [{host: shop.test, port: 8000, plain_http: true}]
-      autoscale: {min: 0, max: 2, idle: 3s}
+      autoscale: {min: 0, max: 1, idle: 3s}
       drain: 0s
   db:
     <<: *backend
@@ -54,10 +54,6 @@ fn a_service_sleeps_and_wakes_and_a_bad_canary_is_rolled_back() {
     let (one, other) = (lab.machine(0), lab.machine(1));
     let client = Client::new(&lab, 0);
     deploy(&lab, "shop", SHOP);
-    // A stream keeps both services awake.
-    client.until_status(other.address(), "http://shop.test/", 200);
-    let (streaming, address) = (client.clone(), other.address());
-    let stream = std::thread::spawn(move || streaming.send(address, "http://shop.test/events", &["--max-time", "6"]));
     let write =
         || one.done(&["exec", "shop.db", "sh", "-c", "echo kept >/data/file"]).map_err(|error| error.to_string());
     let wake = || client.get(other.address(), "http://shop.test/").map(drop);
@@ -71,7 +67,6 @@ fn a_service_sleeps_and_wakes_and_a_bad_canary_is_rolled_back() {
         if status.contains("5xx") && status.contains("done") { Ok(()) } else { Err(status) }
     };
     until("the rollback", 4 * TIMEOUT, is_rolled_back).unwrap();
-    assert!(stream.join().unwrap().is_err(), "only its time limit ends the stream");
 
     await_sleep(one, "shop", 2);
     for command in [&["start", "shop"][..], &["wait", "shop"], &["explain", "shop"], &["status"], &["app", "ls"]] {

@@ -89,9 +89,13 @@ impl Steward {
         }
         if let Some(target) = policy.requests {
             let open = self.open_requests_milli(env, app, service);
-            let (measured, used) = (cpu.started.len() as u32, open / u64::from(target.max(1)));
+            // Proxies measure in whole ms, so a load of exactly N tasks can seem slightly higher.
+            let (measured, used) = (cpu.started.len() as u32, (open - open / 200) / u64::from(target.max(1)));
             let size = Load { measured, used, ..cpu }.recommend(&Autoscale { cpu_percent: 100, ..*policy }, size);
-            wanted.push((size, format!("{} open requests, target {target} for each task", open.div_ceil(1_000))));
+            wanted.push((
+                size,
+                format!("{} open requests, target {target} for each task", open.saturating_add(500) / 1_000),
+            ));
         }
         let (sizes, loads): (Vec<u32>, Vec<String>) = wanted.into_iter().unzip();
         (sizes.into_iter().max().unwrap_or(size), loads.join("; "))
