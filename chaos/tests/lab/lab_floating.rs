@@ -154,10 +154,10 @@ fn a_floating_address_outlives_its_machine() {
     assert_eq!(shell(lab.machine(fourth), &format!("ip addr show to {address}")), "");
     let last = lab.machine(fifth);
     wait_for_output("the failure", last, &["status"], |output| output.stdout.contains("status: 1: no credentials"));
-    std::fs::write(script.with_extension("new"), format!(r#"echo "$@" >{}"#, moves.display())).unwrap();
+    std::fs::write(script.with_extension("new"), format!(r#"echo "$@" >>{}"#, moves.display())).unwrap();
     std::fs::rename(script.with_extension("new"), &script).unwrap();
     settled(&lab, fifth, fifth, 0);
-    assert_eq!(std::fs::read_to_string(moves).unwrap(), format!("{address} {}\n", last.name()));
+    assert!(std::fs::read_to_string(moves).unwrap().starts_with(&format!("{address} {}\n", last.name())));
 
     last.done(&["address", "rm", &address]).unwrap();
     let is_gone = || {

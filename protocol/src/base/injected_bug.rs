@@ -134,8 +134,6 @@ pub enum SleepBug {
 pub enum FloatingBug {
     /// A holder keeps the address although another machine has taken it.
     NeverGiveWay,
-    /// A holder gives way without raising its term, so the remaining one does not draw the traffic back.
-    GiveWaySilently,
 }
 
 // Names of release 0a461c7.

@@ -25,6 +25,9 @@ const RENEW_MS: u64 = 3_000;
 const IDLE_MS: u64 = 1_000;
 /// The time for records to arrive before a command runs, after a start or a conflict, in ms.
 const SETTLE_MS: u64 = 3_000;
+/// The times after the loss of a machine at which the holder repeats its command, in ms. That machine may only be cut
+/// off, and run its own command. The second time allows for a slow one.
+const REPEATS_MS: [u64; 2] = [10_000, 50_000];
 /// An ailment counts once it has lasted this long, in ms. A proxy that is still starting therefore moves nothing.
 const AILING_MS: u64 = 5_000;
 /// How long a holder counts as outnumbered after a partition has healed, in ms.
@@ -61,6 +64,8 @@ pub struct Survey {
     pub(crate) is_draining: bool,
     /// Whether this peer reaches fewer than half of the machines.
     pub(crate) is_outnumbered: bool,
+    /// The number of machines that are down.
+    pub(crate) down: usize,
     /// The highest term of the other machines.
     pub(crate) highest_term: u64,
     /// The strongest claim of another machine, which may be down.
@@ -119,6 +124,9 @@ pub struct Keeper {
     retry_ms: u64,
     ailing_from_ms: Option<u64>,
     outnumbered_until_ms: u64,
+    down: usize,
+    /// The times at which the holder still has to repeat its command.
+    repeats_ms: Vec<u64>,
     bug: Option<FloatingBug>,
 }
 
@@ -155,6 +163,9 @@ impl Keeper {
                 if host.has_address { Action::Release } else { Action::End }
             }
         };
+        if self.action == Action::Take {
+            self.repeats_ms.retain(|at_ms| *at_ms > survey.now_ms);
+        }
         self.action
     }
 
@@ -190,6 +201,7 @@ impl Keeper {
             (self.report.failures, self.report.failure) = (own.failures, own.failure);
         }
         self.ailing_from_ms = own.ailment.map(|_| survey.now_ms);
+        self.down = survey.down;
         self.outnumbered_until_ms = if own.outnumbered { survey.now_ms + OUTNUMBERED_MS } else { 0 };
         self.retry_ms = if host.uses_command { survey.now_ms + SETTLE_MS } else { 0 };
     }
@@ -198,6 +210,9 @@ impl Keeper {
         let now_ms = survey.now_ms;
         if survey.is_outnumbered {
             self.outnumbered_until_ms = now_ms + OUTNUMBERED_MS;
+        }
+        if std::mem::replace(&mut self.down, survey.down) < survey.down && host.uses_command {
+            self.repeats_ms = REPEATS_MS.map(|ms| now_ms + ms).into();
         }
         if now_ms >= self.retry_ms + PAUSE_MAX_MS {
             (self.report.failures, self.report.failure) = (0, None);
@@ -224,9 +239,8 @@ impl Keeper {
             if self.bug == Some(FloatingBug::NeverGiveWay) {
                 return Action::Renew;
             }
-            if self.bug != Some(FloatingBug::GiveWaySilently) {
-                self.raise_term(survey);
-            }
+            // The other holder then draws the traffic back.
+            self.raise_term(survey);
             self.retry_ms = self.retry_ms.max(now_ms + SETTLE_MS);
             return self.give_up(host);
         }
@@ -235,7 +249,8 @@ impl Keeper {
             return self.give_up(host);
         }
         let is_overtaken = survey.highest_term >= report.term && report.term < u64::MAX;
-        if (is_overtaken || report.failures > 0) && now_ms >= self.retry_ms {
+        let must_repeat = !survey.is_outnumbered && self.repeats_ms.first().is_some_and(|at_ms| *at_ms <= now_ms);
+        if (is_overtaken || must_repeat || report.failures > 0) && now_ms >= self.retry_ms {
             self.raise_term(survey);
             return Action::Take;
         }

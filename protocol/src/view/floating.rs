@@ -53,6 +53,7 @@ impl View<'_> {
             own: all.report(address, &me).cloned(),
             is_draining: self.is_machine_draining(&me),
             is_outnumbered: 2 * members.live_count() < members.known_count(),
+            down: members.known_count().saturating_sub(members.live_count()),
             highest_term: others().map(|(_, report)| report.term).max().unwrap_or(0),
             rival: strongest(others()).map(|(peer, report)| Rival {
                 term: report.term,
