@@ -109,7 +109,7 @@ impl<'a> View<'a> {
         planner.plan(ordered.filter_map(|(name, host)| self.need(name, host)).collect())
     }
 
-    /// False if all machines have `--https off`, as behind a load balancer that has the certificates.
+    /// False if all machines have `--https none`, as behind a load balancer that has the certificates.
     fn serves_https(&self) -> bool {
         let types = &self.brain.index().certificates.challenge_types;
         let mut members = self.brain.index().machines.keys().filter(|peer| !self.has_departed(peer));
@@ -256,6 +256,10 @@ impl<'a> View<'a> {
     fn with_expiry(&self, problem: Problem, held: Option<&CertificateFacts>) -> Problem {
         match (problem, held) {
             (Problem::Warning(text), Some(held)) => Problem::Warning(format!("it {}, and {text}", self.expiry(held))),
+            // No failure is recorded, but the renewal is long overdue.
+            (Problem::Note(text), Some(held)) if held.last_part(6) <= self.cluster_time() => {
+                self.with_expiry(Problem::Warning(text), Some(held))
+            }
             (problem, _) => problem,
         }
     }

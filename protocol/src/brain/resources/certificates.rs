@@ -114,10 +114,9 @@ fn end(env: &mut Env, at: u64, host: &str, how: OrderEnd) -> Option<String> {
     let Running { began_at, challenge, .. } = own.running.take()?;
     let count = planner(env, env.cx.now().ms, at).map_or(0, |planner| planner.failures(host)).saturating_add(1);
     let version = env.state.index().certificates.setting().map_or(0, |setting| setting.version);
-    let machine = env.state.machine_name(&env.cx.me());
     let mut fail = |message: &str, is_challenge, refused_until| {
         let (message, ended_at) = (one_line(message), at);
-        let text = format!("{machine} failed to obtain a certificate for {host} with {challenge}: {message}");
+        let text = format!("cannot obtain a certificate for {host}: {message}");
         own.failure =
             Some(Failure { began_at, ended_at, count, version, challenge, is_challenge, refused_until, message });
         Some(text)
@@ -136,7 +135,7 @@ fn end(env: &mut Env, at: u64, host: &str, how: OrderEnd) -> Option<String> {
             (own.success, own.failure) = (Some(Success { began_at, challenge }), None);
             own.first_issued = if own.is_renewal { own.first_issued } else { Some(at) };
             let expiry = rfc3339(not_after);
-            Some(format!("{machine} obtained a certificate for {host} with {challenge}; it expires at {expiry}"))
+            Some(format!("obtained a certificate for {host} with {challenge}; it expires at {expiry}"))
         }
     };
     write(env, host, &own);
