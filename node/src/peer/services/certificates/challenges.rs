@@ -65,3 +65,55 @@ pub(super) fn for_proxy(answer: &ChallengeAnswer) -> Answer {
     let certificate = certificate.ok().map(|one| Certificate::new(one.chain, one.key));
     Answer::new(answer.host.clone(), Some(answer.key_authorization.clone()), certificate)
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use axum::http::{Request, Response};
+    use futures::FutureExt;
+    use futures::future::{BoxFuture, pending};
+    use rialto_node_api::CallError;
+    use rialto_node_driver::handle::Call;
+    use rialto_protocol::base::ids::PeerId;
+    use rialto_sim::test_cluster::TestCluster;
+    use tokio::sync::watch;
+
+    use super::*;
+
+    /// Machines of which only this one responds.
+    struct Ordering(PeerId);
+
+    impl Peers for Ordering {
+        fn call_within(
+            &self,
+            _: Duration,
+            peer: PeerId,
+            request: Request<Body>,
+        ) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
+            assert_eq!(request.uri(), "/v1/routes/challenges/shop.example.com");
+            let answers = r#"[{"host": "shop.example.com", "key_authorization": "token.thumbprint"}]"#;
+            if peer == self.0 { async move { Ok(Response::new(answers.into())) }.boxed() } else { pending().boxed() }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_machine_without_any_record_of_an_order_gets_its_answer() {
+        let machines = TestCluster::new(1, 5).world.machines;
+        let (calls, mut received) = mpsc::channel(1);
+        let handle = Handle::new(calls, watch::channel(Default::default()).1);
+        let brain = async {
+            while let Some(Call::Read(read)) = received.recv().await {
+                read(machines[0].brain.as_ref().unwrap(), Default::default());
+            }
+        };
+        let lookups = async {
+            for machine in &machines[1..] {
+                let found = find(&handle, &Ordering(machine.id), "shop.example.com").await.unwrap();
+                let answer = for_proxy(&found[0]);
+                assert!(answer.key_authorization.unwrap() == "token.thumbprint" && answer.certificate.is_some());
+            }
+            drop(handle);
+        };
+        tokio::join!(brain, lookups);
+    }
+}
