@@ -23,7 +23,16 @@ pub async fn run(program: &Path, arguments: [&str; 3], limit: Duration) -> Resul
         Error::publication(format!("the DNS command `{} {}` {cause}", program.display(), arguments[..2].join(" ")))
     };
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    // The daemon's own variables can hold a join token or a passphrase.
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"RIALTO_")) {
+        command.env_remove(name);
+    }
+    command
+        .args(arguments)
+        .env_remove("NOTIFY_SOCKET")
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
     let child = command.process_group(0).kill_on_drop(true).spawn();
     let mut child = child.map_err(|error| failed(format!("cannot start: {error}")))?;
 

@@ -96,8 +96,9 @@ impl Resolver {
             let found = answers(&self.servers, &parsed, RecordType::CNAME).await;
             let Some(RData::CNAME(target)) = found.first() else { break };
             let target = target.0.to_lowercase().to_ascii();
-            // The owner of the domain chooses the target, and it becomes the argument of a command.
-            if !target.strip_suffix('.').is_some_and(is_plain_name) {
+            // The owner of the domain chooses the target, which the operator's credentials then change. It must not be
+            // a name with other records.
+            if !target.starts_with("_acme-challenge.") || !target.strip_suffix('.').is_some_and(is_plain_name) {
                 break;
             }
             name = target;

@@ -30,9 +30,11 @@ async fn a_record_exists_until_it_is_removed_or_dropped() {
     };
     timeout(Duration::from_secs(60), removal).await.unwrap();
 
-    // The target of this alias starts with a hyphen.
+    // A label of this alias's target starts with a hyphen.
     let odd = "_acme-challenge.odd.example.com.";
     assert_eq!(resolver.follow_aliases(odd.into()).await, odd);
+    let to_apex = "_acme-challenge.apex.example.com.";
+    assert_eq!(resolver.follow_aliases(to_apex.into()).await, to_apex);
 }
 
 #[tokio::test]

@@ -198,7 +198,8 @@ impl Knot {
         );
         let zone = format!(
             "$TTL 60\n@ SOA ns admin 1 60 60 60 60\n@ NS ns\nns A {ip}\n\
-             _acme-challenge.alias CNAME delegated.challenges\n_acme-challenge.odd CNAME \\-rf\n"
+             _acme-challenge.alias CNAME _acme-challenge.delegated\n_acme-challenge.apex CNAME @\n\
+             _acme-challenge.odd CNAME _acme-challenge.\\-rf\n"
         );
         fs::write(folder.path().join("knot.conf"), settings).unwrap();
         fs::write(folder.path().join("zone"), zone).unwrap();
