@@ -102,7 +102,7 @@ impl<'a> View<'a> {
     }
 
     /// The other machines that are most likely to be ordering a host's certificate. This peer may not have received
-    /// the order, the route or even the ACME setting yet.
+    /// the order yet, and may lack either the route or the ACME setting.
     pub fn likely_orderers(&self, host: &str) -> Vec<PeerId> {
         let mut peers: Vec<PeerId> = match self.planner() {
             Some(planner) => {
@@ -110,7 +110,10 @@ impl<'a> View<'a> {
                 ranking.sort_by_key(|peer| Some(*peer) != running);
                 ranking
             }
-            None => self.brain.members().live().take(ASKED_MAX + 1).collect(),
+            None if self.certified_hosts().contains_key(host) => {
+                self.brain.members().live().take(ASKED_MAX + 1).collect()
+            }
+            None => Vec::new(),
         };
         peers.retain(|peer| *peer != self.brain.me() && !is_private(host));
         peers.truncate(ASKED_MAX);

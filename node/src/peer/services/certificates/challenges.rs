@@ -75,6 +75,8 @@ mod tests {
     use rialto_node_api::CallError;
     use rialto_node_driver::handle::Call;
     use rialto_protocol::base::ids::PeerId;
+    use rialto_protocol::event::ClientRequest;
+    use rialto_protocol::model::certificate::{AcmePolicy, CertificateChange};
     use rialto_sim::test_cluster::TestCluster;
     use tokio::sync::watch;
 
@@ -98,7 +100,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_machine_without_any_record_of_an_order_gets_its_answer() {
-        let machines = TestCluster::new(1, 5).world.machines;
+        let mut world = TestCluster::new(1, 5).world;
+        let policy = Some(AcmePolicy::new("https://ca.example/directory".into(), "ada@example.com".into(), None));
+        world.submit(0, 1, ClientRequest::Certificates(CertificateChange::Set { user: "ada".into(), policy }));
+        let machines = world.machines;
         let (calls, mut received) = mpsc::channel(1);
         let handle = Handle::new(calls, watch::channel(Default::default()).1);
         let brain = async {
