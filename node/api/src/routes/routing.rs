@@ -26,9 +26,10 @@ pub fn section() -> Section {
              and retries the failed orders.",
         ),
         delete("/v1/routes/acme", CLUSTER, certificates::disable_acme).about("Disable ACME. The certificates stay."),
-        get("/v1/routes/root", ANY_USER, certificates::root)
-            .for_peers()
-            .about("Get the certificate of the cluster's authority for private names. The first call creates it."),
+        get("/v1/routes/root", ANY_USER, certificates::root).for_peers().about(
+            "Get the certificate of the cluster's authority for private names. The first call creates it, if a route \
+             exists or the caller is a cluster administrator.",
+        ),
         get("/v1/routes/challenges/{host}", CLUSTER, certificates::challenges)
             .for_peers()
             .about("List the answers to a host's open challenges. Peers ask for those that they have not received."),

@@ -93,6 +93,14 @@ pub async fn root(
     if let Ok(Some(root)) = stored_root(&api).await {
         return api.answer_with(root).await;
     }
+    // The creation keeps older peers from joining, which a route has already done.
+    if !api.caller.is_cluster_admin
+        && !matches!(identity, Identity::Peer(_))
+        && !api.read(|view| view.has_routes()).await?
+    {
+        let problem = Problem::new(ErrorCode::Conflict, "the cluster has no authority for private names yet");
+        return Err(problem.hint("deploy a route, or ask a cluster administrator to run `rialto route root`"));
+    }
     let (keeper, machine) =
         api.read(|view| (view.certificate_keeper(), view.name_of(&view.certificate_keeper()))).await?;
     if keeper != api.me && !matches!(identity, Identity::Peer(_)) {

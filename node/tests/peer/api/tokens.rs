@@ -86,6 +86,14 @@ async fn forged_truncated_and_foreign_tokens_get_the_same_refusal() {
 }
 
 #[tokio::test]
+async fn a_viewer_cannot_create_the_authority_of_a_cluster_without_routes() {
+    let issuer = Issuer::found(&TestMesh::default(), 1, 4, &[]).await;
+    let token = issuer.token(user("viewer", &["default"])).await;
+    let (status, error) = get(&issuer.router, &token, "/v1/routes/root").await;
+    assert!(status == 409 && error["hint"].as_str().unwrap().contains("administrator"), "{error}");
+}
+
+#[tokio::test]
 async fn a_request_without_a_namespace_uses_the_only_one_of_its_token() {
     let issuer = Issuer::found(&TestMesh::default(), 1, 4, &["a", "b"]).await;
     let (one, both) = (issuer.token(user("deployer", &["a"])).await, issuer.token(user("admin", &["a", "b"])).await);

@@ -88,7 +88,7 @@ fn set(env: &mut Env, user: &str, policy: Option<AcmePolicy>) -> Result<(), Requ
     // As with the account's secret, the later of two concurrent changes wins.
     let setting = AcmeSetting { policy, version: old.version.saturating_add(1).max(env.cx.now().wall) };
     env.write_and_apply(Kind::ACME_SETTING, "", Some(encode(&setting)), Urgency::Now);
-    env.cx.note_here("certificate", "cluster", text);
+    env.cx.note_here("acme", "cluster", text);
     Ok(())
 }
 
