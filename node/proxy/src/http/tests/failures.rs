@@ -63,6 +63,8 @@ async fn an_idle_connection_that_the_task_closes_fails_no_request() {
     let front = Front::new([route("a.test", &[task.1])]);
     let (mut client, mut peer) = warm(&front, &task).await;
     for request in [post("body"), get("a.test"), post("body")] {
+        // Another test's child may have inherited the descriptor, and a close alone would then send nothing.
+        peer.0.shutdown().await.unwrap();
         drop(peer);
         client.write(&request).await;
         let received;
