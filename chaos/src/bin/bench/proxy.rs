@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ services:
   web:
     image: host
     command: [sh, -ec, 'echo \"$$CONFIG\" >/tmp/nginx.conf; exec PROGRAM -e stderr -c /tmp/nginx.conf']
+    volumes: ['PREFIX:PREFIX:ro']
     environment:
       CONFIG: |
         NGINX server { listen 8000 backlog=4096; return 200 BODY; } }
@@ -72,7 +73,7 @@ pub fn measure(results: &mut Results, lab: impl FnOnce() -> Result<Lab>, rounds:
         return Ok(());
     };
     let mut bench = Bench { lab: lab()?, backend: String::new(), servers: Vec::new() };
-    bench.deploy(&nginx.to_string_lossy())?;
+    bench.deploy(&nginx)?;
     let proxy = *bench.lab.machine(0).processes_named("rialto-proxy").first().context("no proxy runs")? as u32;
     let megabytes = || resident_bytes(proxy).map(|bytes| bytes as f64 / 1e6).context("the proxy has ended");
     results.add("memory (RSS) of an idle proxy", "MB", vec![megabytes()?], Target::AtMost(20.0));
@@ -150,10 +151,13 @@ impl Bench {
         Ok(run_within(self.lab.machine(1).inside("sh").args(["-ec", &self.expand(command)]), TIMEOUT)?.ok()?.stdout)
     }
 
-    fn deploy(&mut self, nginx: &str) -> Result<()> {
+    fn deploy(&mut self, nginx: &Path) -> Result<()> {
+        // The image `host` hides some directories.
+        let prefix = nginx.ancestors().nth(2).context("nginx has no prefix")?.to_string_lossy();
+        self.lab.set_flags(&["--allow", &format!("bind={prefix}")]);
         self.lab.found_with(1)?;
         let (file, machine) = (self.lab.folder().join("compose.yaml"), self.lab.machine(0));
-        fs::write(&file, self.expand(APP).replace("PROGRAM", nginx))?;
+        fs::write(&file, self.expand(APP).replace("PROGRAM", &nginx.to_string_lossy()).replace("PREFIX", &prefix))?;
         machine.done(&["deploy", "-f", &file.to_string_lossy()])?;
         let address: Ipv4Addr = machine.ps()?.pop().and_then(|task| task.address).context("no task runs")?.parse()?;
         self.backend = format!("{address}:8000");
@@ -170,8 +174,9 @@ impl Bench {
     fn serve(&mut self, program: &str, arguments: &str, config: &str, port: u16) -> Result<()> {
         let file = self.lab.folder().join(format!("{port}.conf"));
         fs::write(&file, self.expand(config))?;
-        let mut command = self.lab.machine(0).inside(program);
-        command.args(arguments.split(' ')).arg(file).env("HOME", self.lab.folder());
+        // The kernel divides the CPU among sessions, and Rialto's proxy has its own.
+        let mut command = self.lab.machine(0).inside("setsid");
+        command.arg(program).args(arguments.split(' ')).arg(file).env("HOME", self.lab.folder());
         self.servers.push(command.stderr(fs::File::create(self.lab.folder().join(format!("{port}.log")))?).spawn()?);
         self.wait_for(port)
     }
