@@ -133,7 +133,10 @@ impl Tls {
 }
 
 fn config(resolver: Arc<dyn ResolvesServerCert>, protocols: &[&[u8]]) -> Result<ServerConfig, rustls::Error> {
-    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let mut provider = ring::default_provider();
+    // Every client supports one of these. One that prefers P-384 would make its handshake cost milliseconds.
+    provider.kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
+    let builder = ServerConfig::builder_with_provider(Arc::new(provider));
     let mut config = builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_cert_resolver(resolver);
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     Ok(config)
