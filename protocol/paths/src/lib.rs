@@ -1,0 +1,1 @@
+//! Chooses the path of the tunnel to each machine.
