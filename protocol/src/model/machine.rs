@@ -48,6 +48,16 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// The label that names a machine's site.
+    pub const SITE_LABEL: &'static str = "site";
+    /// The site of the machines without that label.
+    pub const DEFAULT_SITE: &'static str = "default";
+
+    /// The machine's site: the group of machines that are near each other, such as those of one office.
+    pub fn site(&self) -> &str {
+        self.labels.get(Self::SITE_LABEL).map_or(Self::DEFAULT_SITE, String::as_str)
+    }
+
     /// The OCI name of the CPU architecture, such as `amd64`. Machines of protocol 2 report none.
     pub fn architecture(&self) -> Option<&str> {
         self.labels.get(ARCHITECTURE).map(|name| oci_architecture(name))
