@@ -9,6 +9,14 @@ pub struct Now {
     pub wall: u64,
 }
 
+/// The longest round trip that timeouts follow, in ms. It bounds every result of [`wait_ms`].
+pub const ROUND_TRIP_MS_MAX: u64 = 2_000;
+
+/// How long to wait for another machine, in ms: `round_trips` times its round trip, and at least `least_ms`.
+pub fn wait_ms(least_ms: u64, round_trips: u64, round_trip_ms: u64) -> u64 {
+    least_ms.max(round_trips.saturating_mul(round_trip_ms.min(ROUND_TRIP_MS_MAX)))
+}
+
 /// Formats milliseconds since the Unix epoch as `2026-11-22T07:14:01.250Z`.
 ///
 /// The digits are written directly for speed, because every row of a list has several timestamps.

@@ -1,12 +1,19 @@
 //! The failure detector: decides when a silent peer becomes suspect, and allows for this peer's own slowness.
 
+use std::collections::BTreeMap;
+
 use super::{Action, Membership, State};
 use crate::base::ids::PeerId;
-use crate::base::time::Now;
+use crate::base::time::{Now, wait_ms};
 use crate::membership::peer::Suspicion;
 
 /// The maximum multiplier for the heartbeat timeout.
 const MULTIPLIER_MAX: u64 = 8;
+/// The round trips of silence after which a peer is suspected. TCP doubles its retransmission timeout after each loss,
+/// so three losses in a row hold heartbeats up for about this long.
+const SILENT_ROUND_TRIPS: u64 = 24;
+/// The longest heartbeat timeout that a slow link can cause, in ms.
+const SILENT_MS_MAX: u64 = 15_000;
 /// The time without a refutation after which the multiplier falls by one, in ms.
 const RECOVERY_MS: u64 = 10_000;
 
@@ -72,6 +79,22 @@ impl Membership {
         }
     }
 
+    /// Sets the round trips that the timeouts follow: those of neighbours, and the longest in the cluster.
+    pub(crate) fn set_round_trips(&mut self, measured: impl Iterator<Item = (PeerId, u64)>, slowest_ms: u64) {
+        let measured: BTreeMap<PeerId, u64> = measured.filter(|_| slowest_ms > 0).collect();
+        if (&measured, slowest_ms) != (&self.round_trips_ms, self.slowest_ms) {
+            (self.round_trips_ms, self.slowest_ms) = (measured, slowest_ms);
+            self.suspect_ms = 0;
+        }
+    }
+
+    /// The silence after which a healthy observer suspects a peer, in ms.
+    pub(crate) fn silence_ms(&self, peer: &PeerId) -> u64 {
+        let round_trip_ms = self.round_trips_ms.get(peer).copied().unwrap_or(self.slowest_ms);
+        let on_slow_link = wait_ms(0, SILENT_ROUND_TRIPS, round_trip_ms).min(SILENT_MS_MAX);
+        on_slow_link.max(self.tuning.heartbeat_ms * self.tuning.misses)
+    }
+
     /// When a peer last showed a sign of life, in monotonic ms. Only peers with a link send heartbeats.
     pub(crate) fn last_seen_ms(&self, peer: &PeerId) -> u64 {
         self.index.get(peer).map_or(0, |at| self.peers[*at as usize].last_seen_ms)
@@ -84,7 +107,7 @@ impl Membership {
             return None;
         }
         let multiplier = MULTIPLIER_MAX.min(self.health.multiplier * peer.doubt());
-        let timeout = self.tuning.heartbeat_ms * self.tuning.misses * multiplier;
+        let timeout = self.silence_ms(&peer.id) + self.tuning.heartbeat_ms * self.tuning.misses * (multiplier - 1);
         let silent_since = watched_since.max(peer.last_seen_ms).max(self.woke_ms);
         Some(peer.restarting_until_ms().max(silent_since + timeout))
     }

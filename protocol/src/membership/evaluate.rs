@@ -6,12 +6,18 @@ use super::mass_failure::Visibility;
 use super::peer::Peer;
 use super::{Action, Membership, State};
 use crate::base::ids::PeerId;
-use crate::base::time::Now;
+use crate::base::time::{Now, wait_ms};
+
+/// The round trips that a suspect has to refute. The suspicion and the refutation may each stall on their way.
+const REFUTE_ROUND_TRIPS: u64 = 12;
+/// The longest time to refute that slow links can cause, in ms.
+const REFUTE_MS_MAX: u64 = 8_000;
 
 impl Membership {
     /// The time that a suspect has to refute.
     pub(super) fn refute_ms(&self) -> u64 {
-        self.tuning.refute_ms + self.known as u64 / 10
+        let on_slow_links = wait_ms(0, REFUTE_ROUND_TRIPS, self.slowest_ms).min(REFUTE_MS_MAX);
+        self.tuning.refute_ms.max(on_slow_links) + self.known as u64 / 10
     }
 
     /// Refutes a suspicion of this peer by requesting a higher incarnation.

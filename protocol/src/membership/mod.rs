@@ -194,6 +194,10 @@ pub struct Membership {
     links_stale: bool,
     probes: Probes,
     health: Health,
+    /// The measured round trips of neighbours, in ms.
+    round_trips_ms: BTreeMap<PeerId, u64>,
+    /// The longest round trip in the cluster, in ms. It also stands in for those that are not measured.
+    slowest_ms: u64,
     /// When this peer last resumed from a pause. Silence before then is not the other peers' fault.
     woke_ms: u64,
     last_ms: u64,
@@ -241,6 +245,8 @@ impl Membership {
             links_stale: true,
             probes: Probes::new(me, now.ms),
             health: Health::new(now.ms),
+            round_trips_ms: BTreeMap::new(),
+            slowest_ms: 0,
             woke_ms: now.ms,
             last_ms: now.ms,
             beat_ms: now.ms,

@@ -52,6 +52,7 @@ mod restarts;
 mod restores;
 mod rights;
 mod roles;
+mod round_trips;
 mod route_list;
 mod routes;
 mod schedules;

@@ -26,7 +26,9 @@ impl Brain {
             return;
         }
         match message {
-            Message::Heartbeat { life, clock } => env.peers.record_heartbeat(env.cx.now(), from, life, &clock),
+            Message::Heartbeat { life, clock } => {
+                env.peers.record_heartbeat(&env.state, env.cx.now(), from, life, &clock);
+            }
             Message::CheckIn(check_in) => self.identity.take_check_in(env, from, *check_in),
             Message::Sightings(sightings) => self.identity.take_sightings(env, from, &sightings),
             Message::Frame(frame) => self.take_frame(from, &frame),

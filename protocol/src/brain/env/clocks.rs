@@ -63,8 +63,8 @@ impl Clocks {
         Stamp(now.wall, now.ms, last.map(|(stamp, came_ms)| (stamp, now.ms.saturating_sub(came_ms))))
     }
 
-    /// Records a heartbeat.
-    pub fn record(&mut self, now: Now, from: PeerId, stamp: &Stamp) {
+    /// Records a heartbeat. Returns the round trip that it shows, in ms.
+    pub fn record(&mut self, now: Now, from: PeerId, stamp: &Stamp) -> Option<u64> {
         let clock = self.others.entry(from).or_default();
         clock.last = Some((stamp.1, now.ms));
         let ways = stamp.2.and_then(|(sent_ms, kept_ms)| round_trip_ms(now.ms.checked_sub(sent_ms)?, kept_ms));
@@ -75,6 +75,7 @@ impl Clocks {
             }
             clock.samples.push_back((round_trip_ms, ahead_ms(there, now)));
         }
+        ways
     }
 
     /// Drops the samples of a peer whose link went down.

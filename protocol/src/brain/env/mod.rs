@@ -6,6 +6,7 @@
 //! - `records`: applies and writes records.
 //! - `changes`: the queued changes.
 //! - `peers`, `clocks`: which machines are alive, and how their clocks compare.
+//! - `round_trips`: how long to wait for each machine.
 //! - `assignment`: which peer stewards each app.
 //! - `shares`: each namespace's allocation and share of the cluster.
 //! - `event_log`: writes each app's events to a ring of records and expires old ones.
@@ -17,6 +18,7 @@ mod clocks;
 mod event_log;
 mod peers;
 mod records;
+mod round_trips;
 mod shares;
 mod versions;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Env;
 use super::clocks::Clocks;
+use super::round_trips::RoundTrips;
 use super::shares::Accounts;
 use crate::base::ids::PeerId;
 use crate::base::time::Now;
@@ -20,6 +21,7 @@ const RETURN_MS: u64 = 60_000;
 pub(in crate::brain) struct Peers {
     pub(super) members: Membership,
     pub(super) clocks: Clocks,
+    pub(super) round_trips: RoundTrips,
     awaited: Awaited,
 }
 
@@ -33,7 +35,7 @@ struct Awaited {
 
 impl Peers {
     pub(super) fn new(members: Membership) -> Self {
-        Self { members, clocks: Clocks::default(), awaited: Awaited::default() }
+        Self { members, clocks: Clocks::default(), round_trips: RoundTrips::default(), awaited: Awaited::default() }
     }
 
     pub fn members(&self) -> &Membership {
@@ -53,9 +55,11 @@ impl Peers {
         }
     }
 
-    /// Records a heartbeat for clock estimation and failure detection.
-    pub fn record_heartbeat(&mut self, now: Now, from: PeerId, incarnation: u64, clock: &Stamp) {
-        self.clocks.record(now, from, clock);
+    /// Records a heartbeat for clock estimation, round trips and failure detection.
+    pub fn record_heartbeat(&mut self, state: &State, now: Now, from: PeerId, incarnation: u64, clock: &Stamp) {
+        if self.clocks.record(now, from, clock).is_some_and(|ms| self.round_trips.record(now.ms, from, ms)) {
+            self.round_trips.refresh(state.index(), &mut self.members);
+        }
         self.members.heard(now, &from, incarnation);
     }
 
@@ -84,6 +88,8 @@ impl Peers {
                 };
                 self.members.upsert(now, member);
                 self.stop_awaiting(state, owner);
+                self.round_trips.machine_changed(state.index(), &cx.me(), owner);
+                self.round_trips.refresh(state.index(), &mut self.members);
             }
             Applied::Suspicion { observer, subject, life } => self.members.verdict(now, observer, subject, *life),
             Applied::Departure { peer, .. } => self.members.depart(now, peer),
@@ -132,6 +138,7 @@ impl Env {
     pub(in crate::brain) fn liveness_changed(&mut self, peer: &PeerId) {
         self.accounts.iter_mut().for_each(Accounts::recount_machines);
         self.peers.stop_awaiting(&self.state, peer);
+        self.peers.round_trips.refresh(self.state.index(), &mut self.peers.members);
         self.assignment.members_changed();
         self.dirty.notify_machines();
     }

@@ -1,0 +1,165 @@
+//! Estimates the round trip to every member, so that each wait for another machine can follow it.
+//!
+//! Heartbeats measure only neighbours. The measurement is the shortest of the last few samples, because a busy host, a
+//! pause or a retransmission lengthens only some of them. Other members are estimated from their site.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::Env;
+use crate::base::ids::PeerId;
+use crate::base::time::{ROUND_TRIP_MS_MAX, wait_ms};
+use crate::ledger::index::LedgerIndex;
+use crate::membership::{Membership, State};
+use crate::model::Machine;
+
+/// The number of samples of which the shortest counts.
+const SAMPLES: usize = 8;
+/// Heartbeats that arrive within this many ms of each other were held up together, and give one sample.
+const BURST_MS: u64 = 500;
+/// A round trip up to this many ms counts as zero.
+const LAN_MS: u64 = 10;
+/// The assumed round trip to a site of which no member is measured, in ms.
+const UNKNOWN_MS: u64 = 300;
+/// A measurement is dropped this long after its last sample, in ms.
+const KEPT_MS: u64 = 600_000;
+
+/// The recent samples of one neighbour.
+#[derive(Debug, Default)]
+struct Samples {
+    round_trips_ms: VecDeque<u64>,
+    /// When the newest sample began, in monotonic ms.
+    newest_ms: u64,
+}
+
+impl Samples {
+    fn add(&mut self, now_ms: u64, round_trip_ms: u64) {
+        match self.round_trips_ms.back_mut() {
+            Some(last) if now_ms < self.newest_ms + BURST_MS => *last = round_trip_ms.min(*last),
+            _ => {
+                if self.round_trips_ms.len() == SAMPLES {
+                    self.round_trips_ms.pop_front();
+                }
+                self.round_trips_ms.push_back(round_trip_ms);
+                self.newest_ms = now_ms;
+            }
+        }
+    }
+
+    fn shortest_ms(&self) -> Option<u64> {
+        let shortest = *self.round_trips_ms.iter().min()?;
+        Some(if shortest <= LAN_MS { 0 } else { shortest.min(ROUND_TRIP_MS_MAX) })
+    }
+}
+
+/// The measured round trips, and the estimates that follow from them.
+#[derive(Debug, Default)]
+pub(super) struct RoundTrips {
+    measured: BTreeMap<PeerId, Samples>,
+    /// This machine's site, once its record is known.
+    site: Option<String>,
+    /// The members of other sites.
+    foreign: BTreeSet<PeerId>,
+    /// The lower median of the live members of this site, which one slow machine does not raise.
+    own_site_ms: u64,
+    /// The longest measurement of a live member in each other site.
+    other_sites_ms: BTreeMap<String, u64>,
+    /// The longest measurement of a live member, or the assumption while no other site is measured.
+    slowest_ms: u64,
+}
+
+impl RoundTrips {
+    /// Records a sample. Returns whether the neighbour's measurement changed.
+    pub fn record(&mut self, now_ms: u64, from: PeerId, round_trip_ms: u64) -> bool {
+        let count = self.measured.len();
+        self.measured.retain(|_, samples| now_ms < samples.newest_ms + KEPT_MS);
+        let has_dropped = self.measured.len() < count;
+        let samples = self.measured.entry(from).or_default();
+        let before = samples.shortest_ms();
+        samples.add(now_ms, round_trip_ms);
+        has_dropped || samples.shortest_ms() != before
+    }
+
+    /// Follows a change of a machine's record, which may have moved it to another site.
+    pub fn machine_changed(&mut self, index: &LedgerIndex, me: &PeerId, peer: &PeerId) {
+        let Some(own) = index.machines.get(me).map(|machine| machine.site()) else { return };
+        if self.site.as_deref() != Some(own) {
+            self.site = Some(own.to_owned());
+            self.foreign = index.machines.iter().filter(|(_, other)| other.site() != own).map(|(id, _)| *id).collect();
+        } else if index.machines.get(peer).is_some_and(|other| other.site() != own) {
+            self.foreign.insert(*peer);
+        } else {
+            self.foreign.remove(peer);
+        }
+    }
+
+    /// Derives the estimates after a change of measurements, sites or liveness, and gives them to the detector.
+    pub fn refresh(&mut self, index: &LedgerIndex, members: &mut Membership) {
+        let is_live = |peer: &PeerId| members.state(peer) <= State::Suspect;
+        let mut own_site = Vec::new();
+        self.other_sites_ms.clear();
+        for (peer, ms) in self.measurements().filter(|(peer, _)| is_live(peer)).collect::<Vec<_>>() {
+            match index.machines.get(&peer).filter(|_| self.foreign.contains(&peer)) {
+                Some(machine) => {
+                    let longest = self.other_sites_ms.entry(machine.site().to_owned()).or_default();
+                    *longest = ms.max(*longest);
+                }
+                None => own_site.push(ms),
+            }
+        }
+        own_site.sort_unstable();
+        self.own_site_ms = own_site.get(own_site.len().saturating_sub(1) / 2).copied().unwrap_or(0);
+        let assumed = (self.other_sites_ms.is_empty() && self.foreign.iter().any(is_live)).then_some(UNKNOWN_MS);
+        self.slowest_ms = self.other_sites_ms.values().copied().chain(own_site).chain(assumed).max().unwrap_or(0);
+        members.set_round_trips(self.measurements(), self.slowest_ms);
+    }
+
+    fn measurements(&self) -> impl Iterator<Item = (PeerId, u64)> {
+        self.measured.iter().filter_map(|(peer, samples)| Some((*peer, samples.shortest_ms()?)))
+    }
+
+    /// The measurement, or else the estimate. The path to an unmeasured member of another site may be relayed, which
+    /// doubles the round trip.
+    fn to(&self, peer: &PeerId, machine: Option<&Machine>) -> u64 {
+        if let Some(measured) = self.measured.get(peer).and_then(Samples::shortest_ms) {
+            return measured;
+        }
+        let Some(machine) = machine else { return self.slowest_ms };
+        if !self.foreign.contains(peer) {
+            return self.own_site_ms;
+        }
+        let of_site = self.other_sites_ms.get(machine.site()).map(|ms| 2 * ms);
+        of_site.unwrap_or(UNKNOWN_MS.max(2 * self.slowest_ms)).min(ROUND_TRIP_MS_MAX)
+    }
+}
+
+impl Env {
+    /// A safe estimate of the round trip to a member, in ms. It is 0 on a LAN.
+    pub(crate) fn round_trip_ms(&self, peer: &PeerId) -> u64 {
+        if *peer == self.cx.me() {
+            return 0;
+        }
+        self.peers.round_trips.to(peer, self.state.index().machines.get(peer).map(|machine| &**machine))
+    }
+
+    /// Like [`Env::round_trip_ms`], but a slow machine in this machine's site counts as a typical one.
+    pub(crate) fn distance_ms(&self, peer: &PeerId) -> u64 {
+        let trips = &self.peers.round_trips;
+        let is_typical = trips.own_site_ms == 0 && !trips.foreign.contains(peer);
+        if is_typical { 0 } else { self.round_trip_ms(peer) }
+    }
+
+    /// The longest known round trip to a live member, in ms. It is 0 on a LAN.
+    pub(crate) fn slowest_round_trip_ms(&self) -> u64 {
+        self.peers.round_trips.slowest_ms
+    }
+
+    /// How long to wait for a member: `round_trips` round trips, and at least `least_ms`.
+    pub(crate) fn wait_for_ms(&self, peer: &PeerId, least_ms: u64, round_trips: u64) -> u64 {
+        wait_ms(least_ms, round_trips, self.round_trip_ms(peer))
+    }
+
+    /// Like [`Env::wait_for_ms`], for something that any member may have to send or relay.
+    pub(crate) fn wait_for_all_ms(&self, least_ms: u64, round_trips: u64) -> u64 {
+        wait_ms(least_ms, round_trips, self.slowest_round_trip_ms())
+    }
+}
