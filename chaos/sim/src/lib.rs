@@ -21,7 +21,7 @@
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `transactions` |
-//! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
+//! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`executor`], [`preparation`], [`network`], `sites`, [`signing`], [`rng`] |
 //! | Inputs | [`workload`], `tenants`, `ranges`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
 //! | Output | [`trace`], `trace_format` |
@@ -67,6 +67,7 @@ pub mod routes;
 pub mod run;
 pub mod scenario;
 pub mod signing;
+mod sites;
 pub mod size;
 pub mod sleep;
 mod steps;

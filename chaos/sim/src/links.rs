@@ -56,7 +56,7 @@ impl World {
         link.dialing = true;
         link.epoch += 1;
         let epoch = link.epoch;
-        let at_us = self.now_us + 4 * self.network.delay() + 1_000;
+        let at_us = self.now_us + 4 * self.network.delay() + self.network.dial_us(pair.0, pair.1) + 1_000;
         self.schedule(at_us, SimEvent::Dialed { pair, epoch });
     }
 

@@ -3,9 +3,43 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::wire::Message;
+use rialto_protocol::wire::{Message, STREAM_IDLE_MS};
 
 use crate::rng::SimRng;
+
+/// TCP's minimum retransmission timeout above the round trip, in µs.
+const RETRANSMIT_US: u64 = 200_000;
+/// The number of consecutive losses of one segment that the model allows. A fourth is rarer than an outage.
+const LOSSES_MAX: u32 = 3;
+/// The one-way trips that opening a connection takes: TCP, Noise and the negotiation of protocols.
+const DIAL_TRIPS: u32 = 10;
+
+/// A slow TCP path between two machines. Its delay adds to that of the [`NetworkConditions`].
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Distance {
+    pub round_trip_ms: u64,
+    /// The probability that a packet is lost, in each direction. TCP sends it again, and later messages wait for it.
+    pub loss: f64,
+}
+
+impl Distance {
+    pub const fn new(round_trip_ms: u64, loss: f64) -> Self {
+        Self { round_trip_ms, loss }
+    }
+
+    /// The same path through a relay, which crosses the internet twice.
+    pub fn relayed(self) -> Self {
+        Self::new(2 * self.round_trip_ms, 2.0 * self.loss)
+    }
+
+    /// Draws a one-way delay, in µs. The retransmission timeout doubles after each loss.
+    fn draw_us(self, dice: &mut SimRng) -> u64 {
+        let round_trip_us = self.round_trip_ms * 1000;
+        let losses = (0..LOSSES_MAX).take_while(|_| dice.chance(self.loss)).count();
+        round_trip_us / 2 + (round_trip_us + RETRANSMIT_US) * ((1 << losses) - 1)
+    }
+}
 
 /// The behaviour of the network, apart from partitions.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -60,6 +94,8 @@ pub struct Network {
     cuts: BTreeMap<(usize, usize), u32>,
     /// The arrival time of the last message of each ordered stream, in µs.
     last: BTreeMap<(usize, usize), u64>,
+    /// The pairs of machines that are far apart.
+    distances: BTreeMap<(usize, usize), Distance>,
     pub links: BTreeMap<(usize, usize), Link>,
     /// The owners whose frames are dropped.
     pub holes: BTreeSet<PeerId>,
@@ -76,12 +112,34 @@ impl Network {
             weather: NetworkConditions::FAIR,
             cuts: BTreeMap::new(),
             last: BTreeMap::new(),
+            distances: BTreeMap::new(),
             links: BTreeMap::new(),
             holes: BTreeSet::new(),
             loses: None,
             lost: None,
             dice: SimRng::new(seed, "network"),
         }
+    }
+
+    /// Sets the distance between two machines.
+    pub fn set_distance(&mut self, a: usize, b: usize, distance: Distance) {
+        self.distances.insert(Self::pair(a, b), distance);
+    }
+
+    /// The longest round trip between two machines, in ms. It is 0 on a LAN.
+    pub fn slowest_round_trip_ms(&self) -> u64 {
+        self.distances.values().map(|distance| distance.round_trip_ms).max().unwrap_or(0)
+    }
+
+    /// Draws the time that the distance between two machines adds to `trips` one-way trips, in µs.
+    pub(crate) fn distance_us(&mut self, a: usize, b: usize, trips: u32) -> u64 {
+        let Some(distance) = self.distances.get(&Self::pair(a, b)).copied() else { return 0 };
+        (0..trips).map(|_| distance.draw_us(&mut self.dice)).sum()
+    }
+
+    /// Draws the time that the distance between two machines adds to opening a connection, in µs.
+    pub(crate) fn dial_us(&mut self, a: usize, b: usize) -> u64 {
+        self.distance_us(a, b, DIAL_TRIPS)
     }
 
     /// Blocks traffic from `from` to `to`.
@@ -132,12 +190,19 @@ impl Network {
         if loss > 0.0 && self.dice.chance(loss) {
             return [None, None];
         }
-        let mut delay = self.delay();
-        if setup {
+        let mut delay = self.delay() + self.distance_us(from, to, 1);
+        let is_far = self.distances.contains_key(&Self::pair(from, to));
+        if setup && !is_far {
             delay += 6 * self.delay();
+        } else if setup {
+            // A dial takes so long that it matters whether a recent message has left the connection open.
+            let used = [(from, to), (to, from)].iter().filter_map(|way| self.last.get(way)).max().copied();
+            if used.is_none_or(|used| used + STREAM_IDLE_MS * 1000 < now) {
+                delay += self.dial_us(from, to);
+            }
         }
         let mut arrival = now + delay;
-        let overtaken = setup || reorder > 0.0 && self.dice.chance(reorder);
+        let overtaken = setup && !is_far || reorder > 0.0 && self.dice.chance(reorder);
         if overtaken {
             arrival += self.dice.below(20_000);
         } else {

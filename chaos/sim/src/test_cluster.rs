@@ -13,7 +13,7 @@ use rialto_protocol::wire::Message;
 
 use crate::executor::{Container, Phase};
 use crate::invariants::settles;
-use crate::network::NetworkConditions;
+use crate::network::{Distance, NetworkConditions};
 use crate::oracle::AppEdit;
 use crate::{World, tenants};
 
@@ -45,6 +45,15 @@ impl TestCluster {
         let mut world = World::new(seed, machines + spare);
         world.identify_hardware();
         world.gather_first(machines);
+        Self::of(world)
+    }
+
+    /// Like [`TestCluster::new`], with one machine for each entry of `sites`, which is its label `site`. Machines of
+    /// different sites are `distance` apart.
+    pub fn in_sites(seed: u64, sites: &[&str], distance: Distance) -> Self {
+        let mut world = World::new(seed, sites.len());
+        world.place_in_sites(sites, distance);
+        world.gather();
         Self::of(world)
     }
 
