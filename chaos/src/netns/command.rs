@@ -108,6 +108,11 @@ pub(crate) fn feed(program: &str, arguments: &[&str], input: &str) -> Result<()>
     Err(LabError::Command { command: line, outcome: format!("exited with code {}", exit_code(output.status)), said })
 }
 
+/// Runs lines of `ip` commands in a network namespace.
+pub(crate) fn in_namespace(netns: &str, lines: &str) -> Result<()> {
+    feed("ip", &["-n", netns, "-batch", "-"], lines)
+}
+
 /// The exit code as a shell reports it.
 pub(crate) fn exit_code(status: std::process::ExitStatus) -> i32 {
     use std::os::unix::process::ExitStatusExt;

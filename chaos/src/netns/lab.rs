@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use nix::unistd::geteuid;
 
 use super::allocation::Allocation;
+use super::command::in_namespace;
 use super::faults::port;
-use super::{Binaries, Faults, LabError, Machine, Result, cleanup, command, processes, run, until};
+use super::{Binaries, Faults, Internet, LabError, Machine, Result, Site, cleanup, command, processes, run, until};
 
 /// The timeout until every peer of a new cluster sees all others.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -16,7 +17,7 @@ const PROGRAMS: [&str; 6] = ["ip", "nft", "nsenter", "unshare", "dig", "hostname
 /// A machine's index must fit into the last byte of its address.
 const MACHINES_MAX: usize = 250;
 
-/// Machines on one bridge. Dropping the lab removes everything, also after a panic.
+/// Machines on one bridge, or in several sites. Dropping the lab removes everything, also after a panic.
 #[derive(Debug)]
 pub struct Lab {
     // Field order matters: the machines must be dropped before the allocation.
@@ -24,6 +25,8 @@ pub struct Lab {
     faults: Faults,
     /// The namespace of the bridge. It is `None` for a lab on the loopback interface.
     bridge: Option<String>,
+    /// Present if the machines are in sites. Each site then has its own bridge.
+    internet: Option<Internet>,
     allocation: Allocation,
 }
 
@@ -49,23 +52,37 @@ pub fn can_build() -> std::result::Result<(), String> {
 impl Lab {
     /// Creates the machines `m1` to `mN`, booted and connected, with no peer running.
     pub fn new(machines: usize) -> Result<Self> {
-        Self::with(machines, Binaries::find()?)
+        Self::with(machines, Binaries::find()?, None)
+    }
+
+    /// Like [`Lab::new`], with one machine for each of at most eight entries. The peers listen on all addresses, as they
+    /// do by default. Network faults are those of [`Lab::internet`].
+    pub fn in_sites(sites: &[Site]) -> Result<Self> {
+        Self::with(sites.len(), Binaries::find()?, Some(sites))
     }
 
     /// Creates machines that cannot start a peer. This tests the network alone and needs no binaries.
     pub fn bare(machines: usize) -> Result<Self> {
-        Self::with(machines, Binaries { rialtod: "/nonexistent".into(), rialto: "/nonexistent".into() })
+        Self::with(machines, Binaries { rialtod: "/nonexistent".into(), rialto: "/nonexistent".into() }, None)
     }
 
-    fn with(machines: usize, binaries: Binaries) -> Result<Self> {
+    fn with(machines: usize, binaries: Binaries, sites: Option<&[Site]>) -> Result<Self> {
         let allocation = Allocation::take()?;
         let bridge = allocation.netns("net");
         run("ip", &["netns", "add", &bridge])?;
-        let mut lab = Lab { machines: Vec::new(), faults: Faults::default(), bridge: Some(bridge.clone()), allocation };
         in_namespace(&bridge, "link set lo up\nlink add br0 type bridge stp_state 0\nlink set br0 up\n")?;
+        let internet = sites.map(|sites| Internet::build(&allocation, &bridge, sites)).transpose()?;
+        let mut lab =
+            Lab { machines: Vec::new(), faults: Faults::default(), bridge: Some(bridge), internet, allocation };
         for index in 0..machines.min(MACHINES_MAX) {
             let folder = lab.allocation.folder().join(port(index));
-            let machine = Machine::new(port(index), lab.allocation.address(index), folder, binaries.clone())?;
+            let mut machine = Machine::new(port(index), lab.allocation.address(index), folder, binaries.clone())?;
+            if let (Some(internet), Some(sites)) = (&lab.internet, sites) {
+                (machine.address, machine.has_default_addresses) = (internet.address(index).0, true);
+                if sites[index] == Site::Cloud {
+                    machine.set_flags(&["--advertise", &internet.public_address(index).to_string()]);
+                }
+            }
             lab.machines.push(machine);
             lab.boot(index)?;
         }
@@ -78,7 +95,7 @@ impl Lab {
     pub fn on_loopback(machines: usize) -> Result<Self> {
         let allocation = Allocation::take()?;
         let binaries = Binaries::find()?;
-        let mut lab = Lab { machines: Vec::new(), faults: Faults::default(), bridge: None, allocation };
+        let mut lab = Lab { machines: Vec::new(), faults: Faults::default(), bridge: None, internet: None, allocation };
         for index in 0..machines.min(MACHINES_MAX) {
             let folder = lab.allocation.folder().join(port(index));
             let mut machine =
@@ -92,6 +109,16 @@ impl Lab {
     /// Whether the machines have network namespaces, which faults and containers need.
     pub fn has_wires(&self) -> bool {
         self.bridge.is_some()
+    }
+
+    /// The network between the sites. Panics unless the lab comes from [`Lab::in_sites`].
+    pub fn internet(&mut self) -> &mut Internet {
+        self.internet.as_mut().expect("a lab with sites")
+    }
+
+    /// The namespace of the bridge to which a machine is linked.
+    fn bridge_of(&self, index: usize) -> Option<&str> {
+        self.internet.as_ref().map(|internet| internet.segment(index)).or(self.bridge.as_deref())
     }
 
     /// Adds flags to every later start of every peer.
@@ -178,7 +205,7 @@ impl Lab {
     /// Simulates a power failure. The link goes down first, so that no packet announces the failure, and then all
     /// processes are killed. The disk is kept.
     pub fn die(&mut self, index: usize) -> Result<()> {
-        if let (Some(bridge), Some(_)) = (&self.bridge, &self.machines[index].netns) {
+        if let (Some(bridge), Some(_)) = (self.bridge_of(index), &self.machines[index].netns) {
             in_namespace(bridge, &format!("link set {} down\n", port(index)))?;
         }
         self.machines[index].power_off();
@@ -196,7 +223,7 @@ impl Lab {
 
     /// Creates a machine's namespaces and link without starting its peer.
     pub fn boot(&mut self, index: usize) -> Result<()> {
-        let Some(bridge) = &self.bridge else { return Ok(()) };
+        let Some(bridge) = self.bridge_of(index) else { return Ok(()) };
         let (netns, port) = (self.allocation.netns(&port(index)), port(index));
         // The old namespace lives until its last socket closes. Its bridge port must be gone before the name can be
         // reused.
@@ -217,9 +244,14 @@ impl Lab {
             &["link", "add", "name", &port, "netns", bridge, "type", "veth", "peer", "name", "eth0", "netns", &netns],
         )?;
         in_namespace(bridge, &format!("link set {port} master br0\nlink set {port} up\n"))?;
-        let address = self.allocation.address(index);
+        let addressing = match self.internet.as_ref().map(|internet| internet.address(index)) {
+            Some((address, prefix, via)) => {
+                format!("addr add {address}/{prefix} dev eth0\nroute add default via {via}")
+            }
+            None => format!("addr add {}/24 dev eth0", self.allocation.address(index)),
+        };
         in_namespace(&netns, &format!("link set eth0 address {}\n", self.machines[index].mac()))?;
-        in_namespace(&netns, &format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\n"))?;
+        in_namespace(&netns, &format!("link set lo up\nlink set eth0 up\n{addressing}\n"))?;
         self.machines[index].power_on(netns)
     }
 
@@ -293,9 +325,4 @@ impl Drop for Lab {
             machine.power_off();
         }
     }
-}
-
-/// Runs lines of `ip` commands in a network namespace.
-fn in_namespace(netns: &str, lines: &str) -> Result<()> {
-    command::feed("ip", &["-n", netns, "-batch", "-"], lines)
 }

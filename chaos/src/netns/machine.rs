@@ -34,6 +34,8 @@ pub struct Machine {
     pub(crate) flags: Vec<String>,
     /// The number that the machine's MAC address is derived from.
     pub(crate) serial: u32,
+    /// Whether the peer gets neither `--listen` nor `--advertise` from the lab.
+    pub(crate) has_default_addresses: bool,
     /// A process that keeps the mount and UTS namespaces alive while no peer runs.
     holder: Option<Child>,
     peer: Option<Child>,
@@ -45,7 +47,8 @@ impl Machine {
         // An empty file keeps the peer from reading the host's configuration.
         std::fs::write(folder.join("rialtod.toml"), "").map_err(LabError::io("writing the configuration file"))?;
         let (flags, netns, holder, peer) = (Vec::new(), None, None, None);
-        Ok(Self { name, address, folder, netns, binaries, flags, serial: address.to_bits(), holder, peer })
+        let (serial, has_default_addresses) = (address.to_bits(), false);
+        Ok(Self { name, address, folder, netns, binaries, flags, serial, has_default_addresses, holder, peer })
     }
 
     /// The machine's name: `m1`, `m2` and so on.
@@ -58,7 +61,7 @@ impl Machine {
         self.name = name.into();
     }
 
-    /// The address at which other machines reach this one.
+    /// The address at which the other machines of its segment reach this one.
     pub fn address(&self) -> Ipv4Addr {
         self.address
     }
@@ -185,6 +188,8 @@ impl Machine {
         let (dns, dns_port) = self.dns();
         let dns =
             (!self.flags.iter().any(|flag| flag == "--dns")).then(|| ["--dns".into(), format!("{dns}:{dns_port}")]);
+        let address = format!("{}:7400", self.address);
+        let addresses = (!self.has_default_addresses).then_some(["--listen", &address, "--advertise", &address]);
         command
             .arg("--data")
             .arg(self.data())
@@ -193,8 +198,7 @@ impl Machine {
             .arg("--config")
             .arg(self.folder.join("rialtod.toml"))
             .args(["--name", &self.name])
-            .args(["--listen", &format!("{}:7400", self.address)])
-            .args(["--advertise", &format!("{}:7400", self.address)])
+            .args(addresses.iter().flatten())
             .args(dns.iter().flatten())
             .args(&self.flags)
             .stdin(Stdio::null())

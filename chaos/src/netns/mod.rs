@@ -5,8 +5,8 @@
 //! once. The lab finds every process of a machine (the peer, its shims and its tasks) through these namespaces. It can
 //! therefore kill a whole machine without a packet leaving it.
 //!
-//! Network faults are nftables rules on the bridge: two-way cuts, one-way cuts and packet loss. The lab does not model
-//! delay; the simulator does.
+//! Network faults are nftables rules on the bridge: two-way cuts, one-way cuts and packet loss. [`Lab::in_sites`] puts
+//! the machines behind routers, with NAT and delay between them.
 //!
 //! ```no_run
 //! # fn main() -> Result<(), rialto_chaos::netns::LabError> {
@@ -22,14 +22,17 @@
 
 mod allocation;
 mod binaries;
+mod capture;
 mod cleanup;
 mod clock;
 mod clones;
 mod command;
+mod delay_line;
 mod example;
 mod exits;
 mod faults;
 mod http;
+mod internet;
 mod interrupt;
 mod lab;
 mod machine;
@@ -42,17 +45,19 @@ use std::time::Duration;
 
 pub use allocation::sweep;
 pub use binaries::Binaries;
+pub use capture::Capture;
 pub use clones::Hardware;
 pub use command::{Output, run, run_within};
 pub use example::{Failover, REPLICAS, WEB, example};
 pub use exits::Exit;
 pub use faults::Faults;
+pub use internet::{Internet, Site};
 pub use interrupt::clear_on_interrupt;
 pub use lab::{Lab, can_build};
 pub use machine::Machine;
 pub use mirrors::can_mirror;
 pub use probe::{NetworkHandle, Service, until};
-pub use processes::resident_bytes;
+pub use processes::{processor_time, resident_bytes};
 pub use python::python_sdk;
 
 /// An error of the lab itself. The test decides whether it means that a peer misbehaved.

@@ -160,6 +160,10 @@ pub struct NetworkHandle {
 }
 
 impl NetworkHandle {
+    pub(super) fn of(netns: &str) -> Self {
+        Self { name: netns.into(), netns: Some(netns.into()) }
+    }
+
     /// Runs `work` in the machine's network namespace.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
         let enter = || -> std::io::Result<()> {

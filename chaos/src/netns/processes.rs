@@ -121,7 +121,7 @@ pub(crate) fn memory(pid: u32) -> Option<(u64, u64)> {
 
 /// The CPU time of all threads of a process. It comes from `schedstat`, because the ticks in `stat` are too coarse for
 /// an idle peer.
-pub(crate) fn processor_time(pid: u32) -> Option<Duration> {
+pub fn processor_time(pid: u32) -> Option<Duration> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
     let time = |thread: std::fs::DirEntry| -> Option<u64> {
         let stat = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
