@@ -94,6 +94,7 @@ mod lab_restores;
 mod lab_routes;
 mod lab_run;
 mod lab_singleton;
+mod lab_sites;
 mod lab_snapshots;
 mod lab_soak;
 mod lab_start;
