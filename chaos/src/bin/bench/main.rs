@@ -27,6 +27,7 @@ mod shipping;
 mod starts;
 mod stream;
 mod tenants;
+mod tunnel;
 mod volume_move;
 
 use std::num::NonZeroUsize;
@@ -40,7 +41,7 @@ use rialto_chaos::netns::{Binaries, Lab, can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 25] = [
+const PARTS: [&str; 26] = [
     "run",
     "start",
     "place",
@@ -52,6 +53,7 @@ const PARTS: [&str; 25] = [
     "move",
     "mirror",
     "proxy",
+    "tunnel",
     "rest",
     "crowd",
     "death",
@@ -74,8 +76,8 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, proxy, rest, crowd,
-    /// death, exit, revoke, names, tenants, namespaces, reclaim, python, framework, framework-memory, nomad, nomad-death.
+    /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
+    /// crowd, death, exit, revoke, names, tenants, namespaces, reclaim, python, framework, framework-memory, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -90,10 +92,10 @@ struct Arguments {
     /// Measure only this system in the parts nomad and nomad-death.
     #[arg(long, value_name = "SYSTEM")]
     side: Option<nomad::Side>,
-    /// The duration of each run in the parts mirror and proxy.
+    /// The duration of each run in the parts mirror, proxy and tunnel.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// The directory of `rialtod` and `rialto` for the parts mirror and proxy [default: that of this program].
+    /// The directory of `rialtod` and `rialto` for the parts mirror, proxy and tunnel [default: that of this program].
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
 }
@@ -108,16 +110,22 @@ impl Arguments {
         if self.quick { quick } else { full }
     }
 
-    /// Machines that run the programs of `--binaries`.
-    fn lab(&self, machines: usize) -> Result<Lab> {
-        let Some(dir) = self.binaries.as_deref().map(Path::canonicalize).transpose()? else {
-            return Ok(Lab::new(machines)?);
-        };
-        let (mut lab, binaries) =
-            (Lab::bare(machines)?, Binaries { rialtod: dir.join("rialtod"), rialto: dir.join("rialto") });
-        (0..machines).for_each(|index| lab.machine_mut(index).set_binaries(binaries.clone()));
+    /// Makes the machines run the programs of `--binaries`.
+    fn equip(&self, mut lab: Lab) -> Result<Lab> {
+        if let Some(dir) = self.binaries.as_deref().map(Path::canonicalize).transpose()? {
+            let binaries = Binaries { rialtod: dir.join("rialtod"), rialto: dir.join("rialto") };
+            (0..lab.len()).for_each(|index| lab.machine_mut(index).set_binaries(binaries.clone()));
+        }
         Ok(lab)
     }
+}
+
+/// Finds a program that `scripts/setup bench` installs, or else one in `PATH`.
+fn find_program(program: &str) -> Option<PathBuf> {
+    let tools = std::env::current_exe().ok()?.parent()?.with_file_name("tools").join("bin");
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories = std::iter::once(tools).chain(std::env::split_paths(&path));
+    directories.map(|directory| directory.join(program)).find_map(|found| found.canonicalize().ok())
 }
 
 fn main() -> Result<()> {
@@ -159,10 +167,14 @@ fn main() -> Result<()> {
         volume_move::measure(&mut results, arguments.samples(1, 5))?;
     }
     if arguments.wants("mirror") {
-        mirror::measure(&mut results, || arguments.lab(3), arguments.samples(1, 5), arguments.seconds)?;
+        mirror::measure(&mut results, || arguments.equip(Lab::new(3)?), arguments.samples(1, 5), arguments.seconds)?;
     }
     if arguments.wants("proxy") {
-        proxy::measure(&mut results, || arguments.lab(2), arguments.samples(1, 5), arguments.seconds)?;
+        proxy::measure(&mut results, || arguments.equip(Lab::new(2)?), arguments.samples(1, 5), arguments.seconds)?;
+    }
+    if arguments.wants("tunnel") {
+        let lab = |sites: &[_]| arguments.equip(Lab::in_sites(sites)?);
+        tunnel::measure(&mut results, lab, arguments.samples(1, 5), arguments.seconds)?;
     }
     if arguments.wants("rest") {
         idle::measure(&mut results, Duration::from_secs(arguments.samples(10, 60) as u64))?;

@@ -5,13 +5,14 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rialto_chaos::netns::{Lab, resident_bytes, run_within, until};
 
+use crate::find_program;
 use crate::results::{Results, Target};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -68,7 +69,7 @@ https://:8443 {
 
 /// Each run lasts `seconds`.
 pub fn measure(results: &mut Results, lab: impl FnOnce() -> Result<Lab>, rounds: usize, seconds: u64) -> Result<()> {
-    let [Some(caddy), Some(nginx), Some(_), Some(_)] = ["caddy", "nginx", "wrk", "h2load"].map(find) else {
+    let [Some(caddy), Some(nginx), Some(_), Some(_)] = ["caddy", "nginx", "wrk", "h2load"].map(find_program) else {
         println!("skipped the part proxy: it needs caddy, nginx, wrk and h2load; run scripts/setup bench");
         return Ok(());
     };
@@ -119,13 +120,6 @@ fn report(results: &mut Results, what: &str, runs: &[Vec<Run>; 3]) {
     };
     add("requests", "/s", |run| run.rate, Target::AtLeast(1.5));
     add("p99 latency", "ms", |run| run.p99_ms, Target::AtMost(1.0));
-}
-
-fn find(program: &str) -> Option<PathBuf> {
-    let tools = std::env::current_exe().ok()?.parent()?.with_file_name("tools").join("bin");
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let directories = std::iter::once(tools).chain(std::env::split_paths(&path));
-    directories.map(|directory| directory.join(program)).find_map(|found| found.canonicalize().ok())
 }
 
 struct Run {
