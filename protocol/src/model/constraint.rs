@@ -9,6 +9,8 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::Machine;
+
 /// The machine label that holds the GPU model.
 pub const GPU_MODEL: &str = "gpu_spec";
 /// The maximum number of values in one constraint.
@@ -28,6 +30,11 @@ const ROLES: [&str; 2] = ["manager", "worker"];
 /// A machine's role for tools that expect exactly one: `worker` if it has that label, and `manager` otherwise.
 pub fn role(labels: &BTreeMap<String, String>) -> &'static str {
     if labels.get(ROLE).is_some_and(|role| role == "worker") { "worker" } else { "manager" }
+}
+
+/// The value of a label for constraints and spreading. Every machine has a site.
+pub(crate) fn label_value<'a>(labels: &'a BTreeMap<String, String>, label: &str) -> Option<&'a str> {
+    labels.get(label).map(String::as_str).or((label == Machine::SITE_LABEL).then_some(Machine::DEFAULT_SITE))
 }
 
 /// Translates the kernel's name of an architecture, which Swarm uses, to the name that images use.
@@ -59,10 +66,11 @@ impl Constraint {
         Self { label: Some(GPU_MODEL.into()), equal: true, values: models.into_iter().collect() }
     }
 
-    /// Whether a machine with this name and these labels meets the constraint. A missing label matches no value.
+    /// Whether a machine with this name and these labels meets the constraint. A missing label matches no value,
+    /// except that the site is then `default`.
     pub fn allows(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         let Some(label) = &self.label else { return self.values.iter().any(|one| one == name) == self.equal };
-        let value = labels.get(label).map(String::as_str);
+        let value = label_value(labels, label);
         // As in Swarm, the case of a built-in key's values does not matter.
         let meets = |value: &str| {
             self.values.iter().any(|one| oci_architecture(&one.to_ascii_lowercase()) == value) == self.equal
@@ -161,6 +169,12 @@ mod tests {
         for text in ["node.labels.disk != ssd", "node.labels.x == 1", "node.hostname == m2|m3"] {
             assert!(!allowed(text), "{text}");
         }
+    }
+
+    #[test]
+    fn a_machine_without_the_label_is_in_the_default_site() {
+        assert!(allowed("node.labels.site == default") && allowed("node.labels.site != home"));
+        assert!(!allowed("node.labels.site != default"));
     }
 
     #[test]

@@ -19,6 +19,7 @@ pub(crate) mod namespaces;
 mod proxies;
 mod queues;
 pub mod secrets;
+mod sites;
 mod sleep;
 pub mod subnets;
 mod tallies;
@@ -286,6 +287,7 @@ pub struct LedgerIndex {
     pub changes: Table<AppId, Arc<BTreeSet<(PeerId, RecordKey)>>>,
     only_changes: Table<AppId, Arc<(PeerId, RecordKey)>>,
     workload: workload::Workload,
+    site_counts: sites::SiteCounts,
     pub(crate) tallies: tallies::Tallies,
 }
 
@@ -383,7 +385,9 @@ impl LedgerIndex {
         if let Some(subnet) = subnet.filter(|_| !self.departed.contains_key(&owner)) {
             self.subnets.entry(subnet).or_default().insert(owner);
         }
+        self.count_site(&owner, -1);
         self.machines.insert(owner, machine);
+        self.count_site(&owner, 1);
     }
 
     fn leave_subnet(&mut self, peer: &PeerId) {
@@ -409,6 +413,7 @@ impl LedgerIndex {
     pub fn departure(&mut self, departure: &Departure) -> Option<u64> {
         self.strangers.remove(&departure.peer);
         self.leave_subnet(&departure.peer);
+        self.count_site(&departure.peer, -1);
         let held = self.departed.entry(departure.peer).or_default();
         *held = held.iter().chain(&departure.last).min().copied();
         *held
