@@ -123,15 +123,22 @@ impl Directory for Handle {
 /// Looks up a name of the zone.
 pub fn find(view: View<'_>, place: &ZoneName) -> Lookup {
     let there = |there: bool| if there { Lookup::Empty } else { Lookup::Nothing };
+    // The name of a whole service leads to near tasks. The names below it list those of all sites.
+    let is_whole = matches!(place, ZoneName::Service { .. } | ZoneName::Port { each: false, .. });
+    let listed = |app: &str, service: &str| match is_whole {
+        true => view.near_endpoints(app, service),
+        false => view.endpoints(app, service),
+    };
     match place {
         ZoneName::Apex | ZoneName::Machines => Lookup::Empty,
         ZoneName::Nothing => Lookup::Nothing,
         ZoneName::App(app) => there(view.services_of(app).is_some()),
         ZoneName::Service { app, service } | ZoneName::Tasks { app, service } => {
-            let endpoints = view.endpoints(app, service).or_else(|| view.resolve_in_app(app, service));
+            let of_alias = || (!is_whole).then(|| view.resolve_in_app(app, &format!("{TASKS}.{service}")))?;
+            let endpoints = listed(app, service).or_else(of_alias).or_else(|| view.resolve_in_app(app, service));
             endpoints.map_or(Lookup::Nothing, Lookup::Endpoints)
         }
-        ZoneName::Port { app, service, port, protocol, .. } => match view.endpoints(app, service) {
+        ZoneName::Port { app, service, port, protocol, .. } => match listed(app, service) {
             Some(mut all) => {
                 all.ports.retain(|spec| spec.name.as_ref() == Some(port) && spec.protocol == *protocol);
                 for task in &mut all.tasks {

@@ -1,4 +1,4 @@
-//! Parses `x-rialto.canary_share` and `x-rialto.error_limit`, and checks the options that depend on requests.
+//! Parses `routing`, `canary_share` and `error_limit` of `x-rialto`, and checks the options that depend on requests.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +6,7 @@ use super::keys;
 use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{Entry, Node, Position};
+use crate::model::options::Routing;
 use crate::model::traffic::{ErrorLimit, WHOLE_PPM};
 use crate::model::{AppSpec, ServiceSpec};
 
@@ -18,6 +19,9 @@ pub type Places = BTreeMap<(String, &'static str), Position>;
 /// Parses the keys of `x-rialto`.
 pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str, service: &mut ServiceSpec) {
     let mut options = service.options().clone();
+    if let Some(entry) = level.remove("routing") {
+        options.routing = reader.value(&entry.value, &join(path, "routing"), routing).unwrap_or_default();
+    }
     if let Some(entry) = level.remove("canary_share") {
         options.canary_share = reader.value(&entry.value, &join(path, "canary_share"), share);
     }
@@ -56,6 +60,14 @@ fn error_limit(reader: &mut Reader, node: Node, path: &str) -> Option<ErrorLimit
         limit.min_requests = reader.value(&entry.value, &join(path, "min_requests"), read)?;
     }
     Some(limit)
+}
+
+fn routing(text: &str) -> Result<Routing, String> {
+    match text {
+        "near" => Ok(Routing::Near),
+        "any" => Ok(Routing::Any),
+        other => Err(format!("invalid value '{}'; expected near or any", shown(other))),
+    }
 }
 
 /// Parses `10%` or `10`.
@@ -155,5 +167,14 @@ mod tests {
         let error = app(&[db, web, ("worker", &[], "depends_on: [web]")]).unwrap_err();
         assert_eq!(error, "db could never sleep, because worker depends on it and never sleeps");
         assert!(app(&[db]).unwrap_err().contains("needs a route"));
+    }
+
+    #[test]
+    fn routing_is_near_or_any_and_changes_no_revision() {
+        let web = |extension: &[&str]| app(&[("web", extension, "")]).map(|spec| spec.services["web"].clone());
+        let any = web(&["routing: any"]).unwrap();
+        assert_eq!((any.options().routing, any.revision()), (Routing::Any, web(&[]).unwrap().revision()));
+        assert_eq!(web(&["routing: near"]), web(&[]));
+        assert!(web(&["routing: far"]).unwrap_err().contains("near"));
     }
 }

@@ -45,6 +45,20 @@ pub struct ServiceOptions {
     /// The share of 5xx responses at which a rollout fails.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error_limit: Option<ErrorLimit>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub routing: Routing,
+}
+
+/// Which tasks get the traffic to a service's address, published ports and routes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Routing {
+    /// Those in the site of the machine at which the traffic arrives, while one of them is healthy.
+    #[default]
+    Near,
+    /// Those in all sites.
+    Any,
 }
 
 /// The options of a volume that a service mounts. Changing them restarts no task.

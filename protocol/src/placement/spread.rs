@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::base::ids::PeerId;
-use crate::model::Placement;
+use crate::model::constraint::label_value;
+use crate::model::{Machine, Placement};
+
+/// How much an app prefers each site. Higher is better, and a site that is not listed has 0.
+pub(crate) type SiteWeights = BTreeMap<String, u32>;
 
 /// The task counts of one service, by machine and by the values of its spread labels.
 #[derive(Clone, Debug, Default)]
@@ -16,6 +20,8 @@ pub struct SpreadCounts {
     packs: bool,
     /// Whether the count of the machine takes precedence over those of its failure domains.
     machines_first: bool,
+    /// Decides between machines that spread the tasks equally well.
+    sites: SiteWeights,
 }
 
 impl SpreadCounts {
@@ -54,6 +60,15 @@ impl SpreadCounts {
         Self { packs: true, ..Self::default() }
     }
 
+    /// Prefers these sites among the machines that spread the tasks equally well.
+    pub(crate) fn preferring(self, sites: SiteWeights) -> Self {
+        Self { sites, ..self }
+    }
+
+    pub(crate) fn prefers_sites(&self) -> bool {
+        !self.sites.is_empty()
+    }
+
     /// Adds one task on a machine.
     pub fn add(&mut self, peer: &PeerId, labels: &BTreeMap<String, String>) {
         if self.packs {
@@ -69,12 +84,17 @@ impl SpreadCounts {
     }
 
     /// The sort key of a machine, where lower is better. It lists the tasks that share the machine's first label value,
-    /// then its first two, and so on, and finally the tasks on the machine itself.
+    /// then its first two, and so on, and then the tasks on the machine itself. If some sites are preferred, the rank of
+    /// the machine's site comes last.
     pub fn at(&self, peer: &PeerId, labels: &BTreeMap<String, String>) -> Vec<u32> {
         let mut counts: Vec<u32> =
             self.keys(labels).map(|place| self.places.get(&place).copied().unwrap_or(0)).collect();
         counts.push(self.machines.get(peer).copied().unwrap_or(0));
         counts.rotate_right(usize::from(self.machines_first));
+        if self.prefers_sites() {
+            let weight = label_value(labels, Machine::SITE_LABEL).and_then(|site| self.sites.get(site));
+            counts.push(u32::MAX - weight.unwrap_or(&0));
+        }
         counts
     }
 
@@ -87,7 +107,7 @@ impl SpreadCounts {
     /// The failure domains of a machine. All machines that lack a label share one domain for it.
     fn keys(&self, labels: &BTreeMap<String, String>) -> impl Iterator<Item = Vec<String>> {
         let values: Vec<String> =
-            self.spread.iter().map(|label| labels.get(label).cloned().unwrap_or_default()).collect();
+            self.spread.iter().map(|label| label_value(labels, label).unwrap_or_default().into()).collect();
         (1..=values.len()).map(move |depth| values[..depth].to_vec())
     }
 }

@@ -35,17 +35,26 @@ impl View<'_> {
     /// The tasks that DNS lists for a service, or `None` if the service does not exist. Unhealthy tasks and tasks on
     /// suspect machines are listed only if there are no others.
     pub fn endpoints(&self, app: &str, service: &str) -> Option<Endpoints> {
+        self.endpoints_within(app, service, false)
+    }
+
+    /// Like [`View::endpoints`], with only the tasks of this machine's site if the service's traffic stays there.
+    pub fn near_endpoints(&self, app: &str, service: &str) -> Option<Endpoints> {
+        self.endpoints_within(app, service, true)
+    }
+
+    fn endpoints_within(&self, app: &str, service: &str, only_near: bool) -> Option<Endpoints> {
         let document = self.document_named(app)?;
         let (app, services) = (&document.app, &document.spec.services);
         // DNS names are case-insensitive.
         let in_any_case = || services.iter().find(|(name, _)| name.eq_ignore_ascii_case(service));
         let (name, spec) = services.get_key_value(service).or_else(in_any_case)?;
-        Some(self.service_endpoints(app, name, spec))
+        Some(self.service_endpoints(app, name, spec, only_near))
     }
 
-    pub(super) fn service_endpoints(&self, app: &AppId, name: &str, spec: &ServiceSpec) -> Endpoints {
-        let tasks =
-            self.answering(app, name).into_iter().filter_map(|entry| self.replica_endpoint(entry, spec)).collect();
+    pub(super) fn service_endpoints(&self, app: &AppId, name: &str, spec: &ServiceSpec, only_near: bool) -> Endpoints {
+        let entries = if only_near { self.near_and_far(app, name).0 } else { self.answering(app, name) };
+        let tasks = entries.into_iter().filter_map(|entry| self.replica_endpoint(entry, spec)).collect();
         Endpoints { address: spec.address, ports: spec.ports.clone(), tasks }
     }
 

@@ -37,6 +37,7 @@ mod mirror_status;
 pub mod monitoring;
 mod names;
 mod namespaces;
+mod near;
 pub mod network;
 pub mod network_members;
 pub mod network_tenancy;

@@ -159,20 +159,20 @@ impl View<'_> {
         networks: Option<&[String]>,
         name: &str,
     ) -> Option<Endpoints> {
-        let services = |has_name: &dyn Fn(&Candidate<'_>) -> bool| {
+        let services = |has_name: &dyn Fn(&Candidate<'_>) -> bool, only_near: bool| {
             let named = candidates.iter().filter(|one| has_name(one) && one.is_on(networks));
-            named.map(|one| self.service_endpoints(one.app, one.name, one.service)).reduce(merged)
+            named.map(|one| self.service_endpoints(one.app, one.name, one.service, only_near)).reduce(merged)
         };
-        let by_name = |name: &str| {
-            services(&|one| one.name.eq_ignore_ascii_case(name))
-                .or_else(|| services(&|one| one.has_alias(name, networks)))
+        let by_name = |name: &str, only_near: bool| {
+            services(&|one| one.name.eq_ignore_ascii_case(name), only_near)
+                .or_else(|| services(&|one| one.has_alias(name, networks), only_near))
         };
-        let each_task = || Some(Endpoints { address: None, ..by_name(name.strip_prefix("tasks.")?)? });
+        let each_task = || Some(Endpoints { address: None, ..by_name(name.strip_prefix("tasks.")?, false)? });
         let hosts = || {
             let named = candidates.iter().filter_map(|one| Some((one, self.tasks_named(one, name)?)));
             named.filter(|(one, _)| one.is_on(networks)).map(|(_, tasks)| tasks).reduce(merged)
         };
-        by_name(name).or_else(hosts).or_else(each_task)
+        by_name(name, true).or_else(hosts).or_else(each_task)
     }
 
     /// The tasks of a service that have a host name, or the container name that Compose would give them. A task has

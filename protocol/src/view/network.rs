@@ -61,7 +61,7 @@ pub struct ServiceNet {
     pub name: String,
     /// The service's virtual IP address.
     pub address: Option<Ipv4Addr>,
-    /// The sorted addresses of the tasks that serve requests, on all machines.
+    /// The sorted addresses of the tasks that get this machine's new connections.
     pub tasks: Vec<Ipv4Addr>,
     /// The single ports that every machine publishes on all addresses, as (published port, protocol, task port).
     pub ingress: Vec<(u16, String, u16)>,
@@ -156,6 +156,7 @@ impl View<'_> {
                     other_ingress,
                 });
                 net.services.extend(self.replica_nets(app, name, service));
+                net.services.extend(self.far_net(app, name));
                 net.services.extend(predecessors.iter().map(|(old, port)| self.predecessor_net(app, old, port)));
             }
         }

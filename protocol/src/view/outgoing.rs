@@ -9,17 +9,24 @@ use super::View;
 use super::network::ServiceNet;
 use crate::base::ids::AppId;
 use crate::ledger::Document;
+use crate::ledger::index::ClaimEntry;
 use crate::model::{PortBinding, ServiceSpec};
 use crate::steward::slot::serves;
 
 impl View<'_> {
-    /// The sorted addresses of a service's tasks that may receive requests.
+    /// The sorted addresses of a service's tasks that get this machine's new connections.
     pub(super) fn backends(&self, app: &AppId, service: &str) -> Vec<Ipv4Addr> {
-        let mut tasks: Vec<Ipv4Addr> =
-            self.answering(app, service).into_iter().filter_map(|entry| entry.claim.address).collect();
-        tasks.sort_unstable();
-        tasks.dedup();
-        tasks
+        let (near, far) = self.near_and_far(app, service);
+        // A machine without a task network gives its tasks no address.
+        Some(addresses(&near)).filter(|tasks| !tasks.is_empty()).unwrap_or_else(|| addresses(&far))
+    }
+
+    /// The healthy tasks that get no new connections only because they are far. No address or port leads to the entry.
+    /// It keeps their flows from counting as stale.
+    pub(super) fn far_net(&self, app: &AppId, service: &str) -> Option<ServiceNet> {
+        let far = self.brain.index().has_several_sites().then(|| self.near_and_far(app, service).1)?;
+        let (name, tasks, ingress, other_ingress) = (format!("far.{service}"), addresses(&far), Vec::new(), Vec::new());
+        (!tasks.is_empty()).then_some(ServiceNet { name, address: None, tasks, ingress, other_ingress })
     }
 
     /// The addresses of the services that were removed, alone or with their app, and still have running tasks.
@@ -71,4 +78,11 @@ impl View<'_> {
         }
         ServiceNet { name: name.into(), address: None, tasks: self.backends(app, name), ingress, other_ingress }
     }
+}
+
+fn addresses(entries: &[&ClaimEntry]) -> Vec<Ipv4Addr> {
+    let mut tasks: Vec<Ipv4Addr> = entries.iter().filter_map(|entry| entry.claim.address).collect();
+    tasks.sort_unstable();
+    tasks.dedup();
+    tasks
 }

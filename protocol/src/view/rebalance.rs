@@ -3,15 +3,25 @@
 use std::collections::BTreeMap;
 
 use crate::api::{EvennessRow, MoveRow, Rebalance};
-use crate::base::ids::PeerId;
+use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::brain::rules;
 use crate::event::Relocation;
 use crate::membership::State;
+use crate::model::constraint::label_value;
 use crate::model::namespace::qualify;
 use crate::model::{ClaimState, Executor, Mode, ServiceRef, ServiceSpec};
 use crate::placement::rebalance::{Evenness, MachineLoad, Movable, evenness, plan};
 use crate::placement::score::Demand;
+use crate::placement::spread::SiteWeights;
 use crate::view::View;
+
+/// What decides whether a task may move to another site.
+#[derive(Default)]
+struct Crossings {
+    weights: BTreeMap<AppId, SiteWeights>,
+    /// For each task, the tasks of its service that stay on its machine. The planner moves them in order.
+    staying: BTreeMap<ClaimId, u32>,
+}
 
 impl View<'_> {
     /// The worthwhile moves, as an API response and as commands. Only tasks that may overlap with their replacement are
@@ -50,10 +60,11 @@ impl View<'_> {
         let machines = brain.index().machines.iter();
         let prices: BTreeMap<&PeerId, u64> =
             machines.map(|(peer, machine)| (peer, scarcity.price(&machine.name, &machine.labels))).collect();
+        let crossings = self.crossings(&tasks);
         let may = |task: &Movable, to: &PeerId, place: &MachineLoad| {
             // Scarce GPUs are left free on purpose, so no task moves onto them.
             let is_scarcer = Demand::of(&task.need).wants_gpus() && prices.get(to) > prices.get(&task.owner);
-            !is_scarcer && self.may_go(task, to, place).unwrap_or(false)
+            !is_scarcer && self.may_go(task, to, place, &crossings).unwrap_or(false)
         };
         let moves = plan(&mut places, tasks, &mix, may);
         let row = |evenness: Evenness| EvennessRow {
@@ -73,9 +84,23 @@ impl View<'_> {
         (told, orders.collect())
     }
 
+    fn crossings(&self, tasks: &[Movable]) -> Crossings {
+        let (brain, mut crossings, mut counts) = (self.brain, Crossings::default(), BTreeMap::new());
+        let mut tasks: Vec<&Movable> = tasks.iter().filter(|_| brain.index().has_several_sites()).collect();
+        tasks.sort_by(|one, other| other.task.cmp(&one.task));
+        for Movable { owner, claim, task, .. } in tasks {
+            let weights = || brain.steward.site_weights(&brain.env, &task.app);
+            crossings.weights.entry(task.app.clone()).or_insert_with(weights);
+            let count = counts.entry((owner, &task.app, &task.service)).or_insert(0);
+            crossings.staying.insert(*claim, *count);
+            *count += 1;
+        }
+        crossings
+    }
+
     /// Whether a machine is eligible for a task. A task that is spread over labels moves only between machines with the
-    /// same label values.
-    fn may_go(&self, task: &Movable, to: &PeerId, place: &MachineLoad) -> Option<bool> {
+    /// same label values. It goes to a site that its app prefers less only to spread its service, as in an auction.
+    fn may_go(&self, task: &Movable, to: &PeerId, place: &MachineLoad, crossings: &Crossings) -> Option<bool> {
         let (brain, app, service) = (self.brain, &task.task.app, self.service_of(&task.task)?);
         let (here, there) = (brain.index().machines.get(&task.owner)?, brain.index().machines.get(to)?);
         let count = |name: &str, service: &str| {
@@ -83,8 +108,12 @@ impl View<'_> {
         };
         let is_apart = |other: &ServiceRef| count(&other.app, &other.service) == 0;
         let has = count(&app.name, &task.task.service);
+        let weight = |site: &str| crossings.weights.get(app).and_then(|weights| weights.get(site));
+        let spreads = crossings.staying.get(&task.claim).is_some_and(|staying| has < *staying);
+        let is_alike = |label: &String| label_value(&here.labels, label) == label_value(&there.labels, label);
         Some(
-            service.placement.spread.iter().all(|label| here.labels.get(label) == there.labels.get(label))
+            (weight(there.site()) >= weight(here.site()) || spreads)
+                && service.placement.spread.iter().all(is_alike)
                 && rules::passed_over(&brain.env, app, to, there, service, has).is_none()
                 && rules::apart_from(&brain.env, app, &task.task.service, service).iter().all(is_apart),
         )

@@ -1,6 +1,6 @@
 //! The routes of all apps: which of them are served, and the tasks that get their requests.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::View;
@@ -78,7 +78,8 @@ pub struct RouteBackend {
     pub claim: ClaimId,
     pub machine: PeerId,
     pub revision: u64,
-    /// The task's share of the requests, relative to the route's other backends.
+    /// The task's share of the requests, relative to the route's other backends. With 0, the task is in another
+    /// site, and gets requests only while no near task takes them.
     pub weight: u32,
 }
 
@@ -106,7 +107,7 @@ impl<'a> View<'a> {
             let tasks = self.ready_tasks(app, name);
             let availability =
                 if tasks.is_empty() { self.unavailability(app, name, service) } else { Availability::Ready };
-            let weight = self.weights(app, name, &tasks);
+            let weights = self.weights((app, name, service), &tasks);
             for route in &service.options().routes {
                 let (host, refusal) = self.route_verdict(app, name, route);
                 let backend = |(entry, address): &(&ClaimEntry, IpAddr)| {
@@ -118,7 +119,7 @@ impl<'a> View<'a> {
                         claim: claim.id,
                         machine: entry.owner,
                         revision: claim.revision,
-                        weight: weight(claim.revision),
+                        weight: weights.get(&claim.id).copied().unwrap_or(0),
                     })
                 };
                 let is_forwarded = refusal.is_none() && route.redirect.is_none();
@@ -195,14 +196,29 @@ impl<'a> View<'a> {
         Some(with_state(State::Alive)).filter(|tasks| !tasks.is_empty()).unwrap_or_else(|| with_state(State::Suspect))
     }
 
-    /// The weight of a ready task by its revision. Together, the canaries get their share.
-    fn weights(&self, app: &AppId, service: &str, tasks: &[(&ClaimEntry, IpAddr)]) -> impl Fn(u64) -> u32 + use<> {
-        let split = self.canary_share(app, service).and_then(|(revision, percent)| {
-            let canaries = tasks.iter().filter(|(entry, _)| entry.claim.revision == revision).count() as u32;
-            let (others, percent) = (tasks.len() as u32 - canaries, u32::from(percent.min(100)));
-            (canaries > 0 && others > 0).then_some((revision, percent * others, (100 - percent) * canaries))
-        });
-        move |of| split.map_or(1, |(revision, canary, other)| if of == revision { canary } else { other })
+    /// The weight of each ready task. Together, the canaries get their share, wherever they run. Among the canaries and
+    /// among the others, near tasks take the requests.
+    fn weights(
+        &self,
+        (app, name, service): (&AppId, &str, &ServiceSpec),
+        tasks: &[(&ClaimEntry, IpAddr)],
+    ) -> BTreeMap<ClaimId, u32> {
+        let share = self.canary_share(app, name);
+        let is_canary = |entry: &&ClaimEntry| share.is_some_and(|(revision, _)| entry.claim.revision == revision);
+        let (mut canaries, mut others): (Vec<_>, Vec<_>) = tasks.iter().map(|(entry, _)| *entry).partition(is_canary);
+        for group in [&mut canaries, &mut others] {
+            if self.stays_in_site(service, group.iter().copied()) {
+                group.retain(|entry| !self.is_far(&entry.owner));
+            }
+        }
+        let (of_canary, of_other) = match share.map(|(_, percent)| u32::from(percent.min(100))) {
+            Some(percent) if !canaries.is_empty() && !others.is_empty() => {
+                (percent * others.len() as u32, (100 - percent) * canaries.len() as u32)
+            }
+            _ => (1, 1),
+        };
+        let canaries = canaries.iter().map(|entry| (entry.claim.id, of_canary));
+        canaries.chain(others.iter().map(|entry| (entry.claim.id, of_other))).collect()
     }
 
     fn routed_claims(&self, app: &AppId, service: &str) -> impl Iterator<Item = &'a ClaimEntry> + use<'a> {

@@ -4,6 +4,7 @@ use super::{PROTOCOL_POOL, PROTOCOL_SAFETY};
 use crate::model::app::is_dns_label;
 use crate::model::attachment::{Membership, NetworkOptions};
 use crate::model::health::{HealthTest, OnUnhealthy};
+use crate::model::options::Routing;
 use crate::model::{AppSpec, ServiceSpec, route, shipped};
 
 /// A feature that an app uses, and the first protocol version that has it.
@@ -62,6 +63,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_POOL, Flag("a comma in an SMB password", has_comma_in_password), None),
         (PROTOCOL_POOL, FirstOf(volume_option), None),
         (PROTOCOL_POOL, FirstOf(traffic_option), None),
+        (PROTOCOL_POOL, Flag("x-rialto.routing: any", |one| one.options().routing == Routing::Any), None),
         (PROTOCOL_POOL, Flag(route::FEATURE, |one| !one.options().routes.is_empty()), None),
     ]
 };
@@ -214,6 +216,7 @@ mod tests {
         for (feature, fields) in [
             ("min: 0", r#""autoscale":{"min":0,"max":1,"cpu_percent":80}"#),
             ("requests", r#""autoscale":{"min":1,"max":2,"cpu_percent":0,"requests":5}"#),
+            ("routing: any", r#""metadata":{"options":{"routing":"any"}}"#),
             ("canary_share", r#""metadata":{"options":{"canary_share":10}}"#),
             ("error_limit", r#""metadata":{"options":{"error_limit":{"rate_ppm":1,"min_requests":1}}}"#),
         ] {

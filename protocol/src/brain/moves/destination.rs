@@ -81,7 +81,7 @@ fn unfit_for_moved(
     }
 }
 
-/// Chooses the machine that has room for the tasks and spreads their services best.
+/// Chooses the machine that has room for the tasks and spreads their services best, in this site if possible.
 ///
 /// # Errors
 ///
@@ -107,6 +107,7 @@ pub(super) fn choose_target(env: &Env, steward: &Steward, record: &VolumeMove) -
             is_full,
             has_copies,
             crowding,
+            index.are_far(&me, &peer),
             index.volumes.of(&peer).count() + volumes::expected_on(env, &peer).count(),
             peer,
         );

@@ -10,6 +10,7 @@ use super::plan::former_of;
 use super::quota::backoff_cap_ms;
 use super::replicas::{awaits_every_bid, with_homes};
 use super::sidecars::fixed_machines;
+use super::sites::machines_of_best_site;
 use super::{Steward, Waiting};
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::context::Context;
@@ -145,7 +146,7 @@ impl Steward {
         let has_image =
             |peer: &PeerId| service.image == HOST_IMAGE || holders.is_some_and(|(_, at)| at.contains_key(peer));
         let has = self.tasks_by_machine(env, app, name);
-        let crowd = spread_counts(env, app, name, service, &has);
+        let crowd = self.machine_order(env, (app, name, service), &has);
         let rank = self.rank_of(env, app, name, service.priority, &slots);
         let stale_ms = STALE_MS.max(3 * every_ms(env.peers.members().live_count()));
         let revision = rules::revision_of_any(env, app, name, service);
@@ -215,8 +216,13 @@ impl Steward {
             let is_preferred = |peer: &PeerId| {
                 with_data.contains(peer) || app.is_framework() && penalties.values().any(|of| of.contains_key(peer))
             };
-            let preferred: Vec<PeerId> =
+            let mut preferred: Vec<PeerId> =
                 candidates.iter().map(|one| one.peer).filter(is_preferred).take(ASKED_MAX).collect();
+            if crowd.prefers_sites() && candidates.len() > wanted {
+                let mut near = machines_of_best_site(&candidates, (slots.len(), wanted), || env.cx.draw());
+                near.retain(|peer| !preferred.contains(peer));
+                preferred.append(&mut near);
+            }
             let cost = cost_by(env.state.index(), &need, &mix);
             asked = choose(candidates, wanted, cost, || env.cx.draw());
             asked.retain(|peer| !preferred.contains(peer));
@@ -301,7 +307,12 @@ impl Steward {
             self.auctions.iter().filter(|(_, auction)| auction.deadline_ms <= now).map(|(id, _)| *id).collect();
         for id in due {
             let Some(mut auction) = self.auctions.remove(&id) else { continue };
-            if awaits_preferred(env, &auction) || awaits_every_bid(env, &auction) || awaits_data_holder(env, &auction) {
+            let awaits_site = now < auction.round_ms + BIDS_MS && self.awaits_better_site(env, &auction);
+            if awaits_site
+                || awaits_preferred(env, &auction)
+                || awaits_every_bid(env, &auction)
+                || awaits_data_holder(env, &auction)
+            {
                 auction.deadline_ms = auction.round_ms + BIDS_MS;
                 self.auctions.insert(id, auction);
                 continue;
@@ -336,7 +347,7 @@ impl Steward {
         let has = self.tasks_by_machine(env, &app, &service);
         let mut awards = match spec {
             Some(spec) => {
-                let crowd = spread_counts(env, &app, &service, spec, &has);
+                let crowd = self.machine_order(env, (&app, &service, spec), &has);
                 let penalties = self.penalties(env, &app, &service, revision, &slots);
                 decide_with(&slots[..allowed], &bids, crowd, |peer| labels(env, peer), &penalties)
             }
@@ -494,7 +505,7 @@ fn preemption_candidates(
     peers
 }
 
-fn labels<'a>(env: &'a Env, peer: &PeerId) -> Option<&'a BTreeMap<String, String>> {
+pub(super) fn labels<'a>(env: &'a Env, peer: &PeerId) -> Option<&'a BTreeMap<String, String>> {
     env.state.index().machines.get(peer).map(|machine| &machine.labels)
 }
 

@@ -10,6 +10,7 @@
 //! - `prepare`: has a machine prepare a replacement before the old task is stopped.
 //! - `replicas`: places the replicas that have their own volumes.
 //! - `penalties`: the machines that a slot prefers or avoids.
+//! - `sites`: the site that an app's tasks prefer.
 //! - `unhealthy`: replaces unhealthy tasks.
 //! - `autoscale`: resizes services by their CPU use or their requests.
 //! - `sleep`: puts idle services to sleep, and wakes them.
@@ -45,6 +46,7 @@ mod reconcile;
 mod replicas;
 mod runs;
 mod sidecars;
+mod sites;
 mod sleep;
 mod status;
 mod successors;

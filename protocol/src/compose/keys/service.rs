@@ -317,6 +317,11 @@ pub const EXTENSION: Level = Level {
             OneOf(&["keep_original", "keep_replacement"]),
             "the copy that survives when a partition heals",
         ),
+        supported(
+            "routing",
+            OneOf(&["near", "any"]),
+            "`any`: send traffic to the tasks of all sites, not only to near ones",
+        ),
         supported("on_unhealthy", OneOf(&["keep", "replace"]), "`replace`: replace unhealthy tasks, one at a time"),
         supported("lost_after", Duration, "the delay between a machine being marked down and its task being replaced"),
         supported(

@@ -131,6 +131,7 @@ impl View<'_> {
         told.steward.extend(self.explain_health(app, name, spec, slot));
         told.steward.extend(self.explain_sleep(app, &document.spec, name));
         told.steward.extend(self.explain_autoscale(app, name).filter(|_| slot.is_none()));
+        told.steward.extend(self.explain_site(app, name, spec).filter(|_| slot.is_none()));
         if placeless > 0 {
             told.machines = self.explain_machines(app, spec, &attempts);
             let has_own_wait = |task: &WaitingTask| {

@@ -102,6 +102,7 @@ services:
       autoscale: { min: 0, max: 3, requests: 8, idle: 90s }
       canary: 1
       canary_share: 10%
+      routing: any
       error_limit: { rate: 0.5%, min_requests: 50 }
   proxy:
     image: proxy

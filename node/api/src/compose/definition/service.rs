@@ -79,6 +79,7 @@ const KEYS: &[(&str, &str)] = &[
     ("x-rialto.autoscale.scale_down_delay", "autoscale.scale_down_delay_ms"),
     ("x-rialto.autoscale.requests", "autoscale.requests"),
     ("x-rialto.autoscale.idle", "autoscale.idle_ms"),
+    ("x-rialto.routing", "metadata.options.routing"),
     ("x-rialto.canary_share", "metadata.options.canary_share"),
     ("x-rialto.error_limit.rate", "metadata.options.error_limit.rate_ppm"),
     ("x-rialto.error_limit.min_requests", "metadata.options.error_limit.min_requests"),

@@ -118,6 +118,7 @@ fn placement(all: &mut Settings, service: &ServiceSpec) {
     all.unless_default("x-rialto.priority", &service.priority);
     all.unless_default("x-rialto.gang", &service.gang);
     all.unless_default("x-rialto.ordered", &service.ordered);
+    all.unless_default("x-rialto.routing", &service.options().routing);
     all.unless_default("x-rialto.on_heal", &service.on_heal);
     all.optional("x-rialto.lost_after", service.lost_after_ms.map(duration));
     all.optional("x-rialto.stop_when_isolated", service.stop_when_isolated_ms.map(duration));

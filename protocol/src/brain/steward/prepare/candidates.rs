@@ -8,7 +8,6 @@ use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::brain::env::Env;
 use crate::brain::rules::{self, HOST_IMAGE};
 use crate::brain::steward::Steward;
-use crate::brain::steward::auctions::spread_counts;
 use crate::brain::steward::sidecars::fixed_machines;
 use crate::brain::volumes;
 use crate::market::auction::free_share;
@@ -63,7 +62,7 @@ impl Steward {
             has.entry(other.owner).and_modify(|count| *count = count.saturating_sub(1));
         }
         others().filter_map(|other| other.target).for_each(|target| *has.entry(target.machine).or_default() += 1);
-        let crowd = spread_counts(env, app, name, service, &has);
+        let crowd = self.machine_order(env, (app, name, service), &has);
 
         let creates_volume =
             service.container.mounts.names(app).any(|(volume, _)| volumes::holder(env, &volume).is_none());
