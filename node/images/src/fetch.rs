@@ -1,7 +1,7 @@
 //! Chooses the sources of an image that this machine lacks.
 //!
 //! The order is: peers that have the image, peers that have the layer as part of another image, and then the image's
-//! registry. One elected machine pulls each blob from the registry for all others.
+//! registry. Near peers come before far ones. One elected machine of each site pulls a blob from the registry for the others.
 
 use std::io;
 use std::sync::Arc;
@@ -51,6 +51,11 @@ pub trait Fetch: Send + Sync {
     /// Returns the peers that have a blob as part of any image.
     fn having<'a>(&'a self, _: &'a Digest) -> BoxFuture<'a, Vec<PeerId>> {
         Box::pin(async { Vec::new() })
+    }
+
+    /// Orders peers by their distance from this one. By default, all are equally near.
+    fn near_first(&self, peers: Vec<PeerId>) -> BoxFuture<'_, Vec<PeerId>> {
+        Box::pin(async { peers })
     }
 
     /// Returns the other peers that have an image.
@@ -164,7 +169,7 @@ impl<'a> Sources<'a> {
         Search {
             sources: self,
             digest,
-            members: members.into_iter(),
+            members: self.fetch.near_first(members).await.into_iter(),
             fetchers: 0,
             failed: None,
             registries: self.registries.iter(),
@@ -264,4 +269,44 @@ fn with_idle_timeout(stream: Bytes) -> Bytes {
         chunk.map(|chunk| (chunk, stream))
     };
     futures::stream::unfold(stream, next).boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NEAR: PeerId = PeerId([2; 32]);
+    const FAR: PeerId = PeerId([1; 32]);
+
+    /// A near peer has every layer as part of another image.
+    struct Sites;
+
+    impl Fetch for Sites {
+        fn manifest<'a>(&'a self, from: PeerId, image: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
+            ().manifest(from, image)
+        }
+
+        fn blob<'a>(&'a self, from: PeerId, digest: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
+            ().blob(from, digest)
+        }
+
+        fn having<'a>(&'a self, _: &'a Digest) -> BoxFuture<'a, Vec<PeerId>> {
+            Box::pin(async { vec![NEAR] })
+        }
+
+        fn near_first(&self, mut peers: Vec<PeerId>) -> BoxFuture<'_, Vec<PeerId>> {
+            peers.sort_by_key(|peer| *peer != NEAR);
+            Box::pin(async { peers })
+        }
+    }
+
+    #[test]
+    fn a_near_peer_with_the_layer_comes_before_a_far_one_with_the_image() {
+        let data = tempfile::tempdir().unwrap();
+        let (images, digest) = (Images::open(data.path()).unwrap(), Digest::of(b"layer"));
+        let sources =
+            Sources { images, image: "web", fetch: &Sites, holders: vec![FAR], registries: Vec::new(), named: None };
+        let search = futures::FutureExt::now_or_never(sources.search(&digest)).unwrap();
+        assert_eq!(Vec::from_iter(search.members), [NEAR, FAR]);
+    }
 }

@@ -1,7 +1,7 @@
 //! Elects the machine that pulls a blob from its registry.
 //!
 //! The first machine that needs a blob pulls it, and the others stream it from that machine, even during the download.
-//! One machine of the cluster keeps the record for each blob. No machine therefore needs to know where or when other
+//! One machine of each site keeps the record for each blob. No machine therefore needs to know where or when other
 //! tasks of the image were placed.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ const KEPT: Duration = Duration::from_secs(600);
 /// The most blobs to track. Beyond that, the least recently requested one is dropped.
 const ELECTIONS_MAX: usize = 10_000;
 
-/// The pulls that this machine coordinates for the cluster.
+/// The pulls that this machine coordinates for its site.
 #[derive(Default)]
 pub struct PullElection {
     /// For each blob, the elected peer and the time of the last request.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::images::ranked;
 use super::shipped::ring_of;
 use super::{ImageUses, Reach, View};
 use crate::api::listed;
@@ -108,8 +107,8 @@ impl View<'_> {
             import.is_some_and(|import| import.image.at > 0) && has_tag != own_tag.is_some() && keeps_images(peer)
         };
         let lasting = self.lasting(&holders);
-        let is_kept_here =
-            holders.contains(&me) && (lasting.len() < COPIES || ranked(lasting, ring, COPIES).contains(&me));
+        let is_kept_here = holders.contains(&me)
+            && (lasting.len() < COPIES || self.machines_for_copies(&[], lasting, ring, COPIES).contains(&me));
         let is_brought_by_digest = copies.iter().any(|copy| !copy.has_tag() && copy.image.at > 0);
         ImageBuild {
             name: own_tag.map_or_else(|| format!("{}@{digest}", without_digest(first.name)), |tag| tag.name.into()),

@@ -42,20 +42,49 @@ impl View<'_> {
     }
 
     /// Other live peers that have a compressed layer, in any image of the namespace. `ring` is the start of the layer's digest. The
-    /// order differs per peer, which spreads the load.
+    /// order differs per peer, which spreads the load. Near peers come first.
     pub fn having_layer(&self, ring: u64) -> Vec<PeerId> {
         let me = self.brain.me();
         let images = self.brain.index().images_in(self.namespace).flat_map(|(_, holders)| holders);
         let holders =
             images.filter(|(peer, image)| **peer != me && image.layers.contains(&ring)).map(|(peer, _)| *peer);
         let alive: BTreeSet<PeerId> = holders.filter(|peer| self.brain.members().state(peer) == State::Alive).collect();
-        ranked(alive, ring ^ me.ring(), HOLDERS_MAX)
+        self.near_first(ranked(alive, ring ^ me.ring(), usize::MAX)).into_iter().take(HOLDERS_MAX).collect()
     }
 
     /// The first `count` live peers for a key, by rendezvous hashing. Peers with the same membership view get the same
     /// result.
     pub fn nearest(&self, ring: u64, count: usize) -> Vec<PeerId> {
         ranked(self.brain.members().live(), ring, count)
+    }
+
+    /// Like [`View::nearest`], among the peers of this machine's site.
+    pub fn nearest_in_site(&self, ring: u64, count: usize) -> Vec<PeerId> {
+        ranked(self.brain.members().live().filter(|peer| !self.is_far(peer)), ring, count)
+    }
+
+    /// Chooses `count` machines for copies in addition to those on `holders`. The copies span two sites, so that they
+    /// survive the loss of one, and no more than two, so that they cross a slow link only once.
+    pub(super) fn machines_for_copies(
+        &self,
+        holders: &[PeerId],
+        candidates: impl IntoIterator<Item = PeerId>,
+        ring: u64,
+        count: usize,
+    ) -> Vec<PeerId> {
+        let index = self.brain.index();
+        if !index.spreads_over_sites() {
+            return ranked(candidates, ring, count);
+        }
+        let (mut rest, mut chosen) = (ranked(candidates, ring, usize::MAX), Vec::new());
+        let mut sites: BTreeSet<&str> = holders.iter().map(|peer| index.site_of(peer)).collect();
+        while chosen.len() < count && !rest.is_empty() {
+            let is_best = |peer: &PeerId| sites.contains(index.site_of(peer)) == (sites.len() > 1);
+            let peer = rest.remove(rest.iter().position(is_best).unwrap_or(0));
+            sites.insert(index.site_of(&peer));
+            chosen.push(peer);
+        }
+        chosen
     }
 }
 

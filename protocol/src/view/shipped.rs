@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::View;
-use super::images::ranked;
 use crate::base::ids::PeerId;
 use crate::membership::State;
 use crate::model::Executor;
@@ -91,7 +90,8 @@ impl View<'_> {
         ring: u64,
         can_store: impl Fn(&PeerId) -> bool,
     ) -> Vec<PeerId> {
-        let (index, missing) = (self.brain.index(), COPIES.saturating_sub(self.lasting(holders).len()));
+        let (index, lasting) = (self.brain.index(), self.lasting(holders));
+        let missing = COPIES.saturating_sub(lasting.len());
         if missing == 0 || holders.is_empty() {
             return Vec::new();
         }
@@ -103,7 +103,7 @@ impl View<'_> {
                 && !holders.contains(peer)
                 && can_store(peer)
         });
-        ranked(others.map(|(peer, _)| *peer), ring, missing)
+        self.machines_for_copies(&lasting, others.map(|(peer, _)| *peer), ring, missing)
     }
 
     /// The holders whose copies count. A draining machine is about to go.

@@ -343,6 +343,12 @@ impl Fetch for FetchByMesh {
         })
     }
 
+    fn near_first(&self, peers: Vec<PeerId>) -> BoxFuture<'_, Vec<PeerId>> {
+        Box::pin(async move {
+            self.handle.read(move |brain, now| brain.view(now).near_first(peers)).await.unwrap_or_default()
+        })
+    }
+
     fn holders<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Vec<PeerId>> {
         let (image, namespace) = (image.to_owned(), self.forward.namespace.clone());
         Box::pin(async move {
@@ -362,7 +368,7 @@ impl Fetch for FetchByMesh {
         Box::pin(async move {
             let ring = digest.ring();
             let coordinators =
-                self.handle.read(move |brain, now| brain.view(now).nearest(ring, COORDINATORS_MAX)).await?;
+                self.handle.read(move |brain, now| brain.view(now).nearest_in_site(ring, COORDINATORS_MAX)).await?;
             for coordinator in coordinators {
                 let fetcher = if coordinator == self.me {
                     self.turns.take(digest, self.me, failed)
