@@ -114,6 +114,7 @@ pub async fn compare(
         let listed = client.volume_list().await?;
         found.notes.extend(plan::volume_notes(app, spec, Some(&listed.data.rows())));
         found.notes.extend(plan::survival_notes(app, spec, Some((&listed.data.volumes, listed.members_seen))));
+        found.notes.extend(plan::site_notes(app, spec, &listed.data));
     } else {
         found.notes.extend(plan::survival_notes(app, spec, None));
     }

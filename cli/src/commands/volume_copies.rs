@@ -86,7 +86,8 @@ pub(super) fn inspected(mirror: &MirrorStatus) -> Vec<String> {
     let limit = format!("limit     {}, of which {} is used", human::bytes(mirror.size), human::bytes(mirror.used));
     let copies = mirror.copies.iter().map(|copy| format!("copy      {}", one_line(&copy_line(copy))));
     let problems = mirror.problems.iter().map(|problem| format!("problem   {}", one_line(problem)));
-    std::iter::once(limit).chain(copies).chain(problems).collect()
+    let notes = mirror.notes.iter().map(|note| format!("note      {}", one_line(note)));
+    std::iter::once(limit).chain(copies).chain(problems).chain(notes).collect()
 }
 
 fn copy_line(copy: &CopyRow) -> String {

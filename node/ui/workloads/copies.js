@@ -10,11 +10,11 @@ import { detail, machineLink } from "./tasks.js";
 const TONES = { healthy: "ok", resyncing: "info", degraded: "warn", blocked: "bad" };
 
 /** @param {Api.MirrorStatus} mirror */
-export function mirrorState({ state, used, size, problems }) {
+export function mirrorState({ state, used, size, problems, notes }) {
   return [
     badge(state, TONES[state] ?? "muted"),
     detail(`${bytes(used)} of ${bytes(size)}`),
-    problems.map((problem) => detail(sentence(problem))),
+    [...problems, ...(notes ?? [])].map((text) => detail(sentence(text))),
   ];
 }
 

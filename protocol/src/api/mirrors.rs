@@ -33,6 +33,9 @@ pub struct MirrorStatus {
     pub copies: Vec<CopyRow>,
     /// One message for each problem, as in `rialto status`.
     pub problems: Vec<String>,
+    /// Remarks that need no action, such as that the copies are in several sites.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// One copy of a block volume.

@@ -21,7 +21,8 @@ use crate::api::{VOLUME_MISSING, VolumeRow};
 use crate::model::{AppSpec, Mode, Sequence, ServiceSpec, template};
 pub use anonymous::image_volume_note;
 pub use projects::{NAME_THE_APP, other_project};
-pub use survival::survival_notes;
+pub(crate) use survival::CROSSING_COST;
+pub use survival::{site_notes, survival_notes};
 pub use wording::WordedPlan;
 pub(super) use wording::conflict_changes;
 

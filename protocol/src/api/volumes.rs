@@ -25,6 +25,9 @@ pub struct Volumes {
 #[non_exhaustive]
 pub struct VolumeList {
     pub volumes: Vec<VolumeDetails>,
+    /// The largest number of machines in one site that can store the copy of a volume. Absent with one site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies_per_site: Option<u32>,
 }
 
 impl VolumeList {

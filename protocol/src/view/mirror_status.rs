@@ -1,6 +1,9 @@
 //! The state of block volumes as users see it: each copy, and a message for each problem.
 
+use std::collections::BTreeSet;
+
 use super::{Reach, View};
+use crate::api::plan::CROSSING_COST;
 use crate::api::{
     COPY_IN_SYNC, CopyRow, MIRROR_BLOCKED, MIRROR_DEGRADED, MIRROR_HEALTHY, MIRROR_RESYNCING, MirrorStatus, ScrubRow,
     listed,
@@ -43,6 +46,12 @@ impl View<'_> {
         status.state = state.into();
         let problems = problem.into_iter().chain(minor_problems(stored, block, &status));
         status.problems = problems.map(|problem| format!("volume {} {problem}", unqualify(stored).1)).collect();
+        let staying = layout.members.iter().filter(|machine| !self.has_departed(machine));
+        let sites: BTreeSet<&str> = staying.map(|machine| self.brain.index().site_of(machine)).collect();
+        if sites.len() > 1 {
+            let (name, sites) = (unqualify(stored).1, listed(sites.into_iter().map(String::from)));
+            status.notes.push(format!("volume {name} has copies in the sites {sites}; {CROSSING_COST}"));
+        }
         Some(status)
     }
 

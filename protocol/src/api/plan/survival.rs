@@ -1,12 +1,14 @@
-//! The notes on which services stop when one machine is lost, and why.
+//! The notes on which services stop when one machine is lost, and on the mirrors that cross sites.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api::{VolumeDetails, listed};
+use crate::api::{VolumeDetails, VolumeList, listed};
 use crate::model::{AppSpec, Mode, ServiceSpec, template};
 
 /// The number of machines that a lock group needs to survive the loss of any one.
 const MACHINES_FOR_FAILOVER: u32 = 3;
+/// The consequence of a mirror that crosses sites.
+pub(crate) const CROSSING_COST: &str = "every flush waits for a round trip between sites";
 
 /// Notes on the services that one machine's loss would stop. `cluster` has the namespace's volumes and the number of
 /// machines that are up, if they are known.
@@ -40,6 +42,21 @@ pub fn survival_notes(app: &str, spec: &AppSpec, cluster: Option<(&[VolumeDetail
     }
     notes.extend(cluster.and_then(|(_, machines)| too_few_machines(&copies, machines)));
     notes
+}
+
+/// Notes on the app's mirrored volumes whose copies are in several sites, or will be.
+pub fn site_notes(app: &str, spec: &AppSpec, list: &VolumeList) -> Vec<String> {
+    let Some(most) = list.copies_per_site else { return Vec::new() };
+    let note = |(name, copies): (String, u8)| {
+        let existing = list.volumes.iter().filter(|volume| volume.row.name == name);
+        let mut known = existing.filter_map(|volume| volume.mirror.as_ref().filter(|mirror| mirror.wanted == copies));
+        known.find_map(|mirror| mirror.notes.first().cloned()).or_else(|| {
+            (u32::from(copies) > most).then(|| {
+                format!("volume {name} crosses sites, because none has machines for {copies} copies; {CROSSING_COST}")
+            })
+        })
+    };
+    copies_by_name(app, spec, &list.volumes).into_iter().filter_map(note).collect()
 }
 
 /// The full name of each named volume that a service mounts, with the copies that the service asks for.

@@ -129,7 +129,8 @@ impl Timers {
     }
 }
 
-/// The best machines for the granted copies, including this one. There may be fewer.
+/// The best machines for the granted copies, including this one. There may be fewer. Every flush waits for all copies,
+/// so they prefer this site.
 fn choose(
     env: &Env,
     group: &CopyGroup<'_>,
@@ -160,8 +161,10 @@ fn choose(
     let mut chosen = BTreeSet::from([me]);
     while chosen.len() < count {
         let shares_rack = |peer: &PeerId| rack(peer).is_some() && chosen.iter().any(|other| rack(other) == rack(peer));
-        let best =
-            pool.iter().enumerate().min_by_key(|(_, (merit, load, peer))| (*merit, shares_rack(peer), *load, *peer));
+        let best = pool
+            .iter()
+            .enumerate()
+            .min_by_key(|(_, (merit, load, peer))| (*merit, index.are_far(&me, peer), shares_rack(peer), *load, *peer));
         let Some((at, _)) = best else { break };
         chosen.insert(pool.swap_remove(at).2);
     }

@@ -217,10 +217,12 @@ impl<'a> CopyGroup<'a> {
         ranked.into_iter().map(|(_, peer)| peer).collect()
     }
 
-    /// Orders equally able machines: the primary of most volumes, then one with room, then the only voter.
-    fn preference(&self, peer: &PeerId) -> (Reverse<usize>, bool, bool, PeerId) {
+    /// Orders equally able machines: the primary of most volumes, then one with room, then one in the primary's
+    /// site, then the only voter.
+    fn preference(&self, peer: &PeerId) -> (Reverse<usize>, bool, bool, bool, PeerId) {
         let led = self.blocks.iter().filter(|(_, block)| block.primary() == *peer).count();
-        (Reverse(led), self.is_crowded(peer), self.env.sole_voter != Some(*peer), *peer)
+        let is_far = self.blocks.iter().any(|(_, block)| self.env.state.index().are_far(&block.primary(), peer));
+        (Reverse(led), self.is_crowded(peer), is_far, self.env.sole_voter != Some(*peer), *peer)
     }
 
     /// Why the disruption budgets would never let all tasks stop at once.
