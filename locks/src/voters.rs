@@ -1,9 +1,11 @@
-//! The choice of voters: three, then five once enough peers are stable, spread over racks, oldest first.
+//! The choice of voters: three, then five once enough peers are stable, spread over sites and racks, oldest first.
 //!
 //! The leader changes voters through the log, so every change needs a quorum. A report that a voter is down never
 //! removes it by itself. A voter is removed only when another peer replaces it, when an operator removes its machine,
-//! or when all voters are alive and their number is even.
+//! or when all voters are alive and their number is even. While all are alive, one may give way to a peer of another
+//! site.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a peer must be alive to become one of the first three voters, in ms.
@@ -14,6 +16,8 @@ pub const SETTLED_MS_MIN: u64 = 30_000;
 pub const GRACE_MS: u64 = 60_000;
 /// The maximum number of voters.
 pub const VOTERS_MAX: usize = 5;
+/// Precedes the site and the rack in [`Candidate::rack`]. No label contains it.
+const SEPARATOR: char = '\0';
 
 /// A peer that could vote, as gossip describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +26,7 @@ pub struct Candidate {
     pub standing: PeerStatus,
     /// When the peer's current incarnation began, in Unix ms on its own clock. A lower value means an older peer.
     pub since_ms: u64,
-    /// The value of the peer's `rack` label.
+    /// The value of the peer's `rack` label. [`Candidate::in_site`] qualifies it with the site.
     pub rack: Option<String>,
 }
 
@@ -38,6 +42,21 @@ pub enum PeerStatus {
 }
 
 impl Candidate {
+    /// Puts the peer and its rack in a site.
+    #[must_use]
+    pub fn in_site(self, site: &str) -> Self {
+        let rack = self.rack.map(|rack| format!("{SEPARATOR}{rack}")).unwrap_or_default();
+        Self { rack: Some(format!("{SEPARATOR}{site}{rack}")), ..self }
+    }
+
+    /// The site and the rack.
+    fn place(&self) -> (&str, Option<&str>) {
+        match self.rack.as_deref().and_then(|place| place.strip_prefix(SEPARATOR)) {
+            Some(place) => place.split_once(SEPARATOR).map_or((place, None), |(site, rack)| (site, Some(rack))),
+            None => ("", self.rack.as_deref()),
+        }
+    }
+
     fn is_alive_for(&self, ms: u64) -> bool {
         matches!(self.standing, PeerStatus::Alive(for_ms) | PeerStatus::Draining(for_ms) if for_ms >= ms)
     }
@@ -77,6 +96,12 @@ pub fn desired(voters: &BTreeSet<u64>, candidates: &[Candidate]) -> BTreeSet<u64
     {
         kept.remove(&spare);
     }
+    if kept == *voters
+        && let Some((leaving, joining)) = exchange(voters, candidates)
+    {
+        kept.remove(&leaving);
+        kept.insert(joining);
+    }
     if kept.is_empty() { voters.clone() } else { kept }
 }
 
@@ -105,15 +130,55 @@ fn spare(kept: &BTreeSet<u64>, voters: &BTreeSet<u64>, known: &BTreeMap<u64, &Ca
     })
 }
 
-/// Picks the best non-voter: one that is not draining, then on the rack with the fewest voters, then the oldest.
+/// A voter, and the peer of another site that should replace it. The first voters are chosen before the other sites
+/// have joined, so the order of joining would otherwise decide whether the group survives the loss of a site.
+///
+/// The sites get equal numbers of voters, as far as they have peers. Of two sites, the larger one gets the majority.
+fn exchange(voters: &BTreeSet<u64>, candidates: &[Candidate]) -> Option<(u64, u64)> {
+    let site = candidates.first()?.place().0;
+    if voters.len() < 3 || candidates.iter().all(|one| one.place().0 == site) {
+        return None;
+    }
+    let voting: Vec<&Candidate> = candidates.iter().filter(|one| voters.contains(&one.node)).collect();
+    if voting.len() < voters.len() || !voting.iter().all(|one| one.is_alive_for(SETTLED_MS_MIN)) {
+        return None;
+    }
+    let sizes = site_sizes(candidates);
+    let standing = |one: &Candidate| {
+        let site = one.place().0;
+        (voting.iter().filter(|other| other.place().0 == site).count(), Reverse(sizes.get(site).copied()))
+    };
+    let next = next(voters, candidates, SETTLED_MS_MIN)?;
+    let joining = candidates.iter().find(|one| one.node == next && !one.is_draining())?;
+    let leaving = voting.iter().max_by_key(|one| (standing(one), one.since_ms, one.node))?;
+    let ((most, Reverse(from)), (fewest, Reverse(to))) = (standing(leaving), standing(joining));
+    let moves_majority = most == fewest + 1 && 2 * most > voters.len() && to > from;
+    (most > fewest + 1 || moves_majority).then_some((leaving.node, joining.node))
+}
+
+/// The number of members in each site.
+fn site_sizes(candidates: &[Candidate]) -> BTreeMap<&str, usize> {
+    let mut sizes = BTreeMap::new();
+    for one in candidates.iter().filter(|one| one.standing != PeerStatus::Departed) {
+        *sizes.entry(one.place().0).or_default() += 1;
+    }
+    sizes
+}
+
+/// Picks the best non-voter: one that is not draining, then in the site with the fewest voters, then in the largest
+/// site, then on the rack with the fewest voters, then the oldest.
 fn next(voters: &BTreeSet<u64>, candidates: &[Candidate], alive_ms: u64) -> Option<u64> {
-    let on_rack = |rack: &Option<String>| {
-        let voting = candidates.iter().filter(|one| voters.contains(&one.node));
+    let voting: Vec<_> = candidates.iter().filter(|one| voters.contains(&one.node)).map(Candidate::place).collect();
+    let sizes = site_sizes(candidates);
+    let crowding = |one: &Candidate| {
+        let (site, rack) = one.place();
+        let in_site = || voting.iter().filter(|other| other.0 == site);
         // A machine without a rack label counts as its own rack.
-        rack.as_ref().map_or(0, |rack| voting.filter(|one| one.rack.as_ref() == Some(rack)).count())
+        let on_rack = in_site().filter(|other| rack.is_some() && other.1 == rack).count();
+        (in_site().count(), Reverse(sizes.get(site).copied()), on_rack)
     };
     let free = candidates.iter().filter(|one| !voters.contains(&one.node) && one.is_alive_for(alive_ms));
-    free.min_by_key(|one| (one.is_draining(), on_rack(&one.rack), one.since_ms, one.node)).map(|one| one.node)
+    free.min_by_key(|one| (one.is_draining(), crowding(one), one.since_ms, one.node)).map(|one| one.node)
 }
 
 fn rank(candidate: Option<&&Candidate>) -> (u64, u64) {
@@ -225,5 +290,43 @@ mod tests {
         assert_eq!(desired(&set(&[1]), &peers[..4]), set(&[1, 2, 3]));
         let peers = [at(1, "a"), at(2, "a"), at(3, "b"), at(4, "c")];
         assert_eq!(desired(&set(&[1]), &peers), set(&[1, 3, 4]));
+    }
+
+    /// Settled peers, each in the site that its letter names.
+    fn in_sites(sites: &str) -> Vec<Candidate> {
+        let at = |(node, site): (u64, char)| peer(node, PeerStatus::Alive(40_000), "").in_site(&site.to_string());
+        (1..).zip(sites.chars()).map(at).collect()
+    }
+
+    #[test]
+    fn voters_spread_over_sites_whatever_the_order_of_joining() {
+        for (sites, expected) in
+            [("aaab", "aab"), ("aabc", "abc"), ("aaaaabbcc", "aabbc"), ("aaaaab", "aaaab"), ("aaabbbb", "aabbb")]
+        {
+            let (peers, mut voters) = (in_sites(sites), set(&[1]));
+            for known in (1..=peers.len()).chain([peers.len(); 3]) {
+                voters = desired(&voters, &peers[..known]);
+            }
+            let found: String = voters.iter().map(|node| peers[*node as usize - 1].place().0).collect();
+            assert_eq!(found, expected, "{sites}");
+            assert!(voters.contains(&1) && desired(&voters, &peers) == voters, "{sites}: {voters:?}");
+        }
+    }
+
+    #[test]
+    fn a_voter_gives_way_to_another_site_only_while_all_are_settled() {
+        let voters = set(&[1, 2, 3]);
+        assert_eq!(desired(&voters, &in_sites("aabc")), set(&[1, 3, 4]));
+        for (at, standing) in [(2, PeerStatus::Down(1)), (3, PeerStatus::Alive(1)), (3, PeerStatus::Draining(40_000))] {
+            let mut peers = in_sites("aabc");
+            peers[at].standing = standing;
+            assert_eq!(desired(&voters, &peers), voters, "{standing:?}");
+        }
+    }
+
+    #[test]
+    fn racks_count_within_a_site() {
+        let at = |node, rack| peer(node, PeerStatus::Alive(40_000), rack).in_site("a");
+        assert_eq!(desired(&set(&[1]), &[at(1, "x"), at(2, "x"), at(3, ""), at(4, "")]), set(&[1, 3, 4]));
     }
 }

@@ -18,6 +18,7 @@ use rialto_node_driver::handle::Handle;
 use rialto_node_mesh::{Mesh, PeerStream};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
+use rialto_protocol::model::Machine;
 use rialto_protocol::rights::{RightsRequest, RightsResponse};
 use rialto_protocol::wire::PROTOCOL_SAFETY;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -374,7 +375,9 @@ impl Locks {
                     _ => PeerStatus::Down(for_ms),
                 };
                 let since_ms = wall.saturating_sub(row.age_seconds * 1000);
-                candidates.push(Candidate { node, standing, since_ms, rack: row.labels.get("rack").cloned() });
+                let site = row.labels.get(Machine::SITE_LABEL).map_or(Machine::DEFAULT_SITE, String::as_str);
+                let rack = row.labels.get("rack").cloned();
+                candidates.push(Candidate { node, standing, since_ms, rack }.in_site(site));
             }
             since.retain(|node, _| candidates.iter().any(|candidate| candidate.node == *node));
             self.group.candidates(candidates).await;

@@ -87,12 +87,17 @@ impl Peers {
                     draining: machine.draining,
                 };
                 self.members.upsert(now, member);
+                self.members.set_site(owner, machine.site());
+                self.members.spread_over_sites(state.index().spreads_over_sites());
                 self.stop_awaiting(state, owner);
                 self.round_trips.machine_changed(state.index(), &cx.me(), owner);
                 self.round_trips.refresh(state.index(), &mut self.members);
             }
             Applied::Suspicion { observer, subject, life } => self.members.verdict(now, observer, subject, *life),
-            Applied::Departure { peer, .. } => self.members.depart(now, peer),
+            Applied::Departure { peer, .. } => {
+                self.members.depart(now, peer);
+                self.members.spread_over_sites(state.index().spreads_over_sites());
+            }
             _ => {}
         }
     }
