@@ -43,6 +43,8 @@ struct Place {
 #[derive(Debug, Default)]
 pub struct LockGroup {
     leader: Option<usize>,
+    /// The machines that vote. Without it, all members do.
+    pub(super) voters: Option<Vec<usize>>,
     revision: i64,
     leases: BTreeMap<i64, Lease>,
     queues: BTreeMap<String, Vec<Place>>,
@@ -304,7 +306,7 @@ impl World {
 
     pub(super) fn lock_voters(&self) -> Vec<usize> {
         let votes = |at: &usize| self.machines[*at].joined && self.machines[*at].belongs();
-        (0..self.machines.len()).filter(votes).collect()
+        self.locks.voters.clone().unwrap_or_else(|| (0..self.machines.len()).filter(votes).collect())
     }
 
     /// Whether a machine reaches a majority of the voters.

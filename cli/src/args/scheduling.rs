@@ -37,11 +37,12 @@ pub struct Explain {
 /// Simulate machine failures, deploys or new machines.
 #[derive(Debug, Group)]
 #[command(
-    group = clap::ArgGroup::new("questions").multiple(true).required(true).args(["lose", "deploy", "add"]),
+    group = clap::ArgGroup::new("questions").multiple(true).required(true).args(["lose", "lose_site", "deploy", "add"]),
     after_help = "\
 Examples:
   rialto foresee --lose m3                       # which tasks move or stay pending, and how soon
   rialto foresee --lose m2 m3                    # lose both at once
+  rialto foresee --lose-site home                # lose all machines of a site
   rialto foresee --deploy shop.yaml --lose m3    # whether the app fits and survives the loss
   rialto foresee --deploy big.yaml --add 2 --like m1
   rialto foresee --lose m3 -o json
@@ -54,6 +55,9 @@ pub struct Foresee {
     /// Simulate a power loss of these machines.
     #[arg(long, value_name = "MACHINE", num_args = 1.., action = ArgAction::Append)]
     pub lose: Vec<String>,
+    /// Simulate a power loss of all machines of these sites.
+    #[arg(long, value_name = "SITE", num_args = 1.., action = ArgAction::Append)]
+    pub lose_site: Vec<String>,
     /// Simulate a deploy of this Compose file.
     #[arg(long, value_name = "FILE", action = ArgAction::Append)]
     pub deploy: Vec<PathBuf>,

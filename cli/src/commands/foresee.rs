@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use rialto_client::Client;
 use rialto_protocol::view::snapshot::Snapshot;
-use rialto_sim::foresee::{Forecast, ForeseeError, Move, NewMachines, WhatIf, foresee_watched, in_namespace};
+use rialto_sim::foresee::{
+    Forecast, ForeseeError, Move, NewMachines, SITE_PREFIX, WhatIf, foresee_watched, in_namespace,
+};
 
 use super::deploy::file;
 use super::{explain, plan};
@@ -54,7 +56,8 @@ async fn watched(snapshot: Snapshot, questions: WhatIf) -> Result<Result<Forecas
 }
 
 fn questions(foresee: Foresee) -> Result<WhatIf, Failure> {
-    let Foresee { lose, deploy, add, like, seed } = foresee;
+    let Foresee { mut lose, lose_site, deploy, add, like, seed } = foresee;
+    lose.extend(lose_site.iter().map(|site| format!("{SITE_PREFIX}{site}")));
     if add.len() != like.len() {
         let message =
             format!("each --add N needs one --like MACHINE, but got {} --add and {} --like", add.len(), like.len());

@@ -23,7 +23,8 @@ pub const MACHINES_MAX: usize = 1_000;
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ForeseeBody")]
 pub struct Changes {
-    /// The machines that fail at the same time, each by name or by a prefix of its ID.
+    /// The machines that fail at the same time, each by name or by a prefix of its ID. `site=NAME` stands for all
+    /// machines of a site.
     #[serde(default)]
     pub lose: Vec<String>,
     #[serde(default)]

@@ -1,4 +1,4 @@
-// What if: the user selects machines to lose or to add, and the picture shows the forecast.
+// What if: the user selects machines or sites to lose, or machines to add, and the picture shows the forecast.
 
 import { animateMoves, applyForecast, destination, reasons, summary } from "../cluster/forecast.js";
 import { followCluster, references } from "../cluster/overview.js";
@@ -97,6 +97,24 @@ export function whatIf({ root, query, signal }) {
     animateMoves(root);
   }
 
+  /** A menu that selects all machines of a site, if there are several. */
+  function siteMenu() {
+    const up = current.filter(({ state }) => state !== "down");
+    const siteOf = (/** @type {Machine} */ { site }) => site ?? "default";
+    const sites = [...new Set(up.map(siteOf))].sort();
+    const onchange = (/** @type {Event} */ event) => {
+      const menu = /** @type {HTMLSelectElement} */ (event.target);
+      for (const machine of up) if (siteOf(machine) === menu.value) lose.add(reference(machine));
+      menu.value = "";
+      void simulate();
+    };
+    const options = sites.map((site) => h("option", { key: site, value: site }, site));
+    return (
+      sites.length > 1 &&
+      h("select", { "aria-label": "Site to lose", onchange }, h("option", { value: "" }, "Lose a site…"), options)
+    );
+  }
+
   function reset() {
     lose.clear();
     add.value = "0";
@@ -130,6 +148,7 @@ export function whatIf({ root, query, signal }) {
     );
     if (isFirst && machines.length) queueMicrotask(simulate);
     const actions = [
+      siteMenu(),
       h("div", { class: "row addition" }, "Add", add, "like", like),
       button("Reset", reset, { disabled: !lose.size && !added() }),
     ];

@@ -7,6 +7,8 @@
 //! 3. `simulation` waits for the cluster to settle, applies the changes, and waits again.
 //! 4. `report` compares the placement before and after.
 //!
+//! `sites` resolves the loss of a whole site.
+//!
 //! The same snapshot, changes and seed always give the same forecast.
 
 mod names;
@@ -14,6 +16,7 @@ mod report;
 mod restore;
 mod schedules;
 mod simulation;
+mod sites;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -23,6 +26,7 @@ use rialto_protocol::view::snapshot::Snapshot;
 
 pub use names::in_namespace;
 pub use report::{Forecast, Move};
+pub use sites::SITE_PREFIX;
 
 /// The maximum number of machines. Each runs its own brain, which takes time.
 pub const MACHINES_MAX: usize = 1_000;
@@ -35,7 +39,8 @@ pub struct WhatIf {
     pub add: Vec<NewMachines>,
     /// The apps to deploy, with their names: see [`in_namespace`].
     pub deploy: Vec<(String, AppSpec)>,
-    /// The machines that lose power at the same time, each by name or by a prefix of its peer ID.
+    /// The machines that lose power at the same time, each by name or by a prefix of its peer ID. `site=NAME` stands for
+    /// all machines of a site.
     pub lose: Vec<String>,
     pub seed: u64,
 }

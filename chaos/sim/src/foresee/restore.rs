@@ -14,7 +14,7 @@ use rialto_protocol::model::network::OverflowSetting;
 use rialto_protocol::model::{ClaimState, Guard, Machine as Described, ServiceSpec, TaskSpec};
 use rialto_protocol::view::snapshot::{Snapshot, claims_in};
 
-use super::{ForeseeError, MACHINES_MAX, NewMachines, schedules};
+use super::{ForeseeError, MACHINES_MAX, NewMachines, SITE_PREFIX, schedules, sites};
 use crate::executor::Container;
 use crate::machine::Machine;
 use crate::rng::SimRng;
@@ -236,12 +236,16 @@ fn named(described: &BTreeMap<PeerId, Described>, live: &BTreeSet<PeerId>, name:
     })
 }
 
-/// Resolves machine names to indexes in the world. Every machine must be live.
+/// Resolves the names of machines and sites to indexes in the world. Every machine must be live.
 pub fn places(world: &World, snapshot: &Snapshot, names: &[String]) -> Result<Vec<usize>, ForeseeError> {
     let described = descriptions(snapshot);
     let live: BTreeSet<PeerId> = snapshot.live.iter().copied().collect();
     let mut places = BTreeSet::new();
     for name in names {
+        if let Some(site) = name.strip_prefix(SITE_PREFIX) {
+            places.extend(sites::machines_in(world, site)?);
+            continue;
+        }
         let peer = named(&described, &live, name)?;
         let at = world.machine_of(&peer).filter(|at| !world.machines[*at].dead);
         places.insert(at.ok_or_else(|| ForeseeError::Down(name.clone()))?);

@@ -16,7 +16,7 @@ use rialto_protocol::view::snapshot::Snapshot;
 
 use super::report::{Forecast, Placement, differences, forecast};
 use super::restore::{places, restore_world};
-use super::{ForeseeError, TASKS_MAX, WhatIf, names, schedules};
+use super::{ForeseeError, SITE_PREFIX, TASKS_MAX, WhatIf, names, schedules, sites};
 use crate::executor::Phase;
 use crate::machine::Machine;
 use crate::rng::SimRng;
@@ -68,16 +68,19 @@ impl Simulation {
         let lose = places(&world, snapshot, &what_if.lose)?;
         let members: Vec<usize> =
             (0..world.machines.len()).filter(|at| world.machines[*at].joined && !world.machines[*at].dead).collect();
-        if lose.len() == members.len() && what_if.add.is_empty() {
+        let added: usize = what_if.add.iter().map(|some| some.count).sum();
+        if lose.len() == members.len() + added {
             return Err(ForeseeError::NobodyLeft(what_if.lose.join(", ")));
         }
-        let added: usize = what_if.add.iter().map(|some| some.count).sum();
         let new_machines = (world.machines.len() - added..world.machines.len()).collect();
         // All machines start from the same ledger, so they share one parsed copy.
         let first = members.first().copied();
         members.iter().for_each(|at| world.start_like(*at, first.filter(|first| first != at)));
         first.into_iter().for_each(|first| world.restore_copies(first));
         miss_voters(&mut world, members.len());
+        if what_if.lose.iter().any(|name| name.starts_with(SITE_PREFIX)) {
+            sites::spread_votes(&mut world, &lose);
+        }
         restore_hard_limits(&mut world);
         let initial = read_view(&world, Placement::of).unwrap_or_default();
         let deployed = what_if.deploy.iter().flat_map(|(_, spec)| spec.services.values());
