@@ -57,7 +57,8 @@ impl TestCluster {
         Self::of(world)
     }
 
-    fn of(mut world: World) -> Self {
+    /// Wraps a world whose machines have gathered.
+    pub fn of(mut world: World) -> Self {
         world.network.weather = NetworkConditions::FAIR;
         let mut cluster = Self { world, at: 0, asked: 0 };
         // Wait until every peer has scanned its executor and bids.

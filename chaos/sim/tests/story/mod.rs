@@ -51,6 +51,7 @@ mod shared_networks;
 mod shutdown;
 mod sidecars;
 mod sim;
+mod sites;
 mod size;
 mod sleep;
 mod stored_data;
