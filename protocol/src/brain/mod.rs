@@ -203,7 +203,8 @@ impl Brain {
         read(&mut brain);
         brain.env.state.restore_own(me, last);
         if last > 0 && brain.env.has_other_members() {
-            brain.env.cx.suspend_writes(now.ms + gossip::DOUBT_MS);
+            let doubt_ms = brain.env.wait_for_all_ms(gossip::DOUBT_MS, 20);
+            brain.env.cx.suspend_writes(now.ms + doubt_ms);
         }
         brain.cluster.restore_invitations(&brain.env.cx, &local);
         brain.agent.restore_claims(&mut brain.env, &local);

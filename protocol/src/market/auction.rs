@@ -12,7 +12,7 @@ use crate::placement::score::{Demand, FreeResources, place};
 use crate::placement::spread::SpreadCounts;
 use crate::wire::market::{Award, Bid, DeclineReason, Slot, Solicit};
 
-/// How long a steward waits for bids, in ms.
+/// How long a steward waits for bids on a LAN, in ms.
 pub const BIDS_MS: u64 = 150;
 /// The time after the start of an auction at which no further round begins, in ms. Unsolicited offers do not stay
 /// reserved for longer.
@@ -81,6 +81,8 @@ impl Auction {
     /// Shortens the deadline after a response, if further responses cannot change the decision or only stragglers
     /// remain.
     pub fn close_early(&mut self, now_ms: u64) {
+        // The deadline may have been extended for the machine that has just responded.
+        self.deadline_ms = self.deadline_ms.min(now_ms.max(self.round_ms + BIDS_MS));
         if self.is_ripe() {
             self.deadline_ms = now_ms;
         } else if self.has_enough() {
@@ -102,13 +104,18 @@ impl Auction {
     /// if a gang or single run does not fit completely, or if a GPU task has too few options. Machines from earlier
     /// rounds may still respond, but the auction no longer waits for them.
     pub fn next_round(&mut self, now_ms: u64) -> Vec<PeerId> {
+        self.next_round_within(now_ms, 0)
+    }
+
+    /// Like [`Auction::next_round`], and a round may begin for at least `within_ms` after the start of the auction.
+    pub(crate) fn next_round_within(&mut self, now_ms: u64, within_ms: u64) -> Vec<PeerId> {
         let fits = |bid: &&Bid| bid.count > 0 && (self.over_others || bid.cost.is_none());
         let room = || self.bids.values().filter(fits).map(|bid| bid.count as usize);
         let is_enough = match self.alone || self.solicit.gang {
             true => room().sum::<usize>() >= self.slots.len(),
             false => room().count() >= self.slots.len().max(self.choices()).min(self.wanted),
         };
-        if is_enough || now_ms >= self.begun_ms + LAST_ROUND_MS {
+        if is_enough || now_ms >= self.begun_ms + LAST_ROUND_MS.max(within_ms) {
             return Vec::new();
         }
         let others: Vec<PeerId> = self.next.drain(..self.wanted.min(self.next.len())).collect();
@@ -133,7 +140,7 @@ impl Auction {
         if Demand::of(&self.solicit.need).wants_gpus() { self.wanted.div_ceil(2) } else { 1 }
     }
 
-    fn has_answered(&self, peer: &PeerId) -> bool {
+    pub(crate) fn has_answered(&self, peer: &PeerId) -> bool {
         self.bids.contains_key(peer) || self.declines.contains_key(peer)
     }
 }

@@ -243,6 +243,13 @@ impl Bidder {
         }
     }
 
+    /// Keeps a reservation at least until this time, because its steward is far away or waits for far machines.
+    pub(crate) fn keep_until(&mut self, bid: &BidId, until_ms: u64) {
+        if let Some(reservation) = self.reservations.get_mut(bid) {
+            reservation.expires_ms = reservation.expires_ms.max(until_ms);
+        }
+    }
+
     /// Releases a reservation. Returns the waiting solicitations, which should be retried.
     pub fn released(&mut self, bid: &BidId) -> Vec<Waiting> {
         if self.withdraw(bid) { self.look_again() } else { Vec::new() }

@@ -32,6 +32,8 @@ pub struct CopyOrder {
     pub intent: Intent,
     /// The copy scrubs unless it has begun a scrub since this time, in ms since the Unix epoch.
     pub scrub_since: u64,
+    /// The longest round trip to the lock group, in ms.
+    pub round_trip_ms: u64,
 }
 
 /// What a copy should do about the role of the primary.
@@ -64,6 +66,8 @@ pub struct Member {
     pub hosts: Vec<IpAddr>,
     /// `None` until its process has started.
     pub contact: Option<Contact>,
+    /// The round trip to its machine, in ms.
+    pub round_trip_ms: u64,
 }
 
 /// How the other copies reach and recognise a copy.

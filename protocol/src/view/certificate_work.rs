@@ -137,7 +137,7 @@ impl<'a> View<'a> {
         let (planner, has_secrets) = (self.planner(), index.secrets.with_prefix(HOST_PREFIX).next().is_some());
         let has_others = self.brain.members().known_count() > 1;
         let mut work = CertificateWork {
-            announce_ms: if has_others { ANNOUNCE_MS } else { 0 },
+            announce_ms: if has_others { self.brain.env.wait_for_all_ms(ANNOUNCE_MS, 8) } else { 0 },
             running: own().filter(|(_, orders)| orders.running.is_some()).map(|((host, _), _)| host.clone()).collect(),
             publishes_types: (planner.is_some() || !hosts.is_empty())
                 && index.certificates.challenge_types.get(&me) != Some(types),
@@ -145,8 +145,9 @@ impl<'a> View<'a> {
             ..CertificateWork::default()
         };
         let age_ms = index.machines.get(&me).map_or(0, |machine| self.now.wall.abs_diff(machine.life_since));
-        if has_others && age_ms < START_MS {
-            work.delay_ms = work.delay_ms.map(|_| START_MS - age_ms);
+        let start_ms = self.brain.env.wait_for_all_ms(START_MS, 20);
+        if has_others && age_ms < start_ms {
+            work.delay_ms = work.delay_ms.map(|_| start_ms - age_ms);
             return work;
         }
         planner.iter().for_each(|planner| self.add_orders(&mut work, planner, &hosts));

@@ -161,7 +161,8 @@ impl View<'_> {
     /// Whether the heartbeats of `holder` have stopped, and those of a third machine have not, if there is one.
     fn misses_only(&self, holder: PeerId) -> bool {
         let members = self.brain.members();
-        let is_heard = |peer: &PeerId| members.last_seen_ms(peer) + MISSED_MS > self.now.ms;
+        let is_heard =
+            |peer: &PeerId| members.last_seen_ms(peer) + self.brain.env.wait_for_ms(peer, MISSED_MS, 12) > self.now.ms;
         let mut third = members.live().filter(|peer| ![holder, self.brain.me()].contains(peer)).peekable();
         !is_heard(&holder) && (third.peek().is_none() || third.any(|peer| is_heard(&peer)))
     }

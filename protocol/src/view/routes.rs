@@ -77,6 +77,8 @@ pub struct RouteBackend {
     pub address: SocketAddr,
     pub claim: ClaimId,
     pub machine: PeerId,
+    /// The round trip to that machine, in ms.
+    pub round_trip_ms: u64,
     pub revision: u64,
     /// The task's share of the requests, relative to the route's other backends. With 0, the task is in another
     /// site, and gets requests only while no near task takes them.
@@ -118,6 +120,7 @@ impl<'a> View<'a> {
                         address,
                         claim: claim.id,
                         machine: entry.owner,
+                        round_trip_ms: self.round_trip_ms(&entry.owner),
                         revision: claim.revision,
                         weight: weights.get(&claim.id).copied().unwrap_or(0),
                     })

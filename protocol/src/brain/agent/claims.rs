@@ -35,6 +35,9 @@ use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason
 
 /// Upper bound on the time that a steward waits for a bid, in ms.
 const DEADLINE_MS_MAX: u64 = 1_000;
+/// The round trips that a reservation lasts. They cover the auction's last round and its award, and end before the
+/// settling period of a new steward.
+const RESERVATION_ROUND_TRIPS: u64 = 20;
 /// Claims created within this interval get adjacent ids, in ms.
 const CLAIMS_APART_MS: u64 = 16;
 
@@ -66,7 +69,9 @@ impl Agent {
     }
 
     pub(in crate::brain) fn solicited(&mut self, env: &mut Env, from: PeerId, solicit: &Arc<Solicit>) {
-        self.solicited_in_turn(env, from, solicit, env.cx.now().ms + solicit.deadline_ms.min(DEADLINE_MS_MAX));
+        // On slow links, other auctions keep their reservations for longer.
+        let wait_ms = env.wait_for_all_ms(solicit.deadline_ms.min(DEADLINE_MS_MAX), 4);
+        self.solicited_in_turn(env, from, solicit, env.cx.now().ms + wait_ms);
     }
 
     fn solicited_in_turn(&mut self, env: &mut Env, from: PeerId, solicit: &Arc<Solicit>, until_ms: u64) {
@@ -122,6 +127,10 @@ impl Agent {
         }
         let images = Images { known, present, name: &solicit.image };
         let response = self.bid_within_quota(env, steward, solicit, until_ms, images, bid);
+        if let BidResponse::Bid(bid) = &response {
+            let least_ms = env.wait_for_ms(&steward, 0, RESERVATION_ROUND_TRIPS);
+            self.bidder.keep_until(&bid.bid, env.cx.now().ms + env.wait_for_all_ms(least_ms, RESERVATION_ROUND_TRIPS));
+        }
         self.within_rights(env, solicit, response)
     }
 

@@ -57,7 +57,7 @@ impl Agent {
             return;
         }
         if !drains(env) {
-            self.stale_stops_until_ms = env.cx.now().ms + STALE_MS;
+            self.stale_stops_until_ms = env.cx.now().ms + env.wait_for_all_ms(STALE_MS, 8);
             self.deferred.retain(|_, why| *why == StopReason::Draining);
         }
         if !self.runs_other_tasks(env) {

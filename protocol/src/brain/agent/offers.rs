@@ -28,6 +28,8 @@ pub(super) const OFFERS_MAX: usize = 8;
 /// Minimum interval between offers for one service, in ms. If an offer was not taken, something else blocks its
 /// steward.
 const OFFER_AGAIN_MS: u64 = 2_000;
+/// The round trips that an offer lasts. It may have to open a connection, and may join an auction that waits for others.
+const OFFER_ROUND_TRIPS: u64 = 12;
 
 impl Agent {
     /// Offers free capacity to pending services.
@@ -76,7 +78,7 @@ impl Agent {
 
     /// Makes no further offer to a service for a while.
     pub(super) fn pause_offers(&mut self, env: &Env, app: AppId, service: String) {
-        self.offered.insert((app, service), env.cx.now().ms + OFFER_AGAIN_MS);
+        self.offered.insert((app, service), env.cx.now().ms + env.wait_for_all_ms(OFFER_AGAIN_MS, OFFER_ROUND_TRIPS));
     }
 
     /// Reserves capacity for a pending service. Returns `None` if the service does not fit or must be placed in another
@@ -116,6 +118,8 @@ impl Agent {
             return None;
         };
         self.bidder.keep_for_offer(&bid.bid, env.cx.now().ms);
+        let least_ms = env.wait_for_ms(&steward, 0, OFFER_ROUND_TRIPS);
+        self.bidder.keep_until(&bid.bid, env.cx.now().ms + env.wait_for_all_ms(least_ms, OFFER_ROUND_TRIPS));
         Some(Offer { app: app.clone(), service: service.to_string(), revision: spec.revision(), bid })
     }
 

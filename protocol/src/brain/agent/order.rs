@@ -83,6 +83,11 @@ fn stop_ms(service: &ServiceSpec) -> u64 {
     service.stop_ms().saturating_add(MARGIN_MS)
 }
 
+/// [`CHANGE_MS`] on this cluster's links.
+fn change_ms(env: &Env) -> u64 {
+    env.wait_for_all_ms(CHANGE_MS, 12)
+}
+
 impl Agent {
     /// Holds back the stop of a running task that may have to wait for others. Returns whether it did.
     pub(super) fn hold_stop(&mut self, env: &Env, id: ClaimId, why: StopReason, reason: &str) -> bool {
@@ -97,8 +102,8 @@ impl Agent {
             return false;
         }
         let now = env.cx.now().ms;
-        let new =
-            || HeldStop { why, reason: reason.into(), since_ms: now, until_ms: now + CHANGE_MS, is_reported: false };
+        let until_ms = now + change_ms(env);
+        let new = || HeldStop { why, reason: reason.into(), since_ms: now, until_ms, is_reported: false };
         let held = self.order.held.entry(id).or_insert_with(new);
         // The end of a drain cancels its stops, so any other reason replaces that one. In a shutdown it takes
         // precedence, because it makes the steward wait for this machine's return.
@@ -145,7 +150,7 @@ impl Agent {
                 let text = "stopping the task, although the tasks that should stop first have not ended in time";
                 env.note_in(&task.app.namespace, "stop-order", task.to_string(), text);
             }
-            self.begin_stop(env, id, why, &reason, self.drain_ms(&env.state, &id, why));
+            self.begin_stop(env, id, why, &reason, self.drain_ms(env, &id, why));
         }
     }
 
@@ -174,11 +179,11 @@ impl Agent {
         let (app, name) = (&claim.task.app, &claim.task.service);
         let document = env.state.documents().get(app).filter(|document| is_ordered(document))?;
         let news_ms = match held.why {
-            StopReason::Draining if self.order.is_shutdown => TOGETHER_MS,
+            StopReason::Draining if self.order.is_shutdown => env.wait_for_all_ms(TOGETHER_MS, 4),
             StopReason::Unwanted | StopReason::Outdated
                 if !drains(env) && !is_unwanted(env, document, claim) && !is_outdated(document, claim) =>
             {
-                CHANGE_MS
+                change_ms(env)
             }
             _ => 0,
         };

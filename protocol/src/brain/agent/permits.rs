@@ -174,7 +174,7 @@ impl Agent {
         let mut pending = Vec::new();
         for stop in &stops {
             let has_successor = matches!(stop.disruption, Disruption::Preemption | Disruption::Reclaim);
-            if has_successor && now >= stop.first_ms + SUCCESSOR_MS {
+            if has_successor && now >= stop.first_ms + env.wait_for_all_ms(SUCCESSOR_MS, 40) {
                 self.give_up_successors(env, stop.claim);
             }
             match self.requested_claim(env, stop).map(|claim| rules::budget_for(env, claim).is_some()) {
@@ -196,7 +196,7 @@ impl Agent {
             Disruption::Command(StopReason::Draining) => drains(env),
             Disruption::Move(id) if !volumes::is_stopping_for(env, &id) => false,
             Disruption::Command(_) | Disruption::Move(_) | Disruption::Volume(_) | Disruption::OverLimit => {
-                env.cx.now().ms < stop.last_ms + REQUESTED_MS
+                env.cx.now().ms < stop.last_ms + env.wait_for_all_ms(REQUESTED_MS, 16)
             }
             Disruption::Preemption | Disruption::Reclaim => self.successors_of(stop.claim).next().is_some(),
         };

@@ -193,7 +193,7 @@ impl Agent {
             Some(until_ms) => *until_ms = (env.cx.now().ms + DRAIN_MS).min(*until_ms),
             None if !was_stopping => {
                 let why = StopReason::Preempted;
-                self.begin_stop(env, id, why, reason, self.drain_ms(&env.state, &id, why));
+                self.begin_stop(env, id, why, reason, self.drain_ms(env, &id, why));
             }
             None if is_cut => self.order_stop(env, &id),
             None => {}
@@ -204,7 +204,9 @@ impl Agent {
     pub(super) fn quota_tick(&mut self, env: &mut Env) {
         let Some(shares) = env.shares() else { return };
         let now = env.cx.now().ms;
-        let due = |name: &String| self.quotas.corrections.get(name).copied().unwrap_or(now + EXCESS_MS);
+        let due = |name: &String| {
+            self.quotas.corrections.get(name).copied().unwrap_or(now + env.wait_for_all_ms(EXCESS_MS, 40))
+        };
         let mut corrections: BTreeMap<String, u64> =
             shares.over_limit().iter().map(|name| (name.clone(), due(name))).collect();
         let mut surplus = Vec::new();

@@ -9,24 +9,28 @@ use crate::base::ids::{ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
-use crate::brain::state::State;
 use crate::effect::{BadInput, Effect, Reply, RequestError};
 use crate::market::bidder::LocalClaim;
+use crate::model::app::DRAIN_MS;
 use crate::model::{ClaimState, ServiceSpec, Subnet};
 use crate::wire::StopReason;
 
 impl Agent {
     /// The drain period before a task is stopped, in ms. It gives every client time to learn that the task is stopping.
-    pub(super) fn drain_ms(&self, state: &State, id: &ClaimId, why: StopReason) -> u64 {
+    pub(super) fn drain_ms(&self, env: &Env, id: &ClaimId, why: StopReason) -> u64 {
         let Some(mine) = self.bidder.claims.get(id) else { return 0 };
-        let is_wanted = state.documents().get(&mine.claim.task.app).is_some_and(|document| !document.deleted);
+        let is_wanted = env.state.documents().get(&mine.claim.task.app).is_some_and(|document| !document.deleted);
         match why {
             StopReason::Isolated | StopReason::Unleased | StopReason::Ungathered | StopReason::Readdressed => 0,
             _ if mine.claim.state != ClaimState::Running || !is_wanted => 0,
             StopReason::Preempted | StopReason::Draining if mine.claim.task.app.is_framework() => {
                 mine.spec.as_ref().map_or(0, |spec| spec.drain_ms).max(super::frameworks::NOTICE_MS)
             }
-            _ => mine.spec.as_ref().map_or(0, |spec| spec.drain_ms),
+            _ => match mine.spec.as_ref().map_or(0, |spec| spec.drain_ms) {
+                // The default is the time that the news needs on a LAN.
+                DRAIN_MS => env.wait_for_all_ms(DRAIN_MS, 6),
+                chosen_ms => chosen_ms,
+            },
         }
     }
 
@@ -58,7 +62,7 @@ impl Agent {
     /// Like [`Agent::stop_claim`], with a more specific `reason` for users.
     pub(super) fn stop_claim_because(&mut self, env: &mut Env, id: ClaimId, why: StopReason, reason: &str) {
         if !self.hold_stop(env, id, why, reason) {
-            self.begin_stop(env, id, why, reason, self.drain_ms(&env.state, &id, why));
+            self.begin_stop(env, id, why, reason, self.drain_ms(env, &id, why));
         }
     }
 

@@ -87,7 +87,7 @@ impl Agent {
     /// Offers the free capacity again shortly, if namespaces compete for it.
     pub(super) fn offer_again_soon(&mut self, env: &Env) {
         if env.shares().is_some() {
-            self.turns.again_ms.get_or_insert(env.cx.now().ms + RELEASED_MS);
+            self.turns.again_ms.get_or_insert(env.cx.now().ms + env.wait_for_all_ms(RELEASED_MS, 2));
         }
     }
 

@@ -109,7 +109,7 @@ impl Cluster {
 
     /// How much longer a peer that has just started may lack admissions that the other members know, in ms.
     pub(crate) fn catch_up_ms(&self, env: &Env, now_ms: u64) -> u64 {
-        let until_ms = self.admissions.started_ms + CATCH_UP_MS;
+        let until_ms = self.admissions.started_ms + env.wait_for_all_ms(CATCH_UP_MS, 16);
         if env.has_other_members() { until_ms.saturating_sub(now_ms) } else { 0 }
     }
 

@@ -52,6 +52,7 @@ impl Cluster {
         if env.dirty.take_members() {
             publish_members(env);
         }
+        env.announce_round_trips();
         for command in env.peers.tick(env.cx.now()) {
             match command {
                 Action::Heartbeat { to, life } => {

@@ -76,8 +76,8 @@ pub(crate) fn tls_roots(env: &Env, wall: u64) -> TlsRoots {
     let awaits_key = key.is_some_and(|key| !index.secrets.readers(&key).is_subset(&members));
     let delay_ms = match members.len() {
         1 => 0,
-        _ if is_first && index.strangers.is_empty() => FIRST_DELAY_MS,
-        _ => OTHER_DELAY_MS,
+        _ if is_first && index.strangers.is_empty() => env.wait_for_all_ms(FIRST_DELAY_MS, 12),
+        _ => env.wait_for_all_ms(OTHER_DELAY_MS, 40),
     };
     TlsRoots { served, expired, create_after_ms: (!is_current && !awaits_key).then_some(delay_ms) }
 }

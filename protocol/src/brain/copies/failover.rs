@@ -58,7 +58,7 @@ impl Timers {
         let since_ms = self.failed.filter(|(failed, _)| *failed == epoch).map_or(now, |(_, since_ms)| since_ms);
         self.failed = Some((epoch, since_ms));
         let turn = group.successors(block).iter().position(|peer| *peer == me);
-        match turn.is_some_and(|turn| review.is_due(env, since_ms + turn as u64 * TURN_MS)) {
+        match turn.is_some_and(|turn| review.is_due(env, since_ms + turn as u64 * env.wait_for_all_ms(TURN_MS, 16))) {
             true if block.is_formatted() => Intent::Promote { epoch, patience_ms, accept_data_loss: false },
             // The register lets a copy finish a creation only if the volume has never been mounted.
             true => Intent::Create,
@@ -85,17 +85,22 @@ impl Timers {
         }
         if env.state.is_switched_off(&primary) && !env.state.is_draining(&me) {
             if !group.runs_on(&primary) {
-                return Some(SHUTDOWN_MS);
+                // Whole seconds keep the order from changing with each sample, which would restart the wait.
+                return Some(env.wait_for_all_ms(SHUTDOWN_MS, 12) / 1_000 * 1_000);
             }
             review.by(now + SOON_MS);
         }
         let is_gone = match members.state(&primary) {
             State::Down => true,
-            State::Suspect => review.is_due(env, members.since(&primary).unwrap_or(now) + SUSPECT_MS),
+            State::Suspect => {
+                review.is_due(env, members.since(&primary).unwrap_or(now) + env.wait_for_all_ms(SUSPECT_MS, 6))
+            }
             // The record of a machine that this peer does not know yet may be on its way.
             State::Alive | State::Left => false,
         };
-        let is_abandoned = self.orphaned_ms.is_some_and(|since_ms| review.is_due(env, since_ms + ORPHANED_MS));
+        let is_abandoned = self
+            .orphaned_ms
+            .is_some_and(|since_ms| review.is_due(env, since_ms + env.wait_for_all_ms(ORPHANED_MS, 48)));
         (is_gone || is_abandoned).then_some(PATIENCE_MS)
     }
 }

@@ -271,9 +271,19 @@ fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volu
     let is_wanted = |peer: &PeerId| layout.members.contains(peer) || block.primary() != me && block.is_in_sync(peer);
     let others =
         block.copies().filter(|(peer, _)| *peer != me && is_wanted(peer) && !index.departed.contains_key(peer));
+    // Rounding keeps small changes from causing new orders.
+    let rounded = |round_trip_ms: u64| (round_trip_ms + 25) / 50 * 50;
     let member = |(peer, record): (PeerId, &CopyRecord)| {
+        let round_trip_ms = rounded(env.round_trip_ms(&peer));
         let addresses = env.state.addresses(&peer).into_iter().filter_map(|one| one.parse::<SocketAddr>().ok());
-        (peer, Member { hosts: addresses.map(|address| address.ip()).collect(), contact: record.report.contact })
+        (
+            peer,
+            Member {
+                hosts: addresses.map(|address| address.ip()).collect(),
+                contact: record.report.contact,
+                round_trip_ms,
+            },
+        )
     };
     // A time in the future would make the copy scrub again and again.
     let requested = block.copies().map(|(_, record)| record.scrub_at).filter(|at| *at <= wall);
@@ -289,5 +299,6 @@ fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volu
         others: others.map(member).collect(),
         intent,
         scrub_since: requested.chain(monthly).max().unwrap_or(0),
+        round_trip_ms: rounded(env.slowest_round_trip_ms()),
     }
 }

@@ -73,7 +73,7 @@ impl Timers {
             return Some(home);
         }
         if !env.state.is_draining(&me) {
-            return review.is_due(env, since_ms + APART_MS).then_some(home);
+            return review.is_due(env, since_ms + env.wait_for_all_ms(APART_MS, 12)).then_some(home);
         }
         // The stewards pace a drain. Once they have stopped one task, the others follow, because it waits for them.
         review.by(now + SOON_MS / 2);

@@ -34,7 +34,7 @@ impl Brain {
             Message::Frame(frame) => self.take_frame(from, &frame),
             Message::Vitals(vitals) => self.gossip.take_reports(env, from, vitals),
             Message::Prune => self.gossip.pruned(&mut env.cx, from),
-            Message::Have(have) => self.gossip.take_have(&mut env.cx, &env.state, from, &have),
+            Message::Have(have) => self.gossip.take_have(env, from, &have),
             Message::Graft { after } => self.gossip.take_graft(env, from, &after),
             Message::Want(rings) => gossip::send_reports(env, from, &rings),
             Message::Compare { sums, yours } => gossip::take_compare(env, from, &sums, yours),

@@ -23,7 +23,7 @@ const COHORT_MS: u64 = 15_000;
 pub(in crate::brain) const CLOCK_TOLERANCE_MS: u64 = 1_000;
 /// How long other peers may still use the previous set of eligible peers after it changes, in ms. A peer that became an
 /// app's steward through the change waits this long before it places a new app.
-pub(in crate::brain) const DOUBT_MS: u64 = 1_000;
+const DOUBT_MS: u64 = 1_000;
 /// The settling period after a steward has been marked down, in ms. That steward was suspect for at least the rest of
 /// [`SETTLE_MS`], and would have refuted the suspicion if it could still reach this peer.
 const SUCCESSION_MS: u64 = 2_000;
@@ -161,7 +161,7 @@ impl Env {
         if eligible.is_empty() {
             eligible.extend(self.peers.members().live().map(|peer| (peer, peer.ring())));
         }
-        let now = self.cx.now().ms;
+        let (now, doubt_ms) = (self.cx.now().ms, self.doubt_ms());
         let assignment = &mut self.assignment;
         assignment.former.retain(|(until_ms, _)| *until_ms > now);
         let changed = eligible != *assignment.eligible;
@@ -169,12 +169,22 @@ impl Env {
             let before = std::mem::replace(&mut assignment.eligible, Arc::new(eligible));
             assignment.found = Arc::default();
             assignment.former.truncate(FORMER_MAX - 1);
-            assignment.former.insert(0, (now + DOUBT_MS, before));
+            assignment.former.insert(0, (now + doubt_ms, before));
             assignment.changed_ms = (now, assignment.changed_ms.0);
         }
         assignment.stale = false;
         assignment.until_ms = now + young_ms.map_or(MATURE_MS, |ms| ms.min(MATURE_MS));
         changed
+    }
+
+    /// [`DOUBT_MS`] on this cluster's links.
+    pub(in crate::brain) fn doubt_ms(&self) -> u64 {
+        self.wait_for_all_ms(DOUBT_MS, 6)
+    }
+
+    /// [`SETTLE_MS`] on this cluster's links.
+    pub(in crate::brain) fn settle_ms(&self) -> u64 {
+        self.wait_for_all_ms(SETTLE_MS, 24)
     }
 
     /// The monotonic end of the settling period for an app that this peer takes over now, in ms. The period is shorter
@@ -185,9 +195,9 @@ impl Env {
         let before = assignment.former.first().filter(|_| last_ms == now);
         match before.and_then(|(_, eligible)| heaviest(eligible, app.ring())) {
             Some(steward) if self.peers.members().state(&steward) == State::Down => {
-                (now + SUCCESSION_MS).max(earlier_ms + SETTLE_MS)
+                (now + self.wait_for_all_ms(SUCCESSION_MS, 12)).max(earlier_ms + self.settle_ms())
             }
-            _ => now + SETTLE_MS,
+            _ => now + self.settle_ms(),
         }
     }
 

@@ -14,10 +14,15 @@ use crate::model::Machine;
 
 /// The number of samples of which the shortest counts.
 const SAMPLES: usize = 8;
+/// A member of this site counts as the slowest only with this many samples. The first ones may have waited for a daemon
+/// that was starting.
+const SAMPLES_MIN: usize = 3;
 /// Heartbeats that arrive within this many ms of each other were held up together, and give one sample.
 const BURST_MS: u64 = 500;
 /// A round trip up to this many ms counts as zero.
 const LAN_MS: u64 = 10;
+/// A site whose typical round trip is below this many ms is a LAN, if a busy one.
+const NEAR_MS: u64 = 40;
 /// The assumed round trip to a site of which no member is measured, in ms.
 const UNKNOWN_MS: u64 = 300;
 /// A measurement is dropped this long after its last sample, in ms.
@@ -45,6 +50,10 @@ impl Samples {
         }
     }
 
+    fn is_settled(&self) -> bool {
+        self.round_trips_ms.len() >= SAMPLES_MIN
+    }
+
     fn shortest_ms(&self) -> Option<u64> {
         let shortest = *self.round_trips_ms.iter().min()?;
         Some(if shortest <= LAN_MS { 0 } else { shortest.min(ROUND_TRIP_MS_MAX) })
@@ -65,6 +74,8 @@ pub(super) struct RoundTrips {
     other_sites_ms: BTreeMap<String, u64>,
     /// The longest measurement of a live member, or the assumption while no other site is measured.
     slowest_ms: u64,
+    /// That value when the daemon was last told of a change.
+    announced_ms: u64,
 }
 
 impl RoundTrips {
@@ -74,9 +85,9 @@ impl RoundTrips {
         self.measured.retain(|_, samples| now_ms < samples.newest_ms + KEPT_MS);
         let has_dropped = self.measured.len() < count;
         let samples = self.measured.entry(from).or_default();
-        let before = samples.shortest_ms();
+        let before = (samples.shortest_ms(), samples.is_settled());
         samples.add(now_ms, round_trip_ms);
-        has_dropped || samples.shortest_ms() != before
+        has_dropped || (samples.shortest_ms(), samples.is_settled()) != before
     }
 
     /// Follows a change of a machine's record, which may have moved it to another site.
@@ -95,7 +106,7 @@ impl RoundTrips {
     /// Derives the estimates after a change of measurements, sites or liveness, and gives them to the detector.
     pub fn refresh(&mut self, index: &LedgerIndex, members: &mut Membership) {
         let is_live = |peer: &PeerId| members.state(peer) <= State::Suspect;
-        let mut own_site = Vec::new();
+        let (mut own_site, mut settled) = (Vec::new(), Vec::new());
         self.other_sites_ms.clear();
         for (peer, ms) in self.measurements().filter(|(peer, _)| is_live(peer)).collect::<Vec<_>>() {
             match index.machines.get(&peer).filter(|_| self.foreign.contains(&peer)) {
@@ -103,14 +114,26 @@ impl RoundTrips {
                     let longest = self.other_sites_ms.entry(machine.site().to_owned()).or_default();
                     *longest = ms.max(*longest);
                 }
-                None => own_site.push(ms),
+                None => {
+                    own_site.push(ms);
+                    settled.extend(self.measured[&peer].is_settled().then_some(ms));
+                }
             }
         }
         own_site.sort_unstable();
         self.own_site_ms = own_site.get(own_site.len().saturating_sub(1) / 2).copied().unwrap_or(0);
         let assumed = (self.other_sites_ms.is_empty() && self.foreign.iter().any(is_live)).then_some(UNKNOWN_MS);
-        self.slowest_ms = self.other_sites_ms.values().copied().chain(own_site).chain(assumed).max().unwrap_or(0);
+        self.slowest_ms = self.other_sites_ms.values().copied().chain(settled).chain(assumed).max().unwrap_or(0);
         members.set_round_trips(self.measurements(), self.slowest_ms);
+    }
+
+    /// Whether the round trips have changed by so much that the timeouts which the daemon keeps are out of date.
+    pub fn take_change(&mut self) -> bool {
+        let is_large = self.slowest_ms.abs_diff(self.announced_ms) > NEAR_MS.max(self.announced_ms / 3);
+        if is_large {
+            self.announced_ms = self.slowest_ms;
+        }
+        is_large
     }
 
     fn measurements(&self) -> impl Iterator<Item = (PeerId, u64)> {
@@ -133,6 +156,13 @@ impl RoundTrips {
 }
 
 impl Env {
+    /// Notifies the daemon's watchers if the round trips have changed much.
+    pub(in crate::brain) fn announce_round_trips(&mut self) {
+        if self.peers.round_trips.take_change() {
+            self.dirty.notify_machines();
+        }
+    }
+
     /// A safe estimate of the round trip to a member, in ms. It is 0 on a LAN.
     pub(crate) fn round_trip_ms(&self, peer: &PeerId) -> u64 {
         if *peer == self.cx.me() {
@@ -141,11 +171,11 @@ impl Env {
         self.peers.round_trips.to(peer, self.state.index().machines.get(peer).map(|machine| &**machine))
     }
 
-    /// Like [`Env::round_trip_ms`], but a slow machine in this machine's site counts as a typical one.
+    /// Like [`Env::round_trip_ms`], but 0 for all machines of this site if it is a LAN, even for a slow one.
     pub(crate) fn distance_ms(&self, peer: &PeerId) -> u64 {
         let trips = &self.peers.round_trips;
-        let is_typical = trips.own_site_ms == 0 && !trips.foreign.contains(peer);
-        if is_typical { 0 } else { self.round_trip_ms(peer) }
+        let is_near = trips.own_site_ms < NEAR_MS && !trips.foreign.contains(peer);
+        if is_near { 0 } else { self.round_trip_ms(peer) }
     }
 
     /// The longest known round trip to a live member, in ms. It is 0 on a LAN.
@@ -161,5 +191,27 @@ impl Env {
     /// Like [`Env::wait_for_ms`], for something that any member may have to send or relay.
     pub(crate) fn wait_for_all_ms(&self, least_ms: u64, round_trips: u64) -> u64 {
         wait_ms(least_ms, round_trips, self.slowest_round_trip_ms())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_delay_counts() {
+        let mut samples = Samples::default();
+        // A busy host delays most heartbeats.
+        for (second, ms) in [900, 3, 250, 4_000, 70].into_iter().enumerate() {
+            samples.add(1_000 * second as u64, ms);
+        }
+        assert_eq!(samples.shortest_ms(), Some(0));
+        // The heartbeats of a long pause arrive together.
+        (1..=60).rev().for_each(|second| samples.add(65_000, 1_000 * second));
+        assert_eq!(samples.shortest_ms(), Some(0));
+        (66..66 + SAMPLES as u64).for_each(|second| samples.add(1_000 * second, 300 + second));
+        assert_eq!(samples.shortest_ms(), Some(366));
+        (80..80 + SAMPLES as u64).for_each(|second| samples.add(1_000 * second, u64::MAX));
+        assert_eq!(samples.shortest_ms(), Some(ROUND_TRIP_MS_MAX));
     }
 }

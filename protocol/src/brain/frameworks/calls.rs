@@ -135,7 +135,7 @@ impl Frameworks {
         let Calls { waiting, due_ms } = &mut self.calls;
         let Some(waiting) = waiting.get_mut(&id) else { return };
         let waited_ms = (now + CALL_MS).saturating_sub(waiting.until_ms);
-        let again_ms = now + (waited_ms / 2).clamp(RESEND_MS.0, RESEND_MS.1);
+        let again_ms = now + (waited_ms / 2).clamp(RESEND_MS.0, RESEND_MS.1).max(env.wait_for_all_ms(0, 4));
         (waiting.stream, waiting.again_ms) = (stream, again_ms);
         *due_ms = Some(due_ms.map_or(again_ms, |due_ms| due_ms.min(again_ms)));
         let (app, body) = (waiting.app.clone(), Body::Call { id, by: waiting.by.clone(), call: waiting.call.clone() });
@@ -148,7 +148,8 @@ impl Frameworks {
         match position.filter(|position| !includes(env, &waiting.app, *position)) {
             Some(position) => {
                 if let Some(waiting) = self.calls.waiting.get_mut(&id).filter(|one| one.result.is_none()) {
-                    (waiting.result, waiting.until_ms) = (Some((outcome, position)), now + VISIBLE_MS);
+                    (waiting.result, waiting.until_ms) =
+                        (Some((outcome, position)), now + env.wait_for_all_ms(VISIBLE_MS, 12));
                 }
             }
             None => self.finish_call(env, id, outcome),

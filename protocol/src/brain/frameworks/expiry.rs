@@ -26,11 +26,13 @@ pub(super) struct Expiry {
     since_ms: u64,
     /// The open poll, with the peers that have not responded.
     poll: Option<(u64, BTreeSet<PeerId>)>,
+    /// The monotonic time before which no other poll replaces it, in ms. A review comes too soon for slow links.
+    poll_until_ms: u64,
 }
 
 impl Expiry {
     pub(super) fn new(now_ms: u64) -> Self {
-        Self { since_ms: now_ms, poll: None }
+        Self { since_ms: now_ms, poll: None, poll_until_ms: 0 }
     }
 }
 
@@ -40,7 +42,7 @@ impl Frameworks {
         both.is_some_and(|(leader, table)| {
             let since_ms = leader.expiry.since_ms.max(journals.contact_ms(app).unwrap_or(0));
             // An open stream reports a contact only about once a second.
-            since_ms + table.session().failover_ms + super::REVIEW_MS <= env.cx.now().ms
+            since_ms + table.session().failover_ms + env.wait_for_all_ms(super::REVIEW_MS, 8) <= env.cx.now().ms
         })
     }
 
@@ -50,6 +52,10 @@ impl Frameworks {
         let (is_cut_off, is_expired) =
             (!journals::sees_majority(env) && !is_reckless, self.is_expired(env, journals, app));
         let Some(expiry) = self.leaders.get_mut(app).map(|leader| &mut leader.expiry) else { return };
+        let is_awaited = expiry.poll.as_ref().is_some_and(|(_, awaited)| !awaited.is_empty());
+        if is_awaited && is_expired && !is_cut_off && now < expiry.poll_until_ms {
+            return;
+        }
         expiry.poll = None;
         if is_cut_off {
             expiry.since_ms = now;
@@ -65,6 +71,7 @@ impl Frameworks {
             return self.expire(env, journals, app);
         }
         let id = env.cx.draw();
+        expiry.poll_until_ms = now + env.wait_for_all_ms(0, 12);
         expiry.poll = Some((id, peers.iter().copied().collect()));
         peers.into_iter().for_each(|peer| journals::send_about(env, peer, app, Body::Poll { id }));
     }

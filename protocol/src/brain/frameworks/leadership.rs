@@ -11,7 +11,6 @@ use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::journals::{self, Journals};
 use crate::brain::retention;
-use crate::brain::state::SETTLE_MS;
 use crate::brain::steward::{self, Steward};
 use crate::framework::{Confirmed, Journal, Stream, Table, record_key};
 use crate::ledger::record::Kind;
@@ -83,14 +82,17 @@ impl Frameworks {
         let Some(until_ms) = self.candidates.get(app).copied() else {
             let head = env.state.journals().get(app).and_then(Journal::head);
             let is_down = head.is_some_and(|(head, _)| env.peers.members().state(&head.writer) > State::Suspect);
-            self.candidates.insert(app.clone(), now + if is_down { SUCCESSION_MS } else { SETTLE_MS });
+            self.candidates.insert(
+                app.clone(),
+                now + if is_down { env.wait_for_all_ms(SUCCESSION_MS, 6) } else { env.settle_ms() },
+            );
             return steward::sync_with_random_peers(env);
         };
         if now < until_ms {
             return;
         }
         if now < self.stale_until_ms || env.standing.is_held {
-            self.candidates.insert(app.clone(), now + SUCCESSION_MS);
+            self.candidates.insert(app.clone(), now + env.wait_for_all_ms(SUCCESSION_MS, 6));
             return;
         }
         self.begin_term(env, journals, steward, app);
@@ -206,7 +208,7 @@ fn counted(env: &Env, app: &AppId, stream: &Stream, table: &Table) -> Confirmed 
     let (members, now) = (env.peers.members(), env.cx.now().ms);
     let is_gone = members.state(&stream.writer) > State::Suspect
         && members.since(&stream.writer).is_some_and(|since_ms| since_ms <= stream.received_ms)
-        && stream.received_ms + SETTLE_MS <= now;
+        && stream.received_ms + env.settle_ms() <= now;
     match is_gone || env.cx.has(InjectedBug::MergeUnconfirmed) {
         true => Confirmed::all_of(table),
         false => journals::promised(env, app, stream, table),

@@ -101,23 +101,23 @@ fn raise(numbers: &mut BTreeMap<u64, u64>, owner: &PeerId, last: u64) {
 
 impl Gossip {
     /// Waits for a frame that another peer has, and schedules a request in case it does not arrive.
-    pub(super) fn await_frame(&mut self, cx: &mut Context, owner: PeerId, last: u64, from: PeerId) {
-        let loaded = self.batch.is_loaded(cx.now().ms);
-        let after_ms = if loaded { FRAME_MS.1 } else { FRAME_MS.0 };
-        let due_ms = cx.now().ms + after_ms + cx.draw() % JITTER_MS;
+    pub(super) fn await_frame(&mut self, env: &mut Env, owner: PeerId, last: u64, from: PeerId) {
+        let loaded = self.batch.is_loaded(env.cx.now().ms);
+        let after_ms = env.wait_for_ms(&from, if loaded { FRAME_MS.1 } else { FRAME_MS.0 }, 3);
+        let due_ms = env.cx.now().ms + after_ms + env.cx.draw() % JITTER_MS;
         self.announcements.frames.add(owner, last, due_ms, from);
     }
 
     /// Handles an announcement: waits for missing frames and requests newer clock reports.
-    pub(in crate::brain) fn take_have(&mut self, cx: &mut Context, state: &State, from: PeerId, have: &Have) {
+    pub(in crate::brain) fn take_have(&mut self, env: &mut Env, from: PeerId, have: &Have) {
         for (ring, last) in &have.frames {
-            let lacking = state.ledger().owner_at(*ring).filter(|owner| owner.lacks(*last));
-            if let Some(owner) = lacking.map(|owner| owner.id).filter(|owner| *owner != cx.me()) {
-                self.await_frame(cx, owner, *last, from);
-                self.pull_out_of_band(cx, state, owner, *last, from);
+            let lacking = env.state.ledger().owner_at(*ring).filter(|owner| owner.lacks(*last));
+            if let Some(owner) = lacking.map(|owner| owner.id).filter(|owner| *owner != env.cx.me()) {
+                self.await_frame(env, owner, *last, from);
+                self.pull_out_of_band(&mut env.cx, &env.state, owner, *last, from);
             }
         }
-        self.request_reports(cx, state, from, &have.vitals);
+        self.request_reports(&mut env.cx, &env.state, from, &have.vitals);
     }
 
     /// Requests an out-of-band record from the first peer that announces it. Such records are never pushed.

@@ -12,7 +12,6 @@ use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Context;
 use crate::brain::env::{Env, Peers};
-use crate::brain::state::State;
 use crate::ledger::replica::EXCHANGE_BYTES_MAX;
 use crate::ledger::sync::{Mark, OwnerDigest, Records};
 use crate::membership;
@@ -172,10 +171,12 @@ impl Gossip {
         }
     }
 
-    pub(super) fn pull_gap(&mut self, cx: &mut Context, state: &State, from: PeerId, owner: PeerId) {
-        let complete = state.complete(&owner);
-        if !self.budgets.is_spent(cx.now().ms, &owner) && self.anti_entropy.ask(cx.now().ms, owner, complete) {
-            cx.send(from, Message::Pull { after: vec![(owner, complete)], on: false });
+    pub(super) fn pull_gap(&mut self, env: &mut Env, from: PeerId, owner: PeerId) {
+        let (now, complete) = (env.cx.now().ms, env.state.complete(&owner));
+        let asked = self.anti_entropy.asked.get(&owner).filter(|asked| asked.complete == complete);
+        let is_in_transit = asked.is_some_and(|asked| now < asked.at_ms + env.wait_for_ms(&from, 0, 3));
+        if !is_in_transit && !self.budgets.is_spent(now, &owner) && self.anti_entropy.ask(now, owner, complete) {
+            env.cx.send(from, Message::Pull { after: vec![(owner, complete)], on: false });
         }
     }
 

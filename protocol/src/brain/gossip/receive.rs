@@ -107,9 +107,9 @@ impl Gossip {
 
     /// Requests the records that are missing before a frame.
     pub(in crate::brain) fn fill_gap(&mut self, env: &mut Env, from: PeerId, frame: &Frame) {
-        self.pull_gap(&mut env.cx, &env.state, from, frame.owner);
+        self.pull_gap(env, from, frame.owner);
         // The sender may have the same gap and fill it shortly.
-        self.await_frame(&mut env.cx, frame.owner, frame.last(), from);
+        self.await_frame(env, frame.owner, frame.last(), from);
     }
 
     /// Adds an anti-entropy response about another owner to the ledger. Returns `None` if it is refused.
@@ -164,7 +164,7 @@ impl Gossip {
         had_news: bool,
     ) {
         match has_gap {
-            true => self.pull_gap(&mut env.cx, &env.state, from, answer.owner),
+            true => self.pull_gap(env, from, answer.owner),
             false => self.pull_rest(&mut env.cx, from, answer, had_news),
         }
     }
@@ -216,7 +216,7 @@ impl Gossip {
         let are_kept = records.iter().all(kept);
 
         if !is_replayed {
-            self.pull_gap(&mut env.cx, &env.state, from, from);
+            self.pull_gap(env, from, from);
         }
         let applicable = applicable && is_replayed && are_kept;
         let own = self.next_token;

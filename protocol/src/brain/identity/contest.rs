@@ -23,6 +23,11 @@ const BEHIND_MS: u64 = 15_000;
 /// The maximum number of daemons that are remembered after they were dropped from the check-in.
 const DROPPED_MAX: usize = 1_024;
 
+/// [`RIVAL_MS`] on this cluster's links. The proof passes through a witness twice.
+pub(super) fn rival_ms(env: &Env) -> u64 {
+    env.wait_for_all_ms(RIVAL_MS, 12)
+}
+
 impl Identity {
     /// Sends the check-in to the neighbours that do not have it. That includes links that are not up, because a
     /// neighbour's half of the link may lead to the rival.
@@ -41,7 +46,7 @@ impl Identity {
         if sightings.all.len() > SIGHTINGS_MAX || !sightings.all.iter().all(|one| one.check_in.is_within_limits()) {
             return env.cx.report(Some(from), BadInput::Malformed);
         }
-        let now = env.cx.now().ms;
+        let (now, rival_ms) = (env.cx.now().ms, rival_ms(env));
         let Some(own) = &mut self.own else { return };
         let (mine, rivals): (Vec<&Sighting>, Vec<&Sighting>) =
             sightings.all.iter().partition(|one| one.check_in.id == own.check_in.id);
@@ -60,7 +65,7 @@ impl Identity {
             (own.witnessed_ms, own.awaits_witness_ms) = (Some(now), None);
             if is_behind {
                 // The signed record that proves this is requested below.
-                own.await_rival(now + RIVAL_MS);
+                own.await_rival(now + rival_ms);
             }
             own.announce();
         }
@@ -91,7 +96,7 @@ impl Identity {
                 let reason = yield_reason(&own.check_in, rival);
                 return env.cx.retire(reason);
             } else if (is_alive || is_new) && !ended {
-                own.await_rival(now + RIVAL_MS);
+                own.await_rival(now + rival_ms);
             }
         }
         gossip::check_mark(env, from, sightings.yours);

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::contest::RIVAL_MS;
+use super::contest::rival_ms;
 use super::{Identity, has_witnesses};
 use crate::base::codec::decode;
 use crate::base::ids::PeerId;
@@ -48,6 +48,8 @@ pub(super) struct Fork {
 #[derive(Debug)]
 struct Dispute {
     began_ms: u64,
+    /// How long it waits for a rival once a witness has responded, in ms.
+    rival_ms: u64,
     /// Some of the records were written before this daemon started.
     has_older: bool,
     /// The first response of a witness: the recorded number of confirmed hardware changes, and whether a further change
@@ -65,8 +67,8 @@ impl Fork {
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
-        let Dispute { began_ms, recorded, .. } = self.dispute.as_ref()?;
-        Some(began_ms + if recorded.is_some() { RIVAL_MS } else { UNWITNESSED_MS })
+        let Dispute { began_ms, rival_ms, recorded, .. } = self.dispute.as_ref()?;
+        Some(began_ms + if recorded.is_some() { *rival_ms } else { UNWITNESSED_MS })
     }
 
     /// Notes a witness's response. Of several, the one with the most recent hardware record counts.
@@ -113,8 +115,12 @@ impl Identity {
                 }
                 own.announce();
             }
-            let dispute =
-                own.fork.dispute.get_or_insert(Dispute { began_ms: now_ms, has_older: false, recorded: None });
+            let dispute = own.fork.dispute.get_or_insert(Dispute {
+                began_ms: now_ms,
+                rival_ms: rival_ms(env),
+                has_older: false,
+                recorded: None,
+            });
             dispute.has_older |= one.record.stamp < own.started_at;
         }
         true

@@ -131,8 +131,8 @@ fn new_instance(env: &mut Env, host: &Host, known: &HardwareRecord, unconfirmed:
         check_in,
         started_at: now.wall,
         penalty_ms: host.differences_from(&known.host) * PENALTY_MS,
-        awaits_witness_ms: has_witnesses.then_some(now.ms + DOUBT_MS),
-        awaits_rival_ms: (has_witnesses && unconfirmed).then_some(now.ms + PROBATION_MS),
+        awaits_witness_ms: has_witnesses.then_some(now.ms + env.wait_for_all_ms(DOUBT_MS, 20)),
+        awaits_rival_ms: (has_witnesses && unconfirmed).then_some(now.ms + env.wait_for_all_ms(PROBATION_MS, 32)),
         ..Instance::default()
     }
 }

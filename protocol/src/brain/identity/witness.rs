@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Identity;
-use super::contest::RIVAL_MS;
+use super::contest::rival_ms;
 use crate::base::ids::PeerId;
 use crate::brain::env::Env;
 use crate::effect::BadInput;
@@ -28,7 +28,7 @@ struct Daemon {
 
 impl Witness {
     /// Records a check-in, and returns all daemons of that identity.
-    fn record(&mut self, now_ms: u64, peer: PeerId, check_in: CheckIn) -> Vec<Sighting> {
+    fn record(&mut self, now_ms: u64, peer: PeerId, check_in: CheckIn, rival_ms: u64) -> Vec<Sighting> {
         let daemons = self.daemons.entry(peer).or_default();
         daemons.retain(|daemon| daemon.ended_ms.is_none_or(|ms| now_ms < ms + ENDED_MS));
         let check_in = match daemons.iter().position(|daemon| daemon.check_in.id == check_in.id) {
@@ -39,7 +39,7 @@ impl Witness {
                     if check_in.place.is_some() && other.check_in.place == check_in.place {
                         other.ended_ms = Some(now_ms);
                     }
-                    other.ended_ms.get_or_insert(now_ms + RIVAL_MS);
+                    other.ended_ms.get_or_insert(now_ms + rival_ms);
                 }
                 check_in
             }
@@ -70,7 +70,7 @@ impl Identity {
         }
         let record = env.state.hardware_of(&from).unwrap_or_default();
         let sightings = Sightings {
-            all: self.witness.record(env.cx.now().ms, from, check_in),
+            all: self.witness.record(env.cx.now().ms, from, check_in, rival_ms(env)),
             wall: env.majority_now().wall,
             yours: env.state.ledger().mark(&from),
             generation: record.generation,
@@ -83,6 +83,7 @@ impl Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::brain::identity::contest::RIVAL_MS;
     use crate::wire::check_in::InstanceId;
 
     const PEER: PeerId = PeerId([1; 32]);
@@ -98,17 +99,17 @@ mod tests {
     #[test]
     fn a_restart_in_the_same_place_need_not_wait_for_its_predecessor() {
         let mut witness = Witness::default();
-        witness.record(0, PEER, check_in(1, 7));
-        assert_eq!(ended(&witness.record(10, PEER, check_in(2, 7))), [(1, true), (2, false)]);
-        assert_eq!(ended(&witness.record(20, PEER, check_in(3, 8))), [(1, true), (2, false), (3, false)]);
-        let later = witness.record(20 + RIVAL_MS, PEER, check_in(3, 8));
+        witness.record(0, PEER, check_in(1, 7), RIVAL_MS);
+        assert_eq!(ended(&witness.record(10, PEER, check_in(2, 7), RIVAL_MS)), [(1, true), (2, false)]);
+        assert_eq!(ended(&witness.record(20, PEER, check_in(3, 8), RIVAL_MS)), [(1, true), (2, false), (3, false)]);
+        let later = witness.record(20 + RIVAL_MS, PEER, check_in(3, 8), RIVAL_MS);
         assert_eq!(ended(&later), [(1, true), (2, true), (3, false)]);
     }
 
     #[test]
     fn a_restart_loop_does_not_grow_the_list() {
         let mut witness = Witness::default();
-        assert!((0..100).all(|run| witness.record(run, PEER, check_in(run, 7)).len() <= SIGHTINGS_MAX));
-        assert_eq!(witness.record(100 + ENDED_MS, PEER, check_in(99, 7)).len(), 1);
+        assert!((0..100).all(|run| witness.record(run, PEER, check_in(run, 7), RIVAL_MS).len() <= SIGHTINGS_MAX));
+        assert_eq!(witness.record(100 + ENDED_MS, PEER, check_in(99, 7), RIVAL_MS).len(), 1);
     }
 }

@@ -296,7 +296,7 @@ impl Journals {
         }
         let records: Vec<Arc<_>> =
             batch.keys.iter().filter_map(|key| env.state.ledger().get(&me, key)).cloned().collect();
-        log.retry_ms = earlier_ms.or(Some(env.cx.now().ms + RETRY_MS));
+        log.retry_ms = earlier_ms.or(Some(env.cx.now().ms + env.wait_for_all_ms(RETRY_MS, 3)));
         for keeper in keepers.into_iter().filter(|_| !records.is_empty()) {
             env.cx.send(keeper, Message::Keep { token, records: records.clone() });
         }
@@ -352,7 +352,8 @@ impl Journals {
         }
         let (Some(reached), Some(stream)) = (reached, journal.stream_mut(log.stream)) else { return };
         stream.confirmed = reached;
-        log.retry_ms = log.unconfirmed.iter().any(|batch| batch.is_durable).then_some(now + RETRY_MS);
+        log.retry_ms =
+            log.unconfirmed.iter().any(|batch| batch.is_durable).then_some(now + env.wait_for_all_ms(RETRY_MS, 3));
         let ready = log.deferred.iter().take_while(|(batch, _)| *batch <= number).count();
         let actions: Vec<_> = log.deferred.drain(..ready).collect();
         if reached.exceeds(log.published) {

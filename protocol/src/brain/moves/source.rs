@@ -363,7 +363,7 @@ impl Moves {
         record: &VolumeMove,
     ) -> Result<(), String> {
         let now = env.cx.now().ms;
-        let is_alive = now >= *self.deletable_ms.entry(id).or_insert(now + DETECTION_MS)
+        let is_alive = now >= *self.deletable_ms.entry(id).or_insert(now + env.wait_for_all_ms(DETECTION_MS, 48))
             && env.peers.members().state(&record.to) == State::Alive;
         let (index, target) = (env.state.index(), env.state.machine_name(&record.to));
         if index.departed.contains_key(&record.to) {

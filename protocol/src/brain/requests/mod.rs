@@ -297,7 +297,7 @@ impl Requests {
         }
         self.next_token += 1;
         let token = self.next_token;
-        let done_ms = env.cx.now().ms + COPIES_MS;
+        let done_ms = env.cx.now().ms + env.wait_for_all_ms(COPIES_MS, 12);
         let id = change.hex().into();
         self.pending.push(PendingChange {
             request,

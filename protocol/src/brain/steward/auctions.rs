@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::far_bids::{awaits_far_bid, awaits_needed_bid, last_round_ms, round_end_ms};
 use super::frameworks::{awaits_preferred, framework_slots};
 use super::pacing::{UNPACED_SIZE_MAX, app_size};
 use super::penalties::{awaits_data_holder, data_holders};
@@ -307,20 +308,24 @@ impl Steward {
             self.auctions.iter().filter(|(_, auction)| auction.deadline_ms <= now).map(|(id, _)| *id).collect();
         for id in due {
             let Some(mut auction) = self.auctions.remove(&id) else { continue };
-            let awaits_site = now < auction.round_ms + BIDS_MS && self.awaits_better_site(env, &auction);
-            if awaits_site
-                || awaits_preferred(env, &auction)
-                || awaits_every_bid(env, &auction)
-                || awaits_data_holder(env, &auction)
-            {
-                auction.deadline_ms = auction.round_ms + BIDS_MS;
+            let end_ms = round_end_ms(env, &auction);
+            let awaits_one = now < end_ms
+                && (self.awaits_better_site(env, &auction)
+                    || awaits_preferred(env, &auction)
+                    || awaits_every_bid(&auction)
+                    || awaits_data_holder(env, &auction));
+            if let Some(until_ms) = awaits_one.then_some(end_ms).or_else(|| awaits_far_bid(env, &auction)) {
+                auction.deadline_ms = until_ms;
                 self.auctions.insert(id, auction);
                 continue;
             }
-            let others = auction.next_round(now);
+            let others = auction.next_round_within(now, last_round_ms(env));
             if others.is_empty() {
-                self.decide(env, journals, id, auction);
-                continue;
+                let Some(until_ms) = awaits_needed_bid(env, &auction) else {
+                    self.decide(env, journals, id, auction);
+                    continue;
+                };
+                auction.deadline_ms = until_ms;
             }
             for other in others {
                 env.cx.send(other, Message::Solicit(auction.solicit.clone()));

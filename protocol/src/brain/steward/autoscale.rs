@@ -105,7 +105,7 @@ impl Steward {
     pub(crate) fn open_requests_milli(&self, env: &Env, app: &AppId, service: &str) -> u64 {
         let autoscaler = self.stewarded.get(app).and_then(|stewarded| stewarded.autoscalers.get(service));
         let reports = autoscaler.into_iter().flat_map(|autoscaler| autoscaler.concurrency.values());
-        let fresh = reports.filter(|(_, at_ms)| env.cx.now().ms <= at_ms + SAMPLE_FRESH_MS);
+        let fresh = reports.filter(|(_, at_ms)| env.cx.now().ms <= at_ms + env.wait_for_all_ms(SAMPLE_FRESH_MS, 12));
         fresh.map(|(milli, _)| *milli).fold(0, u64::saturating_add)
     }
 
@@ -124,7 +124,7 @@ impl Steward {
         let stewarded = self.stewarded.get_mut(app);
         let Some(autoscaler) = stewarded.and_then(|stewarded| stewarded.autoscalers.get_mut(service)) else { return };
         autoscaler.reports.retain(|_, (_, at_ms)| now <= *at_ms + FRESH_MS);
-        autoscaler.concurrency.retain(|_, (_, at_ms)| now <= *at_ms + SAMPLE_FRESH_MS);
+        autoscaler.concurrency.retain(|_, (_, at_ms)| now <= *at_ms + env.wait_for_all_ms(SAMPLE_FRESH_MS, 12));
         let replicas = autoscaler.stabilizer.decide(now, &policy, size, recommended);
         if replicas == size {
             return;

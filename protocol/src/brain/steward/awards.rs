@@ -51,7 +51,7 @@ impl Steward {
         if award.container.mounts.has_named() && env.state.can_sleep(app, service) {
             env.cx.expedite_writes();
         }
-        let again_ms = env.cx.now().ms + AWARD_RETRY_MS;
+        let again_ms = env.cx.now().ms + retry_ms(env, &machine);
         let out = Outstanding { app: app.clone(), service: service.into(), machine, award, again_ms, claims: None };
         self.outstanding.insert(bid, out);
     }
@@ -117,7 +117,7 @@ impl Steward {
             .collect();
         for bid in due {
             let Some(out) = self.outstanding.get_mut(&bid) else { continue };
-            out.again_ms = now + AWARD_RETRY_MS;
+            out.again_ms = now + retry_ms(env, &out.machine);
             let out = out.clone();
             if is_lost(env, &out) {
                 self.outstanding.remove(&bid);
@@ -155,6 +155,11 @@ impl Steward {
             !is_accepted
         });
     }
+}
+
+/// The time after which an unacknowledged award is sent to a machine again, in ms.
+fn retry_ms(env: &Env, machine: &PeerId) -> u64 {
+    env.wait_for_ms(machine, AWARD_RETRY_MS, 3)
 }
 
 /// Whether an award's machine is lost according to the service's timeout. A removed machine starts nothing new, so

@@ -43,7 +43,9 @@ enum Recovery {
 /// Whether a machine's claims show tasks that are there and will stay.
 fn is_present(env: &Env, machine: &PeerId) -> bool {
     let members = env.peers.members();
-    let is_settled = || members.since(machine).is_none_or(|since_ms| env.cx.now().ms >= since_ms + STALE_MS);
+    let is_settled = || {
+        members.since(machine).is_none_or(|since_ms| env.cx.now().ms >= since_ms + env.wait_for_all_ms(STALE_MS, 16))
+    };
     !env.state.is_switched_off(machine)
         && (*machine == env.cx.me() || members.state(machine) == State::Alive && is_settled())
 }

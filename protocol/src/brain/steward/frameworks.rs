@@ -14,7 +14,7 @@ use crate::brain::journals::Journals;
 use crate::brain::state::State;
 use crate::brain::{retention, rules, volumes};
 use crate::framework::{Op, Placement, Submission, Task};
-use crate::market::auction::{Auction, BIDS_MS, Outstanding};
+use crate::market::auction::{Auction, Outstanding};
 use crate::market::penalties::Penalties;
 use crate::model::namespace::qualify;
 use crate::model::{AppSpec, ServiceSpec};
@@ -204,7 +204,6 @@ pub(super) fn awaits_preferred(env: &Env, auction: &Auction) -> bool {
         auction.asked.contains(peer) && !auction.bids.contains_key(peer) && !auction.declines.contains_key(peer)
     };
     auction.app.is_framework()
-        && env.cx.now().ms < auction.round_ms + BIDS_MS
         && auction.asked.iter().any(is_silent)
         && preferences(env, &auction.app, &auction.slots).values().any(|machines| machines.keys().any(is_silent))
 }

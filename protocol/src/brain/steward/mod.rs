@@ -4,6 +4,7 @@
 //! - `plan`: computes the plan for one service, and tracks rollouts and schedules.
 //! - `pacing`: limits the time that reconciliation takes.
 //! - `auctions`: solicits bids and decides auctions.
+//! - `far_bids`: waits for the bids of far machines.
 //! - `awards`: sends awards and tracks them until their claims arrive.
 //! - `quota`: keeps a namespace within its limit, and plans preemptions for its guarantee and fair share.
 //! - `disk`: holds back the tasks that a disk quota forbids.
@@ -35,6 +36,7 @@ mod dependencies;
 mod disk;
 mod explain;
 mod failovers;
+mod far_bids;
 mod frameworks;
 mod migration;
 mod pacing;
@@ -65,11 +67,11 @@ use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::brain::context::{Context, Urgency};
-use crate::brain::env::{DOUBT_MS, Env, Signal};
+use crate::brain::env::{Env, Signal};
 use crate::brain::journals::Journals;
 use crate::brain::retention::{self, Retention};
 use crate::brain::rules::Hold;
-use crate::brain::state::{Applied, ClaimChange, SETTLE_MS, State};
+use crate::brain::state::{Applied, ClaimChange, State};
 use crate::brain::timers::Timers;
 use crate::effect::Effect;
 use crate::ledger::index::Stewardship;
@@ -376,7 +378,7 @@ impl Steward {
             stewarded.settle_until = Some(env.settling_end(app));
             sync_with_random_peers(env);
         } else if env.assignment.is_in_doubt(&env.cx, app) {
-            stewarded.settle_until = Some(now + DOUBT_MS);
+            stewarded.settle_until = Some(now + env.doubt_ms());
         }
         let records = env.state.index().stewardships.get(app);
         stewarded.service_states = service_states;
@@ -395,7 +397,7 @@ impl Steward {
     /// its records are still in transit. With stale state, this steward would treat an ended task as running and its
     /// replacement as a duplicate.
     pub(super) fn settle_again(&mut self, env: &mut Env) {
-        let until = env.cx.now().ms + SETTLE_MS;
+        let until = env.cx.now().ms + env.settle_ms();
         for (app, stewarded) in &mut self.stewarded {
             if env.state.documents().get(app).is_some_and(|document| !document.deleted) {
                 stewarded.settle_until = Some(until);

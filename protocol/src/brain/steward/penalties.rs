@@ -8,7 +8,7 @@ use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
 use crate::brain::{rules, volumes};
-use crate::market::auction::{Auction, BIDS_MS};
+use crate::market::auction::Auction;
 use crate::market::penalties::Penalties;
 use crate::model::ClaimState;
 use crate::steward::failures;
@@ -55,6 +55,5 @@ pub(super) fn awaits_data_holder(env: &Env, auction: &Auction) -> bool {
     let is_silent = |peer: &PeerId| {
         auction.asked.contains(peer) && !auction.bids.contains_key(peer) && !auction.declines.contains_key(peer)
     };
-    env.cx.now().ms < auction.round_ms + BIDS_MS
-        && data_holders(env, &auction.app, &auction.service, &auction.slots).iter().any(is_silent)
+    data_holders(env, &auction.app, &auction.service, &auction.slots).iter().any(is_silent)
 }

@@ -221,7 +221,11 @@ impl Steward {
             if is_blocked || live().any(|entry| entry.claim.state == ClaimState::Stopping) {
                 one.used_ms = now.ms;
             }
-            if one.target.and_then(|target| target.unanswered_ms).is_some_and(|sent_ms| now.ms >= sent_ms + SILENT_MS) {
+            if one
+                .target
+                .and_then(|target| target.unanswered_ms)
+                .is_some_and(|sent_ms| now.ms >= sent_ms + env.wait_for_all_ms(SILENT_MS, 24))
+            {
                 one.reject("no response", false);
             }
             all.planned_ms < one.used_ms + UNUSED_MS && !live().any(|entry| entry.claim.revision == revision)

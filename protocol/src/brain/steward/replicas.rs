@@ -10,7 +10,7 @@ use crate::base::ids::{AppId, BidId, PeerId};
 use crate::brain::env::Env;
 use crate::brain::rules::{self, task_of, volumes_of};
 use crate::brain::volumes;
-use crate::market::auction::{Auction, BIDS_MS};
+use crate::market::auction::Auction;
 use crate::market::reasons::FilterReason;
 use crate::membership::State;
 use crate::model::namespace::unqualify;
@@ -192,8 +192,7 @@ pub(super) fn with_homes(
 }
 
 /// Whether an auction of new replicas still waits for a response. It does not close early.
-pub(super) fn awaits_every_bid(env: &Env, auction: &Auction) -> bool {
+pub(super) fn awaits_every_bid(auction: &Auction) -> bool {
     auction.solicit.volumes.iter().any(|(name, _)| template::is_template(name))
-        && env.cx.now().ms < auction.round_ms + BIDS_MS
         && auction.bids.len() + auction.declines.len() < auction.asked.len()
 }

@@ -77,7 +77,7 @@ impl Sleeper {
         let age_ms = now - poll.begun_ms;
         if poll.silent.is_empty() {
             self.poll = None;
-            return if age_ms <= POLL_MS { Ok(()) } else { Err(now) };
+            return if age_ms <= env.wait_for_all_ms(POLL_MS, 32) { Ok(()) } else { Err(now) };
         }
         if poll.again_ms <= now {
             poll.again_ms = now + (age_ms / 2).clamp(QUERY_MS.0, QUERY_MS.1);

@@ -80,7 +80,7 @@ fn room_due_ms(env: &Env, claims: &Slots) -> Option<u64> {
     let entries = claims.values().flatten().filter(|entry| env.peers.members().state(&entry.owner) <= State::Suspect);
     entries.map(|entry| (entry.claim.state, entry.ended_ms)).try_fold(0, |due_ms: u64, (state, ended_ms)| match state {
         ClaimState::Stopping => None,
-        ClaimState::Stopped => Some(due_ms.max(ended_ms + ROOM_MS)),
+        ClaimState::Stopped => Some(due_ms.max(ended_ms + env.wait_for_all_ms(ROOM_MS, 24))),
         _ => Some(due_ms),
     })
 }

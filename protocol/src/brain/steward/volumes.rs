@@ -50,10 +50,12 @@ impl Steward {
         let is_made = self.placing().any(makes);
         let wait_ms = match volume_creator(env, &new) {
             _ if is_made => VOLUME_RECHECK_MS,
-            None if is_base_active(env, app, wanted) => self.awaited_ms(env, app, CREATOR_WAIT_MS),
+            None if is_base_active(env, app, wanted) => {
+                self.awaited_ms(env, app, env.wait_for_all_ms(CREATOR_WAIT_MS, 48))
+            }
             None => 0,
-            Some(first) if first == *app => self.awaited_ms(env, app, CONCURRENT_DEPLOY_MS),
-            Some(_) => self.awaited_ms(env, app, CREATOR_WAIT_MS),
+            Some(first) if first == *app => self.awaited_ms(env, app, env.wait_for_all_ms(CONCURRENT_DEPLOY_MS, 6)),
+            Some(_) => self.awaited_ms(env, app, env.wait_for_all_ms(CREATOR_WAIT_MS, 48)),
         };
         missing.truncate(if wait_ms > 0 { 0 } else { 1 });
         if wait_ms > 0 {
