@@ -30,6 +30,8 @@ pub const TICK_MS: u64 = 50;
 pub(crate) const HEARTBEAT_TICKS: usize = 2;
 const ELECTION_TICKS: usize = 8;
 const ELECTION_TICKS_MAX: usize = 13;
+/// The round trips that `ELECTION_TICKS` last on slow links.
+const ELECTION_ROUND_TRIPS: u64 = 10;
 /// A snapshot that is not acknowledged within this many ticks is sent again.
 const SNAPSHOT_TICKS: u32 = 60;
 /// The maximum size of the entries in one message, and of all uncommitted entries.
@@ -172,6 +174,8 @@ pub struct Consensus {
     had: u64,
     /// Whether a heartbeat, and with it the leader's commit index, has arrived since this node started.
     heartbeat_seen: bool,
+    /// The time since the last tick that counted toward the timeouts, in ms.
+    uncounted_ms: u64,
 }
 
 impl Consensus {
@@ -197,14 +201,39 @@ impl Consensus {
         let raw = RawNode::new(&config, log, &silent).map_err(|error| Damaged(error.to_string()))?;
         let (drawn, snapshot_written, snapshots) = (None, None, BTreeMap::new());
         let had = saved.hard.as_deref().map_or(0, log_loss::stored_had);
-        let mut this =
-            Self { raw, seed, drawn, snapshot_written, snapshots, barred: false, had, heartbeat_seen: false };
+        let mut this = Self {
+            raw,
+            seed,
+            drawn,
+            snapshot_written,
+            snapshots,
+            barred: false,
+            had,
+            heartbeat_seen: false,
+            uncounted_ms: 0,
+        };
         this.draw();
         Ok((this, state))
     }
 
     /// Advances time by [`TICK_MS`].
     pub fn tick(&mut self) {
+        self.tick_with(0);
+    }
+
+    /// Like [`Consensus::tick`], for members that are `round_trip_ms` apart. On slow links, only some ticks count toward
+    /// the timeouts, so that an election waits for ten round trips. Heartbeats keep their interval, because other members
+    /// may assume a shorter round trip.
+    pub(crate) fn tick_with(&mut self, round_trip_ms: u64) {
+        let counted_ms = TICK_MS.max(round_trip_ms * ELECTION_ROUND_TRIPS / ELECTION_TICKS as u64);
+        self.uncounted_ms += TICK_MS;
+        if self.uncounted_ms < counted_ms {
+            let elapsed = std::mem::take(&mut self.raw.raft.election_elapsed);
+            self.raw.tick();
+            self.raw.raft.election_elapsed = elapsed;
+            return;
+        }
+        self.uncounted_ms %= counted_ms;
         self.raw.tick();
         let raft = &mut self.raw.raft;
         if !raft.promotable() && raft.pass_election_timeout() {

@@ -75,7 +75,7 @@ pub struct Pending {
     pub proposed: BTreeMap<u64, Proposed>,
     /// Reads for the next read index request.
     pub fresh: Vec<(Wait, u64)>,
-    /// Read batches, by the number of their read index request.
+    /// Read batches, by the number of their first read index request.
     pub reads: BTreeMap<u64, Reads>,
     pub forwarded: BTreeMap<u64, Forwarded>,
     /// Forwarded writes that the leader has applied and this replica has not, each with its key space, result and deadline.

@@ -4,8 +4,10 @@
 //! - `reads`: linearizable reads and lease renewals.
 //! - `hash_check`: the comparison of stores between replicas, and the repair of one that differs.
 //! - `rest`: the slower ticks of an unused group.
+//! - `distance`: the waits on slow links.
 //! - `force_new`: recovery after the loss of a quorum.
 
+mod distance;
 mod force_new;
 mod hash_check;
 mod leader;
@@ -29,7 +31,7 @@ use hash_check::HashCheck;
 pub use hash_check::{HASH_CHECK_MS, Integrity};
 use rest::Rest;
 
-/// Every request gets a response within this many ms. Without a quorum, the response is an error.
+/// Every request gets a response within this many ms on a LAN. Without a quorum, the response is an error.
 pub const RESPONSE_TIMEOUT_MS: u64 = 4_500;
 /// The maximum number of pending requests. Further requests are rejected.
 pub const PENDING_MAX: usize = 16_384;
@@ -132,6 +134,8 @@ pub struct Replica {
     damaged: bool,
     plant: Option<InjectedBug>,
     now_ms: u64,
+    /// The longest round trip between members, in ms.
+    round_trip_ms: u64,
     out: Vec<Output>,
 }
 
@@ -167,6 +171,7 @@ impl Replica {
             damaged: false,
             plant: None,
             now_ms: 0,
+            round_trip_ms: 0,
             out: Vec::new(),
         })
     }
@@ -263,7 +268,7 @@ impl Replica {
         if !self.rest_tick() {
             return;
         }
-        self.consensus.tick();
+        self.consensus.tick_with(self.round_trip_ms);
         self.follow_leader();
         self.leader_tick();
         self.hash_check_tick();
@@ -327,7 +332,7 @@ impl Replica {
         if self.pending.len() >= PENDING_MAX {
             return self.answer(Origin::Here(ticket), Err(RequestError::Busy));
         }
-        self.route(ticket, ask, self.now_ms + RESPONSE_TIMEOUT_MS);
+        self.route(ticket, ask, self.response_deadline_ms());
     }
 
     /// Routes a local client's request to the leader.
@@ -518,7 +523,7 @@ impl Replica {
             let context = [self.config.seed.to_be_bytes(), number.to_be_bytes()].concat();
             match self.consensus.propose(context, cbor::encode(&ops)) {
                 Ok(()) => {
-                    let until_ms = self.now_ms + RESPONSE_TIMEOUT_MS;
+                    let until_ms = self.response_deadline_ms();
                     self.pending.proposed.insert(number, Proposed { origins, until_ms });
                 }
                 Err(why) => self.not_proposed(origins, ops, why),
@@ -530,7 +535,7 @@ impl Replica {
         for (origin, op) in origins.into_iter().zip(ops) {
             match (why, origin) {
                 (NotProposed::NotLeader, Origin::Here(ticket)) => {
-                    let until_ms = self.now_ms + RESPONSE_TIMEOUT_MS;
+                    let until_ms = self.response_deadline_ms();
                     self.pending.leaderless.push_back((ticket, Request::Write(op), until_ms));
                 }
                 (NotProposed::NotLeader, origin) => self.answer(origin, Err(RequestError::NotLeader)),

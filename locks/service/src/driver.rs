@@ -177,6 +177,7 @@ impl Driver {
 
     fn input(&mut self, input: Input) {
         let now_ms = self.now_ms();
+        self.replica.set_round_trip_ms(self.carry.round_trip_ms());
         self.replica.handle(now_ms, input);
     }
 

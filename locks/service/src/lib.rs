@@ -47,6 +47,11 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns a member's name and its client URLs.
     fn directory(&self, node: u64) -> (String, Vec<String>);
 
+    /// The longest round trip to another replica, in ms. It is called often, and must not block.
+    fn round_trip_ms(&self) -> u64 {
+        0
+    }
+
     /// Checks that no peer of protocol 2 is in the cluster or can join it. The error explains to a user why
     /// `feature` is not available.
     fn require_upgraded_peers(&self, feature: &'static str) -> BoxFuture<'_, Result<(), String>> {

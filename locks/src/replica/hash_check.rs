@@ -98,7 +98,7 @@ impl Replica {
             return;
         }
         let elapsed_ms = self.now_ms.saturating_sub(self.hashes.last_ms);
-        if elapsed_ms >= COLLECT_MS {
+        if elapsed_ms >= self.wait_ms(COLLECT_MS, 12).min(HASH_CHECK_MS - COLLECT_MS) {
             self.hashes.integrity.disputed = self.is_disputed();
         }
         let mebibytes = self.store.total(|store| store.size().1 + store.history_bytes()) as u64 >> 20;

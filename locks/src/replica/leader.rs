@@ -19,7 +19,7 @@ impl Replica {
         if !self.consensus.is_leader() {
             return self.answer(origin, Err(RequestError::NotLeader));
         }
-        let until_ms = self.now_ms + super::RESPONSE_TIMEOUT_MS;
+        let until_ms = self.response_deadline_ms();
         let wait = match ask {
             Request::Write(op) => return self.pending.batch.push((origin, op)),
             Request::Renew(id) => Wait::Renew { origin, lease: (KeySpace::default(), id) },

@@ -6,7 +6,7 @@ use crate::injected_bug::InjectedBug;
 use crate::kv::{Applied, Bytes, LeaseState, OpResult, Range, RequestError};
 use crate::lessor::LeaseKey;
 use crate::pending::{Origin, Reads, Wait};
-use crate::replica::{PENDING_MAX, RESPONSE_TIMEOUT_MS, Ticket};
+use crate::replica::{PENDING_MAX, Ticket};
 
 /// The retry interval for a read index request, in ms. The request or response may be lost, or the leader may be new.
 const READ_RETRY_MS: u64 = 150;
@@ -24,7 +24,8 @@ impl Replica {
         if self.pending.len() >= PENDING_MAX {
             return self.answer(Origin::Here(ticket), Err(RequestError::Busy));
         }
-        self.pending.fresh.push((Wait::Read { ticket, space, range }, self.now_ms + RESPONSE_TIMEOUT_MS));
+        let until_ms = self.response_deadline_ms();
+        self.pending.fresh.push((Wait::Read { ticket, space, range }, until_ms));
     }
 
     /// Requests one read index for all reads that arrived since the previous request.
@@ -33,35 +34,37 @@ impl Replica {
             return;
         }
         let waits = std::mem::take(&mut self.pending.fresh);
-        self.request_read_batch(waits);
+        let number = self.send_read_request();
+        self.pending.reads.insert(number, Reads { asked_ms: self.now_ms, index: None, waits });
     }
 
-    fn request_read_batch(&mut self, waits: Vec<(Wait, u64)>) {
+    /// Requests a read index, and returns the number of the request. Each has a new one, because the leader would take
+    /// late acknowledgements of an earlier request for those of its repetition.
+    fn send_read_request(&mut self) -> u64 {
         let number = self.number();
-        self.pending.reads.insert(number, Reads { asked_ms: self.now_ms, index: None, waits });
         // The seed in the context excludes responses that were meant for an earlier run of this replica.
         self.consensus.read([self.config.seed.to_be_bytes(), number.to_be_bytes()].concat());
+        number
     }
 
-    /// Queues the batches whose read index did not arrive for another attempt.
+    /// Sends another request if a read index is overdue. The responses to the earlier requests still count.
     pub(super) fn retry_reads(&mut self) {
-        let is_lost = |reads: &Reads| reads.index.is_none() && reads.asked_ms + READ_RETRY_MS <= self.now_ms;
-        let lost: Vec<u64> =
-            self.pending.reads.iter().filter(|(_, reads)| is_lost(reads)).map(|(number, _)| *number).collect();
-        for number in lost {
-            if let Some(reads) = self.pending.reads.remove(&number) {
-                self.pending.fresh.extend(reads.waits);
-            }
+        let (now_ms, retry_ms) = (self.now_ms, self.wait_ms(READ_RETRY_MS, 3));
+        let is_overdue = |reads: &Reads| reads.index.is_none() && reads.asked_ms + retry_ms <= now_ms;
+        if self.consensus.leader() != 0 && self.pending.reads.values().any(is_overdue) {
+            self.pending.reads.values_mut().for_each(|reads| reads.asked_ms = now_ms);
+            self.send_read_request();
         }
     }
 
-    /// Records the read indexes that have arrived.
+    /// Records the read indexes that have arrived. Each serves all the reads that had arrived when it was requested.
     pub(super) fn learn_indexes(&mut self, reads: Vec<(Vec<u8>, u64)>) {
         for (context, index) in reads {
             let number = context.get(8..16).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
             let is_ours = context.get(..8) == Some(&self.config.seed.to_be_bytes()[..]);
-            if let Some(round) = number.filter(|_| is_ours).and_then(|number| self.pending.reads.get_mut(&number)) {
-                round.index = Some(index);
+            let Some(number) = number.filter(|number| is_ours && *number <= self.last_number) else { continue };
+            for (_, batch) in self.pending.reads.range_mut(..=number) {
+                batch.index.get_or_insert(index);
             }
         }
     }

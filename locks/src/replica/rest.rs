@@ -21,8 +21,8 @@ const QUIET_MS: u64 = 3_000;
 /// The minimum interval between a follower's offers, and how long the leader relies on one, in ms.
 const OFFER_INTERVAL_MS: u64 = 800;
 const OFFER_VALID_MS: u64 = 2_500;
-/// A follower ends the rest if the leader is silent for this long, in ms.
-const SILENCE_MS: u64 = REST_HEARTBEAT_MS + 400;
+/// A follower ends the rest if the leader's heartbeat is this late, in ms.
+const LATE_MS: u64 = 400;
 
 /// A replica's part in the rest. All times are monotonic, in ms.
 #[derive(Debug, Default)]
@@ -42,9 +42,14 @@ pub(super) struct Rest {
 impl Replica {
     /// While the group rests, the time before which [`super::Input::Tick`] has no effect, in ms.
     pub fn rests_until_ms(&self) -> Option<u64> {
-        let silent_ms = if self.consensus.is_leader() { u64::MAX } else { self.rest.heard_ms + SILENCE_MS };
+        let silent_ms = if self.consensus.is_leader() { u64::MAX } else { self.leader_silent_ms() };
         let rests = self.rest.is_resting && !self.has_diverged();
         rests.then(|| silent_ms.min(self.rest.ticked_ms + REST_TICK_MS))
+    }
+
+    /// The time at which a resting follower considers the leader silent.
+    fn leader_silent_ms(&self) -> u64 {
+        self.rest.heard_ms + REST_HEARTBEAT_MS + self.wait_ms(LATE_MS, 4)
     }
 
     /// Records activity, and ends the rest on all members.
@@ -74,7 +79,7 @@ impl Replica {
             self.wake();
         } else if self.consensus.is_leader() {
             // An offer responds to a heartbeat, so it may be as old as the last one.
-            let valid_ms = OFFER_VALID_MS + if self.rest.is_resting { REST_HEARTBEAT_MS } else { 0 };
+            let valid_ms = self.wait_ms(OFFER_VALID_MS, 12) + if self.rest.is_resting { REST_HEARTBEAT_MS } else { 0 };
             self.rest.offers.retain(|_, offered_ms| self.now_ms < *offered_ms + valid_ms);
             let is_agreed = self.other_members().iter().all(|member| self.rest.offers.contains_key(member));
             if self.rest.is_resting && !is_agreed {
@@ -83,7 +88,7 @@ impl Replica {
                 self.rest.is_resting = true;
                 self.announce_rest(true);
             }
-        } else if self.rest.is_resting && self.rest.heard_ms + SILENCE_MS <= self.now_ms {
+        } else if self.rest.is_resting && self.leader_silent_ms() <= self.now_ms {
             self.wake();
         }
         true

@@ -13,7 +13,6 @@ use rialto_locks::kv::Span;
 use rialto_locks::store::Change;
 use rialto_locks::{RequestError, Store};
 use tokio::sync::mpsc;
-use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, interval_at, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -21,7 +20,7 @@ use tonic::Status;
 use super::kv::key_of;
 use super::messages::*;
 use super::{ResponseStream, header, stopped, to_status};
-use crate::{Group, GroupStatus, Permit, Slot};
+use crate::{Group, Permit, Slot};
 
 /// The maximum number of changes per response.
 const CHANGES_MAX: usize = 256;
@@ -34,6 +33,8 @@ const RESPONSES_MAX: usize = 64;
 const PROGRESS_EVERY: Duration = Duration::from_secs(600);
 /// A stream that requires a leader fails after this long without one. An election takes less.
 const LEADERLESS_MAX: Duration = Duration::from_millis(1_500);
+/// The same on slow links, in round trips.
+const ELECTION_ROUND_TRIPS: u64 = 20;
 
 struct Watcher {
     span: Span,
@@ -66,7 +67,7 @@ where
 
 /// Ends the stream with `NoLeader` when the group loses its leader, so that the client can try another endpoint.
 pub fn while_led<A: Send + 'static>(group: &Group, answers: ResponseStream<A>) -> ResponseStream<A> {
-    let lost = leaderless(group.changes()).map(|()| to_status(RequestError::NoLeader));
+    let lost = leaderless(group.clone()).map(|()| to_status(RequestError::NoLeader));
     ResponseStream::of(stream::unfold(answers.take_until(lost.boxed()), |mut answers| async move {
         let answer = match answers.next().await {
             Some(answer) => answer,
@@ -78,9 +79,11 @@ pub fn while_led<A: Send + 'static>(group: &Group, answers: ResponseStream<A>) -
 }
 
 /// Returns once the group has had no leader for `LEADERLESS_MAX`.
-async fn leaderless(mut told: Receiver<GroupStatus>) {
+async fn leaderless(group: Group) {
+    let mut told = group.changes();
     while told.wait_for(|told| told.leader == 0).await.is_ok() {
-        match timeout(LEADERLESS_MAX, told.wait_for(|told| told.leader != 0)).await {
+        let on_slow_links = Duration::from_millis(group.carry.round_trip_ms().saturating_mul(ELECTION_ROUND_TRIPS));
+        match timeout(LEADERLESS_MAX.max(on_slow_links), told.wait_for(|told| told.leader != 0)).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) => break,
             Err(_) => return,
@@ -305,6 +308,7 @@ mod tests {
     use tokio::sync::watch::channel;
 
     use super::*;
+    use crate::GroupStatus;
 
     #[tokio::test]
     async fn a_stream_that_ends_by_itself_keeps_its_own_error() {
