@@ -27,6 +27,8 @@ use crate::{Endpoint, Error, Lines, Tried, Trust};
 
 /// A peer that takes longer to accept a connection is considered unreachable.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
+/// The limit on a connection and its handshake over a slow link.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// The response timeout of calls that do not long-poll.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a call that a peer has deferred is repeated, and the pause before each attempt.
@@ -283,24 +285,32 @@ impl Client {
 }
 
 async fn connect(endpoint: &Endpoint, trust: Option<&Trust>) -> io::Result<SendRequest<Body>> {
+    let began = tokio::time::Instant::now();
     let opened = async {
         match endpoint {
-            Endpoint::Socket(path) => handshake(UnixStream::connect(path).await?).await,
+            Endpoint::Socket(path) => {
+                timeout(CONNECT_MAX, async { handshake(UnixStream::connect(path).await?).await }).await?
+            }
             Endpoint::Tcp { host, port } => {
-                let stream = TcpStream::connect((host.as_str(), *port)).await?;
+                let stream = timeout(CONNECT_MAX, TcpStream::connect((host.as_str(), *port))).await??;
                 stream.set_nodelay(true)?;
                 // If this fails, the kernel's default timeouts apply.
                 let _ = enable_keepalive(&stream);
-                match trust {
-                    Some(trust) => handshake(trust.secure(host, stream).await?).await,
-                    None => handshake(stream).await,
-                }
+                let secured = async {
+                    match trust {
+                        Some(trust) => handshake(trust.secure(host, stream).await?).await,
+                        None => handshake(stream).await,
+                    }
+                };
+                // The connection has taken one round trip, and the handshake may need retransmissions.
+                let limit = (12 * began.elapsed()).clamp(CONNECT_MAX, HANDSHAKE_MAX);
+                tokio::time::timeout_at(began + limit, secured).await?
             }
         }
     };
     // Boxed so that every caller's future does not have to hold both stream types.
     let opened: Pin<Box<dyn Future<Output = io::Result<_>> + Send>> = Box::pin(opened);
-    timeout(CONNECT_MAX, opened).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    opened.await
 }
 
 /// Enables TCP keepalive. Without it, a stream from a machine that died would never end.

@@ -16,8 +16,9 @@ use tokio::time::{sleep, timeout};
 use crate::exit::{Exit, Failure};
 use crate::output::report;
 
-/// The timeout for revoking a lease.
+/// The timeout for revoking a lease, and its limit on slow links.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(3);
+const REVOKE_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// The delay before retrying a failed renewal or rejoining a queue.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The maximum interval between clock checks. Timers pause while the machine is suspended.
@@ -29,6 +30,8 @@ pub struct Session {
     pub id: String,
     ends: watch::Receiver<Ends>,
     renewer: JoinHandle<()>,
+    /// How long the grant took, which shows how far away the lock group is.
+    grant_time: Duration,
 }
 
 /// When a lease expires unless it is renewed.
@@ -46,7 +49,13 @@ impl Session {
         let ttl = Duration::from_secs(granted.ttl_seconds.into());
         let (expiry, ends) = watch::channel(Ends::At(sent_at + safe(ttl)));
         let renewer = tokio::spawn(renew(client.clone(), granted.session.clone(), ttl, expiry));
-        Ok(Self { client: client.clone(), id: granted.session, ends, renewer })
+        Ok(Self {
+            client: client.clone(),
+            id: granted.session,
+            ends,
+            renewer,
+            grant_time: now().saturating_sub(sent_at),
+        })
     }
 
     /// Waits until at most `ahead` remains of the lease.
@@ -75,7 +84,8 @@ impl Session {
     /// Revokes the lease, which releases its lock. If the request fails, the lease expires by itself.
     pub async fn end(self) {
         self.renewer.abort();
-        if !matches!(timeout(REVOKE_TIMEOUT, self.client.end_lock_session(&self.id)).await, Ok(Ok(()))) {
+        let limit = (4 * self.grant_time).clamp(REVOKE_TIMEOUT, REVOKE_TIMEOUT_MAX);
+        if !matches!(timeout(limit, self.client.end_lock_session(&self.id)).await, Ok(Ok(()))) {
             report("cannot revoke the lease; it will expire at the end of its TTL");
         }
     }

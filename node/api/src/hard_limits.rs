@@ -22,7 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Sends a request to the lock group. `action` is the subject of the error message.
 async fn send(api: &Shared, request: RightsRequest, action: &str) -> Result<RightsResponse, Problem> {
-    let until = Instant::now() + RETRY_FOR;
+    let until = Instant::now() + api.handle.exchange_time(RETRY_FOR);
     loop {
         match api.voters.rights(request.clone()).await {
             Ok(response) => return Ok(response),

@@ -76,7 +76,8 @@ pub async fn one(
 ) -> Result<Response, Problem> {
     let (id, row, source) = find_move(&api, &id).await?;
     if let Some(source) = source.filter(|source| *source != api.me && !matches!(identity, Identity::Peer(_)))
-        && let Ok(Ok(response)) = timeout(PROGRESS_TIMEOUT, ask_source(&api, source, Method::GET, &row)).await
+        && let Ok(Ok(response)) =
+            timeout(api.handle.exchange_time(PROGRESS_TIMEOUT), ask_source(&api, source, Method::GET, &row)).await
         && response.status().is_success()
     {
         return Ok(response);

@@ -60,7 +60,7 @@ pub async fn restore(
 ) -> Result<Response, Problem> {
     require_upgrade(&request)?;
     let permit = api.follower()?;
-    let plan = catching_up(identity, || plan(&api, name.clone(), machine.clone())).await?;
+    let plan = catching_up(&api, identity, || plan(&api, name.clone(), machine.clone())).await?;
     let remote: Box<dyn Duplex> = if plan.peer == api.me {
         let (outer, inner) = duplex(FRAME_BYTES_MAX);
         let volume = destination(&api, &plan).await?;
@@ -74,14 +74,14 @@ pub async fn restore(
 }
 
 /// Repeats a failed lookup for a while if the request comes from a peer, which may know more than this one.
-pub(crate) async fn catching_up<T, F>(identity: Identity, look_up: impl Fn() -> F) -> Result<T, Problem>
+pub(crate) async fn catching_up<T, F>(api: &Shared, identity: Identity, look_up: impl Fn() -> F) -> Result<T, Problem>
 where
     F: Future<Output = Result<T, Problem>>,
 {
     let (began, is_forwarded) = (Instant::now(), matches!(identity, Identity::Peer(_)));
     loop {
         match look_up().await {
-            Err(_) if is_forwarded && began.elapsed() < CATCH_UP_TIME => {}
+            Err(_) if is_forwarded && began.elapsed() < api.handle.exchange_time(CATCH_UP_TIME) => {}
             found => return found,
         }
         sleep(POLL_INTERVAL).await;
@@ -170,7 +170,7 @@ async fn wait_until_unused(api: &Shared, id: VolumeId, client: &mut Client) -> R
     while let Some(user) = api.read(move |view| view.restore_blocker(&id)).await? {
         let task = user.task;
         match user.stop_ms.map(|ms| Duration::from_millis(ms).saturating_add(STOP_MARGIN)) {
-            None if began.elapsed() > CATCH_UP_TIME => {
+            None if began.elapsed() > api.handle.exchange_time(CATCH_UP_TIME) => {
                 let message = format!("the volume is in use by {task}; scale its service to 0 first");
                 return Err(Problem::new(ErrorCode::Conflict, message));
             }

@@ -76,7 +76,7 @@ pub async fn delete(
     Segments(name, id): Segments,
     _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
-    let found = catching_up(identity, || find_snapshot(&api, &id, Some(&name))).await?;
+    let found = catching_up(&api, identity, || find_snapshot(&api, &id, Some(&name))).await?;
     let at = &found.at;
     if at.owner != api.me {
         require_remote(&api, identity, at).await?;
@@ -104,7 +104,7 @@ pub async fn copy(
 ) -> Result<Response, Problem> {
     require_upgrade(&request)?;
     let permit = api.follower()?;
-    let found = catching_up(identity, || find_snapshot(&api, &id, Some(&name))).await?;
+    let found = catching_up(&api, identity, || find_snapshot(&api, &id, Some(&name))).await?;
     if found.at.owner != api.me {
         reject_if_forwarded(&api, identity, &name)?;
     }

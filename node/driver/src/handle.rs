@@ -1,12 +1,22 @@
 //! The handle through which the API, DNS and mesh admission reach the brain's thread.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::base::time::wait_ms;
 use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::{Brain, Now};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::updates::Updates;
+
+/// The round trips of one exchange with another machine: a dial, a request that may be forwarded, and retransmissions.
+const EXCHANGE_ROUND_TRIPS: u64 = 24;
+/// The longest timeout that slow links can cause, in ms. Clients wait 30 s for a response.
+const WAIT_MS_MAX: u64 = 20_000;
 
 /// A closure that reads the brain's current state.
 pub type ReadFn = Box<dyn FnOnce(&Brain, Now) + Send>;
@@ -32,12 +42,32 @@ pub struct Handle {
     /// `None` if the handle was created without the daemon's driver.
     submissions: Option<mpsc::Sender<Submission>>,
     changes: watch::Receiver<Updates>,
+    /// The driver keeps it current, so that a timeout never waits for the brain.
+    pub(crate) round_trip_ms: Arc<AtomicU64>,
 }
 
 impl Handle {
     /// Creates a handle from the driver's channels.
     pub fn new(calls: mpsc::Sender<Call>, changes: watch::Receiver<Updates>) -> Self {
-        Self { calls, submissions: None, changes }
+        Self { calls, submissions: None, changes, round_trip_ms: Arc::default() }
+    }
+
+    /// The longest round trip to another machine, in ms. It is 0 on a LAN.
+    #[doc(hidden)]
+    pub fn round_trip_ms(&self) -> u64 {
+        self.round_trip_ms.load(Ordering::Relaxed)
+    }
+
+    /// How long to wait for another machine: `round_trips` of the longest round trip, and at least `least`.
+    #[doc(hidden)]
+    pub fn wait_time(&self, least: Duration, round_trips: u64) -> Duration {
+        least.max(Duration::from_millis(wait_ms(0, round_trips, self.round_trip_ms()).min(WAIT_MS_MAX)))
+    }
+
+    /// The timeout of one exchange with another machine, given its timeout on a LAN.
+    #[doc(hidden)]
+    pub fn exchange_time(&self, least: Duration) -> Duration {
+        self.wait_time(least, EXCHANGE_ROUND_TRIPS)
     }
 
     pub(crate) fn submitting_to(self, submissions: mpsc::Sender<Submission>) -> Self {

@@ -30,6 +30,8 @@ pub mod store;
 pub mod updates;
 mod wait;
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
@@ -118,7 +120,7 @@ impl Channels {
         let (ended, has_ended) = tokio::sync::oneshot::channel();
         let (done, done_in) = mpsc::unbounded_channel();
         let writer = store.start(ports.sign.clone(), done);
-        let receivers = self.receivers;
+        let (receivers, round_trip_ms) = (self.receivers, self.handle.round_trip_ms.clone());
         let runtime = tokio::runtime::Handle::try_current().ok();
         std::thread::Builder::new()
             .name("brain".into())
@@ -135,6 +137,7 @@ impl Channels {
                     outputs: first,
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
+                    round_trip_ms,
                 };
                 let why = driver.run(
                     receivers.inputs,
@@ -170,6 +173,8 @@ struct Driver {
     outputs: Vec<Output>,
     pending: Pending,
     changes: Changes,
+    /// The longest round trip, which the handles read.
+    round_trip_ms: Arc<AtomicU64>,
 }
 
 impl Driver {
@@ -187,6 +192,7 @@ impl Driver {
         }
         let waiter = Waiter::new();
         loop {
+            self.round_trip_ms.store(self.brain.view(clock::now()).slowest_round_trip_ms(), Ordering::Relaxed);
             let timeout = self.timeout();
             let input = async {
                 tokio::select! {

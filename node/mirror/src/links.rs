@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::base::time::wait_ms;
 
 use crate::message::{Command, Frame, Message, Status, VERSION};
 use crate::resync::Stream;
@@ -17,7 +18,9 @@ const HEARTBEAT_MS: u64 = 500;
 /// A copy is reachable for this long after its last message.
 const REACHABLE_MS: u64 = 2_000;
 /// After this long without an answer, a link is closed and its copy leaves the in-sync set.
-pub(crate) const SILENCE_MS: u64 = 5_000;
+const SILENCE_MS: u64 = 5_000;
+/// The longest such time that a slow link can cause.
+const SILENCE_MS_MAX: u64 = 15_000;
 const CONNECT_MS: u64 = 250;
 /// A receiver reports its progress after this many bytes.
 const HANDLED_BYTES: u64 = 256 << 10;
@@ -156,7 +159,7 @@ impl<D: Disk> Mirror<D> {
 
     pub(crate) fn drop_dead_links(&mut self) {
         self.close_links(|this, peer, link| {
-            this.now - link.heard_at >= SILENCE_MS
+            this.now - link.heard_at >= this.silence_ms(*peer)
                 || !this.order.others.contains_key(peer)
                 || link.stream.as_ref().is_some_and(|stream| stream.is_stuck(this.now))
         });
@@ -196,9 +199,25 @@ impl<D: Disk> Mirror<D> {
         }
     }
 
+    /// How long to wait for another copy: `round_trips` round trips, and at least `least_ms`.
+    pub(crate) fn wait_ms(&self, peer: PeerId, least_ms: u64, round_trips: u64) -> u64 {
+        let round_trip_ms = self.order.others.get(&peer).map_or(0, |member| member.round_trip_ms);
+        wait_ms(least_ms, round_trips, round_trip_ms).min(SILENCE_MS_MAX)
+    }
+
+    /// [`SILENCE_MS`] on the link to another copy.
+    pub(crate) fn silence_ms(&self, peer: PeerId) -> u64 {
+        self.wait_ms(peer, SILENCE_MS, 24)
+    }
+
     /// The status of a copy that has been heard lately.
     pub(crate) fn reachable(&self, peer: PeerId) -> Option<&Status> {
-        self.links.open.get(&peer).filter(|link| self.now - link.heard_at < REACHABLE_MS)?.status.as_ref()
+        self.links
+            .open
+            .get(&peer)
+            .filter(|link| self.now - link.heard_at < self.wait_ms(peer, REACHABLE_MS, 12))?
+            .status
+            .as_ref()
     }
 
     pub(crate) fn peer_of(&self, id: LinkId) -> Option<PeerId> {

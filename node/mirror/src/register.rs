@@ -1,5 +1,6 @@
 //! The copy's access to the register: one operation at a time, and what the copy learns from each value.
 
+use rialto_protocol::base::time::wait_ms;
 use rialto_protocol::model::copies::Intent;
 use rialto_protocol::model::register::{Operation, Register, RegisterReply};
 
@@ -53,8 +54,8 @@ impl RegisterClient {
         if let Operation::Swap { next, .. } = &self.pending.as_ref()?.operation { next.as_ref() } else { None }
     }
 
-    pub fn is_unavailable(&self, now: u64) -> bool {
-        self.pending.as_ref().is_some_and(|pending| now - pending.since >= UNAVAILABLE_MS)
+    pub fn is_unavailable(&self, now: u64, round_trip_ms: u64) -> bool {
+        self.pending.as_ref().is_some_and(|pending| now - pending.since >= wait_ms(UNAVAILABLE_MS, 24, round_trip_ms))
     }
 }
 
@@ -68,12 +69,14 @@ impl<D: Disk> Mirror<D> {
     pub(crate) fn must_delete_register(&self) -> bool {
         let is_gone =
             self.register.last.is_some() && self.register.stored().is_none() && self.register.pending.is_none();
-        self.order.intent == Intent::Delete { is_last: true } && !is_gone && self.order_age() < DELETE_MS
+        self.order.intent == Intent::Delete { is_last: true }
+            && !is_gone
+            && self.order_age() < wait_ms(DELETE_MS, 32, self.order.round_trip_ms)
     }
 
     pub(crate) fn update_register(&mut self) {
         if let Some(pending) = &mut self.register.pending {
-            if self.now - pending.sent_at >= REPEAT_MS {
+            if self.now - pending.sent_at >= wait_ms(REPEAT_MS, 8, self.order.round_trip_ms) {
                 pending.sent_at = self.now;
                 self.register.ids += 1;
                 self.out.push(Output::Register { id: self.register.ids, operation: pending.operation.clone() });

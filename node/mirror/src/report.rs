@@ -36,7 +36,8 @@ impl<D: Disk> Mirror<D> {
         if let (Some(primary), Some(known)) = (&self.primary, &self.saved.register) {
             let behind = self.streams().filter(|(peer, stream)| stream.flushed == 0 || !known.in_sync.contains(peer));
             report.resyncing = behind.map(|(peer, stream)| (peer, stream.percent())).collect();
-            let silent = primary.required.iter().filter(|(_, answered_at)| self.now - **answered_at >= SILENT_MS);
+            let silent =
+                primary.required.iter().filter(|(peer, at)| self.now - **at >= self.wait_ms(**peer, SILENT_MS, 12));
             let silent = silent.map(|(peer, _)| *peer).filter(|peer| known.in_sync.contains(peer));
             report.silent = silent.filter(|peer| !report.resyncing.contains_key(peer)).collect();
         }
@@ -78,7 +79,7 @@ impl<D: Disk> Mirror<D> {
             (Plan::Stay, None) => self.register.group().is_none() && (is_named || self.order.intent != Intent::Keep),
             (_, None) => true,
         };
-        if needs_register && self.register.is_unavailable(self.now) {
+        if needs_register && self.register.is_unavailable(self.now, self.order.round_trip_ms) {
             return Some("the lock group has no quorum; start its machines, or see `rialto locks`".into());
         }
         match (plan, &self.primary) {

@@ -9,7 +9,6 @@ use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::copies::Intent;
 use rialto_protocol::model::register::Register;
 
-use crate::links::SILENCE_MS;
 use crate::store::{Disk, Error};
 use crate::{Failure, InjectedBug, Mirror};
 
@@ -156,7 +155,7 @@ impl<D: Disk> Mirror<D> {
         in_sync.retain(|peer| *peer == self.me || self.order.others.contains_key(peer) && !self.is_unfit(*peer));
         // Below `min_copies` the flushes wait anyway, and a silent copy that stays in the set can still take over.
         for (peer, answered_at) in &primary.required {
-            if self.now - answered_at >= SILENCE_MS && in_sync.len() > self.order.min_copies.into() {
+            if self.now - answered_at >= self.silence_ms(*peer) && in_sync.len() > self.order.min_copies.into() {
                 in_sync.remove(peer);
             }
         }
@@ -175,8 +174,8 @@ impl<D: Disk> Mirror<D> {
         let is_unused = known.epoch == FORMAT_EPOCH || self.has_bug(InjectedBug::FormatAgain);
         let claim = |epoch, in_sync| Plan::Swap(next_value(known, epoch, self.me, in_sync));
         if !self.saved.is_whole && is_unused {
-            let is_abandoned =
-                self.reachable(known.primary).is_none_or(|status| status.has_fault) && self.order_age() >= SILENCE_MS;
+            let is_abandoned = self.reachable(known.primary).is_none_or(|status| status.has_fault)
+                && self.order_age() >= self.silence_ms(known.primary);
             let is_creator = is_named || self.order.intent == Intent::Create && is_abandoned;
             return if is_creator && self.trouble.is_none() {
                 claim(FORMAT_EPOCH, [self.me].into())

@@ -280,7 +280,8 @@ impl Peer {
         let (handle, brain_events) = (driver.handle.clone(), driver.events.clone());
         let (events, counters) = (EventLog::default(), Counters::default());
         let turns = Arc::new(PullElection::default());
-        let by_mesh = Arc::new(FetchByMesh::new(me, Opener(mesh.clone()), handle.clone(), turns.clone()));
+        let by_mesh =
+            Arc::new(FetchByMesh::new(me, Opener(mesh.clone(), handle.clone()), handle.clone(), turns.clone()));
         let fetch: Arc<dyn Fetch> = by_mesh.clone();
         let secrets = Arc::new(SecretManager::new(identity.clone(), handle.clone()));
         let (deadlines, etcd) = (Deadlines::default(), listeners.etcd());
@@ -290,7 +291,7 @@ impl Peer {
         let ExecutorSetup { tasks, described, images, logs, network, sessions, is_idle, reports } = setup;
         images.iter().for_each(|images| images.coordinate_with(by_mesh.clone()));
         let token_key = identity.clone();
-        let peers = Arc::new(Forward::new(Opener(mesh.clone())));
+        let peers = Arc::new(Forward::new(Opener(mesh.clone(), handle.clone())));
         let copy_service = CopyService::start(data_dir.path(), me, volume_listen, sessions.as_ref());
         let copies = copy_service.copies.clone();
         let transfers = Transfers::new(me, data_dir.path().into(), peers.clone(), handle.clone(), &brain_events);
@@ -474,7 +475,7 @@ impl Peer {
             floating.stop(Parting::HandOver).await;
             let ended = async {
                 shutdown::end_tasks(self.me, &self.handle).await;
-                self.leases.wait_for_revocations().await;
+                self.leases.wait_for_revocations(&self.handle).await;
                 if let Some(copies) = &self.copies {
                     unmount::end_copies(self.me, copies, &self.handle).await;
                 }

@@ -28,7 +28,8 @@ impl Shared {
         let images: BTreeSet<String> = images.map(|service| service.image.clone()).collect();
         let api = self.clone();
         let lookups = futures::stream::iter(images).map(move |image| declared_volumes(api.clone(), image));
-        let found = lookups.buffer_unordered(CONCURRENT_LOOKUPS_MAX).take_until(sleep(TIMEOUT));
+        let found =
+            lookups.buffer_unordered(CONCURRENT_LOOKUPS_MAX).take_until(sleep(self.handle.exchange_time(TIMEOUT)));
         let declared: BTreeMap<String, Vec<String>> = found.collect().await;
         let note =
             |(name, service): (&String, &ServiceSpec)| image_volume_note(name, service, declared.get(&service.image)?);

@@ -106,7 +106,7 @@ async fn images(api: &Shared, snapshot: &Snapshot, mut known: Images) -> Images 
     known.retain(|key, _| wanted.remove(key));
     let reads: Vec<_> = wanted.into_iter().map(|key| image(api.clone(), key)).collect();
     let reads = futures::stream::iter(reads).buffer_unordered(IMAGES_AT_ONCE);
-    let found: Vec<_> = reads.take_until(tokio::time::sleep(IMAGES_TIMEOUT)).collect().await;
+    let found: Vec<_> = reads.take_until(tokio::time::sleep(api.handle.exchange_time(IMAGES_TIMEOUT))).collect().await;
     known.extend(found.into_iter().flatten());
     known
 }

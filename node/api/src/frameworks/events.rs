@@ -135,7 +135,7 @@ impl Reader {
 
     /// Reads the next events. If the client knows more than this peer, it waits for the peer to catch up.
     async fn next_page(&mut self) -> Result<FrameworkEvents, Problem> {
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        let deadline = Instant::now() + self.api.handle.exchange_time(CATCH_UP_TIMEOUT);
         loop {
             let read = self.read().await?;
             let is_behind = match &read {

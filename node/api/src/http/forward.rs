@@ -37,11 +37,17 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 /// Opens a stream to a peer's API. The mesh implements it, because it knows the peers' addresses.
 pub trait Open: Send + Sync + 'static {
     fn open(&self, peer: PeerId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
+
+    /// The timeout of a request to another peer, given its timeout on a LAN.
+    fn exchange_time(&self, least: Duration) -> Duration {
+        least
+    }
 }
 
 /// Sends API requests to other peers.
 pub trait Peers: Send + Sync + 'static {
-    /// Sends a request. The response head must arrive within five seconds; the body has no time limit.
+    /// Sends a request. The response head must arrive within five seconds, or later on slow links. The body has no
+    /// time limit.
     fn call(&self, peer: PeerId, request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
         self.call_within(RESPONSE_TIMEOUT, peer, request)
     }
@@ -97,7 +103,8 @@ impl<O: Open> Forward<O> {
 
     async fn send(&self, peer: PeerId, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
         let caller = request.extensions_mut().remove::<Arc<Caller>>();
-        let stream = timeout(RESPONSE_TIMEOUT, self.open(peer, caller)).await.map_err(|_| CallError::TimedOut)??;
+        let opening = timeout(self.open.exchange_time(RESPONSE_TIMEOUT), self.open(peer, caller));
+        let stream = opening.await.map_err(|_| CallError::TimedOut)??;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // The connection task runs for as long as the response body is being read.
         tokio::spawn(async move {
@@ -120,7 +127,7 @@ impl<O: Open> Peers for Forward<O> {
         request: Request<Body>,
     ) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
         Box::pin(async move {
-            let sent = timeout(time, self.send(peer, request));
+            let sent = timeout(self.open.exchange_time(time), self.send(peer, request));
             sent.await.unwrap_or(Err(CallError::TimedOut))
         })
     }

@@ -2,21 +2,27 @@
 
 use std::time::Duration;
 
-use rialto_protocol::api::ImageRow;
+use futures::future::join_all;
+use rialto_protocol::api::{Envelope, ImageRow, Pulls};
+use rialto_protocol::base::ids::PeerId;
 use tokio::time::{Instant, sleep};
 
 use crate::Shared;
 use crate::http::error::Problem;
+use crate::http::forward::read;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The wait lasts this long, plus one second for each [`BYTES_PER_SECOND`], up to [`WAIT_MAX`].
+/// The wait lasts this long, plus one second for each [`BYTES_PER_SECOND`]. It is extended by [`WAIT_MIN`] at a
+/// time while the copies advance, up to [`WAIT_MAX`].
 const WAIT_MIN: Duration = Duration::from_secs(15);
 const BYTES_PER_SECOND: u64 = 4 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Returns the row with the machines that have the image when its copies are complete, or when the wait ends.
 pub async fn await_copies(api: &Shared, mut row: ImageRow) -> Result<ImageRow, Problem> {
-    let until = Instant::now() + (WAIT_MIN + Duration::from_secs(row.bytes / BYTES_PER_SECOND)).min(WAIT_MAX);
+    let end = Instant::now() + WAIT_MAX;
+    let mut until = Instant::now() + (WAIT_MIN + Duration::from_secs(row.bytes / BYTES_PER_SECOND)).min(WAIT_MAX);
+    let mut received = 0;
     loop {
         let (name, digest) = (row.name.clone(), row.digest.clone());
         let state = api.read(move |view| {
@@ -25,14 +31,27 @@ pub async fn await_copies(api: &Shared, mut row: ImageRow) -> Result<ImageRow, P
             let is_done = own.wanted_on.is_empty() && builds.iter().all(|build| build.misnamed_on.is_empty());
             let mut machines: Vec<String> = own.holders.iter().map(|peer| view.name_of(peer)).collect();
             machines.sort();
-            Some((machines, is_done))
+            Some((machines, is_done, own.wanted_on.iter().copied().collect::<Vec<PeerId>>()))
         });
         // The image may have been removed already.
-        let Some((machines, is_done)) = state.await? else { return Ok(row) };
+        let Some((machines, is_done, wanted_on)) = state.await? else { return Ok(row) };
         row.machines = machines;
+        if !is_done && (until..end).contains(&Instant::now()) {
+            let bytes = join_all(wanted_on.into_iter().map(|peer| received_by(api, peer, &row.name))).await;
+            if std::mem::replace(&mut received, bytes.into_iter().fold(0, u64::saturating_add)) != received {
+                until = end.min(Instant::now() + WAIT_MIN);
+            }
+        }
         if is_done || Instant::now() >= until || api.closing.is_cancelled() {
             return Ok(row);
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The bytes of an image that a machine has received in its current pull.
+async fn received_by(api: &Shared, peer: PeerId, image: &str) -> u64 {
+    let answer = read::<Envelope<Pulls>>(&*api.peers, peer, "/v1/pulls".into()).await;
+    let pulls = answer.map(|answer| answer.data.pulls).unwrap_or_default();
+    pulls.iter().find(|pull| pull.image == image).map_or(0, |pull| pull.bytes)
 }

@@ -30,10 +30,13 @@ pub async fn query_gate(peers: &dyn Peers, coordinator: PeerId, query: &Query) -
     let body = Body::from(serde_json::to_vec(query).map_err(io::Error::from)?);
     let request = Request::post("/v1/registries/gate").header(header::CONTENT_TYPE, "application/json");
     let request = request.body(body).map_err(io::Error::other)?;
+    let asked = Instant::now();
+    let response = peers.call_within(TIMEOUT, coordinator, request).await?;
     let exchange = async {
-        let body = succeeded(peers.call(coordinator, request).await?).await?.into_body();
+        let body = succeeded(response).await?.into_body();
         let bytes = axum::body::to_bytes(body, SMALL_BYTES_MAX).await.map_err(io::Error::other)?;
         Ok(serde_json::from_slice::<Envelope<Decision>>(&bytes).map_err(io::Error::from)?.data)
     };
-    tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or(Err(CallError::TimedOut))
+    // The head has shown how slow the link is.
+    tokio::time::timeout(TIMEOUT.max(2 * asked.elapsed()), exchange).await.unwrap_or(Err(CallError::TimedOut))
 }

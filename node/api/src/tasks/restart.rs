@@ -54,7 +54,7 @@ pub async fn restart(
     let answer = answer.map_err(|error| unreachable(format!(": {error}")))?;
     if answer.status().is_success() {
         // Wait, so that the client's next read from this peer reflects the restart.
-        let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, ends(&api, claim.claim)).await;
+        let _ = tokio::time::timeout(api.handle.exchange_time(PROPAGATION_TIMEOUT), ends(&api, claim.claim)).await;
     }
     Ok(answer)
 }

@@ -110,7 +110,9 @@ async fn measure_with(
     within: Duration,
     history: Option<&Selection>,
 ) -> Result<Totals, Problem> {
-    let theirs = tree::collect(others, within, |peer, rest, within| ask(api, peer, rest, within, history));
+    let leaf_timeout = api.handle.exchange_time(tree::LEAF_TIMEOUT);
+    let theirs =
+        tree::collect(others, within, leaf_timeout, |peer, rest, within| ask(api, peer, rest, within, history));
     let own = async {
         match history {
             Some(selection) => Ok(api.history.used(selection)),
@@ -139,7 +141,7 @@ async fn ask(
     history: Option<&Selection>,
 ) -> Result<Totals, CallError> {
     let machines = rest.iter().map(PeerId::hex).collect();
-    let within_ms = within.saturating_sub(RETURN_TIME).as_millis() as u64;
+    let within_ms = within.saturating_sub(api.handle.wait_time(RETURN_TIME, 6)).as_millis() as u64;
     let body = MeasureBody { machines, within_ms, history: history.cloned() };
     let body = Body::from(serde_json::to_vec(&body).map_err(io::Error::from)?);
     let request = Request::post("/v1/usage/measure").header(header::CONTENT_TYPE, "application/json").body(body);

@@ -16,7 +16,7 @@ use super::meter::Used;
 /// The maximum number of groups.
 const FAN_OUT: usize = 32;
 /// The time that a machine gets if it queries no others.
-const LEAF_TIMEOUT: Duration = Duration::from_secs(5);
+pub const LEAF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sum over some machines.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -40,12 +40,13 @@ impl Totals {
 pub async fn collect<'a, F: Future<Output = Result<Totals, E>>, E>(
     machines: &'a [PeerId],
     within: Duration,
+    leaf_timeout: Duration,
     ask: impl Fn(PeerId, &'a [PeerId], Duration) -> F,
 ) -> Totals {
     let end = Instant::now() + within;
     let mut groups = Vec::new();
     for group in machines.chunks(machines.len().div_ceil(FAN_OUT).max(1)) {
-        groups.push(collect_group(group, end, &ask));
+        groups.push(collect_group(group, end, leaf_timeout, &ask));
     }
     let mut totals = Totals::default();
     for group in join_all(groups).await {
@@ -57,12 +58,13 @@ pub async fn collect<'a, F: Future<Output = Result<Totals, E>>, E>(
 async fn collect_group<'a, F: Future<Output = Result<Totals, E>>, E>(
     mut group: &'a [PeerId],
     end: Instant,
+    leaf_timeout: Duration,
     ask: &impl Fn(PeerId, &'a [PeerId], Duration) -> F,
 ) -> Totals {
     let mut totals = Totals::default();
     while let [first, rest @ ..] = group {
         let left = end.saturating_duration_since(Instant::now());
-        let within = if rest.is_empty() { left.min(LEAF_TIMEOUT) } else { left };
+        let within = if rest.is_empty() { left.min(leaf_timeout) } else { left };
         if !within.is_zero()
             && let Ok(Ok(theirs)) = timeout(within, ask(*first, rest, within)).await
         {
@@ -95,7 +97,7 @@ mod tests {
             if peer.0[0] == 0 {
                 return Err(());
             }
-            let mut totals = collect(rest, within, ask).await;
+            let mut totals = collect(rest, within, LEAF_TIMEOUT, ask).await;
             totals.add(Totals { used: [("team".into(), Resources::of(1, 1))].into(), unanswered: Vec::new() });
             Ok(totals)
         };
@@ -106,7 +108,7 @@ mod tests {
     async fn each_machine_is_counted_once_or_reported() {
         for (count, unreachable) in [(2, 1), (33, 1), (2_048, 8)] {
             let machines: Vec<PeerId> = (0..count).map(peer).collect();
-            let totals = collect(&machines, Duration::from_secs(60), ask).await;
+            let totals = collect(&machines, Duration::from_secs(60), LEAF_TIMEOUT, ask).await;
             let reached = u64::from(count - unreachable);
             assert_eq!(totals.used["team"], Resources::of(reached, reached));
             assert_eq!(totals.unanswered, (0..unreachable).map(|at| peer(at * 256).hex()).collect::<Vec<_>>());
@@ -117,6 +119,9 @@ mod tests {
     async fn a_machine_that_never_responds_is_reported_at_the_deadline() {
         let silent = |_, _, _| std::future::pending::<Result<Totals, ()>>();
         let machines = [peer(1)];
-        assert_eq!(collect(&machines, Duration::from_millis(10), silent).await.unanswered, [peer(1).hex()]);
+        assert_eq!(
+            collect(&machines, Duration::from_millis(10), LEAF_TIMEOUT, silent).await.unanswered,
+            [peer(1).hex()]
+        );
     }
 }

@@ -53,11 +53,11 @@ pub async fn restore(
         None => api.clone(),
     };
     let permit = api.follower()?;
-    let plan = catching_up(identity, || plan(&api, name.clone(), body.machine.clone())).await?;
+    let plan = catching_up(&api, identity, || plan(&api, name.clone(), body.machine.clone())).await?;
     let source = match is_snapshot_id(&body.from) {
         true => {
             let find = || find_snapshot(&there, &body.from, body.from_volume.as_deref());
-            Source::Snapshot(catching_up(identity, find).await?)
+            Source::Snapshot(catching_up(&api, identity, find).await?)
         }
         false => Source::Backup(body.from_volume.clone().unwrap_or_else(|| plan.name.clone()), body.from.clone()),
     };

@@ -12,12 +12,14 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, sendmsg};
+use rialto_protocol::base::time::wait_ms;
 use rustls::Connection;
 
 use crate::lock;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeouts of a connection and of its handshake on a LAN, in ms.
+const CONNECT_MS: u64 = 2_000;
+const HANDSHAKE_MS: u64 = 5_000;
 /// The maximum length of a frame, in bytes.
 const FRAME_BYTES_MAX: usize = 40 << 20;
 /// A link with this many unsent bytes is closed. The senders' own windows are far smaller.
@@ -43,17 +45,19 @@ struct Session {
 }
 
 impl Link {
-    pub fn dial(address: SocketAddr, greeting: &[u8], tls: Connection) -> io::Result<Self> {
-        let mut socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+    pub fn dial(address: SocketAddr, greeting: &[u8], tls: Connection, round_trip_ms: u64) -> io::Result<Self> {
+        let mut socket =
+            TcpStream::connect_timeout(&address, Duration::from_millis(wait_ms(CONNECT_MS, 12, round_trip_ms)))?;
         socket.write_all(greeting)?;
-        Self::establish(socket, tls)
+        Self::establish(socket, tls, round_trip_ms)
     }
 
     /// Completes the handshake on a socket that has carried the greeting.
-    pub fn establish(socket: TcpStream, mut tls: Connection) -> io::Result<Self> {
+    pub fn establish(socket: TcpStream, mut tls: Connection, round_trip_ms: u64) -> io::Result<Self> {
         socket.set_nonblocking(false)?;
         socket.set_nodelay(true)?;
-        let mut timed = Timed { socket: &socket, deadline: Instant::now() + HANDSHAKE_TIMEOUT };
+        let deadline = Instant::now() + Duration::from_millis(wait_ms(HANDSHAKE_MS, 24, round_trip_ms));
+        let mut timed = Timed { socket: &socket, deadline };
         while tls.is_handshaking() {
             tls.complete_io(&mut timed)?;
         }
@@ -239,9 +243,9 @@ mod tests {
     fn connect(client: (&Identity, Fingerprint), server: (&Identity, Fingerprint)) -> [io::Result<Link>; 2] {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         std::thread::scope(|scope| {
-            let accept = || Link::establish(listener.accept()?.0, server.0.session(server.1, false).unwrap());
+            let accept = || Link::establish(listener.accept()?.0, server.0.session(server.1, false).unwrap(), 0);
             let accepted = scope.spawn(accept);
-            let dialed = Link::dial(listener.local_addr().unwrap(), &[], client.0.session(client.1, true).unwrap());
+            let dialed = Link::dial(listener.local_addr().unwrap(), &[], client.0.session(client.1, true).unwrap(), 0);
             [dialed, accepted.join().unwrap()]
         })
     }

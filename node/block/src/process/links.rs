@@ -64,7 +64,8 @@ impl Links {
         let mut last = io::Error::other("its machine has no address");
         for host in &member.hosts {
             let address = SocketAddr::new(*host, port);
-            match Link::dial(address, greeting, self.identity.session(fingerprint, true).map_err(io::Error::other)?) {
+            let session = self.identity.session(fingerprint, true).map_err(io::Error::other)?;
+            match Link::dial(address, greeting, session, member.round_trip_ms) {
                 Ok(link) => return Ok(link),
                 Err(error) => last = io::Error::other(format!("{address}: {error}")),
             }
@@ -102,6 +103,7 @@ impl Driver {
         let handshake = Arc::new(socket.try_clone()?);
         let mut table = lock(&self.links.table);
         let contact = table.members.get(&peer).and_then(|member| member.contact).ok_or(io::ErrorKind::NotFound)?;
+        let round_trip_ms = table.members.get(&peer).map_or(0, |member| member.round_trip_ms);
         table.handshakes.retain(|socket| socket.strong_count() > 0);
         if table.handshakes.len() == HANDSHAKES_MAX {
             let _ = table.handshakes.remove(0).upgrade().map(|oldest| oldest.shutdown(std::net::Shutdown::Both));
@@ -109,7 +111,7 @@ impl Driver {
         table.handshakes.push(Arc::downgrade(&handshake));
         drop(table);
         let session = self.links.identity.session(contact.fingerprint, false).map_err(io::Error::other)?;
-        let link = Link::establish(socket, session)?;
+        let link = Link::establish(socket, session, round_trip_ms)?;
         drop(handshake);
         self.run_link(peer, contact.fingerprint, link);
         Ok(())

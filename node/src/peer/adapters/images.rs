@@ -29,6 +29,7 @@ use tokio::sync::watch;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::network::Opener;
+use super::patient_peers::PatientPeers;
 use crate::peer::services::image_retention::ImageRetention;
 
 /// Number of pull election coordinators that are tried, in order, until one responds.
@@ -298,19 +299,24 @@ impl FetchByMesh {
         let forward = InNamespace { peers: Arc::new(Forward::new(opener)), namespace: NAMESPACE.into() };
         Self { me, forward, handle, turns }
     }
+
+    /// Sends the requests for content, which wait while their machine is alive.
+    fn patient(&self) -> PatientPeers {
+        PatientPeers { peers: Arc::new(self.forward.clone()), handle: self.handle.clone() }
+    }
 }
 
 impl Fetch for FetchByMesh {
     fn manifest<'a>(&'a self, from: PeerId, image: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
         Box::pin(async move {
-            let manifest = fetch_manifest(&self.forward, from, image).await.map_err(io::Error::other)?;
+            let manifest = fetch_manifest(&self.patient(), from, image).await.map_err(io::Error::other)?;
             Ok(futures::stream::iter([Ok(manifest.bytes)]).boxed())
         })
     }
 
     fn blob<'a>(&'a self, from: PeerId, digest: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
         Box::pin(async move {
-            let blob = fetch_blob(&self.forward, from, digest).await;
+            let blob = fetch_blob(&self.patient(), from, digest).await;
             Ok(blob.map_err(io::Error::other)?.data)
         })
     }
@@ -323,7 +329,7 @@ impl Fetch for FetchByMesh {
         bytes: u64,
     ) -> BoxFuture<'a, io::Result<Bytes>> {
         Box::pin(async move {
-            let blob = fetch_blob_of(&self.forward, from, image, digest, bytes).await;
+            let blob = fetch_blob_of(&self.patient(), from, image, digest, bytes).await;
             Ok(blob.map_err(io::Error::other)?.data)
         })
     }

@@ -9,3 +9,4 @@ pub mod inviter;
 pub mod logs;
 pub mod metrics;
 pub mod network;
+mod patient_peers;

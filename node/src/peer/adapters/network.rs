@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use axum::Router;
 use futures::FutureExt;
@@ -29,7 +30,7 @@ use crate::peer::services::volume_moves::Transfers;
 const NEWER_QUEUED_MAX: usize = 1_024;
 
 /// Opens streams to other peers' APIs.
-pub struct Opener(pub Mesh);
+pub struct Opener(pub Mesh, pub Handle);
 
 impl api::Open for Opener {
     fn open(&self, peer: PeerId) -> BoxFuture<'_, io::Result<Box<dyn api::Duplex>>> {
@@ -37,6 +38,10 @@ impl api::Open for Opener {
             let stream = self.0.open(peer, &[]).await.map_err(io::Error::other)?;
             Ok(Box::new(stream) as Box<dyn api::Duplex>)
         })
+    }
+
+    fn exchange_time(&self, least: Duration) -> Duration {
+        self.1.exchange_time(least)
     }
 }
 

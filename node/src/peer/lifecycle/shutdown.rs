@@ -58,7 +58,7 @@ pub async fn end_tasks(me: PeerId, handle: &Handle) {
         if live.is_empty() {
             // Repeating the request changes nothing. Its reply arrives when all claims are durable.
             let _ = timeout(SHUTDOWN_TIMEOUT, handle.request(Request::ShutDown)).await;
-            let _ = timeout(RIGHTS_TIMEOUT, rights_returned(handle)).await;
+            let _ = timeout(handle.wait_time(RIGHTS_TIMEOUT, 12), rights_returned(handle)).await;
             return;
         }
         // A task may begin to stop only when another has ended, or when its wait for that is over.

@@ -38,14 +38,14 @@ pub async fn end_copies(me: PeerId, copies: &Copies, handle: &Handle) {
         let primaries: Vec<PeerId> = followed.iter().map(|(_, register)| register.primary).collect();
         let is_leaving =
             handle.read(move |brain, now| primaries.iter().any(|peer| brain.view(now).is_shutting_down(peer)));
-        let patience = if is_leaving.await == Some(true) { FOLLOW_MAX } else { GOSSIP_MAX };
+        let patience = if is_leaving.await == Some(true) { FOLLOW_MAX } else { handle.wait_time(GOSSIP_MAX, 12) };
         if followed.is_empty() || began.elapsed() >= patience {
             break followed;
         }
         sleep(POLL).await;
     };
     copies.stop_all().await;
-    let deadline = Instant::now() + REMOVAL_MAX;
+    let deadline = Instant::now() + handle.exchange_time(REMOVAL_MAX);
     while !followed.is_empty() && Instant::now() < deadline {
         let reports = handle.read(|brain, now| brain.view(now).copy_reports()).await.unwrap_or_default();
         let is_removed = |(volume, known): &(VolumeId, Register)| {

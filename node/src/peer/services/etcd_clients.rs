@@ -95,11 +95,13 @@ impl Locks {
         for voter in self.voters().await {
             let Some(peer) = self.peer_of(voter) else { continue };
             // A voter with a full disk temporarily stops voting and serves no clients.
-            if !matches!(timeout(REQUEST_TIMEOUT, self.query_voters(peer)).await, Ok(Ok(named)) if named.contains(&voter))
+            if !matches!(timeout(self.handle.exchange_time(REQUEST_TIMEOUT), self.query_voters(peer)).await, Ok(Ok(named)) if named.contains(&voter))
             {
                 continue;
             }
-            let Ok(Ok(mut there)) = timeout(REQUEST_TIMEOUT, self.open(peer)).await else { continue };
+            let Ok(Ok(mut there)) = timeout(self.handle.exchange_time(REQUEST_TIMEOUT), self.open(peer)).await else {
+                continue;
+            };
             if there.write_all(&[CLIENT]).await.is_err() {
                 continue;
             }

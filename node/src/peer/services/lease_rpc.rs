@@ -3,6 +3,8 @@
 use std::io;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use rialto_locks::kv::RequestError;
 use rialto_locks_service::Group;
 use rialto_locks_service::once::Claimed;
@@ -31,13 +33,13 @@ type LeaseResult = Result<LockResponse, String>;
 impl Locks {
     /// Sends a request to the lock group, with a timeout.
     pub async fn lease_request(&self, ask: LockRequest) -> LeaseResult {
-        let waits = if let LockRequest::Await { wait_ms, .. } = &ask {
-            Duration::from_millis(*wait_ms)
-        } else {
-            Duration::ZERO
+        let least = match ask {
+            // A renewal that was lost must leave time for another.
+            LockRequest::Renew { .. } | LockRequest::RenewHeld { .. } => self.handle.wait_time(REQUEST_TIMEOUT, 12),
+            _ => self.handle.exchange_time(REQUEST_TIMEOUT),
         };
         let late = |_| Err("the request timed out".to_string());
-        timeout(REQUEST_TIMEOUT + waits, self.lease_request_any(&ask)).await.unwrap_or_else(late)
+        timeout(least + wait_of(&ask), self.lease_request_any(&ask)).await.unwrap_or_else(late)
     }
 
     /// Sends a request about the rights under a hard limit.
@@ -60,24 +62,37 @@ impl Locks {
         if self.group.told().votes() {
             return answer(&self.group, ask).await;
         }
-        let mut why = "no voter can be reached".to_string();
         let known = self.cached_voter_peers();
-        let mut voters = if known.is_empty() { self.voting().await } else { known };
-        for again in [true, false] {
-            for voter in voters {
-                match self.lease_request_at(voter, ask).await {
-                    Ok(Ok(answer)) => return Ok(answer),
-                    // Another voter would report the same group state, but this one may no longer be a voter.
-                    Ok(Err(reason)) => why = reason,
-                    Err(error) => why = format!("no voter can be reached: {error}"),
-                }
-            }
-            if !again {
-                break;
-            }
-            voters = self.voting().await;
+        let voters = if known.is_empty() { self.voting().await } else { known };
+        match self.lease_request_among(voters, ask).await {
+            Ok(answer) => Ok(answer),
+            Err(_) => self.lease_request_among(self.voting().await, ask).await,
         }
-        Err(why)
+    }
+
+    /// Asks the voters in turn. The next one is asked when the last has failed or is late. A late one may still
+    /// respond first, because on a slow link it is more likely to be held up than dead.
+    async fn lease_request_among(&self, voters: Vec<PeerId>, ask: &LockRequest) -> LeaseResult {
+        let (mut unasked, mut open) = (voters.into_iter(), FuturesUnordered::new());
+        let mut why = "no voter can be reached".to_string();
+        loop {
+            open.extend(unasked.next().map(|voter| async move { (voter, self.lease_request_at(voter, ask).await) }));
+            let round_trips = if unasked.len() == 0 { 12 } else { 5 };
+            let turn = self.handle.wait_time(REQUEST_TIMEOUT / 2, round_trips) + wait_of(ask);
+            match timeout(turn, open.next()).await {
+                Ok(Some((voter, Ok(Ok(answer))))) => {
+                    self.prefer_voter(voter);
+                    return Ok(answer);
+                }
+                // Another voter would report the same group state, but this one may no longer be a voter.
+                Ok(Some((_, Ok(Err(reason))))) => why = reason,
+                Ok(Some((_, Err(error)))) => why = format!("no voter can be reached: {error}"),
+                Ok(None) => return Err(why),
+                // The list may name only machines that are gone.
+                Err(_) if unasked.len() == 0 => return Err(why),
+                Err(_) => {}
+            }
+        }
     }
 
     async fn lease_request_at(&self, voter: PeerId, ask: &LockRequest) -> io::Result<LeaseResult> {
@@ -91,20 +106,13 @@ impl Locks {
     }
 
     async fn send_lease_request(&self, voter: PeerId, ask: &LockRequest) -> io::Result<LeaseResult> {
-        let waits =
-            if let LockRequest::Await { wait_ms, .. } = ask { Duration::from_millis(*wait_ms) } else { Duration::ZERO };
-        let exchange = async {
-            let mut stream = self.open(voter).await?;
-            let request = wire::encode(ask);
-            stream.write_all(&[LEASE]).await?;
-            stream.write_all(&(request.len() as u32).to_be_bytes()).await?;
-            stream.write_all(&request).await?;
-            stream.flush().await?;
-            let mut answer = Vec::new();
-            stream.take(BYTES_MAX).read_to_end(&mut answer).await?;
-            wire::decode(&answer).map_err(io::Error::other)
-        };
-        timeout(REQUEST_TIMEOUT / 2 + waits, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        let mut stream = self.open(voter).await?;
+        let request = wire::encode(ask);
+        stream.write_all(&[&[LEASE][..], &(request.len() as u32).to_be_bytes(), &request].concat()).await?;
+        stream.flush().await?;
+        let mut answer = Vec::new();
+        stream.take(BYTES_MAX).read_to_end(&mut answer).await?;
+        wire::decode(&answer).map_err(io::Error::other)
     }
 
     /// Serves a lease request from a non-voting peer.
@@ -123,6 +131,11 @@ impl Locks {
         stream.write_all(&wire::encode(&result)).await?;
         stream.shutdown().await
     }
+}
+
+/// How long a voter may hold a request before it responds.
+fn wait_of(ask: &LockRequest) -> Duration {
+    if let LockRequest::Await { wait_ms, .. } = ask { Duration::from_millis(*wait_ms) } else { Duration::ZERO }
 }
 
 /// Executes a request on this peer's replica.

@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use rialto_locks::KeySpace;
 use rialto_node_api::key_space_of;
 use rialto_node_driver::clock;
+use rialto_node_driver::handle::Handle;
 use rialto_node_driver::ports::Leases;
 use rialto_node_executor::deadlines::Deadlines;
 use rialto_protocol::Event;
@@ -74,9 +75,9 @@ impl LeaseManager {
     }
 
     /// Waits until the released leases are revoked, so that other machines can acquire them immediately.
-    pub async fn wait_for_revocations(&self) {
+    pub async fn wait_for_revocations(&self, handle: &Handle) {
         self.keepers.close();
-        if timeout(SHUTDOWN_TIMEOUT, self.keepers.wait()).await.is_err() {
+        if timeout(handle.wait_time(SHUTDOWN_TIMEOUT, 8), self.keepers.wait()).await.is_err() {
             tracing::debug!("some leases were not revoked in time and will expire");
         }
     }

@@ -80,7 +80,10 @@ impl Locks {
             machines.filter(|(peer, ..)| members.contains(&node_id(&peer.0))).map(async |(peer, ip, this)| {
                 let listener = match this {
                     true => self.client_urls().own.get().copied(),
-                    false => timeout(REQUEST_TIMEOUT, self.query_etcd_address(peer)).await.ok()?.ok()?,
+                    false => timeout(self.handle.exchange_time(REQUEST_TIMEOUT), self.query_etcd_address(peer))
+                        .await
+                        .ok()?
+                        .ok()?,
                 };
                 Some((node_id(&peer.0), listener.and_then(|listener| client_url(listener, ip, here))))
             });

@@ -39,7 +39,7 @@ const MEMBERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 const SETTLED_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before retrying an unreachable peer.
 pub(super) const BACKOFF: Duration = Duration::from_millis(250);
-/// Timeout for opening a stream and for a request.
+/// Timeout for opening a stream and for a request, on a LAN.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of peers queried for the voter list.
 const QUERIES_MAX: usize = 8;
@@ -120,6 +120,10 @@ impl Transport for Carrier {
         (peers.get(&node).map(|(_, name)| name.clone()).unwrap_or_default(), self.0.directory.client_urls.of(node))
     }
 
+    fn round_trip_ms(&self) -> u64 {
+        self.0.handle.round_trip_ms()
+    }
+
     fn require_upgraded_peers(&self, feature: &'static str) -> BoxFuture<'_, Result<(), String>> {
         let request = Request::RequireProtocol { protocol: PROTOCOL_SAFETY, feature: feature.into() };
         Box::pin(async move { self.0.handle.request(request).await.map(drop).map_err(|error| error.to_string()) })
@@ -142,7 +146,8 @@ impl Wire {
 
     async fn send(&self, peer: PeerId, queue: &mut mpsc::Receiver<Vec<u8>>) -> io::Result<()> {
         let late = |_| io::Error::new(io::ErrorKind::TimedOut, "timed out opening a stream");
-        let stream = timeout(REQUEST_TIMEOUT, self.mesh.open_locks(peer)).await.map_err(late)?;
+        let stream =
+            timeout(self.handle.exchange_time(REQUEST_TIMEOUT), self.mesh.open_locks(peer)).await.map_err(late)?;
         let mut stream = stream.map_err(io::Error::other)?;
         stream.write_all(&[REPLICA]).await?;
         while let Some(bytes) = queue.recv().await {
@@ -294,7 +299,10 @@ impl Locks {
             let Some(peer) = self.directory.peer(node).filter(|_| live.contains(&node) && asked.insert(node)) else {
                 continue;
             };
-            let Ok(Ok(voters)) = timeout(REQUEST_TIMEOUT, self.query_voters(peer)).await else { continue };
+            let Ok(Ok(voters)) = timeout(self.handle.exchange_time(REQUEST_TIMEOUT), self.query_voters(peer)).await
+            else {
+                continue;
+            };
             if voters.contains(&node) {
                 *self.directory.cached_voters.lock().unwrap_or_else(PoisonError::into_inner) = voters.clone();
                 return voters;
@@ -317,6 +325,12 @@ impl Locks {
     /// Returns the cached voters, which may be out of date.
     pub(super) fn cached_voter_peers(&self) -> Vec<PeerId> {
         self.cached_voters().into_iter().filter_map(|node| self.directory.peer(node)).collect()
+    }
+
+    /// Makes a voter that has responded the first of the cached ones.
+    pub(super) fn prefer_voter(&self, voter: PeerId) {
+        let mut voters = self.directory.cached_voters.lock().unwrap_or_else(PoisonError::into_inner);
+        voters.sort_by_key(|node| *node != node_id(&voter.0));
     }
 
     pub(super) fn client_urls(&self) -> &ClientUrls {

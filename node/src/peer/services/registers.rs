@@ -46,7 +46,9 @@ impl Locks {
         }
         let ask = |voter: PeerId| {
             Box::pin(async move {
-                let exchange = timeout(REQUEST_TIMEOUT, self.send_register_request(voter, request)).await;
+                let exchange =
+                    timeout(self.handle.exchange_time(REQUEST_TIMEOUT), self.send_register_request(voter, request))
+                        .await;
                 exchange.unwrap_or_else(|late| Err(late.into())).map_err(|error| error.to_string())?
             })
         };

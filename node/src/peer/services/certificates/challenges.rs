@@ -18,6 +18,8 @@ use tokio::time::timeout;
 /// The maximum number of lookups at once. Anybody on the internet can cause one, at a rate that the proxy limits.
 const LOOKUPS_MAX: usize = 64;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The limit on slow links. The proxy waits five seconds for the result.
+const LOOKUP_TIMEOUT_MAX: Duration = Duration::from_millis(4_500);
 
 /// Answers the proxy's questions until the proxy's client ends.
 pub(super) async fn serve(handle: Handle, peers: Arc<dyn Peers>, mut questions: mpsc::Receiver<Question>) {
@@ -52,7 +54,7 @@ async fn find(handle: &Handle, peers: &dyn Peers, host: &str) -> Option<Vec<Chal
             }
         }
     };
-    match timeout(LOOKUP_TIMEOUT, first).await {
+    match timeout(handle.exchange_time(LOOKUP_TIMEOUT).min(LOOKUP_TIMEOUT_MAX), first).await {
         Ok(Some(answers)) => Some([answers, known].concat()),
         // The record may have arrived through another machine.
         _ => Some(read().await?.0),

@@ -3,9 +3,14 @@
 use std::collections::BTreeMap;
 
 use rialto_node_proxy::table::{Auth, Backend, Redirect, Route, Table};
+use rialto_protocol::base::time::wait_ms;
 use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::view::proxies::service_key;
 use rialto_protocol::view::{RouteBackend, RouteEntry, View};
+
+/// The round trips without an acknowledgement after which a task's machine counts as dead, and the limit on them in ms.
+const SILENT_ROUND_TRIPS: u64 = 8;
+const SILENT_MS_MAX: u64 = 5_000;
 
 /// The qualified name of a route's app.
 pub(super) fn app_of(entry: &RouteEntry) -> String {
@@ -62,5 +67,6 @@ fn route(entry: RouteEntry, users: &BTreeMap<String, Auth>) -> Route {
 fn backend(task: &RouteBackend) -> Backend {
     let mut backend = Backend::new(task.address);
     (backend.task, backend.revision, backend.weight) = (task.claim.hex(), task.revision.to_string(), task.weight);
+    backend.timeout_ms = wait_ms(backend.timeout_ms, SILENT_ROUND_TRIPS, task.round_trip_ms).min(SILENT_MS_MAX);
     backend
 }
