@@ -10,6 +10,7 @@
 //! - A replica has applied a write before it acknowledges it.
 //! - A replica whose store was corrupted is repaired, and serves nothing between the detection and the repair.
 //! - After the faults end, every client is served.
+//! - Without faults, every request is served and the first leader stays, however slow the links are.
 //!
 //! [`run`] runs one seed of the event loop in `world`, which drives `clients`, `disk`, `faults`, `corruption`
 //! and `tenants`. `lock` checks mutual exclusion, and [`linearizability`] checks each [`history`].
@@ -25,7 +26,7 @@ mod tenants;
 mod world;
 
 pub use faults::FaultKind;
-pub use world::{Outcome, Settings, run};
+pub use world::{Outcome, Settings, run, run_without_faults};
 
 // Names of release 0a461c7.
 #[doc(hidden)]

@@ -1,5 +1,6 @@
 //! The event loop with its machines, network and clock. The seed determines everything in it.
 
+mod distances;
 mod injection;
 
 use std::collections::BTreeMap;
@@ -8,9 +9,11 @@ use rialto_locks::consensus::TICK_MS;
 use rialto_locks::injected_bug::InjectedBug;
 use rialto_locks::replica::HASH_CHECK_MS;
 use rialto_locks::voters::{Candidate, PeerStatus};
-use rialto_locks::{Applied, Config, Input, KeySpace, OpResult, Output, Replica};
+use rialto_locks::{Applied, Config, Input, KeySpace, OpResult, Output, Replica, RequestError};
 use rialto_sim::SimRng;
+use rialto_sim::network::Distance;
 
+use self::distances::Distances;
 use crate::clients::{Client, ClientRequest, Handled, KEYS};
 use crate::corruption::{self, Corrupted};
 use crate::disk::Disk;
@@ -20,7 +23,7 @@ use crate::linearizability::{self, Verdict};
 use crate::lock::Lock;
 use crate::tenants::{self, Tenants};
 
-/// The length of the fault-free phases at the start and the end, in µs.
+/// The length of the fault-free phases at the start and the end on a LAN, in µs.
 const CALM: u64 = 6_000_000;
 /// How long a run is extended while a corrupt store awaits its repair, in µs.
 const REPAIR_TIME: u64 = 2 * HASH_CHECK_MS * 1_000;
@@ -109,6 +112,10 @@ pub struct World {
     /// The cut links, each with the time at which it is restored.
     cuts: BTreeMap<(usize, usize), u64>,
     lossy: (u64, u64),
+    distances: Distances,
+    /// The length of the fault-free phases on this world's links, in µs.
+    calm: u64,
+    has_faults: bool,
     network_rng: SimRng,
     fault_rng: SimRng,
     corruption_rng: SimRng,
@@ -125,10 +132,18 @@ pub struct World {
 
 /// Runs one seed.
 pub fn run(settings: Settings) -> Outcome {
-    let mut world = World::new(settings);
-    let end = 2 * CALM + settings.seconds * 1_000_000;
+    simulate(World::new(settings, Distances::draw(settings), true))
+}
+
+/// Runs one seed without faults, with `distance` between all machines. A failed request or an election is a violation.
+pub fn run_without_faults(settings: Settings, distance: Distance) -> Outcome {
+    simulate(World::new(settings, Distances::uniform(settings, distance), false))
+}
+
+fn simulate(mut world: World) -> Outcome {
+    let end = 2 * world.calm + world.settings.seconds * 1_000_000;
     while let Some(((at, _), event)) = world.events.pop_first() {
-        let is_over = at > end && (at > end + REPAIR_TIME || world.check_repaired().is_ok());
+        let is_over = at > end && (at > end + world.distances.stretched(REPAIR_TIME) || world.check_repaired().is_ok());
         if is_over || !world.outcome.broken.is_empty() {
             break;
         }
@@ -139,7 +154,8 @@ pub fn run(settings: Settings) -> Outcome {
 }
 
 impl World {
-    fn new(settings: Settings) -> Self {
+    fn new(settings: Settings, distances: Distances, has_faults: bool) -> Self {
+        let calm = distances.stretched(CALM);
         let mut fault_rng = SimRng::new(settings.seed, "faults");
         let machine = |_| Machine {
             replica: None,
@@ -167,6 +183,9 @@ impl World {
             last_request: 0,
             cuts: BTreeMap::new(),
             lossy: (0, 0),
+            distances,
+            calm,
+            has_faults,
             network_rng: SimRng::new(settings.seed, "wires"),
             fault_rng,
             corruption_rng: SimRng::new(settings.seed, "corruption"),
@@ -184,19 +203,23 @@ impl World {
         }
         // In some seeds, the first fault hits an unused group, which is resting.
         let is_unused = settings.seed.is_multiple_of(6) && settings.plant.is_none();
-        let (first_fault, first_request) = if is_unused { (2 * CALM, 2 * CALM + 500_000) } else { (CALM, 1_000_000) };
+        let (first_fault, first_request) = if is_unused { (2 * calm, 2 * calm + 500_000) } else { (calm, 1_000_000) };
         for client in 0..settings.clients {
             world.at(first_request + client as u64 * 10_000, Event::Ask { client });
         }
+        if !has_faults {
+            world.at(0, Event::Gossip);
+            return world;
+        }
         world.at(first_fault, Event::Strike);
         if settings.only.is_none() && settings.plant.is_none() && world.corruption_rng.chance(0.3) {
-            world.at(CALM, Event::Corrupt);
+            world.at(calm, Event::Corrupt);
         }
         world.at(0, Event::Gossip);
-        world.at(CALM, Event::Churn);
+        world.at(calm, Event::Churn);
         let mut rng = SimRng::new(settings.seed, "bit flips");
         if settings.only.is_none() && rng.chance(0.5) {
-            world.at(CALM + rng.between(0, settings.seconds * 1_000_000), Event::FlipBit { leader: rng.chance(0.4) });
+            world.at(calm + rng.between(0, settings.seconds * 1_000_000), Event::FlipBit { leader: rng.chance(0.4) });
         }
         world
     }
@@ -297,6 +320,7 @@ impl World {
                 if let Some(plant) = self.settings.plant {
                     replica.plant(plant);
                 }
+                replica.set_round_trip_ms(self.distances.longest_ms(node));
                 machine.replica = Some(replica);
                 let start = machine.starts;
                 self.at(now, Event::Tick { node, start });
@@ -335,6 +359,10 @@ impl World {
                     }
                     let now = self.now;
                     let served = answer.is_ok();
+                    let has_failed = matches!(answer, Err(RequestError::NoLeader | RequestError::Unknown));
+                    if has_failed && !self.has_faults && now > self.calm {
+                        self.broken(format!("machine {node} failed a request without a fault: {answer:?}"));
+                    }
                     let handled = self.clients[client].handle_response(now, answer, &mut self.locks[tenant]);
                     self.served_at_end[client] |= served;
                     self.handled(client, handled);
@@ -369,7 +397,8 @@ impl World {
         let is_lost = until > self.now && self.network_rng.below(100) < percent;
         let takes = self.network_rng.between(100, 2_000) + if self.network_rng.chance(0.02) { 20_000 } else { 0 };
         if to < self.machines.len() && !is_cut && !is_lost {
-            self.at(self.now + takes, Event::Deliver { to, from: from as u64 + 1, bytes });
+            let arrival = self.distances.arrival(from, to, self.now + takes);
+            self.at(arrival, Event::Deliver { to, from: from as u64 + 1, bytes });
         }
     }
 
@@ -377,7 +406,7 @@ impl World {
         if self.clients[client].has_asked() {
             return;
         }
-        if self.now + CALM / 2 < end {
+        if self.now + self.calm / 2 < end {
             self.served_at_end[client] = false;
         }
         self.last_request += 1;
@@ -391,7 +420,10 @@ impl World {
             return self.at(now + pause, Event::Ask { client });
         };
         self.requests.insert(request, (client, node));
-        self.at(now + REQUEST_TIMEOUT, Event::GiveUp { client, request });
+        self.at(
+            now + self.distances.stretched(REQUEST_TIMEOUT).min(2 * REQUEST_TIMEOUT),
+            Event::GiveUp { client, request },
+        );
         let ticket = request;
         let machine = &self.machines[node];
         // A non-voter forwards clients to a voter, so the client retries elsewhere.
@@ -481,6 +513,10 @@ impl World {
             if let Some((key, op)) = handled.op {
                 self.histories[key].push(op);
             }
+        }
+        // The founder elects itself in term 2.
+        if !self.has_faults && self.outcome.terms > 2 {
+            self.broken(format!("{} elections took place without a fault", self.outcome.terms - 2));
         }
         if self.outcome.broken.is_empty() {
             self.outcome.broken.extend(self.check_repaired().err());

@@ -4,8 +4,9 @@
 use rialto_locks::injected_bug::InjectedBug;
 use rialto_locks_sim::history::{Action, Op};
 use rialto_locks_sim::linearizability::{Verdict, check};
-use rialto_locks_sim::{FaultKind, Settings, run};
+use rialto_locks_sim::{FaultKind, Settings, run, run_without_faults};
 use rialto_sim::SimRng;
+use rialto_sim::network::Distance;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 fn settings(seed: u64) -> Settings {
@@ -25,6 +26,16 @@ fn sixty_seeds_violate_no_invariant() {
     }
     assert!(repairs >= 5, "only {repairs} corrupt stores were repaired");
     assert!(rested >= 5, "only {rested} groups rested");
+}
+
+#[test]
+fn ten_minutes_on_slow_links_fail_no_request_and_cause_no_election() {
+    let direct = Distance::new(300, 0.02);
+    for (seed, distance) in [(1, direct), (2, direct.relayed())] {
+        let outcome = run_without_faults(Settings { nodes: 3, seconds: 600, ..settings(seed) }, distance);
+        assert!(outcome.broken.is_empty(), "{distance:?}: {:?}", outcome.broken);
+        assert!(outcome.voters == 3 && outcome.acts > 500, "{distance:?}: {outcome:?}");
+    }
 }
 
 #[test]

@@ -60,7 +60,7 @@ impl Run {
         let spec = AppSpec { services: BTreeMap::from([("web".to_string(), web)]), single_run: false };
         self.end_contention();
         self.demand(|change| Request::Deploy { change, author: "trial".into(), app: APP.into(), spec });
-        self.pass(5_000);
+        self.allow(5_000);
         if rollout::running(&self.world, APP, "web") == 0 {
             // The cluster is too full.
             return;

@@ -122,11 +122,11 @@ impl World {
         let is_common = |peer: usize| self.machines[peer].belongs() && reaches(original, peer) && reaches(copy, peer);
         let weather = self.network.weather;
         let is_together = weather.loss < 0.05 && weather.spike < 0.01 && (0..self.machines.len()).any(is_common);
-        let now_ms = self.now_ms();
+        let (now_ms, most_ms) = (self.now_ms(), self.stretched(TOGETHER_MS_MAX));
         let Some(twins) = self.clones.twins.get_mut(&original) else { return };
         twins.together_ms = is_together.then(|| twins.together_ms.unwrap_or(now_ms));
-        if twins.together_ms.is_some_and(|since| now_ms > since + TOGETHER_MS_MAX) {
-            let text = format!("m{original} and its clone m{copy} both run {TOGETHER_MS_MAX} ms after they met");
+        if twins.together_ms.is_some_and(|since| now_ms > since + most_ms) {
+            let text = format!("m{original} and its clone m{copy} both run {most_ms} ms after they met");
             self.promises.broken(ONE_IDENTITY, now_ms, text);
         }
         self.schedule(self.now_us + CHECK_US, SimEvent::Twins { original });

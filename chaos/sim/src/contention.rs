@@ -44,7 +44,7 @@ impl Run {
         let Some(millis) = TASK_MILLIS.into_iter().find(fits) else { return };
         let Some(full) = self.fill(millis) else { return };
         let contenders = self.contend(millis);
-        self.pass(KNOWN_MS);
+        self.allow(KNOWN_MS);
         for left in (0..full).rev() {
             let had = count(&contenders, &self.world);
             if had == contenders.len() * TASKS || !self.world.promises.is_kept() {
@@ -64,7 +64,7 @@ impl Run {
     /// Frees the capacity that the phase has filled.
     pub(super) fn end_contention(&mut self) {
         self.scale_filler(0);
-        self.pass(KNOWN_MS);
+        self.allow(KNOWN_MS);
     }
 
     /// Counts the tasks of this size that fit on the machines.
@@ -83,7 +83,7 @@ impl Run {
         let most: u64 = self.world.machines.iter().map(most).sum();
         self.deploy(FILLER, FILLER_PRIORITY, most as usize, millis);
         let (mut full, mut since) = (0, self.world.now_ms());
-        while self.world.promises.is_kept() && self.world.now_ms() < since + FULL_MS {
+        while self.world.promises.is_kept() && self.world.now_ms() < since + self.world.stretched(FULL_MS) {
             self.pass(STEP_MS);
             let now = of_app(FILLER, &self.world);
             if now != full {
@@ -147,7 +147,7 @@ impl Run {
     }
 
     fn wait(&mut self, is_so: impl Fn(&World) -> bool) -> bool {
-        let until = self.world.now_ms() + USED_MS_MAX;
+        let until = self.world.now_ms() + self.world.stretched(USED_MS_MAX);
         while self.world.promises.is_kept() && self.world.now_ms() < until {
             if is_so(&self.world) {
                 return true;
@@ -155,6 +155,11 @@ impl Run {
             self.pass(STEP_MS);
         }
         false
+    }
+
+    /// Lets the cluster do what takes `ms` on a LAN.
+    pub(super) fn allow(&mut self, ms: u64) {
+        self.pass(self.world.stretched(ms));
     }
 
     pub(super) fn pass(&mut self, ms: u64) {

@@ -123,7 +123,7 @@ impl Run {
         self.deploy_trial(web);
         let is_started = self.watch(START_MS, |world| is_up(world, &web.image));
         // The next request may go to another peer, which must know this version.
-        self.pass(1_000);
+        self.allow(1_000);
         is_started
     }
 
@@ -132,9 +132,9 @@ impl Run {
         self.demand(|change| Request::Deploy { change, author: "trial".into(), app: APP.into(), spec });
     }
 
-    /// Runs until a condition holds, for at most `ms`. Returns whether it held.
+    /// Runs until a condition holds, for at most `ms` on a LAN. Returns whether it held.
     pub(super) fn watch(&mut self, ms: u64, holds: impl Fn(&World) -> bool) -> bool {
-        let until = self.world.now_ms() + ms;
+        let until = self.world.now_ms() + self.world.stretched(ms);
         while !holds(&self.world) && self.world.now_ms() < until && self.world.promises.is_kept() {
             self.pass(STEP_MS);
         }

@@ -134,13 +134,13 @@ impl Phase<'_, Budgets> {
 
     fn heal(&mut self) {
         self.end_faults();
-        self.pass(5_000);
+        self.allow(5_000);
         for at in self.machines.clone() {
             self.send(at, Request::Drain { on: false });
             self.deploy(at, RIVAL, service(0, REPLICA_MILLIS));
         }
         // The last version must not be concurrent with one that a partition has held back.
-        self.pass(15_000);
+        self.allow(15_000);
     }
 
     /// Deploys a new version, and returns whether it serves in every slot within `ms`.

@@ -168,7 +168,7 @@ impl Phase<'_, Limits> {
 
     fn heal(&mut self) {
         self.end_faults();
-        self.pass(5_000);
+        self.allow(5_000);
     }
 
     /// Replaces each tenant's apps with one that only a single machine may run, and waits until it fills the limit.
@@ -206,7 +206,7 @@ impl Phase<'_, Limits> {
                 APPS.into_iter().for_each(|app| self.remove(at, tenant, app));
                 self.deploy(at, tenant, "hard-filler", filler.clone());
             }
-            self.pass(2_000);
+            self.allow(2_000);
             let on_target = &self.world.machines[target..=target];
             let unreached = self.state.tenants.iter().find_map(|Namespace { name, quota, .. }| {
                 let used = self.world.promises.hard_limits.used_by(name, on_target);

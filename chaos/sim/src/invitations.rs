@@ -97,7 +97,7 @@ impl Phase<'_> {
     fn open(&mut self) {
         self.invite();
         self.join();
-        self.world.run_until(self.world.now_ms() + 1_000);
+        self.world.run_until(self.world.now_ms() + self.world.stretched(1_000));
         self.partition();
         let Some(token) = self.recent_token() else { return };
         let Some(inviter) = self.world.machine_of(&token.inviter) else { return };

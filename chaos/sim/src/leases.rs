@@ -42,7 +42,7 @@ struct Place {
 /// The group's store and its leader.
 #[derive(Debug, Default)]
 pub struct LockGroup {
-    leader: Option<usize>,
+    pub(super) leader: Option<usize>,
     /// The machines that vote. Without it, all members do.
     pub(super) voters: Option<Vec<usize>>,
     revision: i64,
@@ -277,7 +277,7 @@ impl World {
         let lost = self.network.dice.chance(self.network.weather.loss);
         let (after_us, answer) = match lost {
             true => (REQUEST_TIMEOUT_US, Err("no answer came".into())),
-            false => (waits_us + self.network.delay(), Ok(answer)),
+            false => (waits_us + self.network.delay() + self.lock_distance_us(machine, leader), Ok(answer)),
         };
         self.schedule(self.now_us + after_us, SimEvent::Answered { machine, process, claim, number, answer });
     }

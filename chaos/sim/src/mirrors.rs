@@ -85,7 +85,7 @@ impl World {
             phase.send(machine, Request::Describe(description));
             phase.send(machine, Request::Drain { on: false });
         }
-        phase.pass(1_000);
+        phase.allow(1_000);
         phase.deploy();
         if !phase.wait(PLACED_MS_MAX, |phase| phase.flaw().is_none()) {
             return false;
@@ -97,11 +97,11 @@ impl World {
         phase.relieve();
         // A machine that has just started may not know the latest deploy. A new size ends the pause after a failed
         // conversion.
-        phase.pass(15_000);
+        phase.allow(15_000);
         phase.relieve();
         phase.state.size += SIZE_BYTES;
         phase.deploy();
-        phase.pass(5_000);
+        phase.allow(5_000);
         if !phase.wait(SETTLED_MS_MAX, |phase| phase.flaw().is_none()) && phase.world.promises.is_kept() {
             let text = phase.flaw().unwrap_or_default();
             phase.world.promises.broken(SETTLES, phase.world.now_ms(), text);
@@ -122,13 +122,13 @@ impl Phase<'_, Mirrors> {
             (8, _) => {
                 // The former primary returns with a ledger that still names it.
                 self.crash(holder, true);
-                self.pass(8_000);
+                self.allow(8_000);
                 for other in self.machines.clone().into_iter().filter(|other| *other != holder) {
                     self.world.network.cut(holder, other);
                     self.world.network.cut(other, holder);
                 }
                 self.world.start(holder);
-                self.pass(15_000);
+                self.allow(15_000);
             }
             (9..13, _) => self.world.network.mend_all(),
             (13..19, _) => self.start_all(),

@@ -34,7 +34,7 @@ impl Distance {
     }
 
     /// Draws a one-way delay, in µs. The retransmission timeout doubles after each loss.
-    fn draw_us(self, dice: &mut SimRng) -> u64 {
+    pub fn draw_us(self, dice: &mut SimRng) -> u64 {
         let round_trip_us = self.round_trip_ms * 1000;
         let losses = (0..LOSSES_MAX).take_while(|_| dice.chance(self.loss)).count();
         round_trip_us / 2 + (round_trip_us + RETRANSMIT_US) * ((1 << losses) - 1)

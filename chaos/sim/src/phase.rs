@@ -68,9 +68,14 @@ impl<'a, S> Phase<'a, S> {
         self.world.answers.retain(|answer| answer.ticket != IGNORED);
     }
 
-    /// Runs until a condition holds. Returns whether it did within `ms`.
+    /// Lets the cluster do what takes `ms` on a LAN.
+    pub(crate) fn allow(&mut self, ms: u64) {
+        self.pass(self.world.stretched(ms));
+    }
+
+    /// Runs until a condition holds. Returns whether it did within `ms`, or longer on slow links.
     pub(crate) fn wait(&mut self, ms: u64, condition: impl Fn(&Self) -> bool) -> bool {
-        let until_ms = self.world.now_ms() + ms;
+        let until_ms = self.world.now_ms() + self.world.stretched(ms);
         while self.world.promises.is_kept() && self.world.now_ms() < until_ms {
             self.pass(500);
             if condition(self) {

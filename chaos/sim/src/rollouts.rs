@@ -38,7 +38,7 @@ impl Run {
         let (author, app) = ("somebody".to_string(), name.to_string());
         let deployed = spec.clone();
         self.demand(|change| Request::Deploy { change, author, app, spec: deployed });
-        let until = self.world.now_ms() + ENDS_MS_MAX;
+        let until = self.world.now_ms() + self.world.stretched(ENDS_MS_MAX);
         let mut since = None;
         while self.world.promises.is_kept() {
             self.pass(STEP_MS);
@@ -46,7 +46,7 @@ impl Run {
             let result = rollout::too_few(&self.world, name, "web", wanted, at_once);
             self.world.promises.judge(ROLLOUT, now, result);
             match self.unfinished(name, before, &spec, is_bad) {
-                None if since.is_some_and(|since| now >= since + ENDED_MS) => return,
+                None if since.is_some_and(|since| now >= since + self.world.stretched(ENDED_MS)) => return,
                 None => since = since.or(Some(now)),
                 Some(why) if now >= until => self.world.promises.broken(ROLLOUT_ENDS, now, why),
                 Some(_) => since = None,

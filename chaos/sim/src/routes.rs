@@ -85,14 +85,14 @@ fn exercise(world: &mut World, seed: u64, ignores_owners: bool) -> bool {
     let Some(&first) = phase.machines.first() else { return false };
     NAMESPACES.into_iter().for_each(|name| phase.send(first, set_domains(name, &["test"])));
     phase.world.set_cluster_domain(first, "test");
-    phase.pass(1_000);
+    phase.allow(1_000);
     phase.split();
     phase.repeat(24, 150, step);
     phase.end_faults();
     for machine in phase.machines.clone().into_iter().filter(|_| ignores_owners) {
         phase.world.tell(machine, Input::IgnoreHostOwners);
     }
-    phase.pass(3_000);
+    phase.allow(3_000);
     if !phase.wait(AGREE_MS, |phase| fault(phase.world, &phase.machines).is_none())
         && let Some(text) = fault(phase.world, &phase.machines)
     {
@@ -132,9 +132,21 @@ fn step(phase: &mut Phase<'_, ()>) {
     phase.send(at, scoped(namespace, edit.request(change, app)));
 }
 
+/// A peer's routes without what depends on its location.
+fn common_routes(world: &World, at: usize) -> Option<Vec<RouteEntry>> {
+    let mut routes = look(world, at)?.routes();
+    for backend in routes.iter_mut().flat_map(|entry| &mut entry.backends) {
+        backend.round_trip_ms = 0;
+        if world.spans_sites() {
+            backend.weight = 0;
+        }
+    }
+    Some(routes)
+}
+
 /// Describes a difference between the peers' routes, or a request that would go astray.
 fn fault(world: &World, machines: &[usize]) -> Option<String> {
-    let mut tables = machines.iter().filter_map(|at| Some((*at, look(world, *at)?.routes())));
+    let mut tables = machines.iter().filter_map(|at| Some((*at, common_routes(world, *at)?)));
     let (first, routes) = tables.next()?;
     if let Some((other, theirs)) = tables.find(|(_, theirs)| *theirs != routes) {
         return Some(format!("m{first} has the routes {routes:?}, and m{other} has {theirs:?}"));

@@ -107,7 +107,7 @@ pub(super) struct Run {
 /// Runs one seed.
 pub fn run(settings: &Settings) -> Outcome {
     let Settings { seed, machines, scenario, trace, plant } = settings;
-    let plan = match scenario {
+    let mut plan = match scenario {
         Some(scenario) => scenario.plan(*seed, *machines),
         None => Plan::draw(*seed, *machines),
     };
@@ -147,6 +147,9 @@ pub fn run(settings: &Settings) -> Outcome {
     let varies = (scenario.is_none(), clocks_agree);
     let mut work = Workload::new(*seed, *machines, (*machines - gone).max(1), varies);
     work.equip(&mut world, &plan.spoilt);
+    if scenario.is_none() {
+        world.draw_sites(*seed, &mut plan);
+    }
     let rng = SimRng::new(*seed, "run");
     let (probes, demands) = (Vec::new(), Vec::new());
     let founders = *machines;
@@ -222,7 +225,7 @@ pub fn run(settings: &Settings) -> Outcome {
                 if run.world.promises.is_kept() && SimRng::new(*seed, "has mirrors").chance(0.5) {
                     run.world.exercise_mirrors(*seed);
                 } else {
-                    has_floating = true;
+                    has_floating = !run.world.spans_sites();
                 }
             }
             if run.world.promises.is_kept() && SimRng::new(*seed, "has sleepers").chance(0.25) {
@@ -313,7 +316,7 @@ impl Run {
         let app = self.work.probe(&mut self.world, machine);
         self.probed.insert(app.clone());
         let asked_ms = self.world.now_ms();
-        self.probes.push(Probe { app, machine, asked_ms, due_ms: asked_ms + within_ms });
+        self.probes.push(Probe { app, machine, asked_ms, due_ms: asked_ms + self.world.stretched(within_ms) });
     }
 
     /// Runs the periodic checks: probes, deadlines and quiet periods.
@@ -425,7 +428,7 @@ impl Run {
     }
 
     fn wait_settled(&mut self, drained: Option<usize>) -> bool {
-        let mut until = self.world.now_ms() + SETTLING_MS_MAX;
+        let mut until = self.world.now_ms() + self.world.stretched(SETTLING_MS_MAX);
         let mut since = None;
         let (mut thorough, mut changing) = (0, usize::MAX);
         let ordered = drained.map(|machine| (machine, self.world.machines[machine].id));
@@ -464,7 +467,7 @@ impl Run {
             if since.is_none() && now >= until {
                 let left = rollout_ends::left(&self.world);
                 if left > 0 && left < std::mem::replace(&mut changing, left) {
-                    until = now + CHANGING_MS;
+                    until = now + self.world.stretched(CHANGING_MS);
                     continue;
                 }
                 let all = [
@@ -475,7 +478,7 @@ impl Run {
                 ];
                 let first = all.into_iter().find(|(_, differs)| !differs.is_empty());
                 let (promise, differs) = first.unwrap_or((SETTLES, Vec::new()));
-                let text = format!("not settled after {SETTLING_MS_MAX} ms: {}", differs.join("\n  "));
+                let text = format!("not settled in time: {}", differs.join("\n  "));
                 self.world.promises.broken(promise, now, text);
             }
         }

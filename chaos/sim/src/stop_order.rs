@@ -62,7 +62,7 @@ impl World {
         if !phase.wait(WITHIN_MS, |phase| running(phase.world).len() == TASKS) {
             return false;
         }
-        phase.pass(5_000);
+        phase.allow(5_000);
         if victim != at && phase.machines.len() > 2 && phase.rng.chance(0.4) {
             phase.crash(victim, true);
         }
@@ -96,7 +96,7 @@ impl World {
                     let text = format!("{APP} does not have {tasks} tasks after a start or a stop");
                     phase.world.promises.broken(STOP_ORDER, phase.world.now_ms(), text);
                 }
-                phase.pass(2_000);
+                phase.allow(2_000);
             }
         }
         true

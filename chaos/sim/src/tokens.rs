@@ -96,7 +96,7 @@ impl Phase<'_> {
         if let Some(Ok(_)) = self.world.call(staying, Request::Depart { peer, force: true, last }) {
             self.members.retain(|at| *at != leaving);
             self.oracle.removed = Some(leaving);
-            self.world.run_until(self.world.now_ms() + REMOVAL_MS);
+            self.world.run_until(self.world.now_ms() + self.world.stretched(REMOVAL_MS));
             self.agree();
         }
     }

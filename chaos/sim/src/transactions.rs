@@ -53,7 +53,8 @@ impl World {
         if self.network.dice.chance(self.network.weather.loss) {
             return self.time_out(machine, process, request);
         }
-        let at_us = self.now_us + self.network.delay();
+        let distance_us = self.locks.leader.map_or(0, |leader| self.lock_distance_us(machine, leader));
+        let at_us = self.now_us + self.network.delay() + distance_us;
         self.schedule(at_us, SimEvent::Feed { machine, process, event });
     }
 

@@ -194,7 +194,7 @@ impl Phase<'_, Moves> {
 
     fn finish(&mut self) -> Result<(), &'static str> {
         // A machine that has just started may not know the latest moves.
-        self.pass(15_000);
+        self.allow(15_000);
         for is_last in [false, true] {
             if !self.wait(SETTLED_MS_MAX, Self::is_quiet) {
                 return Err("the moves did not end, or their tasks do not run");

@@ -336,7 +336,7 @@ impl World {
     pub fn call(&mut self, machine: usize, request: Request) -> Option<Result<Reply, RequestError>> {
         const TICKET: u64 = u64::MAX - 1;
         self.ask(machine, TICKET, request);
-        for _ in 0..2_000 {
+        for _ in 0..self.stretched(2_000) {
             if let Some(at) = self.answers.iter().position(|answer| answer.ticket == TICKET) {
                 return self.answers.remove(at).map(|answer| answer.reply);
             }

@@ -3,13 +3,13 @@
 use rialto_locks::Replica;
 use rialto_locks::consensus::Group;
 
-use super::{CALM, Event, Machine, World};
+use super::{Event, Machine, World};
 use crate::disk::Disk;
 use crate::faults::Fault;
 
 impl World {
     pub(super) fn strike(&mut self, end: u64) {
-        if self.now + CALM >= end {
+        if self.now + self.calm >= end {
             return self.heal();
         }
         // Of the machines that believe they lead, the one with the highest term does.
@@ -20,7 +20,7 @@ impl World {
         let leaders = self.machines.iter().enumerate().filter_map(|(at, machine)| Some((term(machine)?, at)));
         let leader = leaders.max().map(|(_, at)| at);
         let fault = Fault::draw(&mut self.fault_rng, self.machines.len(), leader, self.settings.only);
-        let limit = end - CALM;
+        let limit = end - self.calm;
         let until = |for_ms: u64| (self.now + for_ms * 1_000).min(limit);
         match fault {
             Fault::Crash { node, for_ms } => {
@@ -48,7 +48,7 @@ impl World {
             Fault::Depart { node } => {
                 // At least four machines stay, and each fault removes only one.
                 let staying = self.machines.iter().filter(|machine| !machine.departed).count();
-                if staying > 4 && self.now > 3 * CALM {
+                if staying > 4 && self.now > 3 * self.calm {
                     self.machines[node].departed = true;
                 }
             }
@@ -60,7 +60,7 @@ impl World {
     /// Damages a voter's log, so that the voter restarts with an empty one. Raft tolerates that only while the other
     /// voters are intact, so the fault waits for such a moment. Any other fault may follow during the recovery.
     pub(super) fn corrupt(&mut self, end: u64) {
-        if self.now + 2 * CALM >= end {
+        if self.now + 2 * self.calm >= end {
             return;
         }
         let group = |node: &u64| {

@@ -104,7 +104,7 @@ impl Run {
             !owes(0, 1) && !owes(1, 0)
         };
         let started = |world: &World| world.counts.containers;
-        let until = self.world.now_ms() + CONVERGED_MS;
+        let until = self.world.now_ms() + self.world.stretched(CONVERGED_MS);
         let mut before = started(&self.world);
         while self.watch(STEADY_MS, |world| started(world) != before) && self.world.now_ms() < until {
             before = started(&self.world);
@@ -160,7 +160,7 @@ impl Run {
                 self.demand(|change| scoped(namespace, AppEdit::Remove.request(change, &app.app)));
             }
         }
-        self.pass(REMOVED_MS);
+        self.allow(REMOVED_MS);
     }
 
     fn fail(&mut self, invariant: &'static str, text: String) {

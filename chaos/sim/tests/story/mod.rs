@@ -54,6 +54,7 @@ mod sim;
 mod sites;
 mod size;
 mod sleep;
+mod slow_links;
 mod stored_data;
 mod strict;
 mod subnets;
