@@ -23,10 +23,12 @@ pub(super) enum StreamKind {
     Link,
     Api,
     Locks,
+    Forward,
 }
 
 impl StreamKind {
-    pub(super) const ALL: [StreamKind; 4] = [StreamKind::Hello, StreamKind::Link, StreamKind::Api, StreamKind::Locks];
+    pub(super) const ALL: [StreamKind; 5] =
+        [StreamKind::Hello, StreamKind::Link, StreamKind::Api, StreamKind::Locks, StreamKind::Forward];
 
     pub(super) const fn name(self) -> &'static str {
         match self {
@@ -34,6 +36,7 @@ impl StreamKind {
             StreamKind::Link => "/rialto/link/1",
             StreamKind::Api => "/rialto/api/1",
             StreamKind::Locks => "/rialto/locks/1",
+            StreamKind::Forward => "/rialto/forward/1",
         }
     }
 
@@ -49,7 +52,7 @@ impl StreamKind {
     /// stream, or two while it switches connections.
     const fn limit(self) -> usize {
         match self {
-            StreamKind::Hello => 8,
+            StreamKind::Hello | StreamKind::Forward => 8,
             StreamKind::Link => 4,
             // The streams of all namespaces, plus room for the peer's own requests.
             StreamKind::Api => 3 * 320 + 64,
@@ -58,7 +61,7 @@ impl StreamKind {
         }
     }
 
-    fn semaphore(self) -> Arc<Semaphore> {
+    pub(super) fn semaphore(self) -> Arc<Semaphore> {
         Arc::new(Semaphore::new(self.limit()))
     }
 }
@@ -86,8 +89,8 @@ pub(super) struct PeerAccess {
     greeted: AtomicBool,
     connections: AtomicU32,
     /// The per-protocol limits for inbound and outbound streams.
-    inbound: [Arc<Semaphore>; 4],
-    outbound: [Arc<Semaphore>; 4],
+    inbound: [Arc<Semaphore>; StreamKind::ALL.len()],
+    outbound: [Arc<Semaphore>; StreamKind::ALL.len()],
 }
 
 impl AccessControl {
@@ -127,6 +130,11 @@ impl AccessControl {
         let peer_states = self.peer_states.lock().expect("the lock is not poisoned");
         let each = peer_states.values().map(|peer_access| peer_access.connections.load(Relaxed) as usize);
         each.filter(|count| *count > 0).fold((0, 0), |(connections, peers), count| (connections + count, peers + 1))
+    }
+
+    /// Returns those of `peers` that are not on the allow list.
+    pub(super) fn unknown(&self, peers: &HashSet<PeerId>) -> Vec<PeerId> {
+        peers.difference(&self.members.read().expect("the lock is not poisoned")).copied().collect()
     }
 
     /// Replaces the allow list and returns the peers that were removed from it.
@@ -175,7 +183,7 @@ impl PeerAccess {
 
     /// Returns the protocols that this peer may open now. It is evaluated per stream, so an admission also applies to
     /// existing connections.
-    pub(super) fn offers(&self) -> [Option<StreamProtocol>; 4] {
+    pub(super) fn offers(&self) -> [Option<StreamProtocol>; StreamKind::ALL.len()] {
         let is_member = self.is_member();
         StreamKind::ALL.map(|kind| (kind == StreamKind::Hello || is_member).then(|| kind.protocol()))
     }
@@ -205,7 +213,7 @@ mod tests {
         let access = AccessControl::default();
         let (member, stranger) = (PeerId([1; 32]), PeerId([2; 32]));
         assert!(access.admit_only(HashSet::from([member])).is_empty());
-        assert_eq!(access.peer_access(&member).offers().into_iter().flatten().count(), 4);
+        assert_eq!(access.peer_access(&member).offers().into_iter().flatten().count(), StreamKind::ALL.len());
         let peer_access = access.peer_access(&stranger);
         assert_eq!(peer_access.offers().into_iter().flatten().collect::<Vec<_>>(), [StreamKind::Hello.protocol()]);
         assert!(peer_access.enter(StreamKind::Api).is_none() && !peer_access.has_greeted());

@@ -29,12 +29,16 @@ use tokio::sync::{mpsc, oneshot};
 use super::OpenError;
 use super::access::{AccessControl, PeerAccess, StreamKind, StreamPermit};
 use super::address::peer_of;
+use super::handshake;
 use super::liveness::{Lifeline, Liveness, PROBE, PROBE_TIMEOUT};
+use super::socket::{Lane, WAIT_MAX, Wires};
 
 /// Two connections established within this time may be simultaneous dials, so both are kept. An older connection is
 /// stale, because a connected peer does not dial again.
 const SIMULTANEOUS: Duration = Duration::from_secs(2);
-/// A peer that does not complete stream negotiation within this time is considered gone.
+/// The same in round trips.
+const SIMULTANEOUS_ROUND_TRIPS: u32 = 8;
+/// A peer on the LAN that does not complete stream negotiation within this time is considered gone.
 const NEGOTIATION_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of connected non-members.
 const STRANGERS_MAX: usize = 64;
@@ -56,7 +60,7 @@ pub(super) struct Arrival {
     pub permit: Option<StreamPermit>,
 }
 
-/// All connections to one peer.
+/// All connections to one peer in one lane.
 struct Connections {
     peer: PeerId,
     /// Ordered from oldest to newest.
@@ -66,21 +70,22 @@ struct Connections {
 /// Opens streams on the newest connection, and accepts the streams that access control permits.
 pub(super) struct Streams {
     access: Arc<AccessControl>,
+    wires: Arc<Wires>,
     arrivals: mpsc::Sender<Arrival>,
-    connections: HashMap<libp2p::PeerId, Connections>,
+    connections: HashMap<(libp2p::PeerId, Lane), Connections>,
     actions: VecDeque<ToSwarm<Infallible, OpenRequest>>,
     waker: Option<Waker>,
 }
 
 impl Streams {
-    pub(super) fn new(access: Arc<AccessControl>, arrivals: mpsc::Sender<Arrival>) -> Self {
+    pub(super) fn new(access: Arc<AccessControl>, wires: Arc<Wires>, arrivals: mpsc::Sender<Arrival>) -> Self {
         let (connections, actions) = (HashMap::new(), VecDeque::new());
-        Self { access, arrivals, connections, actions, waker: None }
+        Self { access, wires, arrivals, connections, actions, waker: None }
     }
 
     /// Opens a stream on the newest connection. Returns the request if the peer is not connected.
-    pub(super) fn open(&mut self, peer: &libp2p::PeerId, request: OpenRequest) -> Result<(), OpenRequest> {
-        let Some((newest, _)) = self.connections.get(peer).and_then(|known| known.all.last()) else {
+    pub(super) fn open(&mut self, peer: &libp2p::PeerId, lane: Lane, request: OpenRequest) -> Result<(), OpenRequest> {
+        let Some((newest, _)) = self.connections.get(&(*peer, lane)).and_then(|known| known.all.last()) else {
             return Err(request);
         };
         let handler = NotifyHandler::One(*newest);
@@ -99,11 +104,12 @@ impl Streams {
         }
     }
 
-    fn handler(&self, peer: &libp2p::PeerId) -> Result<Handler, ConnectionDenied> {
+    fn handler(&self, peer: &libp2p::PeerId, lane: Lane) -> Result<Handler, ConnectionDenied> {
         let peer = peer_of(peer).ok_or_else(|| ConnectionDenied::new("the peer's identity is not an ed25519 key"))?;
         let peer_access = self.access.peer_access(&peer);
         let (requests, stalled, liveness) = (VecDeque::new(), false, Liveness::default());
-        Ok(Handler { peer, peer_access, arrivals: self.arrivals.clone(), requests, stalled, liveness })
+        let (wires, arrivals) = (self.wires.clone(), self.arrivals.clone());
+        Ok(Handler { peer, lane, peer_access, wires, arrivals, requests, stalled, liveness })
     }
 }
 
@@ -115,15 +121,16 @@ impl NetworkBehaviour for Streams {
         &mut self,
         _: ConnectionId,
         peer: libp2p::PeerId,
-        _: &Multiaddr,
+        label: &Multiaddr,
         _: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
         let is_stranger = |peer: &PeerId| !self.access.is_member(peer);
         let strangers = || self.connections.values().filter(|known| is_stranger(&known.peer)).count();
-        if peer_of(&peer).is_none_or(|peer| is_stranger(&peer)) && strangers() >= STRANGERS_MAX {
+        let is_limited = !handshake::is_dialled(label) && peer_of(&peer).is_none_or(|peer| is_stranger(&peer));
+        if is_limited && strangers() >= STRANGERS_MAX {
             return Err(ConnectionDenied::new("too many non-members are connected"));
         }
-        self.handler(&peer)
+        self.handler(&peer, handshake::lane(label))
     }
 
     fn handle_established_outbound_connection(
@@ -134,27 +141,32 @@ impl NetworkBehaviour for Streams {
         _: Endpoint,
         _: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.handler(&peer)
+        self.handler(&peer, Lane::Main)
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm) {
         match event {
-            FromSwarm::ConnectionEstablished(ConnectionEstablished { peer_id, connection_id, .. }) => {
+            FromSwarm::ConnectionEstablished(ConnectionEstablished { peer_id, connection_id, endpoint, .. }) => {
                 let Some(peer) = peer_of(&peer_id) else { return };
                 self.access.connected(&peer);
                 let fresh = || Connections { peer, all: Vec::new() };
-                let known = self.connections.entry(peer_id).or_insert_with(fresh);
-                let stale = known.all.iter().filter(|(_, since)| since.elapsed() > SIMULTANEOUS);
+                let simultaneous = SIMULTANEOUS.max(SIMULTANEOUS_ROUND_TRIPS * self.wires.round_trip(&peer));
+                let known = self
+                    .connections
+                    .entry((peer_id, handshake::lane(handshake::label(endpoint))))
+                    .or_insert_with(fresh);
+                let stale = known.all.iter().filter(|(_, since)| since.elapsed() > simultaneous);
                 let stale: Vec<_> = stale.map(|(id, _)| *id).collect();
                 known.all.push((connection_id, Instant::now()));
                 stale.into_iter().for_each(|id| self.close(peer_id, id));
             }
-            FromSwarm::ConnectionClosed(ConnectionClosed { peer_id, connection_id, .. }) => {
-                let Some(known) = self.connections.get_mut(&peer_id) else { return };
+            FromSwarm::ConnectionClosed(ConnectionClosed { peer_id, connection_id, endpoint, .. }) => {
+                let key = (peer_id, handshake::lane(handshake::label(endpoint)));
+                let Some(known) = self.connections.get_mut(&key) else { return };
                 known.all.retain(|(id, _)| *id != connection_id);
                 self.access.disconnected(&known.peer);
                 if known.all.is_empty() {
-                    self.connections.remove(&peer_id);
+                    self.connections.remove(&key);
                 }
             }
             _ => {}
@@ -177,11 +189,23 @@ impl NetworkBehaviour for Streams {
 /// The per-connection handler of [`Streams`].
 pub(super) struct Handler {
     peer: PeerId,
+    lane: Lane,
     peer_access: Arc<PeerAccess>,
+    wires: Arc<Wires>,
     arrivals: mpsc::Sender<Arrival>,
     requests: VecDeque<OpenRequest>,
     stalled: bool,
     liveness: Liveness,
+}
+
+impl Handler {
+    /// In the bulk lane, a negotiation may wait behind a transfer.
+    fn negotiation_max(&self) -> Duration {
+        match self.lane {
+            Lane::Main => self.wires.patience(&self.peer, NEGOTIATION_MAX),
+            Lane::Bulk => WAIT_MAX,
+        }
+    }
 }
 
 /// Signals that the remote peer is unresponsive.
@@ -198,7 +222,7 @@ impl ConnectionHandler for Handler {
     type OutboundOpenInfo = Option<OpenRequest>;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Offer> {
-        SubstreamProtocol::new(Offer(self.peer_access.offers()), ())
+        SubstreamProtocol::new(Offer(self.peer_access.offers()), ()).with_timeout(2 * self.negotiation_max())
     }
 
     fn poll(
@@ -215,7 +239,7 @@ impl ConnectionHandler for Handler {
         // The connection polls again after each request and event, so no waker is needed.
         let Some(request) = self.requests.pop_front() else { return Poll::Pending };
         let upgrade = ReadyUpgrade::new(request.kind.protocol());
-        let protocol = SubstreamProtocol::new(upgrade, Some(request)).with_timeout(NEGOTIATION_MAX);
+        let protocol = SubstreamProtocol::new(upgrade, Some(request)).with_timeout(self.negotiation_max());
         Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
     }
 
@@ -260,11 +284,11 @@ impl ConnectionHandler for Handler {
 }
 
 /// The protocols that a peer may choose from when it opens a stream.
-pub(super) struct Offer([Option<StreamProtocol>; 4]);
+pub(super) struct Offer([Option<StreamProtocol>; StreamKind::ALL.len()]);
 
 impl UpgradeInfo for Offer {
     type Info = StreamProtocol;
-    type InfoIter = std::iter::Flatten<std::array::IntoIter<Option<StreamProtocol>, 4>>;
+    type InfoIter = std::iter::Flatten<std::array::IntoIter<Option<StreamProtocol>, { StreamKind::ALL.len() }>>;
 
     fn protocol_info(&self) -> Self::InfoIter {
         self.0.clone().into_iter().flatten()

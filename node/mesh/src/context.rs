@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
-use libp2p::Stream;
+use libp2p::{Stream, noise};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio::time::timeout;
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -17,32 +17,39 @@ use super::access::{AccessControl, StreamKind};
 use super::address_cache::AddressCache;
 use super::behaviour::OpenRequest;
 use super::counters::{Counters, LogLimits, Traffic};
+use super::dial::{self, CONNECT_MAX};
+use super::forward::Forwarding;
+use super::handshake::Connection;
 use super::inquiry::InvitationLookup;
 use super::liveness::Lifeline;
 use super::notice::Sink;
 use super::outbox::Outbox;
+use super::paths::Paths;
+use super::socket::{Lane, Wires};
 use super::{MeshNotice, OpenError};
 
 /// Maximum number of addresses tried per peer.
 const ADDRESSES_MAX: usize = 16;
 /// How long a lock group stream waits to be allowed. After a restart, that takes one round trip to a neighbour.
 const LOCKS_WAIT: Duration = Duration::from_secs(1);
+/// How long an API stream waits for its own connection before it takes the main one: this long, or as many round trips.
+const BULK_WAIT: (Duration, u32) = (Duration::from_millis(250), 8);
 
-/// A command to open a stream to a peer, dialling it first if necessary.
-pub(super) struct Open {
-    pub peer: PeerId,
-    pub addresses: Vec<SocketAddr>,
-    pub request: OpenRequest,
-}
-
-/// A command to connect to whichever peer listens at an address.
-pub(super) struct Identify {
-    pub address: SocketAddr,
-    pub reply: oneshot::Sender<Result<PeerId, OpenError>>,
+/// A command for the swarm's task.
+pub(super) enum Command {
+    /// Opens a stream to a peer, dialling it first if necessary.
+    Open { peer: PeerId, lane: Lane, addresses: Vec<SocketAddr>, request: OpenRequest },
+    /// Takes over a connection. `done` fires once it can carry streams.
+    Adopt { connection: Box<Connection>, done: oneshot::Sender<()> },
 }
 
 pub(super) struct Shared {
     pub me: PeerId,
+    /// The listen address, with the bound port.
+    pub listen: SocketAddr,
+    pub noise: noise::Config,
+    pub wires: Arc<Wires>,
+    pub paths: Paths,
     pub cluster: RwLock<Option<ClusterId>>,
     pub access: Arc<AccessControl>,
     pub directory: Mutex<Directory>,
@@ -57,14 +64,20 @@ pub(super) struct Shared {
     pub outboxes: Mutex<HashMap<PeerId, Arc<Outbox>>>,
     /// Set once the brain runs.
     pub invitations: OnceLock<InvitationLookup>,
+    pub forwarding: OnceLock<Box<dyn Forwarding>>,
+    /// Limits the joins that this peer forwards at once.
+    pub forwards: Arc<Semaphore>,
     pub counters: Counters,
     /// Traffic written to and read from link streams.
     pub outgoing: Traffic,
     pub incoming: Traffic,
     pub log_limits: LogLimits,
     pub events: Sink,
-    pub opens: mpsc::Sender<Open>,
-    pub identifies: mpsc::Sender<Identify>,
+    pub commands: mpsc::Sender<Command>,
+    /// The peers whose main connection should be replaced.
+    pub stalls: mpsc::Sender<PeerId>,
+    /// The limits on handshakes and dials pace this queue.
+    pub established: mpsc::UnboundedSender<Connection>,
     pub runtime: Handle,
     /// Tracks every task except the swarm's.
     pub tasks: TaskTracker,
@@ -106,19 +119,64 @@ impl Shared {
         kind: StreamKind,
         given: &[String],
     ) -> Result<(Stream, Lifeline), OpenError> {
+        let has = |lane| self.wires.of(&peer).iter().any(|wire| wire.origin.lane == lane);
+        if kind == StreamKind::Api && self.paths.is_remote(&peer) {
+            let mut bulk = std::pin::pin!(self.open_in(peer, Lane::Bulk, kind, given));
+            let wait = BULK_WAIT.0.max(BULK_WAIT.1 * self.wires.round_trip(&peer));
+            let opened = match timeout(wait, &mut bulk).await {
+                Err(_) if has(Lane::Bulk) || !has(Lane::Main) => Some(bulk.await),
+                opened => opened.ok(),
+            };
+            // Only the other peer may be able to dial, as when the tunnel is down.
+            if let Some(opened) = opened.filter(|opened| opened.is_ok() || !has(Lane::Main)) {
+                return opened;
+            }
+        }
+        self.open_in(peer, Lane::Main, kind, given).await
+    }
+
+    async fn open_in(
+        &self,
+        peer: PeerId,
+        lane: Lane,
+        kind: StreamKind,
+        given: &[String],
+    ) -> Result<(Stream, Lifeline), OpenError> {
         let (reply, answer) = oneshot::channel();
         let addresses = self.addresses(&peer, given);
-        let open = Open { peer, addresses, request: OpenRequest { kind, reply } };
-        self.opens.send(open).await.map_err(|_| OpenError::Stopped)?;
+        let open = Command::Open { peer, lane, addresses, request: OpenRequest { kind, reply } };
+        self.commands.send(open).await.map_err(|_| OpenError::Stopped)?;
         // Dialling and negotiation have their own timeouts. The reply is dropped if the connection closes meanwhile.
         answer.await.unwrap_or_else(|_| Err(OpenError::Unreachable("the connection was lost".into())))
     }
 
     /// Connects to an address, and returns the authenticated key of the peer there.
     pub(super) async fn identify(&self, address: SocketAddr) -> Result<PeerId, OpenError> {
-        let (reply, answer) = oneshot::channel();
-        self.identifies.send(Identify { address, reply }).await.map_err(|_| OpenError::Stopped)?;
-        answer.await.unwrap_or(Err(OpenError::Stopped))
+        let connected = dial::attempt(self, address, None, Instant::now() + CONNECT_MAX).await;
+        let connection =
+            Box::new(connected.map_err(|failure| OpenError::Unreachable(format!("{address}: {failure}")))?);
+        let (peer, (done, adopted)) = (connection.peer, oneshot::channel());
+        self.commands.send(Command::Adopt { connection, done }).await.map_err(|_| OpenError::Stopped)?;
+        adopted.await.map(|()| peer).map_err(|_| OpenError::Unreachable("the connection was lost".into()))
+    }
+
+    /// Gives the swarm a connection, and caches the address at which a member was dialled directly.
+    pub(super) fn establish(&self, connection: Connection) {
+        let Connection { peer, wire, .. } = &connection;
+        if wire.origin.is_dialled && !wire.origin.is_tunnelled && self.access.is_member(peer) {
+            self.address_cache.lock().expect("the lock is not poisoned").confirm(*peer, wire.remote);
+            self.cache_changed.notify_one();
+        }
+        self.wires.add(*peer, wire);
+        // Sending fails only after shutdown.
+        let _ = self.established.send(connection);
+    }
+
+    /// Forgets a cached address at which a different peer responded.
+    pub(super) fn refute(&self, peer: &PeerId, address: &SocketAddr) {
+        self.address_cache.lock().expect("the lock is not poisoned").refute(peer, address);
+        self.cache_changed.notify_one();
+        tracing::debug!(%peer, %address, "a different peer responded at this address");
     }
 
     /// Whether lock group streams are allowed now or shortly.
@@ -134,5 +192,11 @@ impl Shared {
 
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn_on(task, &self.runtime);
+    }
+
+    /// Spawns a task that shutdown cancels.
+    pub(super) fn spawn_until_stopped<T: Send>(&self, task: impl Future<Output = T> + Send + 'static) {
+        let stop = self.stop.clone();
+        self.spawn(async move { drop(stop.run_until_cancelled(task).await) });
     }
 }

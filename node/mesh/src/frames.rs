@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use libp2p::Stream;
+use futures::{AsyncRead, AsyncWrite};
 use rialto_protocol::base::codec::MESSAGE_BYTES_MAX;
 use rialto_protocol::ledger::record::Frame;
 use rialto_protocol::wire::{self, Message};
@@ -79,7 +79,7 @@ impl From<Message> for Packet {
 }
 
 /// Splits a stream into frames. An oversized frame is an error before its body is read.
-pub(super) fn framed(stream: Stream) -> Framed<Compat<Stream>, LengthDelimitedCodec> {
+pub(super) fn framed<S: AsyncRead + AsyncWrite>(stream: S) -> Framed<Compat<S>, LengthDelimitedCodec> {
     Framed::with_capacity(stream.compat(), codec(), 4096)
 }
 

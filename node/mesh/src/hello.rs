@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{SinkExt, StreamExt};
-use libp2p::Stream;
+use futures::{AsyncRead, AsyncWrite, SinkExt, StreamExt};
 use rialto_node_base::invitation::{Invitation, Secret};
 use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
 use rialto_protocol::ledger::record::Stored;
@@ -22,7 +21,7 @@ use super::{MeshNotice, OpenError};
 
 /// Timeout for the whole exchange. The inviter responds once the admission is durable.
 const HELLO_MAX: Duration = Duration::from_secs(15);
-/// The inviter's timeout for reading the request and for delivering the response.
+/// The inviter's timeout on a LAN for reading the request and for delivering the response.
 const READ_MAX: Duration = Duration::from_secs(5);
 
 const BUSY: &str = "the peer is too busy to respond; try again in a moment";
@@ -53,12 +52,23 @@ pub enum HelloError {
 
 /// The join request. The stream is encrypted, and the inviter has been authenticated.
 #[derive(Debug, Serialize, Deserialize)]
-struct Hello {
+pub(super) struct Hello {
     cluster: ClusterId,
     invitation: InvitationId,
     secret: Secret,
     /// The protocol versions that the joining machine supports.
     versions: Vec<u32>,
+}
+
+impl Hello {
+    pub(super) fn of(invitation: &Invitation) -> Self {
+        Self {
+            cluster: invitation.cluster,
+            invitation: invitation.invitation,
+            secret: invitation.secret.clone(),
+            versions: (wire::PROTOCOL_MIN..=wire::PROTOCOL).collect(),
+        }
+    }
 }
 
 /// The inviter's response.
@@ -80,20 +90,19 @@ pub(super) enum Answer {
     Referred {
         addresses: Vec<String>,
     },
+    /// An admission that a relay carries.
+    Forwarded {
+        chain: Vec<Arc<Stored>>,
+        relay_chain: Vec<Arc<Stored>>,
+    },
 }
 
 /// Runs the joining machine's side of the exchange.
 pub(super) async fn greet(shared: &Shared, invitation: &Invitation) -> Result<HelloResponse, HelloError> {
-    let hello = Hello {
-        cluster: invitation.cluster,
-        invitation: invitation.invitation,
-        secret: invitation.secret.clone(),
-        versions: (wire::PROTOCOL_MIN..=wire::PROTOCOL).collect(),
-    };
-    match exchange(shared, invitation.inviter, &invitation.addresses, &hello).await? {
+    match exchange(shared, invitation.inviter, &invitation.addresses, &Hello::of(invitation)).await? {
         Answer::Admitted { chain } => Ok(HelloResponse { chain }),
         Answer::Refused { reason } => Err(HelloError::Refused(reason)),
-        Answer::Member { .. } | Answer::Referred { .. } => Err(HelloError::Malformed("it is not a decision".into())),
+        _ => Err(HelloError::Malformed("it is not a decision".into())),
     }
 }
 
@@ -109,21 +118,37 @@ pub(super) async fn exchange(
             OpenError::Unsupported(protocol) => HelloError::Version(protocol),
             other => HelloError::Unreachable(other.to_string()),
         })?;
-        let mut frames = framed(stream);
-        frames.send(Bytes::from(wire::encode(request))).await.map_err(|_| HelloError::Lost)?;
-        let bytes = frames.next().await.and_then(Result::ok).ok_or(HelloError::Lost)?;
-        wire::decode::<Answer>(&bytes).map_err(|error| HelloError::Malformed(error.to_string()))
+        ask(stream, request).await
     };
     timeout(HELLO_MAX, exchanged).await.unwrap_or(Err(HelloError::TimedOut))
 }
 
-/// Runs the member's side: passes the request to the driver and sends back its decision.
-pub(super) async fn introduce(shared: Arc<Shared>, from: PeerId, stream: Stream, permit: Option<StreamPermit>) {
+/// Sends one request and reads the response.
+pub(super) async fn ask(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: &impl Serialize,
+) -> Result<Answer, HelloError> {
     let mut frames = framed(stream);
+    frames.send(Bytes::from(wire::encode(request))).await.map_err(|_| HelloError::Lost)?;
+    let bytes = frames.next().await.and_then(Result::ok).ok_or(HelloError::Lost)?;
+    wire::decode::<Answer>(&bytes).map_err(|error| HelloError::Malformed(error.to_string()))
+}
+
+/// Runs the member's side: passes the request to the driver and sends back its decision. `relay` has forwarded it.
+pub(super) async fn introduce(
+    shared: Arc<Shared>,
+    from: PeerId,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    permit: Option<StreamPermit>,
+    relay: Option<PeerId>,
+) {
+    let mut frames = framed(stream);
+    // The distance beyond a relay is unknown.
+    let read_max = if relay.is_some() { HELLO_MAX } else { shared.wires.patience(&from, READ_MAX).min(HELLO_MAX) };
     let answer = match &permit {
         None => Err("too many machines are joining; try again in a moment".to_string()),
-        Some(_) => match timeout(READ_MAX, frames.next()).await {
-            Ok(Some(Ok(bytes))) => respond(&shared, from, &bytes).await,
+        Some(_) => match timeout(read_max, frames.next()).await {
+            Ok(Some(Ok(bytes))) => respond(&shared, from, &bytes, relay).await,
             _ => Err("no join request was received".to_string()),
         },
     };
@@ -135,7 +160,7 @@ pub(super) async fn introduce(shared: Arc<Shared>, from: PeerId, stream: Stream,
         Answer::Refused { reason }
     });
     // The joining machine closes the stream after reading the response. Dropping it earlier could reset it.
-    let _ = timeout(READ_MAX, async {
+    let _ = timeout(read_max, async {
         frames.send(Bytes::from(wire::encode(&answer))).await.ok()?;
         SinkExt::<Bytes>::close(&mut frames).await.ok()?;
         frames.next().await
@@ -143,15 +168,22 @@ pub(super) async fn introduce(shared: Arc<Shared>, from: PeerId, stream: Stream,
     .await;
 }
 
-async fn respond(shared: &Shared, from: PeerId, request: &[u8]) -> Result<Answer, String> {
+async fn respond(shared: &Shared, from: PeerId, request: &[u8], relay: Option<PeerId>) -> Result<Answer, String> {
     if let Ok(inquiry) = wire::decode::<Inquiry>(request) {
         return timeout(READ_MAX, inquiry::respond(shared, from, inquiry)).await.unwrap_or_else(|_| Err(BUSY.into()));
     }
     let hello = wire::decode::<Hello>(request).map_err(|error| format!("cannot parse the join request: {error}"))?;
+    let relay_chain = match relay {
+        Some(relay) => Some(shared.forwarding.get().ok_or(BUSY)?.relay_chain(relay).await?),
+        None => None,
+    };
     let chain = decide(shared, from, hello).await?;
     shared.counters.hello_admitted.add(1);
     tracing::info!(peer = %from, "admitted a machine by invitation");
-    Ok(Answer::Admitted { chain })
+    Ok(match relay_chain {
+        Some(relay_chain) => Answer::Forwarded { chain, relay_chain },
+        None => Answer::Admitted { chain },
+    })
 }
 
 /// Fails unless this peer belongs to the cluster.

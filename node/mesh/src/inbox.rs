@@ -12,15 +12,16 @@ use tokio_util::codec::LengthDelimitedCodecError;
 use super::access::StreamPermit;
 use super::context::Shared;
 use super::frames::{HEADER_BYTES, framed};
+use super::liveness::Lifeline;
 use super::outbox::{Outbox, STALL_MAX};
 use super::{MeshEvent, MeshNotice};
 
 /// Reads messages until the stream ends. Messages from a newer version are counted and ignored. A malformed message
 /// closes the stream, because the data after it cannot be trusted.
-pub(super) async fn read(shared: Arc<Shared>, from: PeerId, stream: Stream, permit: StreamPermit) {
+pub(super) async fn read(shared: Arc<Shared>, from: PeerId, stream: Stream, lifeline: Lifeline, permit: StreamPermit) {
     let outbox = Outbox::of(&shared, from);
     outbox.inbound_came();
-    let reading = messages(&shared, from, stream, &outbox);
+    let reading = messages(&shared, from, stream, &lifeline, &outbox);
     let ended = shared.stop.clone().run_until_cancelled_owned(reading).await;
     outbox.inbound_went();
     drop(permit);
@@ -33,21 +34,30 @@ pub(super) async fn read(shared: Arc<Shared>, from: PeerId, stream: Stream, perm
     }
 }
 
-async fn messages(shared: &Shared, from: PeerId, stream: Stream, outbox: &Outbox) -> Result<(), String> {
+async fn messages(
+    shared: &Shared,
+    from: PeerId,
+    stream: Stream,
+    lifeline: &Lifeline,
+    outbox: &Outbox,
+) -> Result<(), String> {
     let mut frames = framed(stream);
     let mut responses = outbox.responses();
     loop {
         let frame = tokio::select! {
-            frame = frames.next() => frame,
+            // The messages that a closed connection has delivered still count.
+            biased;
             response = responses.recv() => {
                 // An error means that responses were skipped. Each one replaces the earlier ones.
                 let Ok(packet) = response else { continue };
-                if !matches!(timeout(STALL_MAX, frames.send(packet.bytes())).await, Ok(Ok(()))) {
+                if !matches!(timeout(shared.wires.patience(&from, STALL_MAX), frames.send(packet.bytes())).await, Ok(Ok(()))) {
                     break;
                 }
                 shared.outgoing.add(packet.kind(), packet.size() + HEADER_BYTES);
                 continue;
             }
+            frame = frames.next() => frame,
+            () = lifeline.closed.cancelled() => break,
         };
         let Some(frame) = frame else { break };
         let bytes = match frame {

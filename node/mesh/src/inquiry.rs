@@ -54,7 +54,7 @@ pub(super) async fn locate(
         }
         // Release 0a461c7 cannot parse an inquiry, and rejects it like this too.
         Answer::Refused { reason } => Err(HelloError::Refused(reason)),
-        Answer::Member { .. } | Answer::Admitted { .. } => {
+        Answer::Member { .. } | Answer::Admitted { .. } | Answer::Forwarded { .. } => {
             Err(HelloError::Malformed("it does not prove that the peer belongs to the token's cluster".into()))
         }
     }

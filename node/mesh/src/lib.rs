@@ -12,14 +12,17 @@
 //!   demand, which closes when idle.
 //! - `/rialto/api/1` carries HTTP between peers, see [`Mesh::open`].
 //! - `/rialto/locks/1` carries the lock group's traffic, see [`Mesh::open_locks`].
+//! - `/rialto/forward/1` carries a joining machine's bytes from a relay to its inviter.
 //!
 //! Delivery is best effort: a message is dropped and counted if a queue is full or the receiver is unreachable.
 //! Messages on one persistent link keep their order. The mesh authenticates the sender but does not check the
 //! signatures inside messages.
 //!
+//! - `listener` and `dial` make TCP connections, `socket` sets their timeouts, and `handshake` authenticates them.
+//! - `paths` has what a cluster over several sites needs.
 //! - `swarm` is the task that owns the libp2p swarm, and `behaviour` opens and accepts its streams.
 //! - `outbox` has one sending task per peer, and `inbox` has one reading task per inbound stream.
-//! - `access` holds the allow list and stream limits, and `hello` and `inquiry` implement joining.
+//! - `access` holds the allow list and stream limits, and `hello`, `inquiry` and `forward` implement joining.
 //! - `address_cache` persists working addresses, and `context` holds the shared state.
 //! - `liveness` ends the streams of a peer that has rebooted or is frozen.
 //! - `notice` wraps [`MeshEvent`] for the daemon.
@@ -32,22 +35,31 @@ mod backoff;
 mod behaviour;
 mod context;
 mod counters;
+mod dial;
+mod forward;
 mod frames;
+mod handshake;
 mod hello;
 mod inbox;
 mod inquiry;
+mod listener;
 mod liveness;
 mod notice;
 mod outbox;
+mod paths;
+mod socket;
 mod stream;
 mod swarm;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
+use libp2p::{identity, noise};
 use rialto_node_base::identity::Identity;
 use rialto_node_base::invitation::Invitation;
 use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
@@ -60,9 +72,11 @@ use tokio_util::task::TaskTracker;
 
 pub use address_cache::cached_members;
 pub use counters::{Flow, MeshCounters};
+pub use forward::{Forwarded, Forwarding};
 pub use frames::Packet;
 pub use hello::{HelloError, HelloResponse};
 pub use notice::MeshNotice;
+pub use paths::Proof;
 pub use stream::PeerStream;
 
 use access::{AccessControl, StreamKind};
@@ -153,21 +167,34 @@ impl Mesh {
     /// from peers pauses while it is full.
     pub async fn start(config: Config) -> Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError> {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        Ok((Self::listen(config, Sink::Events(events)).await?, receiver))
+        Ok((Self::listen(config, Sink::Events(events))?, receiver))
     }
 
     /// Like [`Mesh::start`], but it also reports what a [`MeshEvent`] cannot express.
     #[doc(hidden)]
     pub async fn start_with_notices(config: Config) -> Result<(Mesh, mpsc::Receiver<MeshNotice>), MeshError> {
         let (notices, receiver) = mpsc::channel(EVENTS_MAX);
-        Ok((Self::listen(config, Sink::Notices(notices)).await?, receiver))
+        Ok((Self::listen(config, Sink::Notices(notices))?, receiver))
     }
 
-    async fn listen(config: Config, events: Sink) -> Result<Mesh, MeshError> {
-        let (opens, to_open) = mpsc::channel(OPENS_MAX);
-        let (identifies, to_identify) = mpsc::channel(OPENS_MAX);
+    fn listen(config: Config, events: Sink) -> Result<Mesh, MeshError> {
+        let failed = |error| MeshError::Listen(config.listen, error);
+        let listeners = listener::bind_all(config.listen).map_err(failed)?;
+        let listen = listeners[0].local_addr().map_err(failed)?;
+        let listening = listener::addresses(listen).map_err(failed)?;
+        if listening.is_empty() {
+            tracing::warn!(%listen, "this machine has no network address yet; other peers cannot reach it");
+        }
+        let keypair = identity::Keypair::ed25519_from_bytes(config.identity.secret())
+            .expect("any 32 bytes are a valid secret key");
+        let (commands, stalls, established) =
+            (mpsc::channel(OPENS_MAX), mpsc::channel(OPENS_MAX), mpsc::unbounded_channel());
         let shared = Arc::new(Shared {
             me: config.identity.peer(),
+            listen,
+            noise: noise::Config::new(&keypair).map_err(|error| MeshError::Transport(error.to_string()))?,
+            wires: Arc::default(),
+            paths: paths::Paths::new(),
             cluster: RwLock::new(config.cluster),
             access: Arc::new(AccessControl::default()),
             directory: Mutex::new(Directory::default()),
@@ -178,20 +205,27 @@ impl Mesh {
             locks_allowed: watch::Sender::new(true),
             outboxes: Mutex::default(),
             invitations: OnceLock::new(),
+            forwarding: OnceLock::new(),
+            forwards: StreamKind::Forward.semaphore(),
             counters: counters::Counters::default(),
             outgoing: counters::Traffic::default(),
             incoming: counters::Traffic::default(),
             log_limits: counters::LogLimits::default(),
             events,
-            opens,
-            identifies,
+            commands: commands.0,
+            stalls: stalls.0,
+            established: established.0,
             runtime: tokio::runtime::Handle::current(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
             halt: CancellationToken::new(),
         });
-        let (task, listening) =
-            swarm::Task::new(shared.clone(), &config.identity, config.listen, to_open, to_identify).await?;
+        let queues = swarm::Queues { commands: commands.1, stalls: stalls.1, established: established.1 };
+        let task = swarm::Task::new(shared.clone(), keypair.public().to_peer_id(), queues);
+        if !listeners.iter().any(|one| one.local_addr().is_ok_and(|address| address.ip() == Ipv4Addr::UNSPECIFIED)) {
+            shared.spawn_until_stopped(paths::serve_gateway(shared.clone()));
+        }
+        listeners.into_iter().for_each(|one| shared.spawn_until_stopped(listener::serve(shared.clone(), one)));
         shared.spawn(persist_address_cache(shared.clone()));
         let swarm = TaskTracker::new();
         swarm.spawn(task.run());
@@ -218,7 +252,9 @@ impl Mesh {
     /// connections. Connections to removed members are closed.
     pub fn set_members(&self, members: Vec<(PeerId, Vec<String>)>) {
         let names: HashSet<PeerId> = members.iter().map(|(peer, _)| *peer).collect();
+        let added = self.shared.access.unknown(&names);
         let expelled = self.shared.access.admit_only(names);
+        paths::members_changed(&self.shared, &added, &expelled);
         if self.shared.address_cache.lock().expect("the lock is not poisoned").add_members(&members) {
             self.shared.cache_changed.notify_one();
         }
@@ -306,6 +342,18 @@ impl Mesh {
     /// Presents an invitation to its inviter.
     pub async fn hello(&self, invitation: &Invitation) -> Result<HelloResponse, HelloError> {
         hello::greet(&self.shared, invitation).await
+    }
+
+    /// Presents an invitation to its inviter through the member at `relay`.
+    #[doc(hidden)]
+    pub async fn hello_through(&self, invitation: &Invitation, relay: SocketAddr) -> Result<Forwarded, HelloError> {
+        forward::greet(&self.shared, invitation, relay).await
+    }
+
+    /// Lets this peer be the relay or the inviter of [`Mesh::hello_through`]. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn serve_forwarding(&self, ledger: impl Forwarding) {
+        let _ = self.shared.forwarding.set(Box::new(ledger));
     }
 
     /// Asks the unknown peer at `address` where to present an invitation. The result names an authenticated member.

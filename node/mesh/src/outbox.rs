@@ -23,6 +23,7 @@ use super::access::StreamKind;
 use super::backoff::Backoff;
 use super::context::Shared;
 use super::frames::{HEADER_BYTES, Packet, codec};
+use super::liveness::Lifeline;
 use super::{MeshEvent, OpenError};
 
 /// Maximum number and total size of the messages queued for one peer.
@@ -34,7 +35,7 @@ const RESPONSES_MAX: usize = 4;
 const WRITE_BYTES: usize = 64 << 10;
 /// A buffer that has grown beyond this size is freed after the write.
 const BUFFER_BYTES_MAX: usize = 256 << 10;
-/// A stream that accepts no data for this long is considered dead.
+/// A stream on the LAN that accepts no data for this long is considered dead.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(5);
 /// A stream that is not part of a persistent link closes after this long without traffic in either direction.
 const IDLE: Duration = Duration::from_millis(STREAM_IDLE_MS);
@@ -72,6 +73,8 @@ struct LinkState {
     inbound: u32,
     /// Whether the number of inbound streams dropped to zero since the last check.
     inbound_lost: bool,
+    /// Whether a new path has appeared since the last attempt began.
+    hurried: bool,
 }
 
 impl Outbox {
@@ -134,6 +137,11 @@ impl Outbox {
 
     pub(super) fn want(&self, wanted: bool) {
         self.change(|state| state.wanted = wanted);
+    }
+
+    /// Ends the backoff, because a new path has appeared.
+    pub(super) fn hurry(&self) {
+        self.change(|state| state.hurried = true);
     }
 
     /// Records a new inbound stream.
@@ -203,14 +211,17 @@ impl Sender {
             if self.first.is_none() {
                 self.let_the_other_dial().await;
             }
+            if std::mem::take(&mut self.outbox.state.lock().expect("the lock is not poisoned").hurried) {
+                backoff = Backoff::default();
+            }
             let opened = tokio::select! {
                 opened = self.shared.open(self.peer, StreamKind::Link, &[]) => opened,
                 () = self.shared.stop.cancelled() => return,
             };
             match opened {
-                Ok((stream, _)) => {
+                Ok((stream, lifeline)) => {
                     let since = Instant::now();
-                    self.carry(stream).await;
+                    self.carry(stream, &lifeline).await;
                     self.outbound = false;
                     self.report_link().await;
                     if since.elapsed() > LASTING {
@@ -266,7 +277,7 @@ impl Sender {
     }
 
     /// Sends messages until the stream fails or is no longer needed.
-    async fn carry(&mut self, stream: Stream) {
+    async fn carry(&mut self, stream: Stream, lifeline: &Lifeline) {
         let (reader, mut writer) = tokio::io::split(stream.compat());
         let mut responses = FramedRead::with_capacity(reader, codec(), 0);
         let mut buffer = BytesMut::new();
@@ -293,6 +304,7 @@ impl Sender {
                     self.take_response(&bytes).await;
                 }
                 () = self.outbox.wake.notified() => self.report_link().await,
+                () = lifeline.closed.cancelled() => return,
                 () = sleep_until(idle_at), if !self.wanted() => {
                     if self.outbox.close_if_idle() {
                         let _ = timeout(STALL_MAX, writer.shutdown()).await;
@@ -338,7 +350,7 @@ impl Sender {
             count += 1;
             next = if buffer.len() < WRITE_BYTES { self.waiting.try_recv().ok() } else { None };
         }
-        let written = write_all(buffer, to).await;
+        let written = write_all(buffer, to, self.shared.wires.patience(&self.peer, STALL_MAX)).await;
         buffer.clear();
         if buffer.capacity() > BUFFER_BYTES_MAX {
             *buffer = BytesMut::new();
@@ -371,11 +383,11 @@ impl Sender {
         tracing::debug!(peer = %self.peer, %error, dropped, attempts, "cannot open a link stream");
     }
 
-    /// Waits before the next attempt. Returns early if the peer connects first.
+    /// Waits before the next attempt. Returns early if the peer connects first, or a new path appears.
     async fn pause(&self, time: Duration) {
         let over = sleep(time);
         tokio::pin!(over);
-        loop {
+        while !self.outbox.state.lock().expect("the lock is not poisoned").hurried {
             tokio::select! {
                 () = &mut over => return,
                 () = self.shared.stop.cancelled() => return,
@@ -413,15 +425,15 @@ impl Sender {
 }
 
 /// Writes all bytes. The timeout applies to each step, so a slow peer is fine as long as it makes progress.
-async fn write_all(bytes: &[u8], to: &mut WriteHalf<Compat<Stream>>) -> bool {
+async fn write_all(bytes: &[u8], to: &mut WriteHalf<Compat<Stream>>, stall_max: Duration) -> bool {
     let mut rest = bytes;
     while !rest.is_empty() {
-        match timeout(STALL_MAX, to.write(rest)).await {
+        match timeout(stall_max, to.write(rest)).await {
             Ok(Ok(taken)) if taken > 0 => rest = &rest[taken..],
             _ => return false,
         }
     }
-    matches!(timeout(STALL_MAX, to.flush()).await, Ok(Ok(())))
+    matches!(timeout(stall_max, to.flush()).await, Ok(Ok(())))
 }
 
 #[cfg(test)]

@@ -1,60 +1,45 @@
-//! The task that owns the libp2p swarm. It dials, accepts and closes connections.
+//! The task that owns the libp2p swarm. It starts dials, and opens streams on connections and closes them.
 
 use std::collections::{HashMap, VecDeque};
-use std::future::ready;
-use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsFd;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use libp2p::connection_limits::{self, ConnectionLimits};
 use libp2p::core::ConnectedPoint;
-use libp2p::core::upgrade::Version;
-use libp2p::multiaddr::Protocol;
-use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
-use libp2p::swarm::{ConnectionId, DialError, NetworkBehaviour, SwarmEvent};
-use libp2p::{Swarm, SwarmBuilder, Transport, TransportError, identity, noise, tcp, yamux};
-use nix::sys::socket::{setsockopt, sockopt};
-use rialto_node_base::identity::Identity;
+use libp2p::swarm::{ConnectionId, NetworkBehaviour, SwarmEvent};
+use libp2p::{Swarm, Transport};
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::floating::is_floating_label;
 use rialto_protocol::wire::CONNECTION_IDLE_MS;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::access::{PeerAccess, STREAMS_MAX, StreamKind};
-use super::address::{libp2p_peer, multiaddr, peer_of, socket_addr};
+use super::access::{PeerAccess, StreamKind};
+use super::address::{libp2p_peer, peer_of};
 use super::behaviour::{Arrival, OpenRequest, Streams};
-use super::context::{Identify, Open, Shared};
+use super::context::{Command, Shared};
+use super::handshake::{self, Connection, Established};
+use super::socket::Lane;
 use super::stream::PeerStream;
-use super::{MeshError, MeshEvent, OpenError, hello, inbox};
+use super::{MeshEvent, OpenError, dial, forward, hello, inbox};
 
-/// Timeout for establishing a connection.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(4);
-/// The TCP user timeout. Sent data must be acknowledged within this time, which detects a dead link.
-const UNACKNOWLEDGED_MS_MAX: u32 = 5_000;
-/// The TCP keepalive idle time and probe interval.
-const PROBE_S: u32 = 5;
 /// A connection without streams closes after this time.
 const IDLE: Duration = Duration::from_millis(CONNECTION_IDLE_MS);
-/// Time that a non-member gets to open a `hello` stream.
+/// Time that a non-member on the LAN gets to open a `hello` stream.
 const STRANGER_MAX: Duration = Duration::from_secs(2);
 /// A non-member that has opened a `hello` stream gets this many further periods to be admitted.
 const HELLO_EXTENSIONS_MAX: u32 = 8;
 /// Minimum interval between log lines about one non-member, and the number of non-members tracked for that.
 const LOG_AGAIN_AFTER: Duration = Duration::from_secs(600);
 const LOGGED_MAX: usize = 256;
-/// Maximum number of inbound handshakes in progress, and of connections per peer.
-const PENDING_MAX: u32 = 256;
+/// Maximum number of connections per peer.
 const CONNECTIONS_MAX: u32 = 8;
 /// Maximum number of stream requests waiting for one peer's dial.
 const WAITING_MAX: usize = 128;
 /// Timeout for closing all connections at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time that a listener on port 0 waits for the machine's first address.
-const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(NetworkBehaviour)]
 struct Behaviour {
@@ -62,24 +47,40 @@ struct Behaviour {
     streams: Streams,
 }
 
+/// The queues that the task reads.
+pub(super) struct Queues {
+    pub commands: mpsc::Receiver<Command>,
+    pub stalls: mpsc::Receiver<PeerId>,
+    pub established: mpsc::UnboundedReceiver<Connection>,
+}
+
 pub(super) struct Task {
     swarm: Swarm<Behaviour>,
     shared: Arc<Shared>,
-    opens: mpsc::Receiver<Open>,
-    identifies: mpsc::Receiver<Identify>,
+    commands: mpsc::Receiver<Command>,
+    stalls: mpsc::Receiver<PeerId>,
     arrivals: mpsc::Receiver<Arrival>,
-    /// The dials to addresses whose peer is unknown.
-    identifying: HashMap<ConnectionId, oneshot::Sender<Result<PeerId, OpenError>>>,
-    /// Stream requests that are waiting for a dial to succeed.
-    waiting: HashMap<libp2p::PeerId, Vec<OpenRequest>>,
+    dials: JoinSet<((PeerId, Lane), Result<Connection, OpenError>)>,
+    /// It has an entry from the start of a dial until the swarm has the connection.
+    waiting: HashMap<(PeerId, Lane), Waiting>,
     /// Connections of non-members, oldest first.
     strangers: VecDeque<Stranger>,
     /// When each non-member was last logged.
     logged: HashMap<PeerId, Instant>,
 }
 
+/// What waits for a connection.
+#[derive(Default)]
+struct Waiting {
+    dial: Option<AbortHandle>,
+    requests: Vec<OpenRequest>,
+    adoptions: Vec<oneshot::Sender<()>>,
+}
+
 struct Stranger {
     due: Instant,
+    /// On a slow link, the first deadline lasts until then.
+    earliest_close: Instant,
     /// How many times its deadline has been extended.
     extensions: u32,
     id: ConnectionId,
@@ -89,74 +90,16 @@ struct Stranger {
 }
 
 impl Task {
-    /// Creates a listening swarm and returns it with its listen addresses.
-    pub(super) async fn new(
-        shared: Arc<Shared>,
-        identity: &Identity,
-        listen: SocketAddr,
-        opens: mpsc::Receiver<Open>,
-        identifies: mpsc::Receiver<Identify>,
-    ) -> Result<(Self, Vec<SocketAddr>), MeshError> {
-        let failed = |error| MeshError::Listen(listen, error);
-        claim(listen).map_err(failed)?;
+    pub(super) fn new(shared: Arc<Shared>, me: libp2p::PeerId, queues: Queues) -> Self {
+        let Queues { commands, stalls, established } = queues;
         let (arrived, arrivals) = mpsc::channel(1024);
-        let limits = ConnectionLimits::default()
-            .with_max_pending_incoming(Some(PENDING_MAX))
-            .with_max_established_per_peer(Some(CONNECTIONS_MAX));
-        let streams = Streams::new(shared.access.clone(), arrived);
+        let limits = ConnectionLimits::default().with_max_established_per_peer(Some(CONNECTIONS_MAX));
+        let streams = Streams::new(shared.access.clone(), shared.wires.clone(), arrived);
         let behaviour = Behaviour { limits: connection_limits::Behaviour::new(limits), streams };
-        let mut swarm = swarm(identity, behaviour)?;
-        swarm.listen_on(multiaddr(listen)).map_err(|error| failed(io::Error::other(error)))?;
-        let (waiting, strangers, logged) = (HashMap::new(), VecDeque::new(), HashMap::new());
-        let mut task = Self {
-            swarm,
-            shared,
-            opens,
-            identifies,
-            arrivals,
-            identifying: HashMap::new(),
-            waiting,
-            strangers,
-            logged,
-        };
-        let port = match listen.port() {
-            0 => task.assigned_port().await.map_err(failed)?,
-            port => port,
-        };
-        let listening = addresses(SocketAddr::new(listen.ip(), port)).map_err(failed)?;
-        if listening.is_empty() {
-            tracing::warn!(%listen, "this machine has no network address yet; other peers cannot reach it");
-        }
-        if listen.ip() == Ipv6Addr::UNSPECIFIED {
-            // These sockets are IPv6-only, and the host may get an IPv4 address later. If the IPv4 port is taken,
-            // continue with IPv6 only.
-            let everywhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-            if let Err(error) = task.swarm.listen_on(multiaddr(everywhere)) {
-                tracing::debug!(%error, "cannot listen on IPv4; accepting only IPv6 connections");
-            }
-        }
-        Ok((task, listening))
-    }
-
-    /// Returns the port that the kernel has chosen. The swarm reports it only together with an address.
-    async fn assigned_port(&mut self) -> io::Result<u16> {
-        let reported = async {
-            loop {
-                match self.swarm.select_next_some().await {
-                    SwarmEvent::NewListenAddr { address, .. } => {
-                        if let Some(address) = socket_addr(&address) {
-                            return Ok(address.port());
-                        }
-                    }
-                    SwarmEvent::ListenerClosed { reason: Err(error), .. } | SwarmEvent::ListenerError { error, .. } => {
-                        return Err(error);
-                    }
-                    other => self.on_swarm(other),
-                }
-            }
-        };
-        let reported = timeout(ADDRESS_TIMEOUT, reported).await;
-        reported.unwrap_or_else(|_| Err(io::Error::other("this machine has no network address")))
+        let config = libp2p::swarm::Config::with_tokio_executor().with_idle_connection_timeout(IDLE);
+        let swarm = Swarm::new(Established(established).boxed(), behaviour, me, config);
+        let (dials, waiting, strangers, logged) = (JoinSet::new(), HashMap::new(), VecDeque::new(), HashMap::new());
+        Self { swarm, shared, commands, stalls, arrivals, dials, waiting, strangers, logged }
     }
 
     pub(super) async fn run(mut self) {
@@ -166,14 +109,18 @@ impl Task {
             let due = self.strangers.front().map(|stranger| stranger.due);
             tokio::select! {
                 event = self.swarm.select_next_some() => self.on_swarm(event),
-                Some(open) = self.opens.recv() => self.open(open),
-                Some(identify) = self.identifies.recv() => self.identify(identify),
+                Some(command) = self.commands.recv() => self.obey(command),
+                // The new connection replaces the stalled one. A new tunnel process needs that to publish its key.
+                Some(peer) = self.stalls.recv() => self.dial((peer, Lane::Main), shared.addresses(&peer, &[])),
+                // An error means that the dial was cancelled.
+                Some(ended) = self.dials.join_next() => if let Ok(ended) = ended { self.dial_ended(ended) },
                 Some(arrival) = self.arrivals.recv() => self.arrive(arrival),
                 () = shared.expulsion.notified() => self.expel(),
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.check_stranger(),
                 () = halt.cancelled() => break,
             }
         }
+        self.dials.abort_all();
         let peers: Vec<_> = self.swarm.connected_peers().copied().collect();
         for peer in peers {
             // An error only means that the peer has already disconnected.
@@ -192,47 +139,36 @@ impl Task {
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
                 self.established(peer_id, connection_id, &endpoint);
             }
-            SwarmEvent::OutgoingConnectionError { connection_id, peer_id, error } => {
-                match (self.identifying.remove(&connection_id), peer_id) {
-                    (Some(reply), _) => drop(reply.send(Err(OpenError::Unreachable(reason(&error))))),
-                    (None, Some(peer)) => self.dial_failed(peer, &error),
-                    (None, None) => {}
-                }
-            }
-            SwarmEvent::IncomingConnectionError { send_back_addr, error, .. } => {
+            SwarmEvent::IncomingConnectionError { local_addr, send_back_addr, error, peer_id, .. } => {
                 self.shared.counters.handshakes_failed.add(1);
                 if self.shared.log_limits.handshake.allows() {
-                    tracing::info!(address = %send_back_addr, %error, "inbound connection failed the peer handshake");
+                    tracing::info!(address = %send_back_addr, %error, "refused a connection");
+                }
+                if let Some(peer) = peer_id.as_ref().and_then(peer_of).filter(|_| handshake::is_dialled(&local_addr)) {
+                    self.fail((peer, handshake::lane(&local_addr)), &OpenError::Unreachable(error.to_string()));
                 }
             }
-            SwarmEvent::ListenerError { error, .. } => tracing::warn!(%error, "cannot accept a connection"),
-            SwarmEvent::ListenerClosed { reason, .. } => tracing::error!(?reason, "the mesh listener closed"),
             _ => {}
         }
     }
 
     fn established(&mut self, theirs: libp2p::PeerId, id: ConnectionId, endpoint: &ConnectedPoint) {
-        let Some(peer) = peer_of(&theirs) else { return };
-        let is_member = self.shared.access.is_member(&peer);
-        match endpoint {
-            ConnectedPoint::Dialer { address, .. } if is_member => {
-                if let Some(address) = socket_addr(address) {
-                    self.shared.address_cache.lock().expect("the lock is not poisoned").confirm(peer, address);
-                    self.shared.cache_changed.notify_one();
-                }
-            }
-            ConnectedPoint::Listener { send_back_addr, .. } if !is_member => {
-                let (due, address) = (Instant::now() + STRANGER_MAX, send_back_addr.to_string());
-                let peer_access = self.shared.access.peer_access(&peer);
-                self.strangers.push_back(Stranger { due, extensions: 0, id, peer, peer_access, address });
-            }
-            _ => {}
+        let (Some(peer), label) = (peer_of(&theirs), handshake::label(endpoint)) else { return };
+        if !handshake::is_dialled(label) && !self.shared.access.is_member(&peer) {
+            let (now, address) = (Instant::now(), endpoint.get_remote_address().to_string());
+            let (due, earliest_close) = (now + STRANGER_MAX, now + self.shared.wires.patience(&peer, STRANGER_MAX));
+            let peer_access = self.shared.access.peer_access(&peer);
+            self.strangers.push_back(Stranger { due, earliest_close, extensions: 0, id, peer, peer_access, address });
         }
-        if let Some(reply) = self.identifying.remove(&id) {
-            let _ = reply.send(Ok(peer));
+        let lane = handshake::lane(label);
+        let Waiting { dial, requests, adoptions } = self.waiting.remove(&(peer, lane)).unwrap_or_default();
+        // A late success would replace this connection.
+        dial.inspect(AbortHandle::abort);
+        for request in requests {
+            let _ = self.swarm.behaviour_mut().streams.open(&theirs, lane, request);
         }
-        for request in self.waiting.remove(&theirs).unwrap_or_default() {
-            let _ = self.swarm.behaviour_mut().streams.open(&theirs, request);
+        for adoption in adoptions {
+            let _ = adoption.send(());
         }
         let outboxes = self.shared.outboxes.lock().expect("the lock is not poisoned");
         if let Some(outbox) = outboxes.get(&peer) {
@@ -240,56 +176,51 @@ impl Task {
         }
     }
 
-    fn dial_failed(&mut self, theirs: libp2p::PeerId, error: &DialError) {
-        let attempts = if let DialError::Transport(attempts) = error { &attempts[..] } else { &[] };
-        let mistaken = attempts.iter().filter(|(_, error)| cause(error).is::<Mistaken>());
-        let mistaken: Vec<SocketAddr> = mistaken.filter_map(|(address, _)| socket_addr(address)).collect();
-        if let Some(peer) = peer_of(&theirs).filter(|_| !mistaken.is_empty()) {
-            let mut address_cache = self.shared.address_cache.lock().expect("the lock is not poisoned");
-            mistaken.iter().for_each(|at| address_cache.refute(&peer, at));
-            self.shared.cache_changed.notify_one();
-            tracing::debug!(%peer, addresses = ?mistaken, "a different peer responded at these addresses");
-        }
-        let reason = reason(error);
-        let is_other = !mistaken.is_empty() && mistaken.len() == attempts.len();
-        let why = if is_other { OpenError::Mistaken } else { OpenError::Unreachable };
-        for request in self.waiting.remove(&theirs).unwrap_or_default() {
-            let _ = request.reply.send(Err(why(reason.clone())));
+    fn obey(&mut self, command: Command) {
+        match command {
+            Command::Open { peer, lane, addresses, request } => self.open((peer, lane), addresses, request),
+            Command::Adopt { connection, done } => {
+                self.waiting.entry((connection.peer, Lane::Main)).or_default().adoptions.push(done);
+                self.shared.establish(*connection);
+            }
         }
     }
 
-    fn open(&mut self, Open { peer, addresses, request }: Open) {
+    fn open(&mut self, (peer, lane): (PeerId, Lane), addresses: Vec<SocketAddr>, request: OpenRequest) {
         let Some(theirs) = libp2p_peer(&peer).filter(|_| peer != self.shared.me) else {
             let _ = request.reply.send(Err(OpenError::Unreachable("its id is not a valid remote peer's key".into())));
             return;
         };
-        let Err(request) = self.swarm.behaviour_mut().streams.open(&theirs, request) else { return };
-        let waiting = self.waiting.entry(theirs).or_default();
-        if waiting.len() >= WAITING_MAX {
-            let _ = request
-                .reply
-                .send(Err(OpenError::Unreachable("too many streams are already waiting for its connection".into())));
-            return;
-        }
-        waiting.push(request);
-        let opts = DialOpts::peer_id(theirs)
-            .condition(PeerCondition::DisconnectedAndNotDialing)
-            .addresses(addresses.into_iter().map(multiaddr).collect())
-            .allocate_new_port()
-            .build();
-        match self.swarm.dial(opts) {
-            // A dial in progress serves this request too.
-            Ok(()) | Err(DialError::DialPeerConditionFalse(_)) => {}
-            Err(error) => self.dial_failed(theirs, &error),
+        let Err(request) = self.swarm.behaviour_mut().streams.open(&theirs, lane, request) else { return };
+        self.dial((peer, lane), addresses);
+        let requests = &mut self.waiting.entry((peer, lane)).or_default().requests;
+        if requests.len() < WAITING_MAX {
+            requests.push(request);
+        } else {
+            let why = "too many streams are already waiting for its connection";
+            let _ = request.reply.send(Err(OpenError::Unreachable(why.into())));
         }
     }
 
-    fn identify(&mut self, Identify { address, reply }: Identify) {
-        let opts = DialOpts::unknown_peer_id().address(multiaddr(address)).allocate_new_port().build();
-        let id = opts.connection_id();
-        match self.swarm.dial(opts) {
-            Ok(()) => drop(self.identifying.insert(id, reply)),
-            Err(error) => drop(reply.send(Err(OpenError::Unreachable(reason(&error))))),
+    /// Starts a dial, unless one is in progress.
+    fn dial(&mut self, to: (PeerId, Lane), addresses: Vec<SocketAddr>) {
+        let (shared, dials) = (self.shared.clone(), &mut self.dials);
+        self.waiting.entry(to).or_insert_with(|| {
+            let dial = dials.spawn(async move { (to, dial::race(&shared, to, addresses).await) });
+            Waiting { dial: Some(dial), ..Waiting::default() }
+        });
+    }
+
+    fn dial_ended(&mut self, (to, result): ((PeerId, Lane), Result<Connection, OpenError>)) {
+        match result {
+            Ok(connection) => self.shared.establish(connection),
+            Err(error) => self.fail(to, &error),
+        }
+    }
+
+    fn fail(&mut self, to: (PeerId, Lane), error: &OpenError) {
+        for request in self.waiting.remove(&to).unwrap_or_default().requests {
+            let _ = request.reply.send(Err(error.clone()));
         }
     }
 
@@ -297,13 +228,12 @@ impl Task {
         let shared = self.shared.clone();
         match (kind, permit) {
             (StreamKind::Hello, permit) => {
-                let introduce = hello::introduce(shared.clone(), from, stream, permit);
-                self.shared.spawn(async move {
-                    // `None` means shutdown. The joining machine will retry.
-                    let _: Option<()> = shared.stop.run_until_cancelled(introduce).await;
-                });
+                self.shared.spawn_until_stopped(hello::introduce(shared, from, stream, permit, None));
             }
-            (StreamKind::Link, Some(permit)) => self.shared.spawn(inbox::read(shared, from, stream, permit)),
+            (StreamKind::Forward, Some(permit)) => {
+                self.shared.spawn_until_stopped(forward::introduce(shared, from, stream, permit));
+            }
+            (StreamKind::Link, Some(permit)) => self.shared.spawn(inbox::read(shared, from, stream, lifeline, permit)),
             (StreamKind::Api, Some(permit)) => {
                 let event = MeshEvent::ApiStream { from, stream: PeerStream::new(stream, lifeline, permit) };
                 // Spawn a task, because the swarm must not wait for the driver.
@@ -342,7 +272,8 @@ impl Task {
         if peer_access.is_member() {
             return;
         }
-        if peer_access.has_greeted() && stranger.extensions < HELLO_EXTENSIONS_MAX {
+        let is_greeting = peer_access.has_greeted() && stranger.extensions < HELLO_EXTENSIONS_MAX;
+        if is_greeting || Instant::now() < stranger.earliest_close {
             let (due, extensions) = (Instant::now() + STRANGER_MAX, stranger.extensions + 1);
             self.strangers.push_back(Stranger { due, extensions, ..stranger });
             return;
@@ -363,102 +294,4 @@ impl Task {
             }
         }
     }
-}
-
-fn swarm(identity: &Identity, behaviour: Behaviour) -> Result<Swarm<Behaviour>, MeshError> {
-    let keypair =
-        identity::Keypair::ed25519_from_bytes(identity.secret()).expect("any 32 bytes are a valid secret key");
-    let noise = noise::Config::new(&keypair).map_err(|error| MeshError::Transport(error.to_string()))?;
-    let mut streams = yamux::Config::default();
-    streams.set_max_num_streams(STREAMS_MAX);
-    let transport = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
-        .map(|stream, _| {
-            watch(&stream.0);
-            stream
-        })
-        .upgrade(Version::V1Lazy)
-        .authenticate(noise)
-        .multiplex(streams)
-        .timeout(HANDSHAKE_MAX)
-        .and_then(|(peer, connection), end| {
-            // Wrap the error, because outer layers expose only an error's source.
-            ready(is_meant(&end, &peer).then_some((peer, connection)).ok_or(TransportError::Other(Mistaken)))
-        });
-    let builder = SwarmBuilder::with_existing_identity(keypair).with_tokio();
-    let builder = builder.with_other_transport(|_| transport).expect("the transport is already built");
-    let builder = builder.with_behaviour(|_| behaviour).expect("the behaviour is already built");
-    Ok(builder.with_swarm_config(|config| config.with_idle_connection_timeout(IDLE)).build())
-}
-
-/// The peer that responded is not the one that was dialled. This fails only the one attempt. Libp2p itself compares ids
-/// only after the first attempt succeeds, when it has already cancelled the others.
-#[derive(Debug, thiserror::Error)]
-#[error("a different peer responded")]
-struct Mistaken;
-
-/// Whether the remote peer is the one that was dialled. Always true for inbound connections.
-fn is_meant(end: &ConnectedPoint, peer: &libp2p::PeerId) -> bool {
-    let ConnectedPoint::Dialer { address, .. } = end else { return true };
-    !address.iter().any(|part| matches!(part, Protocol::P2p(meant) if meant != *peer))
-}
-
-/// Sets TCP timeouts that detect a dead connection. Heartbeats alone would take hours to fill the socket's buffer and
-/// block a write.
-fn watch(stream: &tokio::net::TcpStream) {
-    let socket = stream.as_fd();
-    let set = || {
-        setsockopt(&socket, sockopt::TcpUserTimeout, &UNACKNOWLEDGED_MS_MAX)?;
-        setsockopt(&socket, sockopt::KeepAlive, &true)?;
-        setsockopt(&socket, sockopt::TcpKeepIdle, &PROBE_S)?;
-        setsockopt(&socket, sockopt::TcpKeepInterval, &PROBE_S)?;
-        setsockopt(&socket, sockopt::TcpKeepCount, &2)
-    };
-    if let Err(error) = set() {
-        tracing::debug!(%error, "cannot set TCP timeouts; using the kernel's defaults");
-    }
-}
-
-/// Checks that the address is free. Libp2p sets `SO_REUSEPORT`, so a second peer on the same port would silently take
-/// half of the connections.
-fn claim(listen: SocketAddr) -> io::Result<()> {
-    std::net::TcpListener::bind(listen).map(drop)
-}
-
-/// Returns the addresses of a listener. A wildcard address expands to one per interface, and there may be none yet.
-fn addresses(listen: SocketAddr) -> io::Result<Vec<SocketAddr>> {
-    if !listen.ip().is_unspecified() {
-        return Ok(vec![listen]);
-    }
-    let addresses = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
-        let address = interface.address.filter(|_| !is_floating_label(&interface.interface_name))?;
-        let v4 = address.as_sockaddr_in().map(|v4| SocketAddr::new(v4.ip().into(), listen.port()));
-        let v6 = address.as_sockaddr_in6().map(|v6| SocketAddr::new(v6.ip().into(), listen.port()));
-        v4.or(v6).filter(|one| one.is_ipv4() == listen.is_ipv4())
-    });
-    Ok(addresses.collect())
-}
-
-/// Formats a dial error on one line.
-fn reason(error: &DialError) -> String {
-    match error {
-        DialError::NoAddresses => "no address is known for it".into(),
-        DialError::LocalPeerId { .. } => "the address is that of this peer".into(),
-        DialError::Transport(attempts) => {
-            let lines = attempts.iter().map(|(address, error)| {
-                let address = socket_addr(address).map_or_else(|| address.to_string(), |a| a.to_string());
-                format!("{address}: {}", cause(error))
-            });
-            lines.collect::<Vec<_>>().join("; ")
-        }
-        other => other.to_string(),
-    }
-}
-
-/// Returns the root cause of a transport error.
-fn cause(error: &TransportError<io::Error>) -> &(dyn std::error::Error + 'static) {
-    let mut cause: &(dyn std::error::Error + 'static) = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
-    }
-    cause
 }
