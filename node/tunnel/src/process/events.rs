@@ -1,0 +1,111 @@
+//! Waits for descriptors, and for changes of the machine's addresses.
+
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+
+use nix::errno::Errno;
+use nix::libc;
+use nix::sys::socket::{AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket};
+use rialto_paths::Micros;
+
+const EVENTS_MAX: usize = 64;
+/// The most notifications that are read at once.
+const NOTIFICATIONS_MAX: usize = 256;
+
+/// A descriptor that is ready.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Device,
+    Udp,
+    Addresses,
+    Control,
+    Daemon,
+    Tcp(u64),
+}
+
+impl Source {
+    const FIXED: [Self; 5] = [Self::Device, Self::Udp, Self::Addresses, Self::Control, Self::Daemon];
+
+    fn token(self) -> u64 {
+        let connection = if let Self::Tcp(connection) = self { connection } else { 0 };
+        connection + Self::FIXED.iter().take_while(|fixed| **fixed != self).count() as u64
+    }
+
+    fn of(token: u64) -> Self {
+        token.checked_sub(Self::FIXED.len() as u64).map_or_else(|| Self::FIXED[token as usize], Self::Tcp)
+    }
+}
+
+/// A level-triggered epoll instance.
+pub(super) struct Poller(OwnedFd);
+
+impl Poller {
+    pub fn new() -> io::Result<Self> {
+        // SAFETY: the call takes an integer, and creates the descriptor.
+        Ok(Self(unsafe { OwnedFd::from_raw_fd(Errno::result(libc::epoll_create1(libc::EPOLL_CLOEXEC))?) }))
+    }
+
+    pub fn add(&self, descriptor: &impl AsRawFd, source: Source) -> io::Result<()> {
+        self.control(libc::EPOLL_CTL_ADD, descriptor, source.token(), libc::EPOLLIN)
+    }
+
+    /// Sets whether room for writing makes the descriptor ready too.
+    pub fn set_writing(&self, descriptor: &impl AsRawFd, source: Source, is_writing: bool) {
+        let events = libc::EPOLLIN | if is_writing { libc::EPOLLOUT } else { 0 };
+        let _ = self.control(libc::EPOLL_CTL_MOD, descriptor, source.token(), events);
+    }
+
+    /// Closing is not enough for a descriptor of which the daemon may still have a copy.
+    pub fn remove(&self, descriptor: &impl AsRawFd) {
+        let _ = self.control(libc::EPOLL_CTL_DEL, descriptor, 0, 0);
+    }
+
+    fn control(&self, operation: i32, descriptor: &impl AsRawFd, token: u64, events: i32) -> io::Result<()> {
+        let mut event = libc::epoll_event { events: events as u32, u64: token };
+        // SAFETY: the event outlives the call.
+        Errno::result(unsafe { libc::epoll_ctl(self.0.as_raw_fd(), operation, descriptor.as_raw_fd(), &mut event) })?;
+        Ok(())
+    }
+
+    pub fn wait(&self, timeout: Micros) -> io::Result<impl Iterator<Item = Source> + use<>> {
+        let mut events = [libc::epoll_event { events: 0, u64: 0 }; EVENTS_MAX];
+        let timeout = i32::try_from(timeout.div_ceil(1_000)).unwrap_or(i32::MAX);
+        // SAFETY: the array has room for the given number of events.
+        let count = unsafe { libc::epoll_wait(self.0.as_raw_fd(), events.as_mut_ptr(), EVENTS_MAX as i32, timeout) };
+        let count = Errno::result(count).or_else(|error| if error == Errno::EINTR { Ok(0) } else { Err(error) })?;
+        Ok(events.into_iter().take(count as usize).map(|event| Source::of(event.u64)))
+    }
+}
+
+/// A subscription to the kernel's notifications about addresses and routes.
+pub(super) struct AddressMonitor(pub OwnedFd);
+
+impl AddressMonitor {
+    pub fn open() -> io::Result<Self> {
+        let socket =
+            socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_NONBLOCK, SockProtocol::NetlinkRoute)?;
+        let groups =
+            libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV6_IFADDR | libc::RTMGRP_IPV4_ROUTE | libc::RTMGRP_IPV6_ROUTE;
+        bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups as u32))?;
+        Ok(Self(socket))
+    }
+
+    /// Whether a global address or the default route has changed. Tasks cause many other notifications.
+    pub fn has_news(&self) -> bool {
+        let mut has_news = false;
+        for _ in 0..NOTIFICATIONS_MAX {
+            // An `nlmsghdr`, and the start of an `ifaddrmsg` or an `rtmsg`. The kernel discards the rest.
+            let mut start = [0; 24];
+            has_news |= match recv(self.0.as_raw_fd(), &mut start, MsgFlags::empty()) {
+                Ok(_) => match u16::from_ne_bytes([start[4], start[5]]) {
+                    libc::RTM_NEWADDR | libc::RTM_DELADDR => start[19] == libc::RT_SCOPE_UNIVERSE,
+                    libc::RTM_NEWROUTE | libc::RTM_DELROUTE => start[17] == 0 && start[20] == libc::RT_TABLE_MAIN,
+                    _ => false,
+                },
+                Err(Errno::ENOBUFS) => true,
+                Err(_) => break,
+            };
+        }
+        has_news
+    }
+}
