@@ -1,6 +1,7 @@
-//! The memory allocator of `rialtod`: mimalloc, except in the process of a volume's copy.
+//! The memory allocator of `rialtod`: mimalloc, except in the processes of a volume's copy and of the tunnel.
 //!
-//! That process locks its memory, and its threads sleep with freed buffers. mimalloc could return neither to the kernel.
+//! A copy locks its memory, and its threads sleep with freed buffers. mimalloc could return neither to the kernel. The
+//! tunnel allocates rarely, so mimalloc would keep the memory of each large table that it has parsed.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,8 +31,8 @@ extern "C" fn avoid_huge_pages() {
 }
 
 extern "C" fn choose_allocator() {
-    let is_copy = std::env::args_os().take(2).eq(["rialtod", "volume"]);
-    USES_C_LIBRARY.store(is_copy, Ordering::Relaxed);
+    let has_role = |role| std::env::args_os().take(2).eq(["rialtod", role]);
+    USES_C_LIBRARY.store(has_role("volume") || has_role("tunnel"), Ordering::Relaxed);
 }
 
 struct Allocator;

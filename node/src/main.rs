@@ -1,6 +1,6 @@
 //! The entry point of `rialtod`. Under the name `rialto` it is the CLI. Otherwise it selects a role: a task's shim, a
-//! container session, a volume's copy, the proxy, a forecast, the generator of the manual page and completions, a stop
-//! request to a running peer, a request to join a cluster, or the peer itself.
+//! container session, a volume's copy, the proxy, the tunnel, a forecast, the generator of the manual page and
+//! completions, a stop request to a running peer, a request to join a cluster, or the peer itself.
 
 mod allocator;
 
@@ -52,10 +52,12 @@ fn main() -> ExitCode {
         rialto_node_block::volume_main(args);
     }
     if role.as_ref().is_some_and(|role| role == "proxy") {
-        // Under systemd it runs beside the shims. If that fails, the peer's unit does not kill it either.
-        let cgroup = format!("{}/proxy", delegation::parent_cgroup());
-        let _ = Hierarchies::find().and_then(|hierarchies| delegation::enter(&hierarchies, &cgroup));
+        run_beside_shims("proxy");
         rialto_node_proxy::proxy_main(args);
+    }
+    if role.as_ref().is_some_and(|role| role == "tunnel") {
+        run_beside_shims("tunnel");
+        rialto_node_tunnel::tunnel_main(args);
     }
     if role.as_ref().is_some_and(|role| role == "foresee") {
         return rialto_node::foresee::main();
@@ -118,6 +120,12 @@ fn main() -> ExitCode {
 fn is_daemon(program: &Path) -> bool {
     let name = program.file_name().unwrap_or_default().to_string_lossy();
     name.contains("rialtod") || name == "rialto-shim" || name == "rialto-enter"
+}
+
+/// Under systemd, moves this process into the unit of the tasks. If that fails, the peer's unit does not kill it either.
+fn run_beside_shims(name: &str) {
+    let cgroup = format!("{}/{name}", delegation::parent_cgroup());
+    let _ = Hierarchies::find().and_then(|hierarchies| delegation::enter(&hierarchies, &cgroup));
 }
 
 /// Adds the directories of `nft` and `iptables` to `PATH`, which lacks them after a plain `su`.
@@ -221,7 +229,7 @@ fn stop_other(data: &Path) -> anyhow::Result<()> {
     println!("no peer is running in {}; nothing to stop", data.display());
     let failed = "cannot stop the tasks that an earlier peer left running";
     if orphans(data).context(failed)?.is_empty() {
-        // The proxy and the copies of block volumes run without tasks too.
+        // The proxy, the tunnel and the copies of block volumes run without tasks too.
         return wait_for(end_orphans(data))?.context(failed);
     }
     if is_unusable {

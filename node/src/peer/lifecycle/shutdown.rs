@@ -86,12 +86,17 @@ async fn rights_returned(handle: &Handle) {
     }
 }
 
-/// Stops the tasks, the copies and the proxy of a data directory that no peer manages. Must be called within a tokio runtime.
+/// Stops the tasks, the copies, the proxy and the tunnel of a data directory that no peer manages. Must be called within a
+/// tokio runtime.
 pub async fn end_orphans(data: &Path) -> io::Result<()> {
     rialto_node_proxy::client::end_orphans(data).await;
     end_orphaned_tasks(data).await?;
     let data = std::path::absolute(data)?;
-    Ok(tokio::task::spawn_blocking(move || rialto_node_block::end_orphans(&data)).await?)
+    let copies = data.clone();
+    tokio::task::spawn_blocking(move || rialto_node_block::end_orphans(&copies)).await?;
+    // The tasks and the copies may talk to other sites until they end.
+    rialto_node_tunnel::client::end_orphans(&data).await;
+    Ok(())
 }
 
 pub async fn end_orphaned_tasks(data: &Path) -> io::Result<()> {
