@@ -65,6 +65,8 @@ pub enum Input {
     CopySupport(Result<(), String>),
     /// The only voter of the lock group, or `None` if the group has several.
     SoleVoter(Option<PeerId>),
+    /// A fact about where this machine is in the network.
+    Place(Box<crate::model::place::PlaceFact>),
     /// Injects a bug for the simulator.
     #[doc(hidden)]
     Inject(CopyBug),

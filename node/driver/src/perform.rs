@@ -1,10 +1,12 @@
 //! Performs the brain's effects in order.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 
-use rialto_protocol::base::ids::{AppId, ClaimId};
+use rialto_protocol::base::ids::{AppId, ClaimId, PeerId};
 use rialto_protocol::ledger::clock_report::clock_report_to_sign;
 use rialto_protocol::model::namespace::qualify;
+use rialto_protocol::model::place::PlaceFact;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Effect, Event, Input, Output};
 
@@ -36,6 +38,7 @@ impl Driver {
                         Output::Copy { volume, order } => self.ports.network.order_copy(volume, *order),
                         Output::Peer { to, message } => self.ports.network.send_newer(to, message),
                         Output::AwaitRequests { claim, ports } => self.await_requests(claim, ports),
+                        Output::Prove { id, peer, address } => self.prove(id, peer, address),
                         // The output may hold a secret, so the log does not show it.
                         _ => tracing::error!("the driver has no port for an output of the brain"),
                     }
@@ -94,6 +97,14 @@ impl Driver {
         }
         self.writer.write_together(jobs);
         result
+    }
+
+    fn prove(&mut self, id: u64, peer: PeerId, address: SocketAddr) {
+        let Some(pending) = self.ports.network.prove(peer, address) else { return };
+        self.awaited.push(Box::pin(async move {
+            let outcome = pending.await.ok()?;
+            Some(Input::Place(Box::new(PlaceFact::Proof { id, outcome })))
+        }));
     }
 
     fn await_requests(&mut self, claim: ClaimId, ports: Vec<u16>) {

@@ -1,5 +1,6 @@
 //! The interfaces through which the driver reaches the network, the executor and the lock group.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rialto_protocol::base::ids::{ClaimId, MoveId, PeerId, VolumeId};
@@ -7,6 +8,7 @@ use rialto_protocol::lease::Need;
 use rialto_protocol::ledger::record::Frame;
 use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::copies::CopyOrder;
+use rialto_protocol::model::place::Proof;
 use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::permits::PermitRequest;
 use rialto_protocol::rights::RightsRequest;
@@ -34,6 +36,10 @@ pub trait Network: Send {
     fn transfer(&self, _id: MoveId, _transfer: Transfer) {}
     /// Replaces the order for this machine's copy of a block volume. Its reports arrive as inputs.
     fn order_copy(&self, _volume: VolumeId, _order: CopyOrder) {}
+    /// Dials a member at exactly this address. Returns the channel for the result, or `None` if it cannot.
+    fn prove(&self, _peer: PeerId, _address: SocketAddr) -> Option<oneshot::Receiver<Proof>> {
+        None
+    }
 }
 
 /// Starts and stops tasks. Calls never block; results arrive as events.

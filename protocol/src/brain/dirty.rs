@@ -68,6 +68,7 @@ impl Dirty {
                 (self.machines_changed, self.subnets, self.links, self.capacity) = (true, true, true, true);
             }
             Applied::Hardware { .. } | Applied::Listeners | Applied::Snapshots => self.machines_changed = true,
+            Applied::Place => self.machines_changed = true,
             Applied::Floating => self.machines_changed = true,
             Applied::Overflow => (self.machines_changed, self.subnets) = (true, true),
             Applied::Admission { is_new, .. } => {

@@ -288,6 +288,10 @@ impl Brain {
                 volumes::publish_snapshots(&mut self.env, volume, &record);
                 Event::Woke
             }
+            Input::Place(fact) => {
+                self.cluster.places.learn(&self.env, *fact);
+                Event::Woke
+            }
             Input::DiskFree(bytes) => {
                 self.agent.free_space_measured(&mut self.env, bytes);
                 Event::Woke
@@ -367,6 +371,7 @@ impl Brain {
             self.env.cx.writer().deadline(),
             Some(self.env.peers.members().next_deadline()),
             Some(self.gossip.deadline()),
+            self.cluster.places.deadline(),
             self.identity.deadline(),
             self.agent.deadline(),
             self.agent.isolation_deadline(),
@@ -389,6 +394,8 @@ impl Brain {
         self.cluster.admissions_tick(&mut self.env);
         self.deliver_changes();
         self.cluster.members_tick(&mut self.env, &mut self.agent);
+        self.deliver_changes();
+        self.cluster.place_tick(&mut self.env, &mut self.agent);
         self.deliver_changes();
         self.env.accounts_tick();
         self.identity.tick(

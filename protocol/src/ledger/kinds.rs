@@ -91,6 +91,7 @@ kinds! {
     pub(crate) FLOATING_ADDRESS = 114, "floating address", is_backed_up;
     pub(crate) FLOATING_REPORT = 115, "floating report", describes_machine;
     pub(crate) ROUTE_SETTINGS = 107, "route settings", is_backed_up;
+    pub(crate) PLACE = 119, "place", describes_machine;
 }
 
 impl Kind {

@@ -19,6 +19,7 @@
 //! - Services that sleep: `sleep`. Other decisions from the requests of routes: [`traffic`].
 //! - Routes through the proxy: [`route`], and the syntax of their parts in `route_names`.
 //! - Addresses that move between machines: [`floating`].
+//! - The network segments of a machine, and which pairs encrypt: [`place`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -59,6 +60,7 @@ pub mod namespace;
 pub mod network;
 pub mod one_off;
 pub mod options;
+pub mod place;
 pub mod placement;
 pub mod policy;
 pub mod pool;

@@ -202,6 +202,7 @@ impl View<'_> {
                 .chain(self.floating_warnings(reach))
                 .chain(self.floods())
                 .chain(self.floor_warning())
+                .chain(self.encryption_warning())
                 .chain(self.subnet_warnings())
                 .chain(self.proxy_warnings())
                 .collect(),

@@ -43,6 +43,12 @@ fn with_changes(mut machine: Machine, changes: BTreeMap<String, Option<String>>)
                 Some(configured) => drop(machine.labels.insert(key, configured)),
                 None => drop(machine.labels.remove(&key)),
             },
+            (None, false) if key == Machine::SITE_LABEL && machine.labels.contains_key(&key) => {
+                return Err(format!(
+                    "the label {key} of {} is derived, or comes from its configuration; set another value instead",
+                    machine.name
+                ));
+            }
             (None, false) if machine.labels.contains_key(&key) => {
                 return Err(format!(
                     "the label {key} comes from the configuration of {}; remove it there and restart rialtod",

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::Cluster;
 use crate::brain::agent::Agent;
 use crate::brain::env::Env;
 use crate::brain::repair::Repaired;
@@ -25,10 +26,12 @@ pub(in crate::brain) fn drain(env: &mut Env, agent: &mut Agent, request: u64, on
 pub(in crate::brain) fn describe(
     env: &mut Env,
     agent: &mut Agent,
+    cluster: &mut Cluster,
     repaired: &Repaired,
     request: u64,
-    description: Description,
+    mut description: Description,
 ) -> Result<(), RequestError> {
+    cluster.places.label(&mut description.labels);
     agent.set_task_range(description.network);
     env.dirty.mark_subnets();
     if let Some(before) = env.own_machine().filter(|before| before.name != description.name) {

@@ -27,15 +27,17 @@ pub(super) struct Links {
 }
 
 impl Cluster {
-    /// Sends the mesh the desired persistent connections. In addition to membership's choice, they include a few
-    /// admitted peers without a machine record, because that gives a joining machine its first link.
-    fn publish_links(&mut self, Env { cx, state, dirty, .. }: &mut Env) {
+    /// Sends the mesh the desired persistent connections. In addition to membership's choice, they include the
+    /// relays, and a few admitted peers without a machine record, because that gives a joining machine its first link.
+    pub(super) fn publish_links(&mut self, Env { cx, state, dirty, .. }: &mut Env) {
         if !dirty.take_links() && self.links.published.is_some() {
             return;
         }
         let unread = |peer: &PeerId| *peer != cx.me() && !self.links.wanted.contains(peer);
         let strangers = state.index().strangers.iter().copied().filter(unread).take(UNKNOWN_PEERS_MAX);
-        let peers: Vec<_> = self.links.wanted.iter().copied().chain(strangers).collect();
+        let mut peers: Vec<_> = self.links.wanted.iter().copied().chain(strangers).collect();
+        let relays: Vec<_> = self.places.links().iter().copied().filter(|relay| !peers.contains(relay)).collect();
+        peers.extend(relays);
         let peers: Vec<(PeerId, Vec<String>)> = peers.into_iter().map(|peer| (peer, state.addresses(&peer))).collect();
         if self.links.published.as_ref() != Some(&peers) {
             self.links.published = Some(peers.clone());
@@ -66,6 +68,7 @@ impl Cluster {
                 Action::Withdraw { subject } => env.cx.write(Kind::VERDICT, &subject.hex(), None, Urgency::Ordinary),
                 Action::Slept => {
                     env.peers.woke(env.cx.now());
+                    self.places.woke();
                     env.signal(Signal::Slept);
                 }
                 Action::Held(_) => env.assignment.members_changed(),
@@ -74,7 +77,10 @@ impl Cluster {
                     self.links.wanted = peers;
                     env.dirty.mark_links();
                 }
-                Action::Changed { peer, state } => member_changed(env, peer, state),
+                Action::Changed { peer, state } => {
+                    self.places.review_soon();
+                    member_changed(env, peer, state);
+                }
                 Action::Remember(bytes) => {
                     let local = Local { key: REMEMBERED.into(), value: Some(bytes) };
                     env.cx.write_local(local, Urgency::Ordinary);

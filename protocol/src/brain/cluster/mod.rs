@@ -5,6 +5,7 @@
 //! - `expired`: which records about expired tokens and invitations are deleted.
 //! - `machine_record`: this machine's own record, and the requests that change it.
 //! - `machine_labels`: the labels that users set on this machine while it runs.
+//! - `place`: this machine's segments, site and relays.
 //! - `removal`: permanent removal of a machine.
 //! - `revocation`: revokes invitations, and undoes the admissions that were made without knowledge of that.
 //! - `shutdown`: graceful shutdown, and the wait for other machines after a restart.
@@ -16,6 +17,7 @@ mod expired;
 mod machine_labels;
 mod machine_record;
 mod members;
+mod place;
 mod removal;
 mod revocation;
 mod shutdown;
@@ -24,6 +26,7 @@ mod tokens;
 
 use self::admission::Admissions;
 use self::members::Links;
+use self::place::Places;
 use crate::brain::state::Applied;
 pub(super) use machine_labels::label_machine;
 pub(super) use machine_record::{announce_restart, describe, drain};
@@ -39,6 +42,7 @@ pub(super) use tokens::{create_token, revoke_token};
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
     links: Links,
+    pub(super) places: Places,
     /// The incarnation number that refutes a suspicion. It is applied once the executor has reported this machine's
     /// tasks.
     refuting: Option<u64>,
@@ -52,6 +56,9 @@ impl Cluster {
     pub(super) fn observe(&mut self, applied: &Applied) {
         if let Applied::TokenRevocationLost { id, expires } = applied {
             self.lost_revocations.insert(*id, *expires);
+        }
+        if matches!(applied, Applied::Place | Applied::Machine { .. } | Applied::Departure { .. }) {
+            self.places.review_soon();
         }
     }
 }

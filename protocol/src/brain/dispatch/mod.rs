@@ -26,6 +26,7 @@ impl Brain {
             Event::Link { peer, up } => {
                 self.env.peers.link_changed(self.env.cx.now(), &peer, up);
                 self.identity.link_changed(&peer, up);
+                self.cluster.places.link_changed(peer, up);
                 self.gossip.linked(&mut self.env, peer, up);
             }
             Event::Received { from, message, verified } => self.received(from, message, verified),

@@ -99,7 +99,9 @@ impl Brain {
             Request::Seal(seal) => resources::seal_put(env, id, seal),
             Request::Identify(host) => self.identity.identify(env, id, host),
             Request::ConfirmHardware => self.identity.confirm_hardware(env, &mut self.agent, id),
-            Request::Describe(description) => cluster::describe(env, &mut self.agent, &self.repaired, id, description),
+            Request::Describe(description) => {
+                cluster::describe(env, &mut self.agent, &mut self.cluster, &self.repaired, id, description)
+            }
             Request::SetOverflow(setting) => self.resources.set_overflow(env, id, setting),
             Request::SetListeners(listeners) => resources::set_listeners(env, id, listeners),
             Request::AdvertiseTls(listener) => cluster::advertise_tls(env, id, listener),

@@ -22,6 +22,8 @@ pub(in crate::brain) enum Applied {
     },
     /// The addresses and ports of a machine.
     Listeners,
+    /// Where a machine is in the network.
+    Place,
     /// A machine's overflow range.
     Overflow,
     /// `observer` suspects an incarnation of `subject`.

@@ -89,6 +89,7 @@ impl State {
             Kind::MACHINE => self.read_machine(cx, owner, value),
             Kind::HARDWARE => Some(Applied::Hardware { owner }),
             Kind::LISTENERS => self.read_listeners(cx, owner, bytes),
+            Kind::PLACE => self.read_place(cx, owner, bytes),
             Kind::OVERFLOW => self.read_overflow(cx, owner, bytes),
             Kind::CLAIM => self.read_claim(cx, owner, id, value),
             Kind::BUNDLE => self.read_bundle(cx, owner, id, bytes),

@@ -12,6 +12,7 @@ use crate::effect::BadInput;
 use crate::ledger::index::{Admission, DecodedValue, Departure, Image};
 use crate::ledger::record::{Kind, Record};
 use crate::model::listeners::Listeners;
+use crate::model::place::Place;
 
 impl State {
     pub(super) fn read_machine(&mut self, cx: &mut Context, owner: PeerId, value: Value<'_>) -> Option<Applied> {
@@ -32,6 +33,14 @@ impl State {
             None => all.remove(&owner),
         };
         Some(Applied::Listeners)
+    }
+
+    pub(super) fn read_place(&mut self, cx: &mut Context, owner: PeerId, value: Option<&[u8]>) -> Option<Applied> {
+        match checked(cx, owner, value, |_: &Place| true)? {
+            Some(place) => drop(self.index.places.insert(owner, Arc::new(place.bounded()))),
+            None => drop(self.index.places.remove(&owner)),
+        }
+        Some(Applied::Place)
     }
 
     pub(super) fn read_overflow(&mut self, cx: &mut Context, owner: PeerId, value: Option<&[u8]>) -> Option<Applied> {

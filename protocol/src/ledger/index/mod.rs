@@ -16,6 +16,7 @@ pub(crate) mod floating;
 pub(crate) mod images;
 pub(crate) mod invitations;
 pub(crate) mod namespaces;
+pub(crate) mod places;
 mod proxies;
 mod queues;
 pub mod secrets;
@@ -266,6 +267,8 @@ pub struct LedgerIndex {
     pub admissions: Arc<BTreeMap<PeerId, (PeerId, Admission)>>,
     /// The addresses and ports of each machine.
     pub(crate) listeners: Arc<BTreeMap<PeerId, crate::model::listeners::Listeners>>,
+    /// Where each machine is in the network.
+    pub(crate) places: Table<PeerId, Arc<crate::model::place::Place>>,
     /// Invitations, their revocations, and the admission cutoffs of departed peers.
     pub(crate) invitations: Arc<Invitations>,
     /// Users' tokens and their revocations.
@@ -309,6 +312,7 @@ impl LedgerIndex {
     /// Shares the memory of the entries that are equal in both indexes.
     pub fn share(&mut self, other: &Self) {
         self.machines.share(&other.machines);
+        self.places.share(&other.places);
         self.claims.share(&other.claims);
         self.ended_runs.earlier.share(&other.ended_runs.earlier);
         self.tasks.share(&other.tasks);

@@ -1,0 +1,190 @@
+//! Keeps this machine's `place` record and its label `site` up to date.
+//!
+//! - `segments`: proves which members share a network segment with this machine.
+//! - `site`: derives the site of a new machine from its neighbours.
+//! - `relays`: finds out which members are reachable, and keeps links to them.
+//!
+//! Nothing here runs before the driver has sent [`PlaceFact::Configured`].
+
+mod relays;
+mod segments;
+mod site;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use self::relays::Relays;
+use self::segments::Segments;
+use super::Cluster;
+use crate::base::codec::encode;
+use crate::base::ids::PeerId;
+use crate::brain::agent::Agent;
+use crate::brain::context::Urgency;
+use crate::brain::env::Env;
+use crate::effect::Output;
+use crate::ledger::record::Kind;
+use crate::membership::State;
+use crate::model::Machine;
+use crate::model::place::{ENCRYPT_ALWAYS, PairMode, Place, PlaceFact};
+use crate::wire::PROTOCOL_POOL;
+
+/// A review reads every member's record. This many members add one ms to the pause between two reviews.
+const MEMBERS_PER_MS: u64 = 10;
+
+/// What this machine knows about its place besides the record.
+#[derive(Debug, Default)]
+pub(in crate::brain) struct Places {
+    /// The record as the next review writes it. `None` until the driver has configured it.
+    own: Option<Place>,
+    /// Whether the machine's configuration has the label `site`. `None` until the machine is described.
+    has_label: Option<bool>,
+    contacts: Contacts,
+    segments: Segments,
+    relays: Relays,
+    /// The monotonic time of the next review, in ms.
+    due_ms: Option<u64>,
+    /// No review starts before this monotonic time, in ms.
+    paused_until_ms: u64,
+}
+
+/// This machine's connections with other members.
+#[derive(Debug, Default)]
+struct Contacts {
+    linked: BTreeSet<PeerId>,
+    /// The members that have dialled this machine's port, with their source addresses.
+    callers: BTreeMap<PeerId, IpAddr>,
+    /// The id of the latest [`Output::Prove`].
+    last_proof: u64,
+}
+
+impl Contacts {
+    /// Has the driver dial a member at one address. Returns the id of the response.
+    fn prove(&mut self, env: &mut Env, peer: PeerId, address: SocketAddr) -> u64 {
+        self.last_proof += 1;
+        env.cx.emit(Output::Prove { id: self.last_proof, peer, address });
+        self.last_proof
+    }
+}
+
+impl Places {
+    pub fn learn(&mut self, env: &Env, fact: PlaceFact) {
+        match fact {
+            PlaceFact::Configured { settings, segments, loopback } => {
+                self.own.get_or_insert_with(|| first_place(env)).settings = settings;
+                self.segments.configure(segments, loopback);
+            }
+            PlaceFact::Tunnel(tunnel) => self.own.iter_mut().for_each(|own| own.tunnel.clone_from(&tunnel)),
+            PlaceFact::Called(callers) => self.contacts.callers = callers,
+            PlaceFact::Proof { id, outcome } => {
+                self.segments.proved(id, outcome);
+                self.relays.dialled(id);
+            }
+        }
+        self.review_soon();
+    }
+
+    pub fn link_changed(&mut self, peer: PeerId, up: bool) {
+        if up {
+            self.contacts.linked.insert(peer);
+        } else {
+            self.contacts.linked.remove(&peer);
+        }
+        self.review_soon();
+    }
+
+    /// The machine was suspended, and may have been carried to another network with the same prefix.
+    pub(super) fn woke(&mut self) {
+        self.segments.verify_again();
+        self.review_soon();
+    }
+
+    pub(super) fn review_soon(&mut self) {
+        self.due_ms = self.own.is_some().then_some(0);
+    }
+
+    /// Gives a description the label `site`, unless it has one.
+    pub(super) fn label(&mut self, labels: &mut BTreeMap<String, String>) {
+        self.has_label = Some(labels.contains_key(Machine::SITE_LABEL));
+        if let Some(site) = self.own.as_ref().and_then(site::label_of) {
+            labels.entry(Machine::SITE_LABEL.into()).or_insert(site);
+        }
+    }
+
+    /// The relays to keep persistent links with.
+    pub(super) fn links(&self) -> &[PeerId] {
+        self.relays.links()
+    }
+
+    pub fn deadline(&self) -> Option<u64> {
+        self.due_ms.map(|due_ms| due_ms.max(self.paused_until_ms))
+    }
+}
+
+impl Cluster {
+    /// Reviews the record if something has changed or an attempt is due.
+    pub(in crate::brain) fn place_tick(&mut self, env: &mut Env, agent: &mut Agent) {
+        let (me, now_ms) = (env.cx.me(), env.cx.now().ms);
+        if self.places.deadline().is_none_or(|due_ms| now_ms < due_ms) {
+            return;
+        }
+        let catch_up_ms = self.catch_up_ms(env, now_ms);
+        let Places { own: Some(own), has_label, contacts, segments, relays, .. } = &mut self.places else { return };
+        let index = env.state.index();
+        let needs_tunnel = index.needs_tunnel(me, |peer| env.peers.members().state(peer) <= State::Suspect);
+        let proof_ms = segments.review(env, own, contacts, needs_tunnel);
+        let relay_ms = relays.review(env, own, contacts, needs_tunnel);
+        *own = std::mem::take(own).bounded();
+        // The label comes first. Otherwise a neighbour could see a shared segment with another site, and start a tunnel.
+        if *has_label == Some(false) {
+            site::write_label(env, agent, own);
+        }
+        if env.state.index().places.get(&me).map(AsRef::as_ref) != Some(&*own) {
+            env.write_and_apply(Kind::PLACE, "", Some(encode(own)), Urgency::Now);
+        }
+        // A peer that has just started may not know all older members yet.
+        let feature = feature_in_use(env, own);
+        if let Some(feature) =
+            feature.filter(|feature| catch_up_ms == 0 && env.check_protocol(PROTOCOL_POOL, feature).is_ok())
+        {
+            env.raise_floor(PROTOCOL_POOL, feature);
+        }
+        let floor_ms = (feature.is_some() && catch_up_ms > 0).then_some(now_ms + catch_up_ms);
+        self.places.due_ms = [proof_ms, relay_ms, floor_ms].into_iter().flatten().min();
+        self.places.paused_until_ms = now_ms + env.state.index().machines.len() as u64 / MEMBERS_PER_MS;
+        self.publish_links(env);
+    }
+}
+
+/// The record of the previous run, or else a new one. It must be called before this run describes the machine.
+fn first_place(env: &Env) -> Place {
+    let (index, me) = (env.state.index(), env.cx.me());
+    if let Some(held) = index.places.get(&me) {
+        return Place::clone(held);
+    }
+    let is_upgraded = index.machines.contains_key(&me);
+    let has_default_site = is_upgraded || env.cx.config().founding.is_some();
+    Place { is_upgraded, site: has_default_site.then(|| Machine::DEFAULT_SITE.into()), ..Place::default() }
+}
+
+/// The feature of this machine that must keep older peers from joining, unless they are kept out already.
+fn feature_in_use(env: &Env, own: &Place) -> Option<&'static str> {
+    if own.site.is_none() || env.state.floor().is_some_and(|floor| floor.protocol >= PROTOCOL_POOL) {
+        return None;
+    }
+    if own.settings.encrypts_always {
+        return Some(ENCRYPT_ALWAYS);
+    }
+    let (index, me) = (env.state.index(), env.cx.me());
+    let is_encrypted = |(peer, _): (&PeerId, _)| index.pair_mode(&me, peer) == PairMode::Encrypted;
+    (own.tunnel.is_some() && index.others(me).any(is_encrypted)).then_some("encryption between sites")
+}
+
+/// Orders the members by the time of their admission.
+fn seniority(env: &Env, peer: &PeerId) -> (u64, PeerId) {
+    (env.state.index().admissions.get(peer).map_or(u64::MAX, |(_, admission)| admission.at), *peer)
+}
+
+/// The wait after this many attempts, in ms: half a second, and then four times longer each time, up to ten minutes.
+fn backoff_ms(attempts: u32) -> u64 {
+    (500_u64 << (2 * attempts.saturating_sub(1).min(8))).min(600_000)
+}

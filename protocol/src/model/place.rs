@@ -1,0 +1,250 @@
+//! Where a machine is in the network, and which pairs of machines therefore encrypt their traffic.
+//!
+//! Two homes can use the same prefix, so a prefix does not identify a network segment. Machines that have reached each
+//! other within a prefix share a segment id instead.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+use super::Machine;
+use crate::base::ids::PeerId;
+
+/// The name of the feature in messages about older peers.
+pub const ENCRYPT_ALWAYS: &str = "--encrypt always";
+/// The maximum number of segments of one machine.
+pub(crate) const SEGMENTS_MAX: usize = 8;
+/// The maximum length of [`Segment::foreign`]. A full list stands for all other ids.
+pub(crate) const FOREIGN_MAX: usize = 16;
+/// The maximum number of observed addresses, and of relays.
+const TUNNEL_ENTRIES_MAX: usize = 4;
+
+/// The value of a `place` record. Every machine of protocol 4 writes one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Place {
+    /// Whether the machine was a member before it supported the tunnel.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_upgraded: bool,
+    /// The site of the machine unless it has the label. `None` while a new machine looks for its neighbours.
+    pub site: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub settings: PlaceSettings,
+    /// The segments with an advertised address come first.
+    pub segments: Vec<Segment>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub reach: Reach,
+    /// Present while the machine has a tunnel.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tunnel: Option<TunnelRecord>,
+}
+
+/// The flags `--site`, `--encrypt` and `--relay`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PlaceSettings {
+    pub site: Option<String>,
+    pub encrypts_always: bool,
+    pub never_relays: bool,
+}
+
+/// One network segment of a machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Segment {
+    /// Where the machine's mesh listens on this segment.
+    pub address: SocketAddr,
+    /// The length of the prefix.
+    pub bits: u8,
+    /// `None` until the machine has looked for the other members on this prefix. A later id is larger.
+    pub id: Option<u64>,
+    /// The ids on this prefix whose holders did not answer here.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub foreign: Vec<u64>,
+}
+
+/// From where other machines have dialled a machine's port directly.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Reach {
+    /// From its own segments at most.
+    #[default]
+    Local,
+    /// From a private address on another segment.
+    Private,
+    Public,
+}
+
+/// What other machines need in order to reach a machine's tunnel.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TunnelRecord {
+    /// The public half of its X25519 key.
+    pub key: [u8; 32],
+    /// The addresses at which its relays see it.
+    pub observed: Vec<SocketAddr>,
+    pub relays: Vec<PeerId>,
+}
+
+/// What the daemon tells the brain in [`crate::Input::Place`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum PlaceFact {
+    /// The settings and the segments, without ids. The brain writes no `place` record before it has them.
+    /// `loopback` is the mesh's port if it listens on all addresses.
+    Configured { settings: PlaceSettings, segments: Vec<Segment>, loopback: Option<u16> },
+    /// The tunnel has changed, or `None` if it has stopped. After a restart, the record stays as it is until this comes.
+    Tunnel(Option<TunnelRecord>),
+    /// All members that have dialled this machine's port directly, with their source addresses.
+    Called(BTreeMap<PeerId, IpAddr>),
+    /// The response to [`crate::Output::Prove`].
+    Proof { id: u64, outcome: Proof },
+}
+
+/// Whether a member has completed an authenticated handshake at an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Proof {
+    Answered,
+    /// Nothing is there, or another machine.
+    Absent,
+    /// Something accepted the connection and stayed silent.
+    Unsure,
+}
+
+/// How two machines exchange packets. Both derive the same mode from their records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PairMode {
+    /// By a direct route or through VXLAN.
+    Plain,
+    /// A record or a proof is missing. An existing route stays, also one into the tunnel, and none is added.
+    Undecided,
+    /// Both were upgraded. Their earlier path stays until the tunnel has carried probes both ways.
+    Switching,
+    /// Through the tunnel, or not at all.
+    Encrypted,
+}
+
+impl PairMode {
+    /// Whether the pair needs the tunnel.
+    pub fn uses_tunnel(self) -> bool {
+        matches!(self, Self::Switching | Self::Encrypted)
+    }
+
+    /// The mode of two machines, each with its `place` record.
+    pub(crate) fn of((one, here): (&Machine, Option<&Place>), (other, there): (&Machine, Option<&Place>)) -> Self {
+        if here.iter().chain(&there).any(|place| place.settings.encrypts_always) {
+            return Self::Encrypted;
+        }
+        let (Some(here), Some(there)) = (here, there) else { return Self::Undecided };
+        let is_same_site = one.site() == other.site();
+        let is_named = |place: &Place| place.settings.site.as_deref() == Some(one.site());
+        let is_shared = here.private_overlaps(there).any(|(own, theirs)| own.shares_id(theirs));
+        if is_same_site && (is_shared || is_named(here) && is_named(there)) {
+            Self::Plain
+        } else if !is_shared && here.private_overlaps(there).any(|(own, theirs)| !own.is_foreign_to(theirs)) {
+            // This precedes the comparison of sites, because a proof can change the site of a new machine.
+            Self::Undecided
+        } else if here.is_upgraded && there.is_upgraded {
+            Self::Switching
+        } else {
+            Self::Encrypted
+        }
+    }
+}
+
+impl Place {
+    /// Whether the machine forwards between other members.
+    pub fn is_relay(&self) -> bool {
+        self.reach != Reach::Local && !self.settings.never_relays
+    }
+
+    /// The segments of `other` on which this machine is too.
+    pub(crate) fn shared<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Segment> {
+        let is_shared =
+            move |theirs: &&Segment| self.segments.iter().any(|own| own.overlaps(theirs) && own.shares_id(theirs));
+        other.segments.iter().filter(is_shared)
+    }
+
+    /// The pairs of private segments, one of each machine, that may be the same.
+    fn private_overlaps<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a Segment, &'a Segment)> {
+        let pairs = self.segments.iter().flat_map(move |own| other.segments.iter().map(move |theirs| (own, theirs)));
+        pairs.filter(|(own, theirs)| own.overlaps(theirs) && own.is_private() && theirs.is_private())
+    }
+
+    /// Truncates each list to its maximum length.
+    pub(crate) fn bounded(mut self) -> Self {
+        self.segments.truncate(SEGMENTS_MAX);
+        self.segments.iter_mut().for_each(|segment| segment.foreign.truncate(FOREIGN_MAX));
+        if let Some(tunnel) = &mut self.tunnel {
+            tunnel.observed.truncate(TUNNEL_ENTRIES_MAX);
+            tunnel.relays.truncate(TUNNEL_ENTRIES_MAX);
+        }
+        self
+    }
+}
+
+impl Segment {
+    pub fn new(address: SocketAddr, bits: u8) -> Self {
+        Self { address, bits, id: None, foreign: Vec::new() }
+    }
+
+    /// Whether the address lies within the prefix. The loopback addresses of both IP versions form one segment.
+    pub fn contains(&self, other: IpAddr) -> bool {
+        let (own, other, width) = match (self.address.ip(), other) {
+            (own, other) if own.is_loopback() || other.is_loopback() => {
+                return own.is_loopback() && other.is_loopback();
+            }
+            (IpAddr::V4(own), IpAddr::V4(other)) => (u128::from(own.to_bits()), u128::from(other.to_bits()), 32_u32),
+            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits(), other.to_bits(), 128),
+            _ => return false,
+        };
+        (own ^ other).checked_shr(width.saturating_sub(self.bits.into())).unwrap_or(0) == 0
+    }
+
+    /// Whether each prefix contains the other's address. The lengths may differ.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.contains(other.address.ip()) && other.contains(self.address.ip())
+    }
+
+    pub fn is_private(&self) -> bool {
+        is_private(self.address.ip())
+    }
+
+    fn shares_id(&self, other: &Self) -> bool {
+        self.id.is_some() && self.id == other.id
+    }
+
+    /// Whether the holders of an id are known to be elsewhere.
+    pub(crate) fn excludes(&self, id: u64) -> bool {
+        self.foreign.len() >= FOREIGN_MAX || self.foreign.contains(&id)
+    }
+
+    fn is_foreign_to(&self, other: &Self) -> bool {
+        other.id.is_some_and(|id| self.excludes(id)) || self.id.is_some_and(|id| other.excludes(id))
+    }
+}
+
+impl TunnelRecord {
+    pub fn new(key: [u8; 32], observed: Vec<SocketAddr>, relays: Vec<PeerId>) -> Self {
+        Self { key, observed, relays }
+    }
+}
+
+/// Whether an address belongs to a network of its owner. The range of carrier-grade NAT does not: strangers share it.
+pub fn is_private(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(ip) => ip.is_private() || ip.is_loopback() || ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local(),
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

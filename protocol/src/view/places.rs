@@ -1,0 +1,120 @@
+//! Which pairs of machines encrypt their traffic, and what the tunnel needs to know about the members.
+//!
+//! Every change to these results is reported as a change of the machines.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use super::View;
+use crate::base::ids::PeerId;
+use crate::membership::State;
+use crate::model::Subnet;
+use crate::model::place::{ENCRYPT_ALWAYS, PairMode, Place, Reach, TunnelRecord};
+use crate::wire::PROTOCOL_POOL;
+
+/// Another member, as the other end of a path from this machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pair {
+    pub peer: PeerId,
+    pub name: String,
+    pub mode: PairMode,
+    /// Whether its peer is too old for the tunnel. The pair is then plain, or has no path under `--encrypt always`.
+    pub is_older: bool,
+    pub is_down: bool,
+    /// Its task subnet, if it owns one.
+    pub subnet: Option<Subnet>,
+    /// Its advertised addresses, and then its other local ones. They have the port of the mesh and the tunnel.
+    pub addresses: Vec<SocketAddr>,
+    /// Its addresses on the segments that it has proved to share with this machine, advertised ones first. A plain pair
+    /// without any is in a named site or has an older peer. Otherwise plain traffic must use one of these.
+    pub neighbour_at: Vec<IpAddr>,
+    pub tunnel: Option<TunnelRecord>,
+    pub reach: Reach,
+    /// Whether it is reachable and willing to relay.
+    pub is_relay: bool,
+}
+
+impl<'a> View<'a> {
+    /// The mode of any two machines. The order does not matter.
+    pub fn pair_mode(&self, one: &PeerId, other: &PeerId) -> PairMode {
+        self.brain.index().pair_mode(one, other)
+    }
+
+    /// The record of a machine of protocol 4.
+    pub fn place(&self, peer: &PeerId) -> Option<&'a Place> {
+        self.brain.index().place(peer)
+    }
+
+    /// All other members, sorted by id. It includes those that are down, and excludes those that were removed.
+    pub fn pairs(&self) -> Vec<Pair> {
+        let (index, me) = (self.brain.index(), self.brain.me());
+        let pairs = index.others(me).map(|(peer, machine)| {
+            let place = index.place(peer);
+            let shared = index.place(&me).zip(place).into_iter().flat_map(|(own, theirs)| own.shared(theirs));
+            Pair {
+                peer: *peer,
+                name: machine.name.clone(),
+                mode: index.pair_mode(&me, peer),
+                is_older: machine.protocol < PROTOCOL_POOL,
+                is_down: self.brain.members().state(peer) > State::Suspect,
+                subnet: self.owned_subnet(peer),
+                addresses: self.endpoints_of(peer),
+                neighbour_at: shared.map(|segment| segment.address.ip()).collect(),
+                tunnel: place.and_then(|place| place.tunnel.clone()),
+                reach: place.map(|place| place.reach).unwrap_or_default(),
+                is_relay: place.is_some_and(Place::is_relay),
+            }
+        });
+        pairs.collect()
+    }
+
+    /// A machine's advertised addresses, and then its other local ones.
+    pub fn endpoints_of(&self, peer: &PeerId) -> Vec<SocketAddr> {
+        let advertised = self.brain.index().machines.get(peer).into_iter().flat_map(|machine| &machine.addresses);
+        let mut addresses: Vec<SocketAddr> = advertised.filter_map(|address| address.parse().ok()).collect();
+        for segment in self.place(peer).into_iter().flat_map(|place| &place.segments) {
+            if !addresses.contains(&segment.address) && !segment.address.ip().is_loopback() {
+                addresses.push(segment.address);
+            }
+        }
+        addresses
+    }
+
+    /// Whether this machine must start the tunnel. A running one should also stay while a pair is undecided.
+    pub fn needs_tunnel(&self) -> bool {
+        self.brain.index().needs_tunnel(self.brain.me(), |peer| self.brain.members().state(peer) <= State::Suspect)
+    }
+
+    /// The address that leads to a member through the tunnel, if the pair is encrypted or switching.
+    pub fn gateway_of(&self, peer: &PeerId) -> Option<Ipv4Addr> {
+        let me = self.brain.me();
+        let is_tunnelled = *peer != me && self.pair_mode(&me, peer).uses_tunnel();
+        self.owned_subnet(peer).filter(|_| is_tunnelled).map(|subnet| subnet.gateway())
+    }
+
+    /// The members that are reachable and willing to relay, public ones first. It includes this machine, and those
+    /// that are down.
+    pub fn relay_candidates(&self) -> Vec<PeerId> {
+        self.brain.index().relay_candidates(self.brain.me())
+    }
+
+    /// Why a feature of the tunnel is unavailable, if any member is too old for it.
+    pub fn tunnel_refusal(&self, feature: &str) -> Option<String> {
+        self.brain.state().older_members_refusal(PROTOCOL_POOL, feature)
+    }
+
+    /// A warning about the machines that insist on encryption while older peers remain.
+    pub(super) fn encryption_warning(&self) -> Option<String> {
+        let insists = |peer: &&PeerId| self.place(peer).is_some_and(|place| place.settings.encrypts_always);
+        let members = self.brain.index().places.keys().filter(|peer| !self.has_departed(peer));
+        let insisting: Vec<PeerId> = members.filter(insists).copied().collect();
+        insisting.first()?;
+        let (refusal, names) = (self.tunnel_refusal(ENCRYPT_ALWAYS)?, self.brain.state().machine_names(&insisting));
+        Some(format!("the tasks on {names} cannot reach those of older peers: {refusal}"))
+    }
+
+    fn owned_subnet(&self, peer: &PeerId) -> Option<Subnet> {
+        let index = self.brain.index();
+        index.machines.get(peer)?.network?.subnet.filter(|subnet| index.owner_of(*subnet) == Some(*peer))
+    }
+}
