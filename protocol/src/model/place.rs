@@ -172,6 +172,15 @@ impl Place {
         other.segments.iter().filter(is_shared)
     }
 
+    /// The segments of `other` that have the prefix of one of this machine's, and are known to be elsewhere.
+    pub(crate) fn elsewhere<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Segment> {
+        other.segments.iter().filter(move |theirs| {
+            let overlapping = || self.segments.iter().filter(|own| own.overlaps(theirs));
+            overlapping().next().is_some()
+                && overlapping().all(|own| !own.shares_id(theirs) && own.is_foreign_to(theirs))
+        })
+    }
+
     /// The pairs of private segments, one of each machine, that may be the same.
     fn private_overlaps<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a Segment, &'a Segment)> {
         let pairs = self.segments.iter().flat_map(move |own| other.segments.iter().map(move |theirs| (own, theirs)));

@@ -85,6 +85,14 @@ impl View<'_> {
         }
     }
 
+    /// Whether a task on this machine uses the host network.
+    pub fn has_task_on_host_network(&self) -> bool {
+        let (index, me) = (self.brain.index(), self.brain.me());
+        let claims = index.claims_of(&me).filter(|claim| claim.address.is_none() && !claim.state.has_ended());
+        let mut entries = claims.filter_map(|claim| index.find(&me, &claim.id));
+        entries.any(|entry| self.task_address(entry).is_some_and(|(_, is_own)| !is_own))
+    }
+
     /// The address of a machine. `None` if it does not exist or is down.
     pub fn machine_address(&self, name: &str) -> Option<String> {
         let (peer, row) = self.machine(name)?;

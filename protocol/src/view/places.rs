@@ -28,6 +28,8 @@ pub struct Pair {
     /// Its addresses on the segments that it has proved to share with this machine, advertised ones first. A plain pair
     /// without any is in a named site or has an older peer. Otherwise plain traffic must use one of these.
     pub neighbour_at: Vec<IpAddr>,
+    /// Its addresses that belong to other hosts on this machine's segments, as when two homes use one prefix.
+    pub elsewhere_at: Vec<IpAddr>,
     pub tunnel: Option<TunnelRecord>,
     pub reach: Reach,
     /// Whether it is reachable and willing to relay.
@@ -51,6 +53,7 @@ impl<'a> View<'a> {
         let pairs = index.others(me).map(|(peer, machine)| {
             let place = index.place(peer);
             let shared = index.place(&me).zip(place).into_iter().flat_map(|(own, theirs)| own.shared(theirs));
+            let elsewhere = index.place(&me).zip(place).into_iter().flat_map(|(own, theirs)| own.elsewhere(theirs));
             Pair {
                 peer: *peer,
                 name: machine.name.clone(),
@@ -60,6 +63,7 @@ impl<'a> View<'a> {
                 subnet: self.owned_subnet(peer),
                 addresses: self.endpoints_of(peer),
                 neighbour_at: shared.map(|segment| segment.address.ip()).collect(),
+                elsewhere_at: elsewhere.map(|segment| segment.address.ip()).collect(),
                 tunnel: place.and_then(|place| place.tunnel.clone()),
                 reach: place.map(|place| place.reach).unwrap_or_default(),
                 is_relay: place.is_some_and(Place::is_relay),
