@@ -38,6 +38,8 @@ pub const FORWARDED_PORTS: &str = "forwarded_ports";
 pub const KEEP_CLIENT: &str = "keep_client";
 /// How long a machine may fail to answer probes before `rialto status` reports it.
 const REPORT_AFTER: Duration = Duration::from_secs(60);
+/// Up to this many machines, the tunnel keeps all sessions open anyway.
+const SEALED_PROBED_MAX: usize = 32;
 
 /// The return paths of this machine, and what it knows about those of the others.
 pub struct ClientAddresses {
@@ -57,10 +59,10 @@ pub struct ClientAddresses {
 
 impl ClientAddresses {
     /// Call it within a Tokio runtime.
-    pub fn new() -> Self {
+    pub fn new(network: &Network) -> Self {
         let ((probed, targets), (results, answering)) =
             (watch::channel(BTreeSet::new()), watch::channel(BTreeSet::new()));
-        tokio::spawn(return_probe::probe(targets, results));
+        tokio::spawn(return_probe::probe(targets, results, network.0.hops.clone(), network.0.round_trip.clone()));
         let (routes, macs, silent) = Default::default();
         Self { has_zones: None, routes, macs, is_incomplete: false, probed, answering, silent }
     }
@@ -83,11 +85,6 @@ impl ClientAddresses {
         {
             tracing::debug!(%error, "cannot install the return paths to other machines");
         }
-        let answering = self.answering.borrow();
-        self.silent.retain(|subnet, _| self.routes.contains_key(subnet) && !answering.contains(subnet));
-        for subnet in self.routes.keys().filter(|subnet| !answering.contains(subnet)) {
-            self.silent.entry(*subnet).or_insert_with(Instant::now);
-        }
     }
 
     /// Returns the machines that have not answered for `time`.
@@ -99,8 +96,18 @@ impl ClientAddresses {
     }
 
     /// Probes the machines to which routes lead. Call it after the rules are loaded.
-    pub fn probe(&self) {
-        let subnets: BTreeSet<Subnet> = self.routes.keys().copied().collect();
+    ///
+    /// A probe keeps a session of the tunnel open. Among many `sealed` machines, only those with `published` tasks get one.
+    pub fn probe(&mut self, sealed: &BTreeSet<Subnet>, published: &BTreeSet<Subnet>) {
+        let is_due = |subnet: &&Subnet| {
+            sealed.len() <= SEALED_PROBED_MAX || !sealed.contains(subnet) || published.contains(subnet)
+        };
+        let subnets: BTreeSet<Subnet> = self.routes.keys().filter(is_due).copied().collect();
+        let silent: BTreeSet<Subnet> = subnets.difference(&self.answering.borrow()).copied().collect();
+        self.silent.retain(|subnet, _| silent.contains(subnet));
+        for subnet in silent {
+            self.silent.entry(subnet).or_insert_with(Instant::now);
+        }
         self.probed.send_if_modified(|before| std::mem::replace(before, subnets) != *before);
     }
 
@@ -133,10 +140,10 @@ impl ClientAddresses {
         let distinct = macs.into_iter().filter(|(_, subnets)| subnets.len() == 1);
         let macs: BTreeMap<Subnet, Mac> = distinct.map(|(mac, subnets)| (subnets[0], mac)).collect();
         let range = network.ranges();
-        let tables = self.routes.iter().map(|(other, route)| (FORWARDED_MARK | zone(range, *other), *route)).collect();
+        let tables = self.routes.iter().map(|(other, route)| (mark_of(range, *other), *route)).collect();
         netlink.set_return_paths(subnet, (FORWARDED_MARK, FORWARDED_MASK), &tables).await?;
         for link in netlink.links().await?.iter().filter(|link| links.contains(&link.index)) {
-            accept_foreign_sources(&link.name, link.name == names.tunnel);
+            accept_foreign_sources(&link.name, link.name == names.tunnel || link.name == names.tap);
         }
         self.macs = macs;
         Ok(())
@@ -176,7 +183,8 @@ impl ClientAddresses {
         let services = desired.apps.values().flat_map(|app| &app.services);
         let published =
             services.filter(|one| ingress::of_service(one).any(|(ports, _)| ingress::is_translated(&ports)));
-        let is_reported = |subnet: &Subnet| self.silent.get(subnet).is_some_and(|since| since.elapsed() > REPORT_AFTER);
+        let silent = self.silent_for(REPORT_AFTER);
+        let is_reported = |subnet: &Subnet| silent.contains(subnet);
         let used: BTreeSet<Subnet> =
             published.flat_map(|one| &one.tasks).map(|task| Subnet::of(*task)).filter(is_reported).collect();
         let machines = desired.machines.iter().filter(|machine| used.contains(&machine.subnet));
@@ -255,6 +263,11 @@ fn forwarded_ports(desired: &Desired<'_>) -> Vec<String> {
 /// The conntrack zone of an ingress machine: the position of its subnet in the ranges, from 1.
 fn zone(range: Ranges, subnet: Subnet) -> u32 {
     range.position(subnet) + 1
+}
+
+/// The mark of the connections that this ingress machine has forwarded, and the number of their routing table.
+pub fn mark_of(range: Ranges, subnet: Subnet) -> u32 {
+    FORWARDED_MARK | zone(range, subnet)
 }
 
 fn set_of(addresses: &BTreeSet<Ipv4Addr>) -> String {

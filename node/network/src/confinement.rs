@@ -164,8 +164,13 @@ fn machines(desired: &Desired<'_>, separation: Separation<'_>, rules: &mut Rules
     let is_remote = |ip: &Ipv4Addr| !ip.is_loopback() && !own.contains(ip);
     let mut machines = BTreeMap::new();
     for (peer, listeners) in &separation.tenancy.machines {
-        let addresses: Vec<Ipv4Addr> = listeners.addresses.iter().copied().filter(is_remote).collect();
+        let is_its_own = |ip: &Ipv4Addr| is_remote(ip) && !desired.twins.contains(&(*peer, *ip));
+        let addresses: Vec<Ipv4Addr> = listeners.addresses.iter().copied().filter(is_its_own).collect();
         machines.insert(Some(*peer), (addresses, listeners));
+    }
+    // The name of a task on the host network of a sealed machine leads to that machine's gateway address.
+    for machine in desired.machines.iter().filter(|machine| desired.sealed.contains(&machine.subnet)) {
+        machines.entry(Some(machine.peer)).and_modify(|(addresses, _)| addresses.push(machine.subnet.gateway()));
     }
     let Tenancy { floating, holders, .. } = separation.tenancy;
     let members = machines.values().flat_map(|(addresses, _)| addresses).chain(floating);
@@ -226,6 +231,9 @@ mod tests {
 
     use super::*;
 
+    /// A member at another site. A host on this machine's segment has its address.
+    const TWIN: PeerId = PeerId([9; 32]);
+
     fn app(number: u8) -> AppNet {
         let address = Ipv4Addr::new(10, 208, 4, number);
         let task = TaskNet { claim: ClaimId([number; 16]), address, networks: Vec::new(), lent: Vec::new() };
@@ -244,6 +252,8 @@ mod tests {
             apps,
             held: &held,
             own: &own,
+            sealed: &BTreeSet::new(),
+            twins: &[(TWIN, Ipv4Addr::new(192, 0, 2, 9))].into(),
             separation,
         })
     }
@@ -274,6 +284,17 @@ mod tests {
         let sets = rules_of(&BTreeMap::new(), &tenancy).sets;
         assert!(sets["members"].1.contains("192.0.2.10") && sets["closed_ports"].1.contains("192.0.2.10 . tcp . 53"));
         assert_eq!(Vec::from_iter(&sets["open_ports"].1), ["192.0.2.10 . tcp . 2"]);
+    }
+
+    #[test]
+    fn a_member_at_another_site_neither_opens_nor_closes_a_local_host() {
+        let (mut tenancy, mut listeners) = (Tenancy::default(), Listeners::default());
+        listeners.addresses = vec![Ipv4Addr::new(192, 0, 2, 9), Ipv4Addr::new(198, 51, 100, 9)];
+        listeners.open = vec![SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 22)];
+        tenancy.machines.insert(TWIN, listeners);
+        let sets = rules_of(&BTreeMap::new(), &tenancy).sets;
+        assert_eq!(Vec::from_iter(&sets["members"].1), ["198.51.100.9"]);
+        assert_eq!(Vec::from_iter(&sets["open_ports"].1), ["198.51.100.9 . tcp . 22"]);
     }
 
     #[test]

@@ -16,8 +16,9 @@ use rialto_protocol::model::Ranges;
 
 use super::access::{Access, Flow};
 use super::nfnetlink::{self, NESTED, attribute, find, kind, request};
+use super::ping::RoundTrip;
 
-/// A live task answers a SYN within this time. A lost SYN is not retransmitted for a second.
+/// A live task on the local network answers a SYN within this time. A lost SYN is not retransmitted for a second.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(300);
 /// The most flows that are read without a filter.
 const FEW_FLOWS: usize = 2_000;
@@ -69,7 +70,7 @@ pub fn keep_half_closed() -> io::Result<()> {
 
 /// Deletes the UDP flows and unanswered TCP flows that were translated to a task that `is_stale`. Returns their
 /// number.
-pub fn forget_stale(range: Ranges, is_stale: impl Fn(Ipv4Addr) -> bool) -> io::Result<usize> {
+pub fn forget_stale(range: Ranges, round_trip: &RoundTrip, is_stale: impl Fn(Ipv4Addr) -> bool) -> io::Result<usize> {
     let socket = nfnetlink::open()?;
     let unanswered = [attribute(STATUS, &[0; 4]), attribute(STATUS_MASK, &ANSWERED.to_be_bytes())].concat();
     let dump = |protocol: Option<u8>, status: &[u8]| -> io::Result<Vec<Vec<u8>>> {
@@ -88,7 +89,7 @@ pub fn forget_stale(range: Ranges, is_stale: impl Fn(Ipv4Addr) -> bool) -> io::R
     forget(&socket, &datagrams)?;
     if !begun.is_empty() {
         // A stopping task may be about to answer. Wait, so that its connection is not broken.
-        std::thread::sleep(ANSWERED_WITHIN);
+        std::thread::sleep(round_trip.wait(ANSWERED_WITHIN, 2));
         let still = dump(Some(TCP), &unanswered)?;
         begun.retain(|flow| still.contains(flow));
         forget(&socket, &begun)?;

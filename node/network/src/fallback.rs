@@ -21,14 +21,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Names;
 use super::netlink::Route;
-use super::ping::Ping;
+use super::ping::{Ping, RoundTrip};
 use super::return_probe::PROBE_MARK;
 
 /// How long a machine must be silent to become a suspect.
 pub const SUSPECT_AFTER: Duration = Duration::from_secs(3);
 /// The prefix length of the route that carries the probes.
 pub const PROBE_PREFIX: u8 = 32;
-/// The time for the replies of one round.
+/// The least time for the replies of one round.
 const ROUND: Duration = Duration::from_millis(100);
 /// The tunnel must answer in this many rounds, out of at most `ROUNDS_MAX`, and the direct route in none.
 const REPLIES_NEEDED: u32 = 8;
@@ -60,9 +60,9 @@ pub struct Fallback {
 
 impl Fallback {
     /// Call it within a Tokio runtime.
-    pub fn new() -> Self {
+    pub fn new(round_trip: RoundTrip) -> Self {
         let (targets, decided) = (watch::Sender::new(BTreeSet::new()), watch::Sender::new(BTreeSet::new()));
-        let _probing = AbortOnDropHandle::new(tokio::spawn(probe(targets.subscribe(), decided.clone())));
+        let _probing = AbortOnDropHandle::new(tokio::spawn(probe(targets.subscribe(), decided.clone(), round_trip)));
         let (near, suspects, tunnelled) = Default::default();
         Self { near, suspects, tunnelled, targets, decided, _probing }
     }
@@ -120,7 +120,11 @@ impl Fallback {
 }
 
 /// Runs trials of the suspects in `targets`, and adds those that need the tunnel to `decided`.
-async fn probe(mut targets: watch::Receiver<BTreeSet<Subnet>>, decided: watch::Sender<BTreeSet<Subnet>>) {
+async fn probe(
+    mut targets: watch::Receiver<BTreeSet<Subnet>>,
+    decided: watch::Sender<BTreeSet<Subnet>>,
+    round_trip: RoundTrip,
+) {
     // When each suspect last answered through the tunnel, or became a suspect.
     let mut answered: BTreeMap<Subnet, Instant> = BTreeMap::new();
     let mut pause = ROUND;
@@ -131,7 +135,7 @@ async fn probe(mut targets: watch::Receiver<BTreeSet<Subnet>>, decided: watch::S
             answered.entry(*subnet).or_insert_with(Instant::now);
         }
         if !suspects.is_empty()
-            && let Err(error) = decide(&mut answered, &decided).await
+            && let Err(error) = decide(&mut answered, &decided, round_trip.wait(ROUND, 2)).await
         {
             tracing::debug!(%error, "cannot probe the tunnel to other machines");
         }
@@ -143,9 +147,13 @@ async fn probe(mut targets: watch::Receiver<BTreeSet<Subnet>>, decided: watch::S
 }
 
 /// Probes the tunnel to each suspect once, and compares both paths for those that answer.
-async fn decide(answered: &mut BTreeMap<Subnet, Instant>, decided: &watch::Sender<BTreeSet<Subnet>>) -> io::Result<()> {
+async fn decide(
+    answered: &mut BTreeMap<Subnet, Instant>,
+    decided: &watch::Sender<BTreeSet<Subnet>>,
+    wait: Duration,
+) -> io::Result<()> {
     let suspects: Vec<Subnet> = answered.keys().copied().collect();
-    let reached = round(&suspects, &[]).await?.tunnel;
+    let reached = round(&suspects, &[], wait).await?.tunnel;
     answered.iter_mut().filter(|(subnet, _)| reached.contains(*subnet)).for_each(|(_, at)| *at = Instant::now());
     let mut trial = Trial::of(reached.difference(&decided.borrow()).copied());
     for _ in 0..ROUNDS_MAX {
@@ -153,7 +161,7 @@ async fn decide(answered: &mut BTreeMap<Subnet, Instant>, decided: &watch::Sende
         if open.is_empty() {
             break;
         }
-        trial.record(&round(&open, &open).await?);
+        trial.record(&round(&open, &open, wait).await?);
     }
     decided.send_if_modified(|decided| {
         let before = decided.clone();
@@ -178,7 +186,7 @@ struct Replies {
 }
 
 /// Sends one probe on each of the given paths.
-async fn round(tunnel: &[Subnet], direct: &[Subnet]) -> io::Result<Replies> {
+async fn round(tunnel: &[Subnet], direct: &[Subnet], wait: Duration) -> io::Result<Replies> {
     let mut replies = Replies::default();
     let mut replied = |from: Ipv4Addr| {
         let subnet = Subnet::of(from);
@@ -194,7 +202,7 @@ async fn round(tunnel: &[Subnet], direct: &[Subnet]) -> io::Result<Replies> {
     // The direct probes go first, so that a late reply or a full buffer never favours the tunnel.
     ping.send(&gateways, PROBE_MARK, &mut replied).await?;
     ping.send(&bases, 0, &mut replied).await?;
-    ping.receive(Instant::now() + ROUND, &mut replied).await?;
+    ping.receive(Instant::now() + wait, &mut replied).await?;
     Ok(replies)
 }
 

@@ -12,8 +12,9 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::encryption::TASK_BITS;
 use super::rules::PUBLISHED_MARK;
-use super::{firewalld, proxy_ports, ufw};
+use super::{TAP, firewalld, nft, proxy_ports, tap_of, ufw};
 
 /// How many seconds to wait for the `iptables` lock.
 const LOCKED_S_MAX: &str = "5";
@@ -31,11 +32,59 @@ pub async fn list() -> Option<String> {
 }
 
 /// Opens the host's firewall for task traffic, given the result of [`list`]. Returns a warning with instructions for
-/// each firewall that still blocks it.
-pub async fn open(bridge: &str, listed: &str) -> Vec<String> {
+/// each firewall that still blocks it. `tunnel_port` is present while the tunnel's device exists.
+pub async fn open(bridge: &str, listed: &str, tunnel_port: Option<u16>) -> Vec<String> {
     let (iptables, firewalld, nftables) =
         tokio::join!(open_iptables(bridge, listed), firewalld::check(bridge), check_nftables(bridge));
-    iptables.into_iter().chain(firewalld).chain(nftables).collect()
+    let mut warnings: Vec<String> = iptables.into_iter().chain(firewalld).chain(nftables).collect();
+    if let Some(port) = tunnel_port {
+        warnings.extend(open_tunnel(bridge, port).await);
+    }
+    warnings
+}
+
+/// Lets other machines reach this one through the tunnel. The peer's own rules select the ports.
+async fn open_tunnel(bridge: &str, port: u16) -> Option<String> {
+    let (chain, rule) = tunnel_rule(bridge);
+    admit(bridge, &list().await.unwrap_or_default(), chain, &rule).await;
+    let hint = tunnel_cure(bridge, port).await.join("; ");
+    (!hint.is_empty())
+        .then(|| format!("a firewall blocks what arrives through the tunnel on this machine; to allow it, run: {hint}"))
+}
+
+/// Returns the commands that open the firewalls which block the tunnel's device. `port` is that of the mesh.
+pub async fn tunnel_cure(bridge: &str, port: u16) -> Vec<String> {
+    let (listed, tap, (chain, rule)) = (list().await.unwrap_or_default(), tap_of(bridge), tunnel_rule(bridge));
+    let is_closed = |rules: &str| !admits_tunnel(rules, port);
+    let mut commands = Vec::new();
+    if !accepts(&listed, chain, &[]).unwrap_or(!has(&listed, "-P INPUT DROP")) && is_closed(&listed) {
+        commands.push(format!("iptables -I {chain} {rule}"));
+    }
+    if nft::shown("inet", "firewalld").await.is_some_and(|table| is_closed(&table)) {
+        commands.extend(firewalld::commands(bridge));
+    }
+    let chains = list_chains().await;
+    for [family, table, chain, _] in closed(&chains).into_iter().filter(|[.., hook]| *hook == "input") {
+        if nft::shown(family, table).await.is_some_and(|table| is_closed(&table)) {
+            commands.push(format!("nft insert rule {family} {table} {chain} iifname {tap} accept"));
+        }
+    }
+    commands
+}
+
+/// Whether a firewall has a rule for the tunnel's device, or rules for the mesh's port and for the probes.
+fn admits_tunnel(rules: &str, port: u16) -> bool {
+    let accepts_icmp = |line: &str| {
+        line.split([' ', '\t', ',']).any(|word| word == "icmp") && line.to_ascii_lowercase().ends_with("accept")
+    };
+    rules.contains(TAP)
+        || rules.contains("\"rialto*")
+        || proxy_ports::mentions(rules, port) && rules.lines().any(accepts_icmp)
+}
+
+/// Returns the rule that accepts what other machines, but not their tasks, send through the tunnel.
+fn tunnel_rule(bridge: &str) -> (&'static str, String) {
+    ("INPUT", format!("-s 0.0.0.0/{TASK_BITS} -i {} -j ACCEPT", tap_of(bridge)))
 }
 
 /// Removes the rules that [`open`] added, and those for the proxy.
@@ -44,13 +93,13 @@ pub async fn close(bridge: &str) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         listed => listed?,
     };
-    for (chain, rule) in rules(bridge) {
+    for (chain, rule) in rules(bridge).into_iter().chain([tunnel_rule(bridge)]) {
         let own = signed(&rule, bridge);
         if has(&listed, &format!("-A {chain} {own}")) {
             change("-D", chain, &own).await?;
         }
     }
-    proxy_ports::open(bridge, &listed, &[]).await;
+    proxy_ports::open(bridge, &listed, &[], None).await;
     Ok(())
 }
 
@@ -76,24 +125,27 @@ pub fn signed(rule: &str, bridge: &str) -> String {
 async fn open_iptables(bridge: &str, listed: &str) -> Option<String> {
     let mut firewall_warnings = Vec::new();
     for (chain, rule) in rules(bridge) {
-        let own = signed(&rule, bridge);
-        if let Some(position) = ufw::position(listed, chain, &own)
-            && insert(listed, chain, position, &own).await
-        {
-            continue;
-        }
-        let passes = match accepts(listed, chain, &[&rule, &own]) {
-            Some(passes) => passes,
-            None if has(listed, &format!("-P {chain} DROP")) => append(chain, &own).await,
-            None => true,
-        };
-        if !passes {
+        if !admit(bridge, listed, chain, &rule).await {
             firewall_warnings.push(format!("iptables -I {chain} {rule}"));
         }
     }
     let hint = firewall_warnings.join("; ");
     (!firewall_warnings.is_empty())
         .then(|| format!("iptables blocks the traffic of tasks on this machine; to allow it, run: {hint}"))
+}
+
+/// Adds a rule if only a default policy would drop its packets. Returns whether they pass.
+async fn admit(bridge: &str, listed: &str, chain: &str, rule: &str) -> bool {
+    let own = signed(rule, bridge);
+    if let Some(position) = ufw::position(listed, chain, &own)
+        && insert(listed, chain, position, &own).await
+    {
+        return true;
+    }
+    match accepts(listed, chain, &[rule, &own]) {
+        Some(passes) => passes,
+        None => !has(listed, &format!("-P {chain} DROP")) || append(chain, &own).await,
+    }
 }
 
 /// Returns whether a chain accepts a packet that matches only the rules `wanted` and unconditional rules. Returns
@@ -266,6 +318,20 @@ mod tests {
 -A ufw-not-local -m addrtype --dst-type LOCAL -j RETURN
 -A ufw-not-local -j DROP";
         assert_eq!(accepts(ufw, "INPUT", &[&rules("rialto-0a0b0c0d")[3].1]), None);
+    }
+
+    #[test]
+    fn the_tunnel_needs_its_device_or_both_its_port_and_icmp() {
+        for (rules, expected) in [
+            ("iifname \"rialto-*\" accept", false),
+            ("iifname \"rialtow-*\" accept", true),
+            ("tcp dport 7400 accept\nicmpv6 type echo-request accept\nreject with icmp port-unreachable", false),
+            ("tcp dport 7400 accept\nmeta l4proto { icmp, ipv6-icmp } accept", true),
+            ("-A INPUT -p icmp -j ACCEPT\n-A INPUT -p tcp -m tcp --dport 7400 -j ACCEPT", true),
+            ("-A INPUT -p icmp -j ACCEPT", false),
+        ] {
+            assert_eq!(admits_tunnel(rules, 7400), expected, "{rules}");
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! tasks arrives in another zone, and needs a policy (firewalld.policies(5)). The bridge gets a zone of its own, because
 //! a policy into `trusted` would open every other interface and source in that zone too.
 
-use super::nft;
+use super::{nft, tap_of};
 
 const ZONE: &str = "rialto";
 /// The name of the policy. It may have 18 characters.
@@ -18,6 +18,8 @@ pub fn commands(bridge: &str) -> Vec<String> {
         format!("--zone={ZONE} --set-target=ACCEPT"),
         // Unlike `--add-interface`, this also takes the bridge out of another zone.
         format!("--zone={ZONE} --change-interface={bridge}"),
+        // The peer's own rules restrict what arrives through the tunnel.
+        format!("--zone={ZONE} --change-interface={}", tap_of(bridge)),
         format!("--new-policy={POLICY}"),
         format!("--policy={POLICY} --add-ingress-zone=ANY"),
         format!("--policy={POLICY} --add-egress-zone={ZONE}"),

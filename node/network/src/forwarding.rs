@@ -195,7 +195,7 @@ mod tests {
     fn only_routing_interfaces_and_bridged_frames_are_exempt() {
         let link = |(index, name): (u32, &str)| {
             let is_bridge = name == "br0" || name.starts_with(BRIDGE);
-            Link { index, name: name.into(), bridge: None, has_hops: true, is_bridge }
+            Link { index, name: name.into(), bridge: None, has_hops: true, is_bridge, has_carrier: true }
         };
         let links = [(2, "eth0"), (3, "wg0"), (4, "br0"), (5, "rialto-0a0b0c0d")].map(link);
         assert_eq!(rules(&links, |link| link.name == "wg0")[3..], ["iif 3 accept", "iif 4 oif 4 accept", "drop"]);

@@ -16,7 +16,7 @@ use super::rules::Desired;
 use super::ruleset::Ruleset;
 
 /// The set of the local tasks that have only internal networks.
-const SET: &str = "internal";
+pub const SET: &str = "internal";
 
 /// Replaces a task's default route with routes to the task network.
 pub async fn restrict_routes(namespace: &Namespace, range: Ranges, address: Ipv4Addr) -> io::Result<()> {

@@ -8,17 +8,20 @@
 //! [`Network`] attaches and detaches tasks. [`Reconciler`] makes the kernel's state match the peer's view of the
 //! cluster.
 //!
-//! Kernel objects carry a prefix of the peer ID: the bridge `rialto-XXXXXXXX`, the tunnel `rialtox-XXXXXXX` with an
-//! nftables table that guards it, and the table `rialto_XXXXXXXX` for all other rules. While the cluster separates
-//! namespaces, a table of that name also exists in the bridge family. The bridge ports of tasks are named `rt` and a
-//! prefix of the claim ID.
+//! Kernel objects carry a prefix of the peer ID: the bridge `rialto-XXXXXXXX`, the VXLAN interface `rialtox-XXXXXXX`
+//! with an nftables table that guards it, the tunnel's device `rialtow-XXXXXXX`, and the table `rialto_XXXXXXXX` for all
+//! other rules. While the cluster separates namespaces, a table of that name also exists in the bridge family. The
+//! bridge ports of tasks are named `rt` and a prefix of the claim ID.
 //!
 //! | Modules | Purpose |
 //! |---|---|
 //! | [`namespace`], `spare_namespace` | The network namespace of a task; keeps one ready |
 //! | [`path`](mod@path) | Chooses between a direct route and VXLAN |
 //! | `fallback`, `ping` | Detects a direct route that the network blocks, and replaces it with VXLAN |
-//! | `reconciler` | Applies the desired state |
+//! | `vxlan_address` | Finds the address at which VXLAN reaches a machine |
+//! | `pairs`, `encryption` | Lists the encrypted pairs; keeps their packets in the tunnel |
+//! | `report` | Tracks whether each path carries packets |
+//! | `reconciler`, `routes` | Applies the desired state; installs the routes to other machines |
 //! | `rules`, `ruleset`, `nft` | Generates, diffs and loads nftables rules |
 //! | `confinement`, `ports` | Generates the rules that separate namespaces: routes to machines, and source addresses |
 //! | `internal` | Keeps tasks on internal networks from the outside |
@@ -35,7 +38,7 @@
 //! | `forwarding` | Enables IP forwarding for the traffic of tasks only |
 //! | `dns_port` | Leads the DNS queries of tasks to the peer's port |
 //! | `firewall`, `ufw` | Opens the host's firewall; lets the rules of `ufw` close published ports |
-//! | `proxy_ports` | Opens the host's firewall for the proxy |
+//! | `proxy_ports` | Opens the host's firewall for the proxy and the tunnel |
 //! | `firewalld` | Detects a `firewalld` that blocks tasks |
 //! | `probe` | Tests the network for `rialto doctor` |
 
@@ -45,6 +48,7 @@ mod confinement;
 mod conntrack;
 mod departures;
 mod dns_port;
+mod encryption;
 mod fallback;
 mod firewall;
 mod firewalld;
@@ -59,6 +63,7 @@ mod nft;
 mod overflow;
 mod owners;
 mod packets;
+mod pairs;
 pub mod path;
 mod ping;
 mod ports;
@@ -67,7 +72,9 @@ pub mod probe;
 mod proxy_ports;
 mod published_ports;
 mod reconciler;
+mod report;
 mod return_probe;
+mod routes;
 mod rules;
 mod ruleset;
 mod sources;
@@ -78,6 +85,7 @@ mod tcp_proxy;
 mod translations;
 mod udp_relay;
 mod ufw;
+mod vxlan_address;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -85,10 +93,9 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use rialto_protocol::api::LinkRow;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::model::{Range, Subnet};
 use tokio::sync::watch;
@@ -98,8 +105,10 @@ pub use confinement::Separation;
 pub use dns_port::DNS_PORT;
 use namespace::{Namespace, TaskLink};
 use netlink::{Link, Netlink, Route};
+pub use pairs::Findings;
 pub use path::Overlay;
 pub use reconciler::Reconciler;
+pub use report::{PathHealth, PathKind, PathReport};
 pub use sources::{Source, Sources};
 
 /// How long a starting task waits for the first setup of the network. After a boot, the kernel must load modules for it.
@@ -108,8 +117,10 @@ const SET_UP_WITHIN: Duration = Duration::from_secs(300);
 const READY_WITHIN: Duration = Duration::from_secs(10);
 /// The name prefix of every peer's bridge.
 const BRIDGE: &str = "rialto-";
-/// The name prefix of every peer's tunnel.
+/// The name prefix of every peer's VXLAN interface.
 const TUNNEL: &str = "rialtox-";
+/// The name prefix of every peer's device for the tunnel.
+const TAP: &str = "rialtow-";
 
 /// The settings of the task network.
 #[derive(Clone, Debug)]
@@ -138,13 +149,16 @@ struct Inner {
     sources: Sources,
     probes: probe::Registry,
     overflow: Mutex<overflow::Overflow>,
-    /// The routes to other machines and the current warnings, for status output.
+    tunnel: OnceLock<encryption::Attached>,
+    findings: watch::Sender<Findings>,
+    round_trip: ping::RoundTrip,
+    hops: report::Hops,
+    /// The current warnings, for status output.
     seen: Mutex<Status>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Status {
-    links: Vec<LinkRow>,
     faults: RoutingFaults,
     troubles: Vec<String>,
     dns_trouble: Option<String>,
@@ -157,9 +171,9 @@ struct Status {
 /// The names of the machines on this machine's segments whose direct route does not answer probes.
 #[derive(Clone, Debug, Default)]
 pub struct RoutingFaults {
-    /// Those that the tunnel reaches instead.
+    /// Those that VXLAN reaches instead.
     pub tunnelled: Vec<String>,
-    /// Those that do not answer through the tunnel either.
+    /// Those that do not answer through VXLAN either.
     pub silent: Vec<String>,
 }
 
@@ -167,7 +181,9 @@ pub struct RoutingFaults {
 #[derive(Clone, Debug)]
 struct Names {
     bridge: String,
+    /// The VXLAN interface.
     tunnel: String,
+    tap: String,
     table: String,
     /// The interface group of the bridge ports.
     group: u32,
@@ -217,11 +233,13 @@ impl Network {
         let names = Names {
             bridge: format!("{BRIDGE}{}", &id[..8]),
             tunnel: format!("{TUNNEL}{}", &id[..7]),
+            tap: format!("{TAP}{}", &id[..7]),
             table: format!("rialto_{}", &id[..8]),
             // Small numbers are left to the administrator.
             group: u32::from_be_bytes([0x52, settings.me.0[0], settings.me.0[1], settings.me.0[2]]),
         };
         let (machine, netlink) = (Arc::new(Namespace::own()?), Netlink::open()?);
+        let round_trip = ping::RoundTrip::default();
         Ok(Self(Arc::new(Inner {
             sources: Sources::new(settings.range),
             settings,
@@ -234,6 +252,10 @@ impl Network {
             local_net: watch::Sender::new(None),
             probes: Default::default(),
             overflow: Mutex::default(),
+            tunnel: OnceLock::new(),
+            findings: watch::Sender::default(),
+            hops: report::Hops::new(round_trip.clone()),
+            round_trip,
             seen: Mutex::default(),
         })))
     }
@@ -243,9 +265,10 @@ impl Network {
         self.0.settings.range
     }
 
-    /// Returns the routes to the tasks of other machines.
-    pub fn links(&self) -> Vec<LinkRow> {
-        self.0.seen.lock().unwrap_or_else(PoisonError::into_inner).links.clone()
+    /// Sets the longest round trip to another machine, which the waits for other machines follow.
+    #[doc(hidden)]
+    pub fn set_round_trip_ms(&self, round_trip_ms: u64) {
+        self.0.round_trip.set_ms(round_trip_ms);
     }
 
     #[doc(hidden)]
@@ -256,7 +279,9 @@ impl Network {
     /// Returns the current warnings, one sentence each.
     pub fn troubles(&self) -> Vec<String> {
         let seen = self.0.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.troubles.iter().chain(&seen.dns_trouble).cloned().collect()
+        let tunnel = self.tunnel().and_then(|tunnel| tunnel.status().borrow().trouble.clone());
+        let tunnel = tunnel.map(|trouble| format!("the tunnel on this machine {trouble}"));
+        seen.troubles.iter().chain(&seen.dns_trouble).cloned().chain(tunnel).collect()
     }
 
     /// Sets or clears the warning about the DNS server for tasks.
@@ -380,18 +405,20 @@ impl Network {
         Ok(self.0.netlink.links().await?.iter().any(is_others))
     }
 
-    /// Removes the bridge, tunnel, routes and rules, and disables the forwarding that the peer has enabled.
+    /// Removes the interfaces, routes and rules, and disables the forwarding that the peer has enabled.
     pub async fn remove(&self) {
         let names = &self.0.names;
         let mut failed = Vec::new();
         failed.extend(self.0.netlink.delete(&names.bridge).await.err());
         failed.extend(self.remove_tunnel(&names.tunnel).await.err());
+        failed.extend(self.0.netlink.delete(&names.tap).await.err());
         let routes = self.left_routes().await.map_err(|error| failed.push(error)).unwrap_or_default();
         for route in routes {
             failed.extend(self.0.netlink.no_route(route).await.err());
         }
         if self.shares_host().await.is_ok_and(|shares| !shares) {
             failed.extend(self.0.netlink.remove_return_paths().await.err());
+            failed.extend(self.0.netlink.set_unreachable(&[]).await.err());
             failed.extend(forwarding::disable().err());
         }
         let table = &names.table;
@@ -440,6 +467,16 @@ fn take_name(name: &str) -> io::Result<UnixDatagram> {
 /// ports must be isolated.
 fn bridge_is_filtered() -> bool {
     fs::read_to_string("/proc/sys/net/bridge/bridge-nf-call-iptables").is_ok_and(|on| on.trim() == "1")
+}
+
+/// Returns the name of the tunnel's device of the peer with this bridge.
+fn tap_of(bridge: &str) -> String {
+    TAP.chars().chain(bridge.chars().skip(BRIDGE.len()).take(7)).collect()
+}
+
+/// Whether a peer has created this interface to reach its tasks or other machines.
+fn is_peers_link(name: &str) -> bool {
+    [BRIDGE, TUNNEL, TAP].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Returns the name of the host end of a task's veth pair.

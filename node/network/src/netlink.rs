@@ -2,6 +2,7 @@
 
 mod foreign;
 mod policy;
+mod unreachable;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -41,6 +42,7 @@ pub struct Link {
     /// drop packets for the tasks behind the neighbour.
     pub has_hops: bool,
     pub is_bridge: bool,
+    pub has_carrier: bool,
 }
 
 /// An address of this machine.
@@ -103,7 +105,8 @@ impl Netlink {
             }
             let (index, flags) = (message.header.index, message.header.flags);
             let has_hops = !flags.intersects(LinkFlags::Pointopoint | LinkFlags::Noarp);
-            found.extend(name.map(|name| Link { index, name, bridge, has_hops, is_bridge }));
+            let has_carrier = flags.contains(LinkFlags::LowerUp);
+            found.extend(name.map(|name| Link { index, name, bridge, has_hops, is_bridge, has_carrier }));
         }
         Ok(found)
     }
@@ -220,12 +223,16 @@ impl Netlink {
         allowed(self.handle.route().del(message(route)).execute().await, libc::ESRCH)
     }
 
-    /// Adds a remote tunnel end: `address` has `mac`, and `mac` is reached at the machine `at`.
+    /// Records permanently that `address` has `mac`.
+    pub async fn fixed_neighbour(&self, link: u32, address: Ipv4Addr, mac: Mac) -> io::Result<()> {
+        let known = self.handle.neighbours().add(link, address.into()).link_local_address(&mac);
+        known.state(NeighbourState::Permanent).replace().execute().await.map_err(to_io_error)
+    }
+
+    /// Adds a remote VXLAN end: `address` has `mac`, and `mac` is reached at the machine `at`.
     pub async fn neighbour(&self, link: u32, address: Ipv4Addr, mac: Mac, at: IpAddr) -> io::Result<()> {
-        let neighbours = self.handle.neighbours();
-        let known = neighbours.add(link, address.into()).link_local_address(&mac).state(NeighbourState::Permanent);
-        known.replace().execute().await.map_err(to_io_error)?;
-        let known = neighbours.add_bridge(link, &mac).destination(at).state(NeighbourState::Permanent);
+        self.fixed_neighbour(link, address, mac).await?;
+        let known = self.handle.neighbours().add_bridge(link, &mac).destination(at).state(NeighbourState::Permanent);
         known.flags(NeighbourFlags::Own).replace().execute().await.map_err(to_io_error)
     }
 

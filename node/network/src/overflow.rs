@@ -5,7 +5,7 @@ use std::sync::{MutexGuard, PoisonError};
 use rialto_protocol::model::Ranges;
 use rialto_protocol::model::network::{Block, OverflowRange, OverflowSetting};
 
-use super::{BRIDGE, Network, TUNNEL};
+use super::{Network, is_peers_link};
 
 #[derive(Default)]
 pub(super) struct Overflow {
@@ -28,8 +28,7 @@ impl Network {
     pub async fn check_overflow(&self, range: Option<OverflowRange>) -> OverflowSetting {
         let mut conflict = None;
         if let Some(range) = range {
-            let is_own = |link: &str| link.starts_with(BRIDGE) || link.starts_with(TUNNEL);
-            conflict = self.0.netlink.foreign_route(range.block(), is_own).await.unwrap_or_else(|error| {
+            conflict = self.0.netlink.foreign_route(range.block(), is_peers_link).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot compare the overflow range with this machine's routes");
                 None
             });

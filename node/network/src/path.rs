@@ -56,6 +56,11 @@ impl Path {
     }
 }
 
+/// Returns whether `other` lies within the prefix of one of the addresses `own`.
+pub(crate) fn is_on_segment(own: &[Address], other: IpAddr) -> bool {
+    own.iter().any(|own| own.ip == other || shares(own.ip, own.prefix, other))
+}
+
 /// Returns whether `other` is on the same segment as `own/prefix`.
 fn shares(own: IpAddr, prefix: u8, other: IpAddr) -> bool {
     let (own, other, bits) = match (own, other) {

@@ -1,11 +1,14 @@
 //! Sends ICMP echo requests to other machines and receives the replies.
 
+use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
+use rialto_protocol::base::time::wait_ms;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
@@ -16,10 +19,27 @@ use super::packets;
 const BURST: usize = 64;
 const BURST_PAUSE: Duration = Duration::from_millis(5);
 
+/// The longest round trip to another machine. Clones share the value.
+#[derive(Clone, Default)]
+pub struct RoundTrip(Arc<AtomicU64>);
+
+impl RoundTrip {
+    pub fn set_ms(&self, ms: u64) {
+        self.0.store(ms, Ordering::Relaxed);
+    }
+
+    /// Returns the time of this many round trips, and at least `least`.
+    pub fn wait(&self, least: Duration, round_trips: u64) -> Duration {
+        least.max(Duration::from_millis(wait_ms(0, round_trips, self.0.load(Ordering::Relaxed))))
+    }
+}
+
 /// One round of requests. Its ID is new, so it gets new conntrack entries, to which the current rules apply.
 pub struct Ping {
     socket: UdpSocket,
     id: u16,
+    /// The time of the last request to each target.
+    sent: Mutex<HashMap<Ipv4Addr, Instant>>,
 }
 
 impl Ping {
@@ -28,7 +48,13 @@ impl Ping {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let raw = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
         // A raw socket sends and receives with the same calls as a UDP socket.
-        Ok(Self { socket: UdpSocket::from_std(raw.into())?, id: NEXT_ID.fetch_add(1, Ordering::Relaxed) })
+        let socket = UdpSocket::from_std(raw.into())?;
+        Ok(Self { socket, id: NEXT_ID.fetch_add(1, Ordering::Relaxed), sent: Mutex::default() })
+    }
+
+    /// Returns the time since the last request to `target`, if there was one.
+    pub fn since_request(&self, target: Ipv4Addr) -> Option<Duration> {
+        self.sent.lock().unwrap_or_else(PoisonError::into_inner).get(&target).map(Instant::elapsed)
     }
 
     /// Sends a request with this packet mark to each target, and reports the replies that arrive meanwhile.
@@ -36,6 +62,7 @@ impl Ping {
         setsockopt(&self.socket, sockopt::Mark, &mark)?;
         for burst in targets.chunks(BURST) {
             for target in burst {
+                self.sent.lock().unwrap_or_else(PoisonError::into_inner).insert(*target, Instant::now());
                 // A missing route counts as a missing reply.
                 let _ = self.socket.send_to(&packets::echo_request(self.id), (*target, 0)).await;
             }

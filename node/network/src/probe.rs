@@ -83,13 +83,22 @@ pub struct Host {
     has_inherited_routing: bool,
     /// Whether `iptables-legacy` has rules, which the trace cannot see.
     has_legacy_rules: bool,
+    /// The commands that let the probes of other machines in through the tunnel, if a firewall blocks them.
+    tunnel_cure: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PathTo {
     machine: String,
+    /// The machine's gateway address if the path is encrypted.
     via: IpAddr,
+    /// Whether it is no direct route.
     is_tunnel: bool,
+    #[serde(default)]
+    is_encrypted: bool,
+    /// Whether the tunnel has fallen back to TCP.
+    #[serde(default)]
+    is_tcp: bool,
 }
 
 /// The result of an [`Attempt`].
@@ -126,6 +135,11 @@ impl Member {
 
     pub fn peer(&self) -> PeerId {
         self.peer
+    }
+
+    /// The port of its mesh and of its tunnel.
+    fn port(&self) -> Option<u16> {
+        self.host.listen.map(|listen| listen.port())
     }
 
     fn path_to(&self, other: &Member) -> Option<&PathTo> {

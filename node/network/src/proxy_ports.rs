@@ -1,4 +1,4 @@
-//! Opens the host's firewall for the proxy's listeners, as far as it is open for published ports.
+//! Opens the host's firewall for the proxy's listeners and the tunnel's port, as far as it is open for published ports.
 //!
 //! A default policy of `iptables` or `ufw` closes none of them, and an explicit rule does. Other firewalls get a warning
 //! with the commands that open them.
@@ -8,27 +8,29 @@ use std::net::SocketAddrV4;
 use super::firewall::{self, signed};
 use super::{firewalld, nft};
 
-/// Makes the peer's rules in `listed`, the output of `iptables -S`, admit exactly `sockets`. Returns a warning for each
-/// firewall that still blocks one.
-pub async fn open(bridge: &str, listed: &str, sockets: &[SocketAddrV4]) -> Vec<String> {
+/// Makes the peer's rules in `listed`, the output of `iptables -S`, admit exactly `sockets` and `tunnel_port`.
+/// Returns a warning for each firewall that still blocks a socket. The tunnel works without an open port.
+pub async fn open(bridge: &str, listed: &str, sockets: &[SocketAddrV4], tunnel_port: Option<u16>) -> Vec<String> {
     let sockets: Vec<&SocketAddrV4> = sockets.iter().filter(|socket| !socket.ip().is_loopback()).collect();
-    let wanted: Vec<String> = sockets.iter().map(|socket| signed(&rule(socket), bridge)).collect();
+    let of_tunnel = tunnel_port.map(|port| format!("-p udp -m udp --dport {port} -j ACCEPT"));
+    let rules: Vec<String> = sockets.iter().map(|socket| rule(socket)).chain(of_tunnel.clone()).collect();
+    let wanted: Vec<String> = rules.iter().map(|rule| signed(rule, bridge)).collect();
     for stale in own_rules(bridge, listed).filter(|own| !wanted.iter().any(|wanted| wanted == own)) {
         if let Err(error) = firewall::change("-D", "INPUT", stale).await {
             tracing::warn!(%error, "cannot close a former port of the proxy");
         }
     }
-    if sockets.is_empty() {
-        return Vec::new();
-    }
     let mut commands = Vec::new();
-    for (socket, own) in sockets.iter().zip(&wanted) {
-        let passes = match (position(listed, own), firewall::accepts(listed, "INPUT", &[&rule(socket), own])) {
+    for (rule, own) in rules.iter().zip(&wanted) {
+        let passes = match (position(listed, own), firewall::accepts(listed, "INPUT", &[rule, own])) {
             (Some(position), _) => firewall::insert(listed, "INPUT", position, own).await,
             (None, Some(passes)) => passes,
             (None, None) => !firewall::has(listed, "-P INPUT DROP") || firewall::append("INPUT", own).await,
         };
-        commands.extend((!passes).then(|| format!("iptables -I INPUT {}", rule(socket))));
+        commands.extend((!passes && of_tunnel.as_ref() != Some(rule)).then(|| format!("iptables -I INPUT {rule}")));
+    }
+    if sockets.is_empty() {
+        return Vec::new();
     }
     let closed = |table: Option<String>| -> Vec<u16> {
         let is_closed = |port: &u16| table.as_ref().is_some_and(|table| !mentions(table, *port));
@@ -58,7 +60,7 @@ fn input_rules(listed: &str) -> impl Iterator<Item = &str> {
     listed.lines().filter_map(|line| line.strip_prefix("-A INPUT "))
 }
 
-/// The rules that the peer has added for the proxy. Its other rules name the bridge as their interface.
+/// The rules that the peer has added for ports. Its other rules name the bridge as their interface.
 fn own_rules<'a>(bridge: &str, listed: &'a str) -> impl Iterator<Item = &'a str> + use<'a> {
     let end = signed(" -j ACCEPT", bridge);
     input_rules(listed).filter(move |rule| rule.ends_with(&end) && !rule.contains("-i "))
@@ -73,7 +75,7 @@ fn position(listed: &str, own: &str) -> Option<usize> {
 }
 
 /// Whether an nftables table has a rule about the port. Its author has then decided.
-fn mentions(table: &str, port: u16) -> bool {
+pub fn mentions(table: &str, port: u16) -> bool {
     let lists = table.lines().filter_map(|line| line.split_once("dport ").or_else(|| line.split_once("elements = ")));
     lists.flat_map(|(_, rest)| rest.split([' ', ','])).any(|word| {
         let (first, last) = word.split_once('-').unwrap_or((word, word));

@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 
 use super::departures::Departures;
 use super::ingress::{PortMap, Tasks};
+use super::ping::RoundTrip;
 use super::{DNS_PORT, tcp_proxy, udp_relay};
 
 /// The most concurrent proxied connections or UDP clients per port or range.
@@ -39,12 +40,14 @@ pub struct Backends {
     pub offset: u16,
     /// One permit per client.
     pub clients: Arc<Semaphore>,
+    pub round_trip: RoundTrip,
 }
 
 /// The sockets of this machine's published ports.
 pub struct PublishedPorts {
     open: BTreeMap<HostPorts, Entry>,
     departures: Departures,
+    round_trip: RoundTrip,
     /// The most ports that may be bound.
     held_max: usize,
     /// The floating addresses. Every machine binds their ports, so that its rules are ready when it gets one.
@@ -67,7 +70,7 @@ impl Drop for Entry {
 }
 
 impl PublishedPorts {
-    pub fn new(departures: Departures) -> Self {
+    pub fn new(departures: Departures, round_trip: RoundTrip) -> Self {
         let open_files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1_024, |(soft, hard)| {
             let raised = hard.min(2 * HELD_MAX).max(soft);
             setrlimit(Resource::RLIMIT_NOFILE, raised, hard).map_or(soft, |()| raised)
@@ -76,6 +79,7 @@ impl PublishedPorts {
         Self {
             open: BTreeMap::new(),
             departures,
+            round_trip,
             held_max: (open_files / 2).min(HELD_MAX) as usize,
             floating: Vec::new(),
         }
@@ -116,7 +120,8 @@ impl PublishedPorts {
                     continue;
                 }
                 let (tasks, clients) = (entry.tasks.subscribe(), entry.clients.clone());
-                let backends = Backends { tasks, offset: number - ports.first, clients };
+                let backends =
+                    Backends { tasks, offset: number - ports.first, clients, round_trip: self.round_trip.clone() };
                 let start = |()| serve(ports, number, own, is_floating, backends, &self.departures);
                 match budget.check(ports, number).and_then(start) {
                     Ok(proxy) => {
@@ -304,7 +309,7 @@ fn lacks_address(error: &io::Error) -> bool {
 impl Backends {
     /// The backends of a single port.
     pub fn of(tasks: watch::Receiver<Tasks>, clients_max: usize) -> Self {
-        Self { tasks, offset: 0, clients: Arc::new(Semaphore::new(clients_max)) }
+        Self { tasks, offset: 0, clients: Arc::new(Semaphore::new(clients_max)), round_trip: RoundTrip::default() }
     }
 }
 
@@ -321,7 +326,7 @@ mod tests {
         let taken_port = taken.local_addr().unwrap().port();
         let port = |number: u16| HostPorts::one(number, "tcp");
         let wanted = BTreeMap::from([(port(free), Tasks::new()), (port(taken_port), Tasks::new())]);
-        let mut published_ports = PublishedPorts::new(Departures::default());
+        let mut published_ports = PublishedPorts::new(Departures::default(), RoundTrip::default());
         published_ports.open(&wanted, &[]).await;
         assert_eq!(published_ports.held(), BTreeSet::from([port(free)]));
         assert!(published_ports.troubles()[0].contains(&taken_port.to_string()), "{:?}", published_ports.troubles());
@@ -336,7 +341,7 @@ mod tests {
     async fn a_port_without_tasks_gives_way_to_the_proxy() {
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
         let wanted = BTreeMap::from([(HostPorts::one(free, "tcp"), Tasks::new())]);
-        let mut published_ports = PublishedPorts::new(Departures::default());
+        let mut published_ports = PublishedPorts::new(Departures::default(), RoundTrip::default());
         published_ports.open(&wanted, &[]).await;
         let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, free);
         let _proxy = TcpListener::bind(address).await.unwrap();

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::PoisonError;
 use std::time::Instant;
 
-use nix::sys::socket::{getsockopt, sockopt};
-use rialto_protocol::api::LinkRow;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::ports::HostPorts;
 use rialto_protocol::model::{Ranges, Subnet};
-use rialto_protocol::view::network::{AppNet, MachineNet, Machines};
+use rialto_protocol::view::Pair;
+use rialto_protocol::view::network::{AppNet, Machines};
 use rialto_protocol::view::network_tenancy::Tenancy;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -19,33 +19,35 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::client_address::ClientAddresses;
 use super::departures::Departures;
-use super::fallback::{Fallback, PROBE_PREFIX, SUSPECT_AFTER};
+use super::encryption::Encryption;
+use super::fallback::SUSPECT_AFTER;
 use super::forwarding::{self, Forwarding};
-use super::netlink::{Address, Route};
+use super::netlink::Route;
 use super::owners::Owners;
-use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
+use super::pairs::{self, Pairs};
+use super::path::mac;
 use super::published_ports::PublishedPorts;
+use super::routes::{Routes, Wanted};
 use super::rules::{self, Desired};
 use super::stale_flows::StaleFlows;
 use super::tables::Tables;
 use super::ufw::Ufw;
+use super::vxlan_address::AddressSearch;
 use super::{
-    LocalNetwork, Network, Overlay, RoutingFaults, Separation, bridge_is_filtered, conntrack, firewall, ingress,
-    link_of, proxy_ports, translations,
+    LocalNetwork, Network, Separation, bridge_is_filtered, conntrack, firewall, ingress, link_of, proxy_ports,
+    translations,
 };
-
-/// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
-const PACKET_MIN: u32 = 576;
-const PACKET_MAX: u32 = 1_500;
 
 /// Applies the desired network state and remembers which parts are in place.
 pub struct Reconciler {
     network: Network,
     local_net: Option<LocalNetwork>,
-    /// The index and source address of this machine's tunnel interface.
-    tunnel: Option<(u32, IpAddr)>,
-    /// The installed routes, or `None` if an earlier run may have left some.
-    routes: Option<BTreeSet<Route>>,
+    routes: Routes,
+    /// The input of the routes, while they are in place.
+    routed: Option<Wanted>,
+    pairs: Pairs,
+    serves_on_host: bool,
+    address_search: AddressSearch,
     /// Whether the bridge ports are configured for `br_netfilter`.
     filtered: bool,
     /// Warnings about the host's firewall.
@@ -54,16 +56,13 @@ pub struct Reconciler {
     proxy: Vec<SocketAddrV4>,
     ufw: Ufw,
     forwarding: Forwarding,
-    own: Vec<IpAddr>,
     tables: Tables,
     published_ports: PublishedPorts,
     client_addresses: ClientAddresses,
-    fallback: Fallback,
     departures: Departures,
     _resetting: AbortOnDropHandle<()>,
     stale_flows: StaleFlows,
     _sweeping: AbortOnDropHandle<()>,
-    machines: Option<Machines>,
     /// Present once the rules separate namespaces.
     owners: Option<Owners>,
 }
@@ -75,28 +74,28 @@ impl Reconciler {
         let table = network.0.names.table.clone();
         let sweeping = stale_flows.clone().run(
             move |removed| translations::may_have_flows(&table, removed),
-            move |is_stale| conntrack::forget_stale(swept.ranges(), is_stale),
+            move |is_stale| conntrack::forget_stale(swept.ranges(), &swept.0.round_trip, is_stale),
         );
         Self {
             _resetting: AbortOnDropHandle::new(tokio::spawn(departures.clone().reset_connections(network.clone()))),
             _sweeping: AbortOnDropHandle::new(tokio::spawn(sweeping)),
             tables: Tables::new(network.0.names.clone()),
-            network,
             local_net: None,
-            tunnel: None,
-            routes: None,
+            routes: Routes::new(network.clone()),
+            routed: None,
+            pairs: Pairs::new(),
+            serves_on_host: false,
+            address_search: AddressSearch::default(),
             filtered: bridge_is_filtered(),
             firewall_warnings: Vec::new(),
             proxy: Vec::new(),
             ufw: Ufw::default(),
             forwarding: Forwarding::new(),
-            own: Vec::new(),
-            published_ports: PublishedPorts::new(departures.clone()),
-            client_addresses: ClientAddresses::new(),
-            fallback: Fallback::new(),
+            published_ports: PublishedPorts::new(departures.clone(), network.0.round_trip.clone()),
+            client_addresses: ClientAddresses::new(&network),
+            network,
             departures,
             stale_flows,
-            machines: None,
             owners: None,
         }
     }
@@ -120,24 +119,30 @@ impl Reconciler {
         if self.local_net.is_none_or(|local_net| local_net.subnet != subnet) {
             self.set_up_bridge(range, subnet).await?;
         }
-        let mut reached = Ok(());
-        let needs_other_paths = self.fallback.update(&self.client_addresses.silent_for(SUSPECT_AFTER));
-        if needs_other_paths || self.machines.as_ref() != Some(machines) {
-            // An unreachable machine must not block the remaining steps.
-            reached = self.reach(range, subnet, &machines.others).await;
-            reached = reached.and(self.guard_tunnel(&machines.others).await);
-            self.machines = reached.is_ok().then(|| machines.clone());
-        }
+        let live = live_tasks(apps);
+        // An unreachable machine must not block the remaining steps.
+        let reached = self.reach(range, subnet, machines, &live).await;
         self.client_addresses.update(&self.network, subnet, &machines.others).await;
         let desired_ports = ingress::published_ports(apps);
         let behind = ingress::behind(apps, &desired_ports);
-        let live = live_tasks(apps);
         self.departures.update(live.clone(), &behind);
-        self.published_ports.open(&desired_ports, &self.own).await;
+        let own: Vec<IpAddr> = self.routes.own.iter().map(|own| own.ip).collect();
+        self.published_ports.open(&desired_ports, &own).await;
         let held = self.published_ports.held();
-        let desired =
-            Desired { range, subnet, machines: &machines.others, apps, held: &held, own: &self.own, separation };
+        let (sealed, twins) = (&self.routes.sealed, &self.twins());
+        let desired = Desired {
+            range,
+            subnet,
+            machines: &machines.others,
+            apps,
+            held: &held,
+            own: &own,
+            sealed,
+            twins,
+            separation,
+        };
         let mut content = rules::rules(&desired);
+        self.encryption().add_rules(&desired, &mut content);
         self.client_addresses.add_rules(&desired, machines, &mut content);
         self.ufw.add_rules(&mut content);
         self.forwarding.add_rules(&mut content);
@@ -145,8 +150,9 @@ impl Reconciler {
         self.tables.load(&desired, content).await?;
         self.stale_flows.after_load(behind, &live);
         self.forwarding.enable()?;
-        self.client_addresses.probe();
-        self.fallback.probe();
+        let published = desired_ports.values().flatten().map(|(task, _)| Subnet::of(*task)).collect();
+        self.client_addresses.probe(sealed, &published);
+        self.routes.fallback.probe();
         let mut troubles = unknown_addresses(desired_ports.keys(), &held, machines);
         troubles.extend(self.client_addresses.trouble(&desired));
         match separation {
@@ -163,6 +169,25 @@ impl Reconciler {
         reached
     }
 
+    /// Sets the mode of each pair for the next update. `machines` must come from the same view, and gets the addresses
+    /// of neighbours added.
+    #[doc(hidden)]
+    pub fn set_pairs(&mut self, members: Vec<Pair>, machines: &mut Machines) {
+        self.pairs = pairs::of(members, machines);
+    }
+
+    /// Sets for the next update whether a task on the host network must be reachable through the tunnel.
+    #[doc(hidden)]
+    pub fn set_serves_on_host(&mut self, serves_on_host: bool) {
+        self.serves_on_host = serves_on_host;
+    }
+
+    /// Makes the next update repeat the routes, because the tunnel's device has changed.
+    #[doc(hidden)]
+    pub fn device_changed(&mut self) {
+        self.routed = None;
+    }
+
     /// Sets the cluster's floating addresses for the next update.
     #[doc(hidden)]
     pub fn set_floating(&mut self, addresses: Vec<Ipv4Addr>) {
@@ -172,7 +197,7 @@ impl Reconciler {
     /// Checks for outside changes: new host addresses, flushed rules, a newly enabled firewall or ports that became
     /// free.
     pub async fn look_again(&mut self) {
-        self.machines = None;
+        self.routed = None;
         self.tables.check().await;
         if self.local_net.is_some() {
             self.check_firewall().await;
@@ -195,10 +220,12 @@ impl Reconciler {
             self.ufw.update(listed, Instant::now());
         }
         let (bridge, listed) = (&self.network.0.names.bridge, listed.unwrap_or_default());
-        self.firewall_warnings = firewall::open(bridge, &listed).await;
+        let port = self.tunnel_port();
+        self.firewall_warnings = firewall::open(bridge, &listed, port).await;
         // The rules above may have moved the others.
-        let listed = if self.proxy.is_empty() { listed } else { firewall::list().await.unwrap_or_default() };
-        self.firewall_warnings.extend(proxy_ports::open(bridge, &listed, &self.proxy).await);
+        let has_ports = !self.proxy.is_empty() || port.is_some();
+        let listed = if has_ports { firewall::list().await.unwrap_or_default() } else { listed };
+        self.firewall_warnings.extend(proxy_ports::open(bridge, &listed, &self.proxy, port).await);
     }
 
     /// Opens the firewall for the proxy's listeners, and keeps published ports from capturing their connections.
@@ -233,14 +260,16 @@ impl Reconciler {
     /// Returns a channel that changes when a machine needs another path.
     #[doc(hidden)]
     pub fn path_changes(&self) -> watch::Receiver<BTreeSet<Subnet>> {
-        self.fallback.changes()
+        self.routes.fallback.changes()
     }
 
     /// Creates the bridge and gives it the gateway address.
     async fn set_up_bridge(&mut self, range: Ranges, subnet: Subnet) -> io::Result<()> {
         let inner = &self.network.0;
         let names = &inner.names;
-        (self.local_net, self.tunnel, self.routes, self.machines) = (None, None, None, None);
+        (self.local_net, self.routed) = (None, None);
+        self.routes.forget();
+        self.routes.tap = inner.netlink.index(&names.tap).await?;
         let left = inner.netlink.index(&names.bridge).await?;
         let addresses = inner.netlink.addresses().await?;
         let own: Vec<IpAddr> = addresses.iter().filter(|one| Some(one.link) == left).map(|one| one.ip).collect();
@@ -268,157 +297,59 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Installs the routes to the tasks of other machines.
-    async fn reach(&mut self, range: Ranges, subnet: Subnet, others: &[MachineNet]) -> io::Result<()> {
+    /// Installs the routes to the tasks of other machines, unless they are in place. `live` has the addresses of all tasks.
+    async fn reach(
+        &mut self,
+        range: Ranges,
+        subnet: Subnet,
+        machines: &Machines,
+        live: &BTreeSet<Ipv4Addr>,
+    ) -> io::Result<()> {
         let inner = self.network.0.clone();
-        let mut addresses = inner.netlink.addresses().await?;
-        addresses.retain(|own| !matches!(own.ip, IpAddr::V4(ip) if range.contains(ip)));
-        self.own = addresses.iter().map(|own| own.ip).collect();
-        // The kernel cannot send from an address that the machine no longer has.
-        self.tunnel = self.tunnel.filter(|(_, local)| self.own.contains(local));
-        if self.routes.is_none() {
-            let left = self.network.left_routes().await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "cannot list the routes of the previous run; leaving them in place");
-                BTreeSet::new()
-            });
-            self.fallback.adopt(&left);
-            self.routes = Some(left);
+        let silent = self.client_addresses.silent_for(inner.round_trip.wait(SUSPECT_AFTER, 10));
+        let needs_other_paths = self.routes.fallback.update(&silent);
+        let doubted = machines.others.iter().filter(|machine| silent.contains(&machine.subnet));
+        self.address_search.update(&self.network, &self.routes.own, doubted);
+        let (findings, others) = (inner.findings.borrow().clone(), machines.others.clone());
+        let known: BTreeSet<Subnet> = others.iter().map(|machine| machine.subnet).chain([subnet]).collect();
+        let has_strangers = live.iter().any(|task| !known.contains(&Subnet::of(*task)));
+        let pairs = findings.apply_to(&self.pairs);
+        let wanted = Wanted { range, subnet, others, pairs, addresses: findings.addresses, has_strangers };
+        if !needs_other_paths && self.routed.as_ref() == Some(&wanted) {
+            return Ok(());
         }
-        let (mut routes, mut near) = (BTreeSet::new(), BTreeSet::new());
-        let (mut rows, mut faults) = (Vec::new(), RoutingFaults::default());
-        let mut reached = Ok(());
-        for machine in others {
-            let theirs: Vec<IpAddr> = machine.addresses.iter().filter_map(|address| rules::ip_of(address)).collect();
-            let Some(mut path) = Path::choose(&addresses, &theirs, inner.settings.overlay) else { continue };
-            if let Path::Direct(at) = path {
-                near.insert(machine.subnet);
-                let is_tunnelled = self.fallback.is_tunnelled(machine.subnet);
-                if is_tunnelled || self.fallback.is_suspect(machine.subnet) {
-                    routes.extend(self.probe_route(subnet, machine, at, &addresses).await);
-                    let listed = if is_tunnelled { &mut faults.tunnelled } else { &mut faults.silent };
-                    listed.push(machine.name.clone());
-                }
-                if is_tunnelled {
-                    path = Path::Tunnel(at);
-                }
-            }
-            match self.route_to(subnet, machine, path, &addresses).await {
-                Ok(route) => routes.extend(route),
-                // Continue with the other machines.
-                Err(error) => {
-                    reached = Err(route_error(&machine.name, &error));
-                    continue;
-                }
-            }
-            rows.push(LinkRow {
-                machine: machine.name.clone(),
-                subnet: machine.subnet.to_string(),
-                path: path.word().into(),
-                via: match path {
-                    Path::Direct(ip) | Path::Tunnel(ip) => ip.to_string(),
-                },
-                encrypted: false,
-            });
+        let port = self.tunnel_port();
+        let reached = self.routes.update(&wanted, &self.tables).await;
+        self.client_addresses.set_routes(self.routes.of_tasks().filter(|route| known.contains(&Subnet::of(route.to))));
+        self.routed = reached.is_ok().then_some(wanted);
+        if port != self.tunnel_port() {
+            self.check_firewall().await;
         }
-        self.fallback.set_near(near);
-        reached = reached.and(self.replace_routes(routes).await);
-        let mut seen = inner.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        (seen.links, seen.faults) = (rows, faults);
         reached
     }
 
-    /// Installs these routes and removes all others, and also a tunnel that none of them uses.
-    async fn replace_routes(&mut self, routes: BTreeSet<Route>) -> io::Result<()> {
-        let inner = self.network.0.clone();
-        let wanted: BTreeSet<(Ipv4Addr, u8)> = routes.iter().map(|route| (route.to, route.prefix)).collect();
-        for gone in self.routes.take().unwrap_or_default() {
-            if !wanted.contains(&(gone.to, gone.prefix))
-                && let Err(error) = inner.netlink.no_route(gone).await
-            {
-                tracing::debug!(%error, to = %gone.to, "cannot remove an unused route");
-            }
-        }
-        let needs_tunnel = inner.settings.overlay == Overlay::Always || routes.iter().any(|route| route.link.is_some());
-        let mut replaced = Ok(());
-        let made = self.routes.insert(BTreeSet::new());
-        for route in routes {
-            match inner.netlink.route(route).await {
-                Ok(()) => drop(made.insert(route)),
-                Err(error) => replaced = Err(route_error(&route.to.to_string(), &error)),
-            }
-        }
-        self.client_addresses.set_routes(made.iter().filter(|route| route.prefix != PROBE_PREFIX));
-        if !needs_tunnel && self.tunnel.take().is_some() {
-            replaced = replaced.and(self.tables.remove_tunnel(&self.network).await);
-        }
-        replaced
+    /// Returns the tunnel's port, while its device exists.
+    fn tunnel_port(&self) -> Option<u16> {
+        self.routes.tap.and(self.network.0.tunnel.get()).map(|tunnel| tunnel.port)
     }
 
-    /// Returns the route for probes through the tunnel. A machine without VXLAN keeps its direct routes.
-    async fn probe_route(
-        &mut self,
-        subnet: Subnet,
-        machine: &MachineNet,
-        at: IpAddr,
-        own: &[Address],
-    ) -> Option<Route> {
-        let route = self.route_to(subnet, machine, Path::Tunnel(at), own).await;
-        let route = route.inspect_err(|error| tracing::debug!(%error, "cannot create a tunnel for probes")).ok()??;
-        Some(Route { prefix: PROBE_PREFIX, ..route })
-    }
-
-    /// Returns the route to one machine's tasks, and sets up the tunnel if it needs one.
-    async fn route_to(
-        &mut self,
-        subnet: Subnet,
-        machine: &MachineNet,
-        path: Path,
-        own: &[Address],
-    ) -> io::Result<Option<Route>> {
-        let (to, prefix) = (machine.subnet.base(), rialto_protocol::model::network::SUBNET_BITS as u8);
-        Ok(match path {
-            Path::Direct(IpAddr::V4(via)) => {
-                Some(Route { to, prefix, via: Some(via), link: None, on_link: false, mtu: None })
-            }
-            Path::Direct(IpAddr::V6(_)) => None,
-            Path::Tunnel(at) => {
-                let tunnel = self.tunnel(subnet, at, own).await?;
-                // Repeat this even for an unchanged route: the neighbour table may have been flushed.
-                self.network.0.netlink.neighbour(tunnel, to, mac(&machine.peer), at).await?;
-                Some(Route { to, prefix, via: Some(to), link: Some(tunnel), on_link: true, mtu: tunnel_mtu(at) })
-            }
-        })
-    }
-
-    /// Returns the index of the tunnel interface, creating it on first use.
-    async fn tunnel(&mut self, subnet: Subnet, at: IpAddr, own: &[Address]) -> io::Result<u32> {
-        if let Some((tunnel, _)) = self.tunnel {
-            return Ok(tunnel);
-        }
+    fn encryption(&self) -> Encryption<'_> {
         let inner = &self.network.0;
-        let local = local_for(at, own)?;
-        // A tunnel from an earlier run may have a different source address.
-        inner.netlink.delete(&inner.names.tunnel).await?;
-        let mac = mac(&inner.settings.me);
-        let make = || inner.netlink.tunnel(&inner.names.tunnel, VXLAN_NUMBER, VXLAN_PORT, local, mac);
-        let tunnel = match make().await {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                self.network.remove_abandoned().await?;
-                make().await?
-            }
-            made => made?,
-        };
-        inner.netlink.address(tunnel, subnet.base(), 32).await?;
-        self.tunnel = Some((tunnel, local));
-        Ok(tunnel)
+        let ports = self.routes.tap.and(inner.tunnel.get()).map(|tunnel| vec![tunnel.port, tunnel.volume_port]);
+        Encryption {
+            bridge: &inner.names.bridge,
+            tap: &inner.names.tap,
+            sealed: &self.routes.sealed,
+            udp_port: self.tunnel_port(),
+            tcp_ports: ports.unwrap_or_default(),
+            serves_on_host: self.serves_on_host,
+        }
     }
 
-    /// Restricts the tunnel, if there is one, to packets from these machines.
-    async fn guard_tunnel(&mut self, others: &[MachineNet]) -> io::Result<()> {
-        if self.tunnel.is_none() {
-            return Ok(());
-        }
-        self.tables.guard_tunnel(rules::tunnel(&self.network.0.names.tunnel, others)).await
+    /// Returns the addresses that members on other segments share with hosts on this machine's.
+    fn twins(&self) -> BTreeSet<(PeerId, Ipv4Addr)> {
+        let all = self.pairs.iter().flat_map(|(peer, pair)| pair.twins.iter().map(move |ip| (*peer, *ip)));
+        all.filter_map(|(peer, ip)| if let IpAddr::V4(ip) = ip { Some((peer, ip)) } else { None }).collect()
     }
 
     /// Ends the connections of addresses that have passed to another namespace, and then lets the new tasks start.
@@ -468,33 +399,4 @@ fn unknown_addresses<'a>(
     unknown
         .map(|ports| format!("no machine has the address of published port {ports}; change it in the app file"))
         .collect()
-}
-
-fn route_error(whose: &str, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("cannot route to the tasks of {whose}: {error}"))
-}
-
-/// Returns the source address for reaching `at`: one on the same segment, or else the kernel's choice.
-fn local_for(at: IpAddr, own: &[Address]) -> io::Result<IpAddr> {
-    let near = own.iter().find(|one| Path::choose(&[**one], &[at], Overlay::Auto) == Some(Path::Direct(at)));
-    match near {
-        Some(own) => Ok(own.ip),
-        None => Ok(towards(at)?.local_addr()?.ip()),
-    }
-}
-
-/// Returns the MTU of a tunnel to `at`: the path MTU minus the VXLAN overhead. Larger packets would be fragmented, and
-/// many networks drop fragments. Returns `None` while there is no route.
-fn tunnel_mtu(at: IpAddr) -> Option<u32> {
-    let route_to = getsockopt(&towards(at).ok()?, sockopt::IpMtu).ok()?;
-    let heads = if at.is_ipv4() { 50 } else { 70 };
-    Some(u32::try_from(route_to).ok()?.saturating_sub(heads).clamp(PACKET_MIN, PACKET_MAX))
-}
-
-/// Returns a UDP socket connected to `at`, for route lookups. Nothing is sent.
-fn towards(at: IpAddr) -> io::Result<UdpSocket> {
-    let any: IpAddr = if at.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0))?;
-    socket.connect((at, VXLAN_PORT))?;
-    Ok(socket)
 }

@@ -13,7 +13,8 @@ use rialto_protocol::model::Subnet;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::ping::Ping;
+use super::ping::{Ping, RoundTrip};
+use super::report::Hops;
 
 /// The packet mark by which the rules recognise a probe.
 pub const PROBE_MARK: u32 = 0x5400_0000;
@@ -24,8 +25,13 @@ const INTERVAL_MAX: Duration = Duration::from_secs(5);
 const EXPIRY: Duration = Duration::from_secs(20);
 
 /// Probes the subnets in `targets` until that channel closes, and publishes those that answer.
-pub async fn probe(mut targets: watch::Receiver<BTreeSet<Subnet>>, answering: watch::Sender<BTreeSet<Subnet>>) {
-    let mut prober = Prober { answered: BTreeMap::new(), answering };
+pub async fn probe(
+    mut targets: watch::Receiver<BTreeSet<Subnet>>,
+    answering: watch::Sender<BTreeSet<Subnet>>,
+    hops: Hops,
+    round_trip: RoundTrip,
+) {
+    let mut prober = Prober { answered: BTreeMap::new(), answering, hops };
     let mut interval = INTERVAL_MIN;
     loop {
         let subnets = targets.borrow_and_update().clone();
@@ -35,7 +41,7 @@ pub async fn probe(mut targets: watch::Receiver<BTreeSet<Subnet>>, answering: wa
             if subnets.is_empty() {
                 std::future::pending::<()>().await;
             }
-            if let Err(error) = prober.round(&subnets, Instant::now() + interval).await {
+            if let Err(error) = prober.round(&subnets, Instant::now() + round_trip.wait(interval, 2)).await {
                 tracing::debug!(%error, "cannot probe the return paths of other machines");
                 sleep(INTERVAL_MAX).await;
             }
@@ -51,14 +57,17 @@ struct Prober {
     /// When each machine last answered.
     answered: BTreeMap<Subnet, Instant>,
     answering: watch::Sender<BTreeSet<Subnet>>,
+    hops: Hops,
 }
 
 impl Prober {
     /// Sends the probes that are due, and receives the replies until `end`.
     async fn round(&mut self, subnets: &BTreeSet<Subnet>, end: Instant) -> io::Result<()> {
         let is_due = |subnet: &&Subnet| self.answered.get(*subnet).is_none_or(|at| at.elapsed() >= INTERVAL_MAX / 2);
-        let due: Vec<Ipv4Addr> = subnets.iter().filter(is_due).map(|subnet| subnet.gateway()).collect();
+        let due: Vec<Subnet> = subnets.iter().filter(is_due).copied().collect();
+        let (ping, known) = (Ping::open()?, self.answering.borrow().clone());
         let mut replied = |from: Ipv4Addr| {
+            self.hops.record(&ping, from);
             let subnet = Subnet::of(from);
             let is_target = from == subnet.gateway() && subnets.contains(&subnet);
             if is_target && self.answered.insert(subnet, Instant::now()).is_none() {
@@ -67,8 +76,7 @@ impl Prober {
                 });
             }
         };
-        let ping = Ping::open()?;
-        ping.send(&due, PROBE_MARK, &mut replied).await?;
+        self.hops.probe(&ping, &due, |subnet| !known.contains(subnet), &mut replied).await?;
         ping.receive(end, &mut replied).await?;
         if self.answered.len() < subnets.len() {
             // The probes have made the kernel resolve these machines. The reconciler may be waiting for the result.

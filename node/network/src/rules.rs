@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::ports::HostPorts;
 use rialto_protocol::model::{Ranges, Subnet};
 use rialto_protocol::view::network::{AppNet, MachineNet};
@@ -34,6 +35,10 @@ pub struct Desired<'a> {
     pub held: &'a BTreeSet<HostPorts>,
     /// This machine's own addresses.
     pub own: &'a [IpAddr],
+    /// The subnets of the machines whose packets arrive only through the tunnel.
+    pub sealed: &'a BTreeSet<Subnet>,
+    /// The addresses of other members that belong to other hosts on this machine's segments.
+    pub twins: &'a BTreeSet<(PeerId, Ipv4Addr)>,
     /// Present if the cluster separates namespaces.
     pub separation: Option<Separation<'a>>,
 }
@@ -148,8 +153,8 @@ table ip {name} {{
 ///
 /// The kernel accepts VXLAN packets from any sender, so the table drops those from unknown addresses. It matches the
 /// VNI, because other software may use the same port.
-pub fn tunnel(name: &str, machines: &[MachineNet]) -> String {
-    let advertised = machines.iter().flat_map(|machine| &machine.addresses).filter_map(|address| ip_of(address));
+pub fn tunnel<'a>(name: &str, machines: impl Iterator<Item = &'a MachineNet>) -> String {
+    let advertised = machines.flat_map(|machine| &machine.addresses).filter_map(|address| ip_of(address));
     // Add the loopback addresses, which send nothing, because nftables rejects an empty set.
     let known = advertised.chain([IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]);
     let (v4, v6): (BTreeSet<IpAddr>, BTreeSet<IpAddr>) = known.partition(IpAddr::is_ipv4);
@@ -204,11 +209,18 @@ pub fn bare() -> Ruleset {
 }
 
 /// Returns the addresses of all machines, which may reach every task.
+///
+/// A sealed machine sends only from its subnet. Any host could claim its other addresses, or have them at this site.
 pub fn machines(wanted: &Desired<'_>) -> BTreeSet<Ipv4Addr> {
     let others = wanted.machines.iter().flat_map(|machine| {
         let advertised = machine.addresses.iter().filter_map(|address| ip_of(address));
         let in_range = [machine.subnet.base(), machine.subnet.gateway()];
-        advertised.filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None }).chain(in_range)
+        let is_its_own =
+            |ip: &Ipv4Addr| !wanted.sealed.contains(&machine.subnet) && !wanted.twins.contains(&(machine.peer, *ip));
+        advertised
+            .filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None })
+            .filter(is_its_own)
+            .chain(in_range)
     });
     let own = wanted.own.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None });
     let own = own.chain([wanted.subnet.base(), wanted.subnet.gateway()]);
@@ -280,7 +292,7 @@ pub fn digest(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rialto_protocol::base::ids::{ClaimId, PeerId};
+    use rialto_protocol::base::ids::ClaimId;
     use rialto_protocol::model::{PortBinding, Range};
     use rialto_protocol::view::network::{ServiceNet, TaskNet};
 
@@ -333,6 +345,8 @@ mod tests {
             apps,
             held: &held,
             own: &[],
+            sealed: &BTreeSet::new(),
+            twins: &BTreeSet::new(),
             separation: None,
         })
     }
@@ -360,6 +374,28 @@ mod tests {
     }
 
     #[test]
+    fn a_host_with_the_address_of_a_machine_at_another_site_is_no_machine() {
+        let (range, machines) = (Range::DEFAULT, [other(&["192.168.1.11:7400", "100.101.0.2:7400"])]);
+        let of = |sealed: &[Subnet], twins: &[(PeerId, Ipv4Addr)]| {
+            let all = super::machines(&Desired {
+                range: range.into(),
+                subnet: range.subnet(1),
+                machines: &machines,
+                apps: &BTreeMap::new(),
+                held: &BTreeSet::new(),
+                own: &[],
+                sealed: &sealed.iter().copied().collect(),
+                twins: &twins.iter().copied().collect(),
+                separation: None,
+            });
+            ["192.168.1.11", "100.101.0.2", "10.208.8.0"].map(|address| all.contains(&ip(address)))
+        };
+        assert_eq!(of(&[], &[]), [true; 3]);
+        assert_eq!(of(&[], &[(machines[0].peer, ip("192.168.1.11"))]), [false, true, true]);
+        assert_eq!(of(&[machines[0].subnet], &[]), [false, false, true]);
+    }
+
+    #[test]
     fn a_published_port_does_not_capture_dns_queries_of_tasks() {
         let table = table("t", "b", Range::DEFAULT.into(), Range::DEFAULT.subnet(1));
         for published_ports in ["fib daddr type local", "ip daddr != 127.0.0.0/8 fib daddr type local"] {
@@ -383,7 +419,7 @@ mod tests {
             (&["[2001:db8::2]:7400", "no address"], "127.0.0.1", "::1, 2001:db8::2"),
         ];
         for (addresses, v4, v6) in cases {
-            let table = tunnel("t", &[other(addresses)]);
+            let table = tunnel("t", [other(addresses)].iter());
             for (family, known) in [("ip", v4), ("ip6", v6)] {
                 let rule = format!("    udp dport 4789 @th,96,24 21065 {family} saddr != {{ {known} }} drop\n");
                 assert!(table.contains(&rule), "{table}");

@@ -16,7 +16,8 @@ use super::monitor::Monitor;
 use super::rules::{self, Desired};
 use super::ruleset::Ruleset;
 use super::{
-    Names, Network, client_address, confinement, conntrack, dns_port, fallback, internal, nft, ports, translations,
+    Names, Network, client_address, confinement, conntrack, dns_port, encryption, fallback, internal, nft, ports,
+    translations,
 };
 
 /// The pause after each round of notifications. It bounds the work that another program can cause.
@@ -97,6 +98,7 @@ impl Tables {
         let names = &shared.names;
         let mut frame = rules::table(&names.table, &names.bridge, desired.range, desired.subnet);
         frame += &client_address::table(names, desired.range, desired.subnet);
+        frame += &encryption::table(names);
         frame += &fallback::table(names, desired.subnet);
         frame += &dns_port::table(&names.table, desired.subnet);
         frame += &internal::table(&names.table, desired.range);

@@ -18,7 +18,7 @@ use super::departures::Departures;
 use super::ingress::Tasks;
 use super::published_ports::{Backends, PAUSE};
 
-/// The connect timeout, after which the proxy tries the next task.
+/// The least connect timeout, after which the proxy tries the next task.
 const CONNECTING_MAX: Duration = Duration::from_secs(3);
 const BUFFER_BYTES: usize = 16 << 10;
 
@@ -75,9 +75,10 @@ async fn accept(listener: &TcpListener, backends: &Backends, departures: &Depart
         turn = (turn + 1) % tasks.len().max(1);
         tasks.rotate_left(turn);
         let (offset, departures) = (backends.offset, departures.clone());
+        let patience = backends.round_trip.wait(CONNECTING_MAX, 6);
         tokio::spawn(async move {
             let _permit = permit;
-            let Some((address, mut task)) = connect(tasks, offset).await else {
+            let Some((address, mut task)) = connect(tasks, offset, patience).await else {
                 let _ = client.set_zero_linger();
                 return;
             };
@@ -89,10 +90,9 @@ async fn accept(listener: &TcpListener, backends: &Backends, departures: &Depart
 }
 
 /// Connects to the first task that accepts the connection.
-async fn connect(tasks: Tasks, offset: u16) -> Option<(Ipv4Addr, TcpStream)> {
+async fn connect(tasks: Tasks, offset: u16, patience: Duration) -> Option<(Ipv4Addr, TcpStream)> {
     for (address, port) in tasks {
-        if let Ok(Ok(task)) = timeout(CONNECTING_MAX, TcpStream::connect((address, port.saturating_add(offset)))).await
-        {
+        if let Ok(Ok(task)) = timeout(patience, TcpStream::connect((address, port.saturating_add(offset)))).await {
             return Some((address, task));
         }
     }

@@ -72,6 +72,7 @@ use services::image_stores::ImageStores;
 use services::leases::LeaseManager;
 use services::locks::{Locks, VoterFinder};
 use services::secrets::SecretManager;
+use services::tunnel::TunnelService;
 use services::volume_moves::Transfers;
 use services::{host_monitor, task_network};
 use warnings::Warnings;
@@ -233,11 +234,19 @@ struct TaskNetwork {
 }
 
 impl TaskNetwork {
-    /// Removes the network, unless running tasks or the proxy still need it.
-    async fn leave(self, proxy: &Proxy) {
-        let _ = self.kept.await;
+    /// Whether running tasks or the proxy still need the network.
+    fn is_used(&self, proxy: &Proxy) -> bool {
         let proxy = proxy.status().borrow().clone();
-        if (self.is_idle)() && proxy.is_known && !proxy.is_running {
+        !(self.is_idle)() || !proxy.is_known || proxy.is_running
+    }
+
+    /// Removes the network and ends the tunnel, unless they are used. A final stop always ends the tunnel.
+    async fn leave(self, is_used: bool, is_final: bool) {
+        let _ = self.kept.await;
+        if let Some(tunnel) = self.network.tunnel().filter(|_| is_final || !is_used) {
+            tunnel.stop().await;
+        }
+        if !is_used {
             self.network.remove().await;
         }
     }
@@ -337,6 +346,12 @@ impl Peer {
             handle.clone(),
         ));
         listeners.identify_dns_clients(sources.clone());
+        if let Some(network) = network.clone() {
+            let tunnel =
+                TunnelService { me, network, mesh: mesh.clone(), handle: handle.clone(), inputs: brain_inputs.clone() };
+            let listen = SocketAddr::new(config.listen.ip(), listen.port());
+            tunnel.start(data_dir.path(), listen, volume_listen.port(), &closing).await;
+        }
         let kept = network.clone().map(|network| {
             let (ports, etcd) = (listeners.ports(), etcd.map(|etcd| etcd.port()));
             task_network::keep(network, handle.clone(), closing.clone(), &config.name, ports, etcd)
@@ -470,7 +485,8 @@ impl Peer {
             ended = &mut self.ended => return self.on_brain_exit(ended.ok()).await,
         };
         let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Stopping]);
-        if self.config.stop_tasks || stop == Stop::WithTasks {
+        let is_final = self.config.stop_tasks || stop == Stop::WithTasks;
+        if is_final {
             tracing::info!("shutting down and stopping this machine's tasks");
             floating.stop(Parting::HandOver).await;
             let ended = async {
@@ -490,16 +506,27 @@ impl Peer {
             floating.stop(Parting::Keep).await;
             shutdown::announce_restart(&self.handle).await;
         }
+        let keeps_tunnel = !is_final && self.others_need_tunnel().await;
         self.closing.cancel();
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.serving.wait()).await;
-        if let Some(task_net) = self.task_net {
-            task_net.leave(&self.proxy).await;
-        }
+        let is_used = keeps_tunnel || self.task_net.as_ref().is_some_and(|task_net| task_net.is_used(&self.proxy));
         self.stop.cancel();
         let _ = (&mut self.ended).await;
+        // The last messages may pass through the tunnel.
         self.mesh.shutdown().await;
+        if let Some(task_net) = self.task_net {
+            task_net.leave(is_used, is_final).await;
+        }
         let _ = std::fs::remove_file(&self.config.socket);
         Ok(())
+    }
+
+    /// Whether the tunnel runs, and relays for other machines or carries the copies of block volumes.
+    async fn others_need_tunnel(&self) -> bool {
+        let (me, tunnel) = (self.me, self.task_net.as_ref().and_then(|task_net| task_net.network.tunnel()));
+        let is_relay = self.handle.read(move |brain, now| brain.view(now).place(&me).is_some_and(|own| own.is_relay()));
+        tunnel.is_some_and(|tunnel| tunnel.status().borrow().announcement.is_some())
+            && (self.copies.as_ref().is_some_and(|copies| !copies.volumes().is_empty()) || is_relay.await == Some(true))
     }
 
     /// Cleans up after the brain has stopped by itself.
@@ -519,7 +546,8 @@ impl Peer {
                             copies.stop_all().await;
                         }
                         if let Some(task_net) = self.task_net {
-                            task_net.leave(&self.proxy).await;
+                            let is_used = task_net.is_used(&self.proxy);
+                            task_net.leave(is_used, true).await;
                         }
                     }
                     Err(error) => {

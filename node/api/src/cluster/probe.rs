@@ -11,6 +11,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::Request;
 use futures::future::join_all;
+use rialto_node_network::PathHealth;
 use rialto_node_network::probe::{self, MACHINES_MAX, Member, Plan, Progress, Run, Step};
 use rialto_protocol::api::{Envelope, ErrorCode, ProbeCheck, ProbeReport, listed};
 use rialto_protocol::base::ids::PeerId;
@@ -26,7 +27,7 @@ use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options};
 use crate::http::forward::{self, CallError};
 
-/// The time that a machine gets for each step. Together they stay below ten seconds.
+/// The time that a machine gets for each step, in addition to the slack of the plan. Together they stay below ten seconds.
 const START_TIMEOUT: Duration = Duration::from_millis(3_000);
 const TEST_TIMEOUT: Duration = Duration::from_millis(4_000);
 const FINISH_TIMEOUT: Duration = Duration::from_millis(2_000);
@@ -153,7 +154,9 @@ async fn coordinate(api: &Shared) -> Result<Vec<ProbeCheck>, Problem> {
         return Ok([skipped].into_iter().chain(unfit).collect());
     }
     let (count, subnets) = (machines.len(), machines.iter().map(|machine| machine.subnet).collect());
-    let doubtful = api.network.as_ref().map(|network| network.routing_faults().silent).unwrap_or_default();
+    let paths = api.network.iter().flat_map(|network| network.paths());
+    let doubtful: Vec<String> =
+        paths.filter(|path| path.health == PathHealth::Silent).map(|path| path.machine).collect();
     sample(&mut machines, api.me, &doubtful, uuid::Uuid::now_v7().as_bytes());
     let copies = api.read(|view| view.copy_reports()).await?;
     let (plan, started) = start(api, range, &machines, &subnets).await?;
@@ -174,7 +177,7 @@ async fn coordinate(api: &Shared) -> Result<Vec<ProbeCheck>, Problem> {
     let attempts = probe::attempts(&plan, &members);
     let tested = join_all(members.iter().enumerate().map(|(at, member)| {
         let attempts = attempts.iter().filter(|attempt| attempt.is_made_by(at)).cloned().collect();
-        ask(api, member.peer(), Step::Test { run: plan.run().into(), attempts }, TEST_TIMEOUT)
+        ask(api, member.peer(), Step::Test { run: plan.run().into(), attempts }, TEST_TIMEOUT + 2 * plan.slack())
     }));
     let tested = tested.await;
     let finished = finish(api, &plan, members.iter().map(Member::peer).collect()).await;
@@ -206,9 +209,12 @@ async fn start(
     let mut plans = 0;
     loop {
         let chosen: Vec<(PeerId, Subnet)> = machines.iter().map(|machine| (machine.peer, machine.subnet)).collect();
-        let apps = api.read(|view| view.network_apps(None)).await?;
-        let plan = Plan::new(*uuid::Uuid::now_v7().as_bytes(), range, &chosen, subnets, &apps);
-        let starts = machines.iter().map(|machine| ask(api, machine.peer, Step::Start(plan.clone()), START_TIMEOUT));
+        let (apps, round_trip_ms) = api.read(|view| (view.network_apps(None), view.slowest_round_trip_ms())).await?;
+        let plan = Plan::new(*uuid::Uuid::now_v7().as_bytes(), range, &chosen, subnets, &apps)
+            .with_round_trip_ms(round_trip_ms);
+        let starts = machines
+            .iter()
+            .map(|machine| ask(api, machine.peer, Step::Start(plan.clone()), START_TIMEOUT + plan.slack()));
         let started = join_all(starts).await;
         plans += 1;
         if plans == PLANS_MAX || !started.iter().any(|started| matches!(started, Ok(Progress::Conflict))) {
@@ -221,8 +227,12 @@ async fn start(
 }
 
 async fn finish(api: &Shared, plan: &Plan, peers: Vec<PeerId>) -> Vec<Result<Progress, String>> {
-    join_all(peers.into_iter().map(|peer| ask(api, peer, Step::Finish { run: plan.run().into() }, FINISH_TIMEOUT)))
-        .await
+    join_all(
+        peers
+            .into_iter()
+            .map(|peer| ask(api, peer, Step::Finish { run: plan.run().into() }, FINISH_TIMEOUT + plan.slack())),
+    )
+    .await
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use super::Host;
 use super::trace::Dropped;
-use crate::firewalld;
 use crate::rules::PUBLISHED_MARK;
+use crate::{firewalld, tap_of};
 
 /// The traffic that a firewall must admit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +14,8 @@ pub enum Need {
     Names,
     /// The port of the dropped packet.
     Port,
+    /// The connections of other machines through the tunnel.
+    Tunnel,
 }
 
 /// The program that manages a chain.
@@ -114,7 +116,7 @@ fn for_firewalld(need: Need, dropped: &Dropped, host: &Host) -> Vec<String> {
     let zone = dropped.chain.strip_prefix("filter_IN_").filter(|zone| !zone.starts_with("policy_"));
     let zone = zone.map(|zone| format!("--zone={zone}")).unwrap_or_default();
     match need {
-        Need::Tasks | Need::Names => firewalld::commands(&host.bridge),
+        Need::Tasks | Need::Names | Need::Tunnel => firewalld::commands(&host.bridge),
         Need::Port if dropped.is_outgoing => Vec::new(),
         Need::Port => vec![
             format!("firewall-cmd --permanent {zone} --add-port={}/{}", dropped.port, dropped.protocol()),
@@ -131,6 +133,7 @@ fn for_ufw(need: Need, dropped: &Dropped, host: &Host) -> Vec<String> {
             host.task_ranges.iter().flat_map(both).collect()
         }
         Need::Names => vec![format!("ufw prepend allow {direction} on {} to any port 53", host.bridge)],
+        Need::Tunnel => vec![format!("ufw prepend allow {direction} on {}", tap_of(&host.bridge))],
         Need::Port => {
             let rule = format!("allow {direction} {}/{}", dropped.port, dropped.protocol());
             // `prepend` gets ahead of a wider `deny`, but only the plain form replaces a `deny` for the same port.
@@ -161,6 +164,7 @@ fn for_iptables(program: &str, need: Need, dropped: &Dropped, host: &Host) -> Ve
         }
         Need::Names => ["udp", "tcp"].map(|protocol| format!("{link} {bridge} {}", of_port(protocol))).into(),
         Need::Port => vec![of_port(dropped.protocol())],
+        Need::Tunnel => vec![format!("{link} {}", tap_of(bridge))],
     };
     let table = if table == "filter" { String::new() } else { format!("-t {table}") };
     matches.iter().map(|matched| format!("{program} {table} -I {base_chain} {matched} -j ACCEPT")).collect()
@@ -186,6 +190,7 @@ fn for_nftables(need: Need, dropped: &Dropped, host: &Host) -> Vec<String> {
         }
         Need::Names => ["udp", "tcp"].map(|protocol| format!("{link} {bridge} {}", of_port(protocol))).into(),
         Need::Port => vec![of_port(dropped.protocol())],
+        Need::Tunnel => vec![format!("{link} {}", tap_of(bridge))],
     };
     matches.iter().map(|matched| format!("nft insert rule {family} {table} {base_chain} {matched} accept")).collect()
 }

@@ -9,6 +9,7 @@ use super::plan::{Attempt, Kind};
 use super::trace::Dropped;
 use super::{Member, Outcome, Trace};
 use crate::path::VXLAN_PORT;
+use crate::tap_of;
 
 /// The most failed attempts that one check lists.
 const SYMPTOMS_MAX: usize = 3;
@@ -83,7 +84,33 @@ pub fn diagnose(run: &Run<'_>) -> Vec<ProbeCheck> {
         check.cure = cure;
         checks.push(check);
     }
+    for Cause { fault, advice, cure, .. } in run.udp_blocks() {
+        let mut check = ProbeCheck::warning("tunnel-port", format!("{fault}, so the tunnel uses TCP; {advice}"));
+        check.cure = cure;
+        checks.push(check);
+    }
+    for member in run.members.iter().filter(|member| !member.host.tunnel_cure.is_empty()) {
+        // A traced drop may have led to the same commands.
+        let tap = tap_of(&member.host.bridge);
+        let mut words = checks.iter().filter_map(|check| check.cure.as_ref()).flat_map(|cure| &cure.commands).flatten();
+        if !words.any(|word| word.ends_with(&tap)) {
+            checks.push(closed_device(member));
+        }
+    }
     checks
+}
+
+/// The check for a machine whose firewall does not admit the tunnel's device.
+fn closed_device(Member { name, host, .. }: &Member) -> ProbeCheck {
+    let text = format!(
+        "a firewall on {name} blocks the probes that arrive through the tunnel; accept them with `rialto doctor --fix` on \
+         {name}"
+    );
+    let commands = host.tunnel_cure.iter().map(|line| line.split_whitespace().map(String::from).collect()).collect();
+    let note = "Add rules of iptables or nftables to your saved rules too, or a reboot removes them.";
+    let mut check = ProbeCheck::warning("tunnel-device", text);
+    check.cure = Some(FirewallCure::new(name.clone(), host.bridge.clone(), commands, Some(note.into())));
+    check
 }
 
 impl<'a> Run<'a> {
@@ -132,6 +159,29 @@ impl<'a> Run<'a> {
         all.filter(move |(_, dropped)| dropped.attempt == attempt)
     }
 
+    /// Returns a packet of VXLAN or of the tunnel, whichever the pair uses, that one of the two members has dropped.
+    fn outer_drop(&self, from: usize, to: usize) -> Option<(usize, &Dropped)> {
+        let is_encrypted = self.is_encrypted(from, to);
+        self.drops(None)
+            .find(|(at, dropped)| from != to && [from, to].contains(at) && (dropped.port != VXLAN_PORT) == is_encrypted)
+    }
+
+    fn is_encrypted(&self, from: usize, to: usize) -> bool {
+        self.members[from].path_to(&self.members[to]).is_some_and(|path| path.is_encrypted)
+    }
+
+    /// Names the firewalls that make a working tunnel use TCP.
+    fn udp_blocks(&self) -> Vec<Cause> {
+        let (mut causes, all) = (Vec::new(), 0..self.members.len());
+        for (from, to) in all.clone().flat_map(|from| all.clone().map(move |to| (from, to))) {
+            let is_tcp = self.members[from].path_to(&self.members[to]).is_some_and(|path| path.is_tcp);
+            let dropped = self.outer_drop(from, to).filter(|_| is_tcp);
+            let cause = dropped.map(|(at, dropped)| tunnel_dropped_by(&self.members[at], dropped));
+            causes.extend(cause.filter(|cause| !causes.contains(cause)));
+        }
+        causes
+    }
+
     fn has_seen(&self, member: usize, attempt: &Attempt) -> bool {
         self.traces.get(&member).is_some_and(|trace| trace.seen.contains(&attempt.source_port))
     }
@@ -170,7 +220,8 @@ impl<'a> Run<'a> {
 
     /// Whether an attempt's packets have left one machine and never reached the next.
     fn has_vanished(&self, attempt: &Attempt) -> bool {
-        let is_dropped = self.drops(Some(attempt.source_port)).chain(self.drops(None)).next().is_some();
+        let of_vxlan = self.drops(None).filter(|(_, dropped)| dropped.port == VXLAN_PORT);
+        let is_dropped = self.drops(Some(attempt.source_port)).chain(of_vxlan).next().is_some();
         !is_dropped && attempt.route.get(1).is_some_and(|to| !self.has_seen(*to, attempt))
     }
 
@@ -191,6 +242,10 @@ impl<'a> Run<'a> {
             ),
             Kind::NameOverUdp | Kind::NameOverTcp if firewall != Firewall::Firewalld => {
                 curable(format!("{subject} blocks the DNS queries of tasks"), Need::Names, dropped, member)
+            }
+            Kind::PeerPort if attempt.route.get(1).is_some_and(|to| self.is_encrypted(attempt.route[0], *to)) => {
+                let fault = format!("{subject} blocks the connections of other machines through the tunnel");
+                curable(fault, Need::Tunnel, dropped, member)
             }
             // The rule may be deliberate.
             Kind::PeerPort if member.host.proxy_ports.contains(&dropped.port) => {
@@ -243,9 +298,7 @@ impl<'a> Run<'a> {
             return Cause::failure(format!("the DNS server for tasks on {name} is not running"), trouble);
         }
         let uses_route = matches!(attempt.kind, Kind::TaskAddress | Kind::ServiceAddress);
-        if uses_route
-            && let Some((at, dropped)) = self.drops(None).find(|(at, _)| from != to && [from, to].contains(at))
-        {
+        if uses_route && let Some((at, dropped)) = self.outer_drop(from, to) {
             return tunnel_dropped_by(&self.members[at], dropped);
         }
         let last = if has_arrived { to } else { from };
@@ -256,6 +309,13 @@ impl<'a> Run<'a> {
             _ if is_name => Cause::failure(
                 format!("tasks on {name} get no right answer from the peer's DNS server"),
                 "remove the rule that redirects or filters port 53 there, or exempt the interfaces rialto-* from it",
+            ),
+            (_, Some(path)) if path.is_encrypted && !has_arrived => Cause::failure(
+                format!("the tunnel to {name} is silent"),
+                format!(
+                    "allow UDP and TCP {} to a machine that every site reaches, and see `rialto status` on both machines",
+                    target.port().unwrap_or_default()
+                ),
             ),
             (Kind::PeerPort | Kind::ProbePort | Kind::AppPort, Some(path)) if !has_arrived => {
                 let ports = match attempt.kind {
@@ -272,14 +332,14 @@ impl<'a> Run<'a> {
                 format!("the task behind a published port of {name} does not answer"),
                 "check the task with `rialto ps`, and run `rialto doctor` on its machine",
             ),
-            (_, Some(path)) if uses_route && path.is_tunnel => Cause::failure(
-                format!("the tunnel to {name} at {} is silent", path.via),
+            (_, Some(path)) if uses_route && path.is_tunnel && !path.is_encrypted => Cause::failure(
+                format!("VXLAN to {name} at {} is silent", path.via),
                 format!(
                     "allow UDP {VXLAN_PORT} between the machines; if they cannot reach that address, as with a VPN, \
                      restart each peer with --advertise and an address that the others reach"
                 ),
             ),
-            (_, Some(path)) if uses_route => Cause::failure(
+            (_, Some(path)) if uses_route && !path.is_encrypted => Cause::failure(
                 format!("the network drops the packets of tasks on the direct route to {name} ({})", path.via),
                 format!(
                     "allow the task range between the machines, or allow UDP {VXLAN_PORT} and start the peers with \
@@ -318,13 +378,13 @@ fn curable(fault: String, need: Need, dropped: &Dropped, member: &Member) -> Cau
 
 fn tunnel_dropped_by(member: &Member, dropped: &Dropped) -> Cause {
     let (firewall, name) = (Firewall::of(dropped), &member.name);
-    if firewall == Firewall::Peer {
+    if firewall == Firewall::Peer && dropped.port == VXLAN_PORT {
         return Cause::failure(
-            format!("the tunnel of {name} drops packets from an address that no peer advertises"),
+            format!("VXLAN on {name} drops packets from an address that no peer advertises"),
             "restart the other peers with --advertise and the address that they send from",
         );
     }
-    let fault = format!("{} on {name} closes the tunnel's UDP port {VXLAN_PORT}", firewall.describe(dropped));
+    let fault = format!("{} on {name} closes the tunnel's UDP port {}", firewall.describe(dropped), dropped.port);
     curable(fault, Need::Port, dropped, member)
 }
 
@@ -438,7 +498,28 @@ mod tests {
         let fails = |attempt: &Attempt| attempt.route.starts_with(&[0, 1]);
         assert_one(&faults(2, |_| {}, fails, None), "failed", "--overlay always", None);
         let tunnelled = |member: &mut Member| member.host.paths[0].is_tunnel = true;
-        assert_one(&faults(2, tunnelled, fails, None), "failed", "the tunnel to m1 at 192.0.2.2 is silent", None);
+        assert_one(&faults(2, tunnelled, fails, None), "failed", "VXLAN to m1 at 192.0.2.2 is silent", None);
+    }
+
+    #[test]
+    fn an_encrypted_pair_is_tested_only_through_the_tunnel() {
+        let encrypted = |member: &mut Member| {
+            let path = &mut member.host.paths[0];
+            (path.via, path.is_tunnel, path.is_encrypted) = ([10, 208, 4, 1].into(), true, true);
+        };
+        let is_private = |attempt: &Attempt| attempt.target.ip().to_string().starts_with("192.0.2.");
+        assert_eq!(faults(2, encrypted, is_private, None), []);
+        let between = |attempt: &Attempt| attempt.route.starts_with(&[0, 1]);
+        assert_one(&faults(2, encrypted, between, None), "failed", "allow UDP and TCP 7400", None);
+        let checks = faults(2, encrypted, |attempt| attempt.kind == Kind::PeerPort, Some("wall"));
+        assert_one(&checks, "failed", "through the tunnel", Some("m1"));
+        assert!(checks[0].cure.iter().all(|cure| cure.commands.concat().contains(&"rialtow-0000000".to_string())));
+    }
+
+    #[test]
+    fn a_firewall_that_drops_only_probes_gets_a_cure() {
+        let closed = |member: &mut Member| member.host.tunnel_cure = vec!["nft insert rule".into()];
+        assert_one(&faults(1, closed, |_| false, None), "warning", "through the tunnel", Some("m0"));
     }
 
     #[test]

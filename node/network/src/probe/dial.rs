@@ -30,15 +30,15 @@ pub struct Query {
     pub answer: Ipv4Addr,
 }
 
-/// Makes all attempts at once. Returns the outcomes by source port.
-pub async fn all(attempts: Vec<Attempt>, query: Query) -> Vec<(u16, Outcome)> {
-    let outcomes = join_all(attempts.iter().map(|attempt| repeat(attempt, &query))).await;
+/// Makes all attempts at once. Returns the outcomes by source port. They get the extra time `slack`.
+pub async fn all(attempts: Vec<Attempt>, query: Query, slack: Duration) -> Vec<(u16, Outcome)> {
+    let outcomes = join_all(attempts.iter().map(|attempt| repeat(attempt, &query, slack))).await;
     attempts.iter().zip(outcomes).filter_map(|(attempt, outcome)| Some((attempt.source_port, outcome?))).collect()
 }
 
 /// Returns `None` if another program has the attempt's source port.
-async fn repeat(attempt: &Attempt, query: &Query) -> Option<Outcome> {
-    let end = Instant::now() + if attempt.kind == Kind::Transit { TRANSIT_PATIENCE } else { PATIENCE };
+async fn repeat(attempt: &Attempt, query: &Query, slack: Duration) -> Option<Outcome> {
+    let end = Instant::now() + if attempt.kind == Kind::Transit { TRANSIT_PATIENCE } else { PATIENCE + slack };
     let mut outcome = Outcome::Failed("no answer".into());
     while let Ok(result) = timeout_at(end, once(attempt, query)).await {
         let Err(error) = result else { return Some(Outcome::Passed) };

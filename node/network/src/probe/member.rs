@@ -19,9 +19,9 @@ use super::registry::{Entry, PROBES_MAX, Refusal};
 use super::trace::Tracer;
 use super::{Host, Outcome, PathTo, Progress, Step, neighbour};
 use crate::namespace::Namespace;
-use crate::{Network, Status};
+use crate::{Network, PathKind, Status, firewall};
 
-/// A probe ends after this time, even if its coordinator is gone.
+/// A probe ends after this time and the slack of its steps, even if its coordinator is gone.
 const LIFETIME: Duration = Duration::from_secs(10);
 /// How long the end of a probe waits for the reconciler to remove its rules.
 const UNLOAD_WAIT: Duration = Duration::from_secs(1);
@@ -79,7 +79,7 @@ impl Network {
         tokio::spawn(async move {
             let finished = tokio::select! {
                 finished = running.serve(listen, started, queue) => finished,
-                () = sleep(LIFETIME) => None,
+                () = sleep(LIFETIME + 4 * running.plan.slack()) => None,
                 () = displaced.cancelled() => None,
             };
             running.remove().await;
@@ -110,7 +110,9 @@ impl Running {
         started: oneshot::Sender<Result<Progress, String>>,
         mut commands: mpsc::Receiver<Command>,
     ) -> Option<(Reply, Progress)> {
-        let (attached, mut tracer) = tokio::join!(self.attach(listen), Tracer::start(&self.plan));
+        let tunnel_port =
+            self.network.tunnel().filter(|tunnel| tunnel.status().borrow().is_wanted).map(|_| listen.port());
+        let (attached, mut tracer) = tokio::join!(self.attach(listen), Tracer::start(&self.plan, tunnel_port));
         let (namespace, _listener, host) = match attached {
             Ok(attached) => attached,
             Err(error) => {
@@ -139,18 +141,31 @@ impl Running {
         let listener =
             listen_in(&namespace, port).await.map_err(|error| format!("its probe cannot listen: {error}"))?;
         let should_not_route = neighbour::should_not_route(&self.network).await;
-        let Status { links, dns_trouble, has_inherited_routing, proxy, .. } =
+        let Status { dns_trouble, has_inherited_routing, proxy, .. } =
             inner.seen.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let paths = self.network.paths();
         let path_to = |probe: &Probe| {
-            let subnet = Subnet::of(probe.address).to_string();
-            let link = links.iter().find(|link| link.subnet == subnet)?;
+            let path = paths.iter().find(|path| path.subnet == Subnet::of(probe.address))?;
+            let (plain, is_tcp) = match path.kind {
+                PathKind::Route(via) | PathKind::Vxlan(via) => (Some(via), false),
+                PathKind::Direct { is_tcp, .. } | PathKind::Relayed { is_tcp, .. } => (None, is_tcp),
+                PathKind::Unconnected => (None, false),
+                PathKind::Undecided => return None,
+            };
             Some(PathTo {
                 machine: probe.machine.clone(),
-                via: link.via.parse().ok()?,
-                is_tunnel: link.path != "direct",
+                via: plain.unwrap_or(path.subnet.gateway().into()),
+                is_tunnel: !matches!(path.kind, PathKind::Route(_)),
+                is_encrypted: plain.is_none(),
+                is_tcp,
             })
         };
         let legacy_tables = fs::read_to_string("/proc/net/ip_tables_names").unwrap_or_default();
+        let tunnel_cure =
+            match paths.iter().any(|path| matches!(path.kind, PathKind::Direct { .. } | PathKind::Relayed { .. })) {
+                true => firewall::tunnel_cure(&inner.names.bridge, listen.port()).await,
+                false => Vec::new(),
+            };
         let host = Host {
             bridge: inner.names.bridge.clone(),
             task_ranges: self.network.ranges().tasks().map(|block| block.to_string()).collect(),
@@ -161,6 +176,7 @@ impl Running {
             dns_trouble,
             has_inherited_routing,
             should_not_route,
+            tunnel_cure,
             has_legacy_rules: legacy_tables.lines().any(|table| table == "filter"),
         };
         Ok((namespace, listener, host))
@@ -212,7 +228,8 @@ impl Running {
             (Origin::RemoteTask, None) => return Ok(Vec::new()),
         };
         let query = Query { name: self.plan.service_name(), answer: self.probe.service };
-        namespace.configure(async move |_| Ok(dial::all(attempts, query).await)).await
+        let slack = self.plan.slack();
+        namespace.configure(async move |_| Ok(dial::all(attempts, query, slack).await)).await
     }
 
     async fn remove(&self) {

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use super::plan::Plan;
 use crate::namespace::Namespace;
 use crate::netlink::Route;
-use crate::{BRIDGE, Network, TUNNEL, nft};
+use crate::{Network, is_peers_link, nft};
 
 /// The interfaces of programs that need forwarding for themselves.
 const FORWARDING_LINKS: [&str; 14] = [
@@ -78,7 +78,7 @@ pub async fn should_not_route(network: &Network) -> bool {
     }
     let is_routed = |ip: IpAddr| matches!(ip, IpAddr::V4(ip) if !ip.is_loopback() && !ip.is_link_local());
     let addressed: BTreeSet<u32> = addresses.iter().filter(|own| is_routed(own.ip)).map(|own| own.link).collect();
-    let foreign = links.iter().filter(|link| !link.name.starts_with(BRIDGE) && !link.name.starts_with(TUNNEL));
+    let foreign = links.iter().filter(|link| !is_peers_link(&link.name));
     foreign.filter(|link| addressed.contains(&link.index)).count() > 1
         && !is_configured_router()
         && !nft::ruleset().await.is_some_and(|rules| translates_sources(&rules))

@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::{Range as Span, RangeInclusive};
+use std::time::Duration;
 
 use rialto_protocol::base::ids::{ClaimId, PeerId};
+use rialto_protocol::base::time::wait_ms;
 use rialto_protocol::model::{Range, Subnet};
 use rialto_protocol::view::network::{AppNet, ServiceNet, TaskNet};
 use serde::{Deserialize, Serialize};
 
-use super::Member;
+use super::{Member, PathTo};
 
 /// The most machines in one run.
 pub const MACHINES_MAX: usize = 8;
@@ -32,6 +34,9 @@ pub struct Plan {
     /// An address of a subnet that no machine has, for [`Origin::RemoteTask`].
     pub(super) remote_task: Option<Ipv4Addr>,
     first_source_port: u16,
+    /// The longest round trip from the coordinator to another machine.
+    #[serde(default)]
+    round_trip_ms: u64,
 }
 
 /// The addresses of one machine's probe.
@@ -128,7 +133,17 @@ impl Plan {
         let unused = candidates.find(|subnet| !subnets.contains(subnet));
         let remote_task = unused.and_then(|subnet| subnet.tasks_after(None).nth(random as usize % Subnet::tasks()));
         let first_source_port = from_random(SOURCE_PORTS, random).next().unwrap_or(SOURCE_PORTS.start);
-        Self { run, probes, remote_task, first_source_port }
+        Self { run, probes, remote_task, first_source_port, round_trip_ms: 0 }
+    }
+
+    pub fn with_round_trip_ms(self, round_trip_ms: u64) -> Self {
+        Self { round_trip_ms, ..self }
+    }
+
+    /// The time that each wait for another machine gets beyond that on a local network. An attempt may need a handshake
+    /// of the tunnel, and pass two relays.
+    pub fn slack(&self) -> Duration {
+        Duration::from_millis(wait_ms(0, 6, self.round_trip_ms))
     }
 
     /// The ID of the run.
@@ -215,9 +230,12 @@ pub fn attempts(plan: &Plan, members: &[Member]) -> Vec<Attempt> {
         if member.host.should_not_route {
             add(Kind::Transit, Origin::Neighbour, &[from], neighbours.server.into(), own.port);
         }
+        let gateway = IpAddr::from(neighbours.gateway);
         if count == 1 {
-            let gateway = IpAddr::from(neighbours.gateway);
             add(Kind::TaskAddress, Origin::RemoteTask, &[from], own.address.into(), own.port);
+        }
+        // A connection through the tunnel does not show what a client meets.
+        if count == 1 || members[(from + count - 1) % count].path_to(member).is_some_and(|path| path.is_encrypted) {
             add(Kind::ProbePort, Origin::Neighbour, &[from], gateway, own.port);
             for port in member.host.app_ports.iter().take(APP_PORTS_MAX) {
                 add(Kind::AppPort, Origin::Neighbour, &[from], gateway, *port);
@@ -225,6 +243,8 @@ pub fn attempts(plan: &Plan, members: &[Member]) -> Vec<Attempt> {
             for port in member.host.proxy_ports.iter().take(2) {
                 add(Kind::PeerPort, Origin::Neighbour, &[from], gateway, *port);
             }
+        }
+        if count == 1 {
             let is_reachable = |ip: IpAddr| ip.is_unspecified() || ip.is_ipv4() && !ip.is_loopback();
             if let Some(listen) = member.host.listen.filter(|listen| is_reachable(listen.ip())) {
                 let ip = if listen.ip().is_unspecified() { gateway } else { listen.ip() };
@@ -235,21 +255,22 @@ pub fn attempts(plan: &Plan, members: &[Member]) -> Vec<Attempt> {
             let Some(theirs) = plan.probe_of(&other.peer) else { continue };
             add(Kind::TaskAddress, Origin::Probe, &[from, to], theirs.address.into(), theirs.port);
             add(Kind::ServiceAddress, Origin::Probe, &[from, to], theirs.service.into(), theirs.port);
-            let Some(via) = member.path_to(other).map(|path| path.via) else { continue };
-            if let Some(peer) = other.addresses.iter().find(|address| address.ip() == via) {
-                add(Kind::PeerPort, Origin::Machine, &[from, to], via, peer.port());
-            }
-            if let Some(port) = other.volume_port {
+            let Some(&PathTo { via, is_encrypted, .. }) = member.path_to(other) else { continue };
+            let advertised = other.addresses.iter().find(|address| address.ip() == via).map(SocketAddr::port);
+            for port in [advertised.or(other.port()), other.volume_port].into_iter().flatten() {
                 add(Kind::PeerPort, Origin::Machine, &[from, to], via, port);
             }
-            // Tasks have no IPv6.
-            let origin = if via.is_ipv4() { Origin::Probe } else { Origin::Machine };
+            // Tasks have no IPv6, and a confined one reaches no gateway address.
+            let origin = if via.is_ipv4() && !is_encrypted { Origin::Probe } else { Origin::Machine };
             add(Kind::ProbePort, origin, &[from, to], via, theirs.port);
             // One client is enough to test a machine's ingress to a third one, and its apps' ports.
             if to == (from + 1) % count {
                 let third = (to + 1) % count;
                 if let Some(backend) = plan.probe_of(&members[third].peer) {
                     add(Kind::ProbePort, origin, &[from, to, third], via, backend.port);
+                }
+                if is_encrypted {
+                    continue;
                 }
                 for port in other.host.app_ports.iter().take(APP_PORTS_MAX) {
                     add(Kind::AppPort, Origin::Machine, &[from, to], via, *port);
@@ -277,7 +298,7 @@ fn from_random(ports: Span<u16>, random: u64) -> impl Iterator<Item = u16> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::{Host, PathTo};
+    use super::super::Host;
     use super::*;
 
     /// A plan for machines `m0`, `m1` and so on, on one segment. Each publishes the port 8080 of an app.
@@ -286,7 +307,13 @@ pub(super) mod tests {
         let machines: Vec<_> = (0..count).map(|at| (peer(at), Range::DEFAULT.subnet(at.into()))).collect();
         let subnets = machines.iter().map(|(_, subnet)| *subnet).collect();
         let member = |at: u8| {
-            let path = |other| PathTo { machine: peer(other).hex(), via: ip(other), is_tunnel: false };
+            let path = |other| PathTo {
+                machine: peer(other).hex(),
+                via: ip(other),
+                is_tunnel: false,
+                is_encrypted: false,
+                is_tcp: false,
+            };
             let host = Host {
                 bridge: format!("rialto-0000000{at}"),
                 task_ranges: vec!["10.208.0.0/13".into()],

@@ -52,7 +52,7 @@ pub struct Trace {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Dropped {
-    /// The source port of its attempt, or `None` for a packet of the tunnel.
+    /// The source port of its attempt, or `None` for a packet of VXLAN or of the tunnel.
     pub attempt: Option<u16>,
     pub is_udp: bool,
     /// The server's port, which is the source port of a reply.
@@ -79,14 +79,20 @@ pub(super) struct Tracer {
 }
 
 impl Tracer {
-    pub async fn start(plan: &Plan) -> Self {
+    /// `tunnel_port` is present while the tunnel runs.
+    pub async fn start(plan: &Plan, tunnel_port: Option<u16>) -> Self {
         let (table, ports, mut nft) = (format!("inet rialtop_{}", plan.run), plan.source_ports(), Session::default());
         let started = async {
             let reports = subscribe()?;
-            nft.run(&script(&table, &ports)).await.map(|()| reports)
+            nft.run(&script(&table, &ports, tunnel_port)).await.map(|()| reports)
         };
         let reports = started.await.inspect_err(|error| tracing::debug!(%error, "cannot trace a probe's packets")).ok();
-        Self { table, nft, reports, reader: Reader { ports, packets: BTreeMap::new(), trace: Trace::default() } }
+        Self {
+            table,
+            nft,
+            reports,
+            reader: Reader { ports, tunnel_port, packets: BTreeMap::new(), trace: Trace::default() },
+        }
     }
 
     /// Reads the kernel's reports until `work` completes.
@@ -128,24 +134,26 @@ fn subscribe() -> io::Result<AsyncFd<OwnedFd>> {
 
 /// Returns the script for the table that marks packets before any other chain sees them. The rate limits bound the cost
 /// on a machine whose other traffic matches too.
-fn script(table: &str, ports: &RangeInclusive<u16>) -> String {
+fn script(table: &str, ports: &RangeInclusive<u16>, tunnel_port: Option<u16>) -> String {
     let ports = format!("{}-{}", ports.start(), ports.end());
     let traced = |matched: String, rate: u32| {
         format!("{matched} limit rate {rate}/second burst {rate} packets meta nftrace set 1;")
     };
-    let rules = [
+    let mut rules = vec![
         traced(format!("tcp sport {ports} tcp flags & syn == syn"), 500),
         traced(format!("tcp dport {ports} tcp flags & syn == syn"), 500),
         traced(format!("udp sport {ports}"), 50),
         traced(format!("udp dport {ports}"), 50),
         traced(format!("udp dport {VXLAN_PORT}"), 50),
     ];
+    rules.extend(tunnel_port.map(|port| traced(format!("udp dport {port}"), 50)));
     let chain = |hook| format!("chain {hook} {{ type filter hook {hook} priority -500; {} }};", rules.join(" "));
     format!("add table {table} {{ flags owner; {} {} }}", chain("prerouting"), chain("output"))
 }
 
 struct Reader {
     ports: RangeInclusive<u16>,
+    tunnel_port: Option<u16>,
     /// The packets that are passing a base chain, by their trace ID.
     packets: BTreeMap<Vec<u8>, Dropped>,
     trace: Trace,
@@ -203,7 +211,7 @@ impl Reader {
             (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]), protocol == libc::IPPROTO_UDP);
         let (attempt, port, is_reply) = match (from, to) {
             _ if !is_udp && protocol != libc::IPPROTO_TCP => return None,
-            (_, VXLAN_PORT) if is_udp => (None, to, false),
+            _ if is_udp && (to == VXLAN_PORT || Some(to) == self.tunnel_port) => (None, to, false),
             _ if self.ports.contains(&from) => (Some(from), to, false),
             _ if self.ports.contains(&to) => (Some(to), from, true),
             _ => return None,
@@ -268,7 +276,8 @@ mod tests {
             report("INPUT", Some([40_000, 22]), jump()),
             report("own", None, rule(0)),
         ];
-        let mut reader = Reader { ports: 61_000..=61_511, packets: BTreeMap::new(), trace: Trace::default() };
+        let mut reader =
+            Reader { ports: 61_000..=61_511, tunnel_port: None, packets: BTreeMap::new(), trace: Trace::default() };
         for report in &reports {
             reader.add(report);
         }

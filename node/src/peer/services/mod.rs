@@ -9,6 +9,7 @@
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
+//! - `tunnel` runs the tunnel, keeps its table up to date, and publishes its key.
 //! - `floating` takes, renews and gives up floating addresses.
 //! - `overflow` reports the overflow range, and any network of the machine that overlaps it.
 //! - `sibling_hosts` keeps `/etc/hosts` of the tasks on the host network up to date.
@@ -58,5 +59,6 @@ pub mod snapshots;
 pub mod task_network;
 pub mod tls;
 pub mod traffic;
+pub mod tunnel;
 pub mod volume_moves;
 pub mod volume_scan;

@@ -9,9 +9,11 @@ use rialto_node_dns::Dns;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::updates::Scope;
 use rialto_node_network::{DNS_PORT, Network, Reconciler, Separation};
+use rialto_node_tunnel::client::Tunnel;
 use rialto_protocol::model::listeners::Listeners;
 use rialto_protocol::model::network::Subnet;
 use rialto_protocol::view::network::{AppNet, Machines};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -47,7 +49,9 @@ pub fn keep(
 async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd: Option<u16>) {
     let always_open = listeners.open.clone();
     let mut doctor_probes = network.probe_changes();
-    let mut reconciler = Reconciler::new(network);
+    let mut findings = network.findings().subscribe();
+    let mut tunnel = network.tunnel().map_or_else(|| watch::channel(Default::default()).1, Tunnel::status);
+    let mut reconciler = Reconciler::new(network.clone());
     let mut probe_results = reconciler.probe_results();
     let mut path_changes = reconciler.path_changes();
     let mut changes = handle.changes();
@@ -60,25 +64,47 @@ async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // A failure is retried every second but logged only once.
     let mut last_error: Option<String> = None;
-    let mut check_is_near = false;
+    let (mut check_is_near, mut is_tick) = (false, false);
     let mut pace = Pace::full();
     loop {
         let only = match &scope {
             Scope::Everything => None,
             Scope::Apps(names) => Some(names.clone()),
         };
+        let has_tunnel = tunnel.borrow().is_wanted || tunnel.borrow().announcement.is_some();
         let look = move |brain: &rialto_protocol::Brain, now| {
             let view = brain.view(now);
             let cluster = only.is_none().then(|| {
-                (view.network_machines(), view.network_tenancy(), view.own_proxy(), view.floating_addresses())
+                (
+                    view.network_machines(),
+                    view.pairs(),
+                    view.network_tenancy(),
+                    view.own_proxy(),
+                    view.floating_addresses(),
+                )
             });
-            (cluster, view.network_apps(only.as_ref()), view.network_host_ports(only.as_ref()))
+            let round_trip_ms = (is_tick || only.is_none()).then(|| view.slowest_round_trip_ms());
+            let serves_on_host = has_tunnel && view.has_task_on_host_network();
+            (
+                cluster,
+                round_trip_ms,
+                serves_on_host,
+                view.network_apps(only.as_ref()),
+                view.network_host_ports(only.as_ref()),
+            )
         };
-        let Some((cluster, changed_apps, changed_ports)) = handle.watch(look).await else { return };
+        let Some((cluster, round_trip_ms, serves_on_host, changed_apps, changed_ports)) = handle.watch(look).await
+        else {
+            return;
+        };
+        round_trip_ms.into_iter().for_each(|ms| network.set_round_trip_ms(ms));
+        reconciler.set_serves_on_host(serves_on_host);
+        is_tick = false;
         replace(&mut apps, &scope, changed_apps);
         replace(&mut host_ports, &scope, changed_ports);
-        if let Some((new_machines, new_tenancy, proxy, floating)) = cluster {
+        if let Some((new_machines, pairs, new_tenancy, proxy, floating)) = cluster {
             (machines, tenancy) = (new_machines, new_tenancy);
+            reconciler.set_pairs(pairs, &mut machines);
             reconciler.set_floating(floating);
             // The record outlasts a restart, so the rules for a running proxy stay in force.
             let proxy = over_ipv4(proxy.listening);
@@ -99,7 +125,7 @@ async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             _ = ticks.tick() => {
-                check_is_near = false;
+                (check_is_near, is_tick) = (false, true);
                 reconciler.look_again().await;
             }
             () = reconciler.firewall_changed(), if !check_is_near => {
@@ -108,6 +134,8 @@ async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd
             }
             Ok(()) = probe_results.changed() => {}
             Ok(()) = path_changes.changed() => {}
+            Ok(()) = findings.changed() => {}
+            Ok(()) = tunnel.changed() => reconciler.device_changed(),
             Ok(()) = doctor_probes.changed() => {}
             () = sleep(RETRY_INTERVAL), if failed.is_some() => {}
         }

@@ -1,0 +1,344 @@
+//! Installs the routes to the tasks of other machines: direct ones, through VXLAN, or through the tunnel.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::sync::PoisonError;
+
+use nix::sys::socket::{getsockopt, sockopt};
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::network::{Block, SUBNET_BITS};
+use rialto_protocol::model::place::PairMode;
+use rialto_protocol::model::{Ranges, Subnet};
+use rialto_protocol::view::network::MachineNet;
+
+use super::fallback::{Fallback, PROBE_PREFIX};
+use super::netlink::{Address, Route};
+use super::pairs::Pairs;
+use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
+use super::report::{Hop, Way};
+use super::tables::Tables;
+use super::{Network, Overlay, RoutingFaults, rules};
+
+/// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
+const PACKET_MIN: u32 = 576;
+const PACKET_MAX: u32 = 1_500;
+const PREFIX: u8 = SUBNET_BITS as u8;
+
+/// The machines to which routes must lead.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    pub range: Ranges,
+    pub subnet: Subnet,
+    /// The other machines that are not down.
+    pub others: Vec<MachineNet>,
+    pub pairs: Pairs,
+    /// The addresses that have proved better than a machine's first.
+    pub addresses: BTreeMap<PeerId, IpAddr>,
+    /// Whether a task has an address in the subnet of no known machine.
+    pub has_strangers: bool,
+}
+
+/// The routes that are in place.
+pub struct Routes {
+    network: Network,
+    /// The installed routes, or `None` if an earlier run may have left some.
+    installed: Option<BTreeSet<Route>>,
+    /// The blocks that have an `unreachable` route, or `None` if an earlier run may have left some.
+    fenced: Option<Vec<Block>>,
+    /// The plain path to each machine, before any fallback.
+    chosen: BTreeMap<Subnet, Path>,
+    /// The index and source address of the VXLAN interface.
+    vxlan: Option<(u32, IpAddr)>,
+    /// The index of the tunnel's device.
+    pub tap: Option<u32>,
+    /// The subnets whose packets may pass only through the tunnel.
+    pub sealed: BTreeSet<Subnet>,
+    /// This machine's addresses outside the task network.
+    pub own: Vec<Address>,
+    pub fallback: Fallback,
+}
+
+impl Routes {
+    /// Call it within a Tokio runtime.
+    pub fn new(network: Network) -> Self {
+        let (fallback, (chosen, sealed, own)) = (Fallback::new(network.0.round_trip.clone()), Default::default());
+        Self { network, installed: None, fenced: None, chosen, vxlan: None, tap: None, sealed, own, fallback }
+    }
+
+    /// Makes the next update read the routes from the kernel.
+    pub fn forget(&mut self) {
+        (self.installed, self.vxlan) = (None, None);
+    }
+
+    /// Returns the routes that carry the packets of tasks.
+    pub fn of_tasks(&self) -> impl Iterator<Item = &Route> {
+        self.installed.iter().flatten().filter(|route| route.prefix != PROBE_PREFIX)
+    }
+
+    /// Installs the routes. An unreachable machine does not block the others.
+    pub async fn update(&mut self, wanted: &Wanted, tables: &Tables) -> io::Result<()> {
+        let (inner, Wanted { range, subnet, others, pairs, .. }) = (self.network.0.clone(), wanted);
+        // This holds even if a step below fails.
+        self.sealed
+            .extend(pairs.values().filter(|pair| pair.mode == PairMode::Encrypted).filter_map(|pair| pair.subnet));
+        let addresses = inner.netlink.addresses().await?;
+        let is_outside = |own: &&Address| !matches!(own.ip, IpAddr::V4(ip) if range.contains(ip));
+        self.own = addresses.iter().filter(is_outside).copied().collect();
+        // The kernel cannot send from an address that the machine no longer has.
+        self.vxlan = self.vxlan.filter(|(_, local)| self.own.iter().any(|own| own.ip == *local));
+        let is_first = self.installed.is_none();
+        if is_first {
+            let left = self.network.left_routes().await.unwrap_or_else(|error| {
+                tracing::debug!(%error, "cannot list the routes of the previous run; leaving them in place");
+                BTreeSet::new()
+            });
+            self.fallback.adopt(&left);
+            self.installed = Some(left);
+        }
+        let needs_tap =
+            others.iter().any(|machine| pairs.get(&machine.peer).is_some_and(|pair| pair.mode.uses_tunnel()));
+        let tap = self.network.set_up_tap(*subnet, &addresses, needs_tap).await;
+        self.tap = tap.as_ref().ok().copied().flatten();
+        let mut reached =
+            tap.map(drop).map_err(|error| io::Error::other(format!("cannot set up the tunnel's device: {error}")));
+        // The device outlasts the last encrypted machine, to which connections may still send.
+        let is_fenced =
+            self.tap.is_some() || wanted.has_strangers || pairs.values().any(|pair| pair.mode != PairMode::Plain);
+        reached = reached.and(self.fence(range.tasks().filter(|_| is_fenced).collect()).await);
+
+        let before: BTreeMap<Subnet, Route> = self.of_tasks().map(|route| (Subnet::of(route.to), *route)).collect();
+        let (mut routes, mut near, mut ways) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+        let (mut chosen, mut faults) = (BTreeMap::new(), RoutingFaults::default());
+        for machine in others {
+            let Some(mut path) = self.plain_path(wanted, machine, before.get(&machine.subnet)) else { continue };
+            chosen.insert(machine.subnet, path);
+            if let Path::Direct(at) = path {
+                near.insert(machine.subnet);
+                let is_tunnelled = self.fallback.is_tunnelled(machine.subnet);
+                if is_tunnelled || self.fallback.is_suspect(machine.subnet) {
+                    routes.extend(self.probe_route(*subnet, machine, at).await);
+                    let listed = if is_tunnelled { &mut faults.tunnelled } else { &mut faults.silent };
+                    listed.push(machine.name.clone());
+                }
+                if is_tunnelled {
+                    path = Path::Tunnel(at);
+                }
+            }
+            ways.insert(machine.subnet, Way::Plain(path));
+            match self.route_to(*subnet, machine, path).await {
+                Ok(route) => routes.extend(route),
+                Err(error) => reached = Err(route_error(&machine.name, &error)),
+            }
+        }
+        self.fallback.set_near(near);
+
+        let mut sealed = BTreeSet::new();
+        for (peer, pair) in pairs.iter().filter(|(_, pair)| pair.mode != PairMode::Plain) {
+            let Some(theirs) = pair.subnet.filter(|theirs| !ways.contains_key(theirs)) else { continue };
+            sealed.insert(theirs);
+            let has_used_tap = self.tap.is_some() && before.get(&theirs).is_some_and(|route| route.link == self.tap);
+            if pair.mode != PairMode::Encrypted && !has_used_tap {
+                continue;
+            }
+            // The route stays while the machine is down, because the mesh may need it to reach the machine again.
+            ways.insert(theirs, self.tap.map_or(Way::NoDevice, |_| Way::Tunnel));
+            let (Some(tap), to) = (self.tap, theirs.base()) else { continue };
+            routes.insert(Route { to, prefix: PREFIX, via: Some(to), link: Some(tap), on_link: true, mtu: None });
+            reached = reached.and(inner.netlink.fixed_neighbour(tap, to, mac(peer)).await);
+        }
+        (self.chosen, self.sealed) = (chosen, sealed);
+        reached = reached.and(self.replace(routes, tables).await);
+        if self.vxlan.is_some() {
+            let plain = others.iter().filter(|machine| !self.sealed.contains(&machine.subnet));
+            reached = reached.and(tables.guard_tunnel(rules::tunnel(&inner.names.tunnel, plain)).await);
+        } else if is_first && inner.netlink.index(&inner.names.tunnel).await?.is_some() {
+            // The interface of an earlier run would accept plain packets from machines that are now encrypted.
+            reached = reached.and(tables.remove_tunnel(&self.network).await);
+        }
+
+        let hop = |machine: &MachineNet| {
+            let way = ways.get(&machine.subnet).copied();
+            let way = way.or_else(|| self.sealed.contains(&machine.subnet).then_some(Way::Undecided))?;
+            let is_switching = pairs.get(&machine.peer).is_some_and(|pair| pair.mode == PairMode::Switching);
+            Some(Hop::new(machine, way, is_switching && way != Way::Tunnel))
+        };
+        inner.hops.replace(others.iter().filter_map(hop));
+        inner.seen.lock().unwrap_or_else(PoisonError::into_inner).faults = faults;
+        reached
+    }
+
+    /// Returns the path to a machine, unless its packets must not travel in plain text. `before` is its present route.
+    fn plain_path(&self, wanted: &Wanted, machine: &MachineNet, before: Option<&Route>) -> Option<Path> {
+        let pair = wanted.pairs.get(&machine.peer);
+        let choose = || Path::choose(&self.own, &addresses_of(wanted, machine), self.network.0.settings.overlay);
+        match pair.map_or(PairMode::Plain, |pair| pair.mode) {
+            // The pair may have switched while the disk was full.
+            PairMode::Switching if self.tap.is_some() && before.is_some_and(|route| route.link == self.tap) => None,
+            PairMode::Plain | PairMode::Switching => choose(),
+            PairMode::Undecided => {
+                let route = before.filter(|route| self.tap.is_none() || route.link != self.tap)?;
+                // The route may be that of an earlier run.
+                let direct = route.via.filter(|via| *via != route.to).map(|via| Path::Direct(via.into()));
+                self.chosen.get(&machine.subnet).copied().or(direct).or_else(choose)
+            }
+            _ => None,
+        }
+    }
+
+    /// Keeps the packets for these blocks from the default route.
+    async fn fence(&mut self, blocks: Vec<Block>) -> io::Result<()> {
+        if !blocks.is_empty() || self.fenced.as_ref() != Some(&blocks) {
+            // Another peer on this host may need its routes.
+            if !blocks.is_empty() || !self.network.shares_host().await? {
+                self.network.0.netlink.set_unreachable(&blocks).await?;
+            }
+            self.fenced = Some(blocks);
+        }
+        Ok(())
+    }
+
+    /// Installs these routes and removes all others, and also a VXLAN interface that none of them uses.
+    async fn replace(&mut self, routes: BTreeSet<Route>, tables: &Tables) -> io::Result<()> {
+        let inner = self.network.0.clone();
+        let before = self.installed.take().unwrap_or_default();
+        let uses_vxlan = routes.iter().any(|route| route.link.is_some() && route.link != self.tap);
+        let (mut replaced, mut made) = (Ok(()), BTreeSet::new());
+        for route in routes {
+            match inner.netlink.route(route).await {
+                Ok(()) => drop(made.insert(route)),
+                Err(error) => replaced = Err(route_error(&route.to.to_string(), &error)),
+            }
+        }
+        // This includes a plain route that could not be replaced.
+        let kept: BTreeSet<(Ipv4Addr, u8)> = made.iter().map(|route| (route.to, route.prefix)).collect();
+        for gone in before.into_iter().filter(|gone| !kept.contains(&(gone.to, gone.prefix))) {
+            if let Err(error) = inner.netlink.no_route(gone).await {
+                tracing::debug!(%error, to = %gone.to, "cannot remove an unused route");
+            }
+        }
+        self.installed = Some(made);
+        if !uses_vxlan && inner.settings.overlay != Overlay::Always && self.vxlan.take().is_some() {
+            replaced = replaced.and(tables.remove_tunnel(&self.network).await);
+        }
+        replaced
+    }
+
+    /// Returns the route for probes through VXLAN. A machine without VXLAN keeps its direct routes.
+    async fn probe_route(&mut self, subnet: Subnet, machine: &MachineNet, at: IpAddr) -> Option<Route> {
+        let route = self.route_to(subnet, machine, Path::Tunnel(at)).await;
+        let route = route.inspect_err(|error| tracing::debug!(%error, "cannot set up VXLAN for probes")).ok()??;
+        Some(Route { prefix: PROBE_PREFIX, ..route })
+    }
+
+    /// Returns the plain route to one machine's tasks, and sets up VXLAN if it needs that.
+    async fn route_to(&mut self, subnet: Subnet, machine: &MachineNet, path: Path) -> io::Result<Option<Route>> {
+        let (to, prefix) = (machine.subnet.base(), PREFIX);
+        Ok(match path {
+            Path::Direct(IpAddr::V4(via)) => {
+                Some(Route { to, prefix, via: Some(via), link: None, on_link: false, mtu: None })
+            }
+            Path::Direct(IpAddr::V6(_)) => None,
+            Path::Tunnel(at) => {
+                let vxlan = self.vxlan(subnet, at).await?;
+                // Repeat this even for an unchanged route: the neighbour table may have been flushed.
+                self.network.0.netlink.neighbour(vxlan, to, mac(&machine.peer), at).await?;
+                Some(Route { to, prefix, via: Some(to), link: Some(vxlan), on_link: true, mtu: vxlan_mtu(at) })
+            }
+        })
+    }
+
+    /// Returns the index of the VXLAN interface, creating it on first use.
+    async fn vxlan(&mut self, subnet: Subnet, at: IpAddr) -> io::Result<u32> {
+        if let Some((vxlan, _)) = self.vxlan {
+            return Ok(vxlan);
+        }
+        let inner = &self.network.0;
+        let local = local_for(at, &self.own)?;
+        // An interface from an earlier run may have a different source address.
+        inner.netlink.delete(&inner.names.tunnel).await?;
+        let mac = mac(&inner.settings.me);
+        let make = || inner.netlink.tunnel(&inner.names.tunnel, VXLAN_NUMBER, VXLAN_PORT, local, mac);
+        let vxlan = match make().await {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                self.network.remove_abandoned().await?;
+                make().await?
+            }
+            made => made?,
+        };
+        inner.netlink.address(vxlan, subnet.base(), 32).await?;
+        self.vxlan = Some((vxlan, local));
+        Ok(vxlan)
+    }
+}
+
+/// Returns the addresses to which a machine's plain packets may go, with the most likely first.
+fn addresses_of(wanted: &Wanted, machine: &MachineNet) -> Vec<IpAddr> {
+    let pair = wanted.pairs.get(&machine.peer);
+    if let Some(pair) = pair.filter(|pair| !pair.neighbour_at.is_empty()) {
+        return pair.neighbour_at.clone();
+    }
+    let is_wrong = |ip: &IpAddr| {
+        matches!(ip, IpAddr::V4(ip) if wanted.range.contains(*ip)) || pair.is_some_and(|pair| pair.twins.contains(ip))
+    };
+    let (wrong, mut theirs): (Vec<IpAddr>, Vec<IpAddr>) =
+        machine.addresses.iter().filter_map(|address| rules::ip_of(address)).partition(is_wrong);
+    // The sort is stable.
+    theirs.sort_by_key(|ip| wanted.addresses.get(&machine.peer) != Some(ip));
+    if theirs.is_empty() { wrong } else { theirs }
+}
+
+fn route_error(whose: &str, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot route to the tasks of {whose}: {error}"))
+}
+
+/// Returns the source address for reaching `at`: one on the same segment, or else the kernel's choice.
+fn local_for(at: IpAddr, own: &[Address]) -> io::Result<IpAddr> {
+    let near = own.iter().find(|one| Path::choose(&[**one], &[at], Overlay::Auto) == Some(Path::Direct(at)));
+    match near {
+        Some(own) => Ok(own.ip),
+        None => Ok(towards(at)?.local_addr()?.ip()),
+    }
+}
+
+/// Returns the MTU of VXLAN to `at`: the path MTU minus the VXLAN overhead. Larger packets would be fragmented, and
+/// many networks drop fragments. Returns `None` while there is no route.
+fn vxlan_mtu(at: IpAddr) -> Option<u32> {
+    let route_to = getsockopt(&towards(at).ok()?, sockopt::IpMtu).ok()?;
+    let heads = if at.is_ipv4() { 50 } else { 70 };
+    Some(u32::try_from(route_to).ok()?.saturating_sub(heads).clamp(PACKET_MIN, PACKET_MAX))
+}
+
+/// Returns a UDP socket connected to `at`, for route lookups. Nothing is sent.
+fn towards(at: IpAddr) -> io::Result<UdpSocket> {
+    let any: IpAddr = if at.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect((at, VXLAN_PORT))?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use rialto_protocol::model::Range;
+
+    use super::super::pairs::Pair;
+    use super::*;
+
+    #[test]
+    fn a_proved_address_comes_first_and_that_of_another_host_is_left_out() {
+        let [home, public, vpn] = ["192.168.1.5", "203.0.113.5", "100.101.0.2"].map(|ip| ip.parse::<IpAddr>().unwrap());
+        let (range, peer) = (Range::DEFAULT, PeerId([2; 32]));
+        let addresses = [home, public, [10, 208, 8, 1].into(), vpn].map(|ip| format!("{ip}:7400")).into();
+        let machine = MachineNet { peer, name: "m2".into(), subnet: range.subnet(2), addresses };
+        let of = |neighbour_at, twins, found: Option<IpAddr>| {
+            let pairs = [(peer, Pair { mode: PairMode::Plain, subnet: None, neighbour_at, twins })].into();
+            let (subnet, addresses) = (range.subnet(1), found.map(|ip| (peer, ip)).into_iter().collect());
+            let wanted =
+                Wanted { range: range.into(), subnet, others: Vec::new(), pairs, addresses, has_strangers: false };
+            addresses_of(&wanted, &machine)
+        };
+        assert_eq!(of(vec![], vec![], None), [home, public, vpn]);
+        assert_eq!(of(vec![], vec![home], Some(vpn)), [vpn, public]);
+        assert_eq!(of(vec![home], vec![], Some(vpn)), [home]);
+    }
+}
