@@ -112,7 +112,8 @@ pub struct LinkRow {
     pub machine: String,
     /// The subnet of its tasks.
     pub subnet: String,
-    /// `direct` on a shared network segment that carries the packets of tasks, and `vxlan` otherwise.
+    /// `direct` on a shared network segment that carries the packets of tasks, `vxlan` on another plain route, and
+    /// `tunnel` or `relayed` on an encrypted one.
     pub path: String,
     /// The other machine's address.
     pub via: String,

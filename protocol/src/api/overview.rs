@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::PathStatus;
+
 /// All machines with the caller's tasks, in a compact form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
@@ -37,6 +39,12 @@ pub struct OverviewMachine {
     /// The tasks by state, which is `unhealthy` for a running task that fails its health check. Outside `default`, a
     /// name starts with `NAMESPACE/`. A machine that is down has no tasks.
     pub tasks: BTreeMap<String, Vec<String>>,
+    /// The machine's site. It is absent for the site `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// The path from the responding machine, without its address. A stream ignores small changes of the round trip.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<PathStatus>,
 }
 
 impl Overview {

@@ -6,7 +6,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterBackupStatus, History, RevisionRow, Status};
+use super::{ClusterBackupStatus, History, PathRow, RevisionRow, SiteRow, Status};
 use crate::model::change::{ChangeClass, ChangeKind, classify_legacy_change};
 
 /// The response of `GET /v1/apps/{app}/history`: a [`History`] whose revisions are classified.
@@ -87,6 +87,18 @@ pub struct TypedStatus {
     /// The number of services that sleep. Their replicas are neither running nor pending.
     #[serde(default, skip_serializing_if = "crate::base::codec::is_default")]
     pub services_sleeping: u32,
+    /// The site of the responding machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// The sites, if there are several, sorted by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<SiteRow>,
+    /// The paths to the other members that have a task network, sorted by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<PathRow>,
+    /// The names of the machines that are up and can relay, if this machine needs the tunnel.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub relays: Vec<String>,
 }
 
 /// The warning that replacements are held back after a mass failure.
@@ -111,11 +123,22 @@ struct ReceivedStatus {
     backup: Option<ClusterBackupStatus>,
     #[serde(default)]
     services_sleeping: u32,
+    #[serde(default)]
+    site: Option<String>,
+    #[serde(default)]
+    sites: Vec<SiteRow>,
+    #[serde(default)]
+    paths: Vec<PathRow>,
+    #[serde(default)]
+    relays: Vec<String>,
 }
 
 impl From<ReceivedStatus> for TypedStatus {
-    fn from(ReceivedStatus { status, hold, volume_backups, backup, services_sleeping }: ReceivedStatus) -> Self {
-        Self { hold: hold.or_else(|| find_legacy_hold(&status)), status, volume_backups, backup, services_sleeping }
+    fn from(received: ReceivedStatus) -> Self {
+        let ReceivedStatus { status, hold, volume_backups, backup, services_sleeping, site, sites, paths, relays } =
+            received;
+        let hold = hold.or_else(|| find_legacy_hold(&status));
+        Self { status, hold, volume_backups, backup, services_sleeping, site, sites, paths, relays }
     }
 }
 

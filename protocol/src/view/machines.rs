@@ -231,7 +231,10 @@ impl View<'_> {
             Some(HoldWarning { index, detail })
         });
         let services_sleeping = self.sleeping(reach).count() as u32;
-        TypedStatus { status, hold, volume_backups, backup: None, services_sleeping }
+        let site = self.brain.index().machines.get(&self.brain.me()).map(|own| own.site().to_string());
+        // The driver knows the paths.
+        let (sites, paths, relays) = (self.site_rows(), Vec::new(), Vec::new());
+        TypedStatus { status, hold, volume_backups, backup: None, services_sleeping, site, sites, paths, relays }
     }
 
     /// Warnings about peers that exceed their write budget.

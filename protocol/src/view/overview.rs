@@ -6,15 +6,15 @@ use super::{Reach, View};
 use crate::api::{Overview, OverviewMachine};
 use crate::base::ids::PeerId;
 use crate::membership::State;
-use crate::model::ClaimState;
 use crate::model::app::NAMESPACE;
 use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES};
+use crate::model::{ClaimState, Machine};
 
 /// The number of digits of a machine's ID in an overview.
-const ID_DIGITS: usize = 12;
+pub(super) const ID_DIGITS: usize = 12;
 
 impl View<'_> {
-    /// The members with the tasks of the namespaces that `is_meant` selects. The caller adds the warnings.
+    /// The members with the tasks of the namespaces that `is_meant` selects. The caller adds the warnings and paths.
     pub fn overview(&self, is_meant: impl Fn(&str) -> bool) -> Overview {
         let mut tasks: BTreeMap<PeerId, BTreeMap<&str, Vec<String>>> = BTreeMap::new();
         let mut pending = BTreeMap::new();
@@ -50,6 +50,8 @@ impl View<'_> {
                 cpu: amounts(CPU_MILLIS),
                 memory: amounts(MEMORY_BYTES).map(|bytes| bytes >> 20),
                 tasks: own.into_iter().map(|(state, names)| (state.to_string(), names)).collect(),
+                site: Some(machine.site()).filter(|site| *site != Machine::DEFAULT_SITE).map(String::from),
+                path: None,
             };
             machines.insert(short(peer), row);
         }

@@ -9,8 +9,7 @@ use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::probe::how_to_enable;
 use rialto_node_base::sys::process::mask;
 use rialto_node_dns as dns;
-use rialto_node_network::{Network, RoutingFaults};
-use rialto_protocol::api::{Check, Doctor, Envelope, listed};
+use rialto_protocol::api::{Check, Doctor, Envelope};
 use rialto_protocol::view::SubnetUsage;
 
 use crate::http::error::Problem;
@@ -68,7 +67,9 @@ pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
         ),
     });
     checks.extend(usage.map(subnets));
-    checks.extend(api.network.as_ref().map(routing));
+    if let Some(network) = &api.network {
+        checks.extend(super::paths::checks::run(&api, network).await?);
+    }
     checks.push(check_dns(&api).await);
     if api.read(|view| view.needs_restic()).await? {
         checks.push(match rialto_node_backups::restic::check_installation().await {
@@ -82,14 +83,14 @@ pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
     api.answer_with(Doctor { checks }).await
 }
 
-#[derive(Clone, Copy)]
-enum Finding {
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Finding {
     Ok,
     Warning,
     Failed,
 }
 
-fn check(name: &str, finding: Finding, text: impl Into<String>) -> Check {
+pub(super) fn check(name: &str, finding: Finding, text: impl Into<String>) -> Check {
     let result = match finding {
         Finding::Ok => "ok",
         Finding::Warning => "warning",
@@ -183,25 +184,6 @@ fn subnets(usage: SubnetUsage) -> Check {
         Some(warning) => check("subnets", Finding::Warning, format!("{}; {warning}", usage.summary)),
         None => check("subnets", Finding::Ok, usage.summary),
     }
-}
-
-/// Describes the paths to the tasks of other machines.
-fn routing(network: &Network) -> Check {
-    let (links, RoutingFaults { tunnelled, silent }) = (network.links(), network.routing_faults());
-    let direct = links.iter().filter(|link| link.path == "direct").count();
-    let mut text = format!("other machines: {direct} by direct routes, {} through VXLAN", links.len() - direct);
-    if !tunnelled.is_empty() {
-        text += &format!("; fell back to VXLAN because direct routing fails to {}", listed(tunnelled));
-    }
-    if silent.is_empty() {
-        return check("routing", Finding::Ok, text);
-    }
-    text += &format!(
-        "; neither path answers probes to {}: upgrade rialtod there, or allow ICMP echo requests from the task range \
-         and UDP 4789, or start both peers with --overlay always",
-        listed(silent)
-    );
-    check("routing", Finding::Warning, text)
 }
 
 async fn check_dns(api: &Api) -> Check {

@@ -15,6 +15,7 @@ use rialto_protocol::view::{Eligible, View};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::paths::Survey;
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, Segment, switch};
@@ -77,8 +78,11 @@ pub async fn status(api: Shared) -> Result<Json<Envelope<TypedStatus>>, Problem>
     }
     let refused = api.refused.lock().expect("the lock is not poisoned").clone();
     let network = api.network.clone();
+    let survey = Survey::current(&api).await?;
+    let (paths, relays) = (survey.rows(is_admin), survey.relays());
     api.answer(move |view| {
         let mut typed = if is_admin { view.typed_status() } else { view.namespace_status() };
+        (typed.paths, typed.relays) = (paths, relays);
         let status = &mut typed.status;
         status.warnings.extend(warnings);
         if let Some(network) = network {

@@ -5,7 +5,7 @@
 //! and `scheduled_backups` stores them at a target.
 //! `hardware` confirms a machine's new hardware, and `invitations` manages join tokens.
 //! `tls` serves the root certificate, and `labels` changes a machine's labels. `probe` tests the task network.
-//! `addresses` manages the floating addresses.
+//! `addresses` manages the floating addresses, and `paths` describes the paths to other machines.
 
 pub mod addresses;
 pub mod backup;
@@ -17,6 +17,7 @@ pub(crate) mod hardware;
 pub mod invitations;
 pub mod labels;
 pub mod machines;
+pub(crate) mod paths;
 pub mod probe;
 pub mod rebalance;
 pub mod scheduled_backups;

@@ -1,12 +1,12 @@
 //! `GET /v1/overview`: all machines with the caller's tasks, once or as a stream of changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
-use rialto_protocol::api::Overview;
+use rialto_protocol::api::{Overview, PathStatus};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::{Mutex, mpsc};
@@ -21,8 +21,10 @@ use crate::{Shared, cluster, usage};
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// The longest time between two lines. It shows a client that the peer is alive.
 const INTERVAL_MAX: Duration = Duration::from_secs(3);
-/// The time for which a stream reuses the warnings.
+/// The time for which a stream reuses the warnings and the paths.
 const WARNINGS_AGE_MAX: Duration = Duration::from_secs(2);
+/// A stream keeps a round trip until it has changed by this part of it, and by this many ms.
+const ROUND_TRIP_STEP: (f64, f64) = (0.2, 2.0);
 /// After an overview, the next one waits this many times as long as the brain's thread has worked.
 const REST_FACTOR: u32 = 4;
 
@@ -47,7 +49,9 @@ pub async fn read(
     let mut changes = api.handle.changes();
     changes.mark_unchanged();
     let mut first = snapshot(&api).await?;
-    first.warnings = warnings(&api).await?;
+    let paths;
+    (first.warnings, paths) = warnings_and_paths(&api).await?;
+    set_paths(&mut first, &paths, &Overview::default());
     if !options.follow {
         return Ok(api.answer_with(first).await?.into_response());
     }
@@ -55,7 +59,7 @@ pub async fn read(
     let (sender, lines) = mpsc::channel(1);
     tokio::spawn(async move {
         tokio::select! {
-            _ = follow(&api, first, changes, &sender) => {}
+            _ = follow(&api, first, paths, changes, &sender) => {}
             () = sender.closed() => {}
             () = api.closing.cancelled() => {}
         }
@@ -68,6 +72,7 @@ pub async fn read(
 async fn follow(
     api: &Shared,
     mut sent: Overview,
+    mut paths: Paths,
     mut changes: tokio::sync::watch::Receiver<rialto_node_driver::updates::Updates>,
     sender: &mpsc::Sender<Bytes>,
 ) -> Option<()> {
@@ -81,9 +86,10 @@ async fn follow(
         let mut current = snapshot(api).await.ok()?;
         current.warnings.clone_from(&sent.warnings);
         if warned_at.elapsed() >= WARNINGS_AGE_MAX {
-            current.warnings = warnings(api).await.ok()?;
+            (current.warnings, paths) = warnings_and_paths(api).await.ok()?;
             warned_at = Instant::now();
         }
+        set_paths(&mut current, &paths, &sent);
         if current != sent || sent_at.elapsed() >= INTERVAL_MAX {
             send(sender, &current.changes_since(&sent)).await?;
             (sent, sent_at) = (current, Instant::now());
@@ -113,6 +119,50 @@ async fn snapshot(api: &Shared) -> Result<Overview, Problem> {
     Ok(overview)
 }
 
-async fn warnings(api: &Shared) -> Result<Vec<String>, Problem> {
-    Ok(cluster::machines::status(api.clone()).await?.0.data.status.warnings)
+/// The paths by the machines' keys in an overview.
+type Paths = BTreeMap<String, PathStatus>;
+
+async fn warnings_and_paths(api: &Shared) -> Result<(Vec<String>, Paths), Problem> {
+    let typed = cluster::machines::status(api.clone()).await?.0.data;
+    Ok((typed.status.warnings, typed.paths.into_iter().map(|row| (row.id, row.path)).collect()))
+}
+
+/// Keeps the round trips of `sent` where they have hardly changed. Otherwise every line would repeat every machine.
+fn set_paths(overview: &mut Overview, paths: &Paths, sent: &Overview) {
+    let (part, least_ms) = ROUND_TRIP_STEP;
+    for (id, machine) in &mut overview.machines {
+        let Some(mut path) = paths.get(id).cloned() else { continue };
+        let before = sent.machines.get(id).and_then(|machine| machine.path.as_ref()?.round_trip_ms);
+        if path
+            .round_trip_ms
+            .zip(before)
+            .is_some_and(|(now, before)| (now - before).abs() < least_ms.max(part * before))
+        {
+            path.round_trip_ms = before;
+        }
+        path.address = None;
+        machine.path = Some(path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_real_change_of_a_path_is_sent() {
+        let after = |sent: &Overview, round_trip_ms| {
+            let (mut overview, mut path) = (Overview::default(), PathStatus::default());
+            overview.machines.insert("a".into(), Default::default());
+            path.round_trip_ms = round_trip_ms;
+            set_paths(&mut overview, &Paths::from([("a".into(), path)]), sent);
+            overview
+        };
+        for (before, now, is_sent) in
+            [(0.2, Some(1.9), false), (100.0, Some(115.0), false), (100.0, Some(60.0), true), (0.2, None, true)]
+        {
+            let sent = after(&Overview::default(), Some(before));
+            assert_eq!(after(&sent, now) != sent, is_sent, "{before} {now:?}");
+        }
+    }
 }
