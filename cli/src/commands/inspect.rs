@@ -76,7 +76,7 @@ fn tagged<T: Serialize>(kind: &'static str) -> impl Fn(&T) -> Value {
 async fn machines(client: &Client, name: &str) -> Result<Vec<Value>, Error> {
     let mut machines = client.machines().await?.data.machines;
     machines.retain(|row| row.name == name || (name.len() >= ID_DIGITS_MIN && row.id.starts_with(name)));
-    Ok(machines.iter().map(tagged("machine")).collect())
+    Ok(machines.iter().map(|row| tagged("machine")(&super::machine::with_site(row))).collect())
 }
 
 /// Describes an app, one of its services or one of its tasks.

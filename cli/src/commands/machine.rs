@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use rialto_client::Client;
 use rialto_protocol::api::{MachineLabels, MachineRow, ObjectKind};
+use serde::Serialize;
 
 use super::in_use::Removal;
 use crate::args::Machine;
@@ -22,11 +23,12 @@ const CLOCK_OFF_MS: u64 = 1_000;
 /// The number of digits shown of a machine's ID.
 const ID_DIGITS: usize = 12;
 
-const HEADER: [&str; 13] = [
+const HEADER: [&str; 14] = [
     "NAME",
     "ID",
     "STATE",
     "ADDRESS",
+    "SITE",
     "CPU FREE",
     "MEMORY FREE",
     "DISK FREE",
@@ -43,7 +45,7 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
         Machine::Add(add) => add::add(client, out, &add).await,
         Machine::Ls => {
             let machines = client.machines().await?.data.machines;
-            out.data(&machines, || rows(&machines))
+            out.data(&machines.iter().map(with_site).collect::<Vec<_>>(), || rows(&machines))
         }
         Machine::Label { machine, labels, rm } => {
             let mut changes = MachineLabels::default();
@@ -90,6 +92,18 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
     }
 }
 
+/// A machine as the JSON output shows it.
+#[derive(Serialize)]
+pub(super) struct WithSite<'a> {
+    #[serde(flatten)]
+    row: &'a MachineRow,
+    site: &'a str,
+}
+
+pub(super) fn with_site(row: &MachineRow) -> WithSite<'_> {
+    WithSite { row, site: row.site() }
+}
+
 /// Formats the table. Removed machines appear only with `-o json`.
 fn rows(machines: &[MachineRow]) -> String {
     let members: Vec<&MachineRow> = machines.iter().filter(|row| row.state != "left").collect();
@@ -98,6 +112,7 @@ fn rows(machines: &[MachineRow]) -> String {
     members.iter().for_each(|row| *named.entry(&row.name).or_default() += 1);
     let id =
         |row: &MachineRow| (named[row.name.as_str()] > 1).then(|| row.id.chars().take(ID_DIGITS).collect::<String>());
+    let has_sites = members.iter().any(|row| row.site() != members[0].site());
     let cells = |row: &MachineRow| {
         let resources: Vec<String> =
             row.resources.iter().map(|one| format!("{} {} of {}", one.name, one.free, one.total)).collect();
@@ -106,6 +121,7 @@ fn rows(machines: &[MachineRow]) -> String {
             id(row).unwrap_or_default(),
             row.state.clone(),
             row.address.clone().unwrap_or_else(|| "-".into()),
+            if has_sites { row.site().into() } else { String::new() },
             format!("{} of {}", human::cores(row.cpu_millis_free), human::cores(row.cpu_millis)),
             format!("{} of {}", human::bytes(row.memory_bytes_free), human::bytes(row.memory_bytes)),
             match row.disk_bytes {
@@ -122,7 +138,7 @@ fn rows(machines: &[MachineRow]) -> String {
     };
     table::table(
         &HEADER,
-        &["ID", "DISK FREE", "ALSO FREE", "CLOCK", "LABELS", "REASON"],
+        &["ID", "SITE", "DISK FREE", "ALSO FREE", "CLOCK", "LABELS", "REASON"],
         &members.iter().copied().map(cells).collect::<Vec<_>>(),
     )
 }
@@ -188,6 +204,10 @@ mod tests {
             ..row.clone()
         };
         insta::assert_snapshot!(rows(&[row.clone(), bare.clone()]));
+        let away = MachineRow { labels: BTreeMap::from([("site".into(), "home".into())]), ..bare.clone() };
+        let shown = rows(&[row.clone(), away]);
+        let sites: Vec<&str> = shown.lines().filter_map(|line| line.split_whitespace().nth(3)).collect();
+        assert_eq!(sites, ["SITE", "default", "home"], "{shown}");
         let again = MachineRow { id: "cd".repeat(32), ..row.clone() };
         let removed = MachineRow { state: "left".into(), ..bare.clone() };
         let shown = rows(&[row, again, bare, removed]);

@@ -1,7 +1,9 @@
 //! `rialto status`: shows a summary of the cluster.
 
+mod paths;
+
 use rialto_client::Client;
-use rialto_protocol::api::{Envelope, LinkRow, TypedStatus};
+use rialto_protocol::api::{Envelope, TypedStatus};
 use rialto_protocol::model::app::NAMESPACE;
 
 use super::watch;
@@ -33,9 +35,7 @@ fn shown(answer: &Envelope<TypedStatus>) -> String {
     if let count @ 1.. = answer.data.services_sleeping {
         pairs.push(("services", format!("{count} sleeping")));
     }
-    if let Some(subnet) = &status.subnet {
-        pairs.push(("task network", format!("{subnet}{}", links(&status.links))));
-    }
+    pairs.extend(paths::lines(&answer.data));
     pairs.extend(backup.iter().map(|backup| ("backup", format!("cluster: {}", super::backups::summary(backup)))));
     let backups = &answer.data.volume_backups;
     pairs.extend(backups.iter().take(BACKUPS_MAX).map(|backup| {
@@ -57,19 +57,10 @@ fn shown(answer: &Envelope<TypedStatus>) -> String {
     table::pairs(&pairs)
 }
 
-/// Formats the path to each other machine's tasks, noting unencrypted ones.
-fn links(links: &[LinkRow]) -> String {
-    let shown = links.iter().map(|link| {
-        let open = if link.encrypted { "" } else { ", not encrypted" };
-        format!("; {}: {}{open}", link.machine, link.path)
-    });
-    shown.collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rialto_protocol::api::Status;
+    use rialto_protocol::api::{LinkRow, Status};
     use std::collections::BTreeMap;
 
     #[test]
