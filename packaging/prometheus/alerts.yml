@@ -161,6 +161,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Volume {{ $labels.volume }} lacks copies. See `rialto --namespace {{ $labels.namespace }} status`."
+      - alert: RialtoPathSilent
+        expr: sum by (job, instance) (rialto_paths{state="silent", encrypted="true"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tasks on {{ $labels.instance }} cannot reach some machines. Run `rialto doctor` there."
       - alert: RialtoSlowCommits
         expr: histogram_quantile(0.99, rate(rialto_ledger_commit_duration_seconds_bucket[5m])) > 0.5
         for: 10m

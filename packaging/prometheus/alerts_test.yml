@@ -264,6 +264,20 @@ tests:
             exp_annotations:
               summary: "Writes to the ledger are slow on m1. Check its disk."
 
+  - name: a path stays silent
+    interval: 1m
+    input_series:
+      - series: 'rialto_paths{job="rialto", instance="m1", kind="none", encrypted="true", state="silent"}'
+        values: 1x10
+    alert_rule_test:
+      - {alertname: RialtoPathSilent, eval_time: 3m}
+      - alertname: RialtoPathSilent
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {job: rialto, instance: m1, severity: warning}
+            exp_annotations:
+              summary: "Tasks on m1 cannot reach some machines. Run `rialto doctor` there."
+
   - name: one failed pull is ignored
     interval: 1m
     input_series:

@@ -144,9 +144,16 @@ fn metrics_match_their_reference_and_pass_promtool(lab: &Lab) {
     let rows = reference.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
     let listed: BTreeSet<String> =
         rows.map(|(name, rest)| format!("{name} {}", rest.split(' ').next().unwrap())).collect();
-    // This cluster has no block volumes, backups, routes or floating addresses.
-    let optional =
-        ["rialto_volume_", "rialto_cluster_backup_", "rialto_route_", "rialto_proxy_", "rialto_machine_floating_"];
+    // This cluster has no block volumes, backups, routes, floating addresses or tunnel. A round trip needs a recent probe.
+    let optional = [
+        "rialto_volume_",
+        "rialto_cluster_backup_",
+        "rialto_route_",
+        "rialto_proxy_",
+        "rialto_machine_floating_",
+        "rialto_tunnel_",
+        "rialto_path_",
+    ];
     let is_optional = |name: &str| optional.iter().any(|prefix| name.starts_with(prefix));
     let missing = listed.difference(&served).filter(|name| !is_optional(name.as_str()));
     let differences: Vec<&String> = served.difference(&listed).chain(missing).collect();

@@ -237,6 +237,21 @@ catalog! {
         REFUSED: COUNTER "rialto_refused" [kind] "Input that was rejected or ignored, by kind";
     }
 
+    "Paths between machines",
+    "A peer reports the [paths](../clusters/sites.md) from its own machine. The tunnel's metrics exist only while the \
+     machine needs it. `way` is `sent`, `received` or `relayed`." {
+        PATHS: GAUGE "rialto_paths" [kind, encrypted, state]
+            "Paths to other machines, by kind (direct, relayed or none) and state (ok, silent, untried or down)";
+        PATH_ROUND_TRIP: GAUGE "rialto_path_round_trip_seconds" [site]
+            "The longest round trip among the working paths to a site";
+        TUNNEL_UP: GAUGE "rialto_tunnel_up" [] "1 while the tunnel's process runs";
+        TUNNEL_BYTES: COUNTER "rialto_tunnel_bytes" [way] "Bytes of the packets that the tunnel has carried";
+        TUNNEL_PACKETS: COUNTER "rialto_tunnel_packets" [way] "Packets that the tunnel has carried";
+        TUNNEL_DROPPED: COUNTER "rialto_tunnel_dropped_packets" [reason]
+            "Dropped packets, by reason (malformed, forged, replayed, unknown, rate_limited, not_relayed, no_path or \
+             overflow)";
+    }
+
     "Process", "These cover the daemon, without its tasks and their shims." {
         PROCESS_CPU: COUNTER "process_cpu_seconds" [] "Total user and system CPU time in seconds";
         PROCESS_MEMORY: GAUGE "process_resident_memory_bytes" [] "Resident memory size in bytes";

@@ -7,12 +7,13 @@
 //! |---|---|
 //! | `catalog`, `reference` | The definition of each metric, and the page that lists them |
 //! | `sample`, `scrape` | Samples and their encoding |
-//! | `peer`, `namespaces`, `tasks`, `routes`, `volume_backups`, `requests` | The collectors |
+//! | `peer`, `paths`, `namespaces`, `tasks`, `routes`, `volume_backups`, `requests` | The collectors |
 //! | `discovery` | The lists of targets |
 
 pub mod catalog;
 pub mod discovery;
 mod namespaces;
+mod paths;
 mod peer;
 mod reference;
 mod requests;
@@ -37,6 +38,7 @@ pub(super) use tasks::LastMeasurement;
 /// `GET /metrics`: all of this peer's metrics.
 pub(super) async fn all(api: Shared, headers: HeaderMap) -> Result<Response, Problem> {
     let mut scrape = peer::collect(&api).await?;
+    paths::collect(&mut scrape, &api).await?;
     namespaces::collect(&mut scrape, &api, None).await?;
     Ok(scrape.respond(&headers))
 }
