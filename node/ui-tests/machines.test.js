@@ -1,4 +1,4 @@
-// The machine pages, the keyboard and the phone layout.
+// The machine pages, the paths in the picture, the keyboard and the phone layout.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -44,4 +44,30 @@ test("an administrator labels and drains a machine, and invites another", async 
   await page.getByRole("link", { name: "Cluster" }).click();
   await page.locator("[data-machine=m3]").waitFor();
   assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 375);
+});
+
+test("the picture shows each path, and groups the machines by site", async (t) => {
+  const { page } = await open(t);
+  const path = (/** @type {string} */ name) => page.locator(`[data-machine=${name}] .path`);
+  await path("m2")
+    .getByText(/^direct, not encrypted, [\d.]+\sms$/)
+    .waitFor();
+  assert.equal(await page.locator(".site").count(), 0);
+
+  // The lab has one site, so this overview replaces the peer's.
+  const machine = { state: "alive", cpu: [0, 1000], memory: [0, 1024], tasks: {} };
+  const relayed = { state: "ok", kind: "relayed", relay: "c1", transport: "tcp", encrypted: true, round_trip_ms: 61.3 };
+  const machines = {
+    a: { ...machine, name: "h1", site: HOSTILE },
+    b: { ...machine, name: "c1", path: { state: "silent", kind: "direct", transport: "udp", encrypted: true } },
+    c: { ...machine, name: "o1", site: "office", path: relayed },
+  };
+  const body = `${JSON.stringify({ this: "a", machines, pending: {}, warnings: [] })}\n`;
+  await page.route("**/v1/overview*", (route) => route.fulfill({ body }));
+  await page.reload();
+  await page.locator("[data-site=office] [data-machine=o1]").waitFor();
+  assert.equal(await page.locator(".site").count(), 3);
+  assert.equal(await path("o1").innerText(), "relayed through c1 over TCP, encrypted, 61\u00a0ms");
+  assert.equal(await path("c1").innerText(), "direct, encrypted, silent");
+  await page.getByText("The path from h1 to c1 is silent.").waitFor();
 });

@@ -33,7 +33,7 @@ export function applyForecast(machines, { added, under_way, moves }) {
   /** @type {Machine[]} */
   const all = [...machines, ...added.map((name) => ({ id: `+${name}`, name, state: "added", tasks: [] }))];
   // The allocation afterwards is not known.
-  const after = all.map(({ id, name, state, tasks }) => ({ id, name, state, tasks: [...tasks] }));
+  const after = all.map(({ id, name, state, site, tasks }) => ({ id, name, state, site, tasks: [...tasks] }));
   const named = new Map(after.filter(({ state }) => state !== "down").map((machine) => [machine.name, machine]));
   for (const { task: id, from, to } of [...under_way, ...moves]) {
     const origin = named.get(from ?? "");

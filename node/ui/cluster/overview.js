@@ -25,6 +25,8 @@ const SILENCE_MS = 12_000;
  * @property {number[]} [cpu] The allocated amount and the capacity.
  * @property {number[]} [memory] The same, in MiB.
  * @property {Task[]} tasks
+ * @property {string} [site] It is absent for the site `default`.
+ * @property {import("./paths.js").Path} [path] The path from the peer that serves the page.
  */
 /** @typedef {{machines: Machine[], self: Machine | undefined, pending: Record<string, number>, warnings: string[]}} Cluster */
 /** @typedef {Omit<Machine, "id" | "tasks"> & {tasks: Record<string, string[]>}} MachineLine */

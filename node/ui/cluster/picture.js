@@ -3,6 +3,8 @@
 //   cards  names every task
 //   tiles  has a square for every task
 //   cells  has one element per machine, filled in the colours of its tasks
+//
+// The machines are grouped by site if there are several.
 
 import { path } from "../core/api.js";
 import { h, keep, update } from "../core/dom.js";
@@ -11,12 +13,15 @@ import { href, setQuery } from "../core/router.js";
 import { badge, card, meter, segmented } from "../core/widgets.js";
 import { references, taskUrl } from "./overview.js";
 import { OTHER, Palette } from "./palette.js";
+import { bySite, describePath } from "./paths.js";
 
 /** @typedef {import("./overview.js").Machine} Machine */
 /** @typedef {import("./overview.js").Task} Task */
 
 const CARDS_MAX = 12;
 const TILES_MAX = 120;
+/** With more sites than this, only a machine's tooltip names its site. */
+const SITES_MAX = 60;
 /** A card with more tasks than this shows squares. */
 const NAMED_MAX = 24;
 /** The number of squares in a card and in a tile. */
@@ -82,11 +87,18 @@ export function picture(title, select) {
       if (old?.machine !== machine || old.look !== own) update(element, drawMachine(machine, look));
       drawn.set(machine.id, { machine, look: own, element });
     }
-    grid.className = `picture ${density}`;
-    update(
-      grid,
-      [...drawn.values()].map(({ element }) => element),
-    );
+    const elements = (/** @type {Machine[]} */ some) => some.map(({ id }) => drawn.get(id)?.element);
+    const section = (/** @type {[string, Machine[]]} */ [site, members]) =>
+      h(
+        "section",
+        { class: "site", key: site, "data-site": site, style: { "--count": String(members.length) } },
+        h("h3", null, site, h("small", null, count(members.length, "machine"))),
+        h("div", { class: `picture ${density}` }, elements(members)),
+      );
+    const sites = bySite(machines);
+    const isGrouped = sites.length > 1 && sites.length <= SITES_MAX;
+    grid.className = isGrouped ? `sites of-${density}` : `picture ${density}`;
+    update(grid, isGrouped ? sites.map(section) : elements(machines));
     if (!grid.querySelector(".pick[tabindex='0']")) grid.querySelector(".pick")?.setAttribute("tabindex", "0");
 
     const choose = (/** @type {typeof by} */ value) => {
@@ -134,7 +146,8 @@ function drawMachine(machine, look) {
   const { density, select } = look;
   const { name, state, tasks } = machine;
   const isFound = look.isFound(machine) || tasks.some((task) => look.isFound(machine, task));
-  const summary = `${name}: ${state}, ${count(tasks.length, "task")}`;
+  const way = state === "down" ? undefined : machine.path;
+  const summary = `${name}: ${state}, ${count(tasks.length, "task")}${way ? `; ${describePath(way)}` : ""}`;
   const attributes = {
     class: "pick",
     tabindex: -1,
@@ -145,7 +158,12 @@ function drawMachine(machine, look) {
   const pick = select
     ? h("button", { ...attributes, "aria-pressed": String(state === "lost"), onclick: () => select(machine) }, content)
     : h("a", { ...attributes, href: href(path`/machines/${look.reference(machine)}`) }, content);
-  const box = { class: `machine${isFound ? "" : " dim"}`, "data-machine": name, "data-state": state };
+  const box = {
+    class: `machine${isFound ? "" : " dim"}`,
+    "data-machine": name,
+    "data-state": state,
+    "data-path": way?.state,
+  };
   if (density === "cells") return h("div", { ...box, style: { "--fill": fill(machine, look) } }, pick);
 
   const isNamed = density === "cards" && tasks.length <= NAMED_MAX;
@@ -169,6 +187,7 @@ function drawMachine(machine, look) {
     "div",
     box,
     h("header", null, pick, isMarked && badge(state, state === "added" ? "info" : undefined)),
+    way && h("small", { class: "path" }, describePath(way, density === "tiles")),
     h(
       "div",
       { class: isNamed ? "tasks named" : "tasks" },
@@ -195,8 +214,8 @@ function allocation({ cpu, memory }) {
 }
 
 /** @param {Machine} machine @param {string} summary */
-function describe({ tasks }, summary) {
-  return `${summary}\n${listed([...new Set(tasks.map((task) => task.app))])}`.trim();
+function describe({ tasks, site }, summary) {
+  return `${summary}\n${site ? `Site ${site}\n` : ""}${listed([...new Set(tasks.map((task) => task.app))])}`.trim();
 }
 
 /** A stack of bands, one for each colour among a machine's tasks. @param {Machine} machine @param {Look} look */
@@ -244,9 +263,10 @@ function moveFocus(event) {
   const picks = [.../** @type {HTMLElement} */ (event.currentTarget).querySelectorAll(".pick")];
   const from = picks.indexOf(/** @type {Element} */ (event.target));
   const top = (/** @type {Element | undefined} */ pick) => pick?.closest(".machine")?.getBoundingClientRect().top;
+  const own = [...(picks[from]?.closest(".picture")?.querySelectorAll(".pick") ?? [])];
   const columns = Math.max(
     1,
-    picks.findIndex((pick) => top(pick) !== top(picks[0])),
+    own.findIndex((pick) => top(pick) !== top(own[0])),
   );
   const step = { ArrowLeft: -1, ArrowRight: 1, ArrowUp: -columns, ArrowDown: columns }[event.key];
   const to = from >= 0 && step && picks[from + step];

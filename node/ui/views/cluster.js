@@ -3,6 +3,7 @@
 import { addressCard } from "../cluster/addresses.js";
 import { backupCard } from "../cluster/backup.js";
 import { followCluster, isUnseen } from "../cluster/overview.js";
+import { isSilent } from "../cluster/paths.js";
 import { picture } from "../cluster/picture.js";
 import { usageCharts } from "../cluster/usage.js";
 import { api } from "../core/api.js";
@@ -37,7 +38,7 @@ export function cluster({ root, signal }) {
     const isEmpty = !data.machines.some(({ tasks }) => tasks.length) && !Object.keys(data.pending).length;
     return [
       pageHeader("Cluster", { subtitle: `Live, as ${data.self?.name ?? "this peer"} sees it`, actions }),
-      h("div", { class: "stack notices" }, unseen(data), warnings(data.warnings), isEmpty && firstStep()),
+      h("div", { class: "stack notices" }, unseen(data), silent(data), warnings(data.warnings), isEmpty && firstStep()),
       totals(data),
       draw(data.machines),
       details,
@@ -64,6 +65,18 @@ function unseen({ machines, self }) {
     `${they} may be down, or the network may be partitioned, in which case ${their} tasks can still be running. `,
     `This page covers the ${count(seen, "machine")} on this side. `,
     link("/machines", "Show the machines", { q: "unseen" }),
+  );
+}
+
+/** @param {Cluster} cluster */
+function silent({ machines, self }) {
+  const names = machines.filter(isSilent).map(({ name }) => name);
+  if (!names.length) return null;
+  const headline = `The path from ${self?.name ?? "this machine"} to ${listed(names, 20)} is silent.`;
+  return notice(
+    "bad",
+    headline,
+    prose("Their tasks may not reach each other. `rialto doctor` gives the cause and the cure."),
   );
 }
 
@@ -95,7 +108,7 @@ function totals({ machines, pending }) {
       index ? ", " : "See why in ",
       link("/tasks", namespace, { namespace, state: "pending" }),
     ]);
-  const unreachable = machines.filter(isUnseen).length;
+  const unreachable = machines.filter((machine) => isUnseen(machine) || isSilent(machine)).length;
   return h(
     "div",
     { class: "stats" },

@@ -56,6 +56,7 @@ export function machine({ root, params, signal }) {
 function details(row) {
   return facts([
     ["Address", h("code", null, row.address)],
+    ["Site", row.labels.site ?? "default"],
     ["ID", h("code", { title: row.id }, row.id.slice(0, 12))],
     ["Version", row.version],
     ["Started", `${duration(row.age_seconds * 1000)} ago`],
