@@ -50,6 +50,12 @@ async fn create(client: &Client, out: Output, invite: &Invite) -> Result<(), Fai
              you create later also works while this machine is down",
         );
     }
+    if issued.private_only {
+        report(
+            "the token has only private addresses; for a machine at another site, give a member its public address \
+             with --advertise, and invite there",
+        );
+    }
     out.data(&issued, || issued.token.clone())
 }
 

@@ -48,6 +48,9 @@ pub struct IssuedInvitation {
     /// The number of members whose addresses the token contains.
     #[serde(default)]
     pub contacts: u32,
+    /// Whether the token leads only to private addresses, which a machine on another network cannot reach.
+    #[serde(default)]
+    pub private_only: bool,
 }
 
 /// The response of `DELETE /v1/invitations/{invitation}`.

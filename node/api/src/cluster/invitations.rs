@@ -1,11 +1,14 @@
 //! Invitation endpoints: create, list and revoke.
 
+use std::net::SocketAddr;
+
 use axum::Json;
 use rialto_node_base::invitation;
 use rialto_protocol::api::{Envelope, ErrorCode, Invitations, IssuedInvitation, RevokedInvitation};
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::event::Request;
+use rialto_protocol::model::place::is_private;
 use rialto_protocol::view::{LookupError, View};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -71,9 +74,17 @@ pub async fn create(
             (issued.token, issued.contacts) = invitation::with_members(token, members.ok_or_else(Problem::going_down)?);
         }
     }
+    issued.private_only = is_private_only(&issued.token) && !api.read(|view| view.has_public_relay()).await?;
     let mut answer = api.answer_with(issued).await?;
     answer.0.data.expires_at = rfc3339(answer.0.as_of + ttl_ms);
     Ok(answer)
+}
+
+/// Whether the members that can accept a token have only private addresses in it.
+fn is_private_only(token: &str) -> bool {
+    let Ok(own) = invitation::Invitation::parse(token) else { return false };
+    let mut addresses = [own].into_iter().chain(invitation::alternatives(token)).flat_map(|one| one.addresses);
+    addresses.all(|address| address.parse::<SocketAddr>().is_ok_and(|address| is_private(address.ip())))
 }
 
 pub async fn list(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Invitations>>, Problem> {
