@@ -9,6 +9,7 @@ mod etcd_json;
 mod layer;
 mod session;
 mod token;
+mod tunnel;
 mod wire;
 
 /// One parser under test.
@@ -23,7 +24,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 8] = [
+pub const TARGETS: [Target; 9] = [
     Target { name: "wire", check: wire::check, seeds: wire::seeds },
     Target { name: "session", check: session::check, seeds: session::seeds },
     Target { name: "token", check: token::check, seeds: token::seeds },
@@ -32,6 +33,7 @@ pub const TARGETS: [Target; 8] = [
     Target { name: "dotenv", check: compose::check_env, seeds: compose::env_seeds },
     Target { name: "layer", check: layer::check, seeds: layer::seeds },
     Target { name: "etcd-json", check: etcd_json::check, seeds: etcd_json::seeds },
+    Target { name: "tunnel", check: tunnel::check, seeds: tunnel::seeds },
 ];
 
 #[cfg(test)]
