@@ -62,6 +62,14 @@ fn exit(code: i32, reason: impl std::fmt::Display) -> ! {
     std::process::exit(code)
 }
 
+fn return_free_memory() {
+    // SAFETY: the call takes only an integer.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        nix::libc::malloc_trim(0)
+    };
+}
+
 /// The session with a daemon.
 struct Daemon {
     stream: UnixStream,
@@ -91,6 +99,8 @@ struct Server {
     started: Instant,
     next_report: Micros,
     report_delay: Micros,
+    /// Whether a table was parsed in this second, which takes megabytes in a large cluster.
+    has_garbage: bool,
 }
 
 impl Server {
@@ -114,7 +124,6 @@ impl Server {
         control.set_nonblocking(true)?;
         poller.add(&control, Source::Control)?;
         poller.add(&addresses.0, Source::Addresses)?;
-        let (next_report, report_delay) = (0, REPORT_DELAY);
         let mut server = Self {
             program,
             setup,
@@ -125,8 +134,9 @@ impl Server {
             addresses,
             engine,
             started,
-            next_report,
-            report_delay,
+            next_report: 0,
+            report_delay: REPORT_DELAY,
+            has_garbage: true,
         };
         server.attach(daemon)?;
         Ok(server)
@@ -158,6 +168,9 @@ impl Server {
             if now >= next_second {
                 next_second = now + SECOND;
                 self.engine.each_second();
+                if std::mem::take(&mut self.has_garbage) {
+                    return_free_memory();
+                }
                 if self.directory.metadata().is_ok_and(|directory| directory.nlink() == 0) {
                     return Ok(());
                 }
@@ -212,7 +225,10 @@ impl Server {
 
     fn perform(&mut self, command: Command, mut descriptors: Vec<OwnedFd>, outbox: &mut Outbox) -> io::Result<()> {
         match (command, descriptors.pop()) {
-            (Command::Table(table), _) => self.engine.configure(&table),
+            (Command::Table(table), _) => {
+                self.engine.configure(&table);
+                self.has_garbage = true;
+            }
             (Command::Device, Some(device)) => self.engine.set_device(device.into())?,
             (Command::Connection, Some(stream)) => self.engine.accept(stream.into()),
             (Command::Probe(peers), _) => self.engine.probe(&peers),
