@@ -17,8 +17,8 @@ const BACKLOG_MAX: u64 = 2 << 20;
 /// The size at which a batch of patches is complete.
 const BATCH_BYTES: u64 = 1 << 20;
 /// While tasks use the volume, a resync pauses this long after each region, and further for the bytes that it sent.
-const PAUSE_MS: u64 = 40;
-const BYTES_PER_MS: u64 = 48 << 10;
+const PAUSE_MS: u64 = 60;
+const BYTES_PER_MS: u64 = 32 << 10;
 /// A copy that sends heartbeats, but answers no flush for this long, has a stuck disk.
 const STUCK_MS: u64 = 30_000;
 
