@@ -11,7 +11,8 @@ use crate::{InjectedBug, Mirror, Output};
 
 /// How often an unanswered operation is repeated, and how often a waiting copy reads.
 const REPEAT_MS: u64 = 1_000;
-/// How often a primary with other copies reads, to notice a new lock group or its own successor.
+/// How often a primary with other copies reads, to notice a new lock group or its own successor. A copy that follows
+/// nobody reads as often, because a hand-over may have named it.
 const POLL_MS: u64 = 10_000;
 /// A swap follows only an answer this recent. A swap cannot be withdrawn, so none should begin without a quorum.
 const FRESH_MS: u64 = 500;
@@ -74,7 +75,18 @@ impl<D: Disk> Mirror<D> {
             && self.order_age() < wait_ms(DELETE_MS, 32, self.order.round_trip_ms)
     }
 
+    /// Whether the pending swap would promote this copy although that order has ended. An attempt that is under way can
+    /// still succeed. The copy then finds itself named, as after a restart.
+    fn is_promotion_withdrawn(&self) -> bool {
+        let is_promotion = self.register.proposed().is_some_and(|next| next.primary == self.me)
+            && self.saved.register.as_ref().is_some_and(|known| known.primary != self.me);
+        is_promotion && self.primary.is_none() && !matches!(self.plan(), Plan::Swap(_))
+    }
+
     pub(crate) fn update_register(&mut self) {
+        if self.is_promotion_withdrawn() {
+            self.begin_operation(Operation::Read);
+        }
         if let Some(pending) = &mut self.register.pending {
             if self.now - pending.sent_at >= wait_ms(REPEAT_MS, 8, self.order.round_trip_ms) {
                 pending.sent_at = self.now;
@@ -95,6 +107,7 @@ impl<D: Disk> Mirror<D> {
             Plan::Wait(_) => REPEAT_MS,
             Plan::Stay if self.register.is_stale => REPEAT_MS,
             Plan::Stay if self.primary.is_some() && !self.order.others.is_empty() => POLL_MS,
+            Plan::Stay if self.primary.is_none() && self.following.is_none() => POLL_MS,
             Plan::Stay => return,
         };
         if age >= read_after {
@@ -133,6 +146,11 @@ impl<D: Disk> Mirror<D> {
         let proposed = self.register.proposed().cloned();
         self.register.pending = None;
         result?;
+        // A swap whose answer was lost can survive into the next lock group, whose values the copy does not learn.
+        let (epoch, stored) = (self.primary.as_ref().map(|primary| primary.epoch), self.register.stored());
+        if stored.zip(epoch).is_some_and(|(stored, epoch)| stored.primary == self.me && stored.epoch > epoch) {
+            self.step_down();
+        }
         if let Some(known) = self.saved.register.clone().filter(|_| !self.may_be_rolled_back()) {
             if self.primary.is_some() {
                 self.require_only(&known);

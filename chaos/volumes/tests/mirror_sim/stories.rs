@@ -222,6 +222,42 @@ fn a_superseded_primary_cannot_fill_a_wiped_copy() {
 }
 
 #[test]
+fn a_withdrawn_promotion_is_not_repeated() -> Verdict {
+    let mut world = filled(2, 31, None)?;
+    world.cut(0, 1, MINUTE);
+    commit(&mut world, 0, 2)?;
+    world.inject(LostSwaps, 1, 15_000);
+    promote(&mut world, 1, true);
+    world.run(20_000)?;
+    assert_eq!(world.serving(), Some(0));
+    world.finish()
+}
+
+#[test]
+fn a_copy_learns_of_a_hand_over_without_its_predecessor() -> Verdict {
+    let mut world = filled(2, 31, None)?;
+    let swaps = world.counts.swaps;
+    world.inject(LostReplies, 0, 3_000);
+    world.order(0, 5_000, Intent::HandOver { epoch: world.epoch(), to: PeerId([1; 32]) }, None);
+    world.until(2_000, "the hand-over", |world| world.counts.swaps > swaps)?;
+    world.cut(0, 1, MINUTE);
+    world.order(0, MINUTE, Intent::Keep, None);
+    world.until(25_000, "the new primary", |world| world.serving() == Some(1))?;
+    world.finish()
+}
+
+#[test]
+fn a_primary_recovers_from_an_unanswered_swap_between_two_rollbacks() -> Verdict {
+    let mut world = filled(2, 31, None)?;
+    let swaps = world.counts.swaps;
+    world.inject(LostReplies, 0, 12_000);
+    world.roll_back(0);
+    world.until(11_000, "the rewrite", |world| world.counts.swaps > swaps)?;
+    world.roll_back(0);
+    world.finish()
+}
+
+#[test]
 fn a_promotion_after_a_rollback_needs_all_copies() {
     catches(PromoteAfterRollback, "lost", |bug| {
         let mut world = filled(2, 31, bug)?;
@@ -354,7 +390,8 @@ fn a_resync_slows_down_while_tasks_use_the_volume() -> Verdict {
 fn marks_stay_while_a_copy_is_absent() {
     catches(ClearWhileAbsent, "lost", |bug| {
         let mut world = filled(2, 31, bug)?;
-        world.inject(PowerLoss, 1, 45_000);
+        // A power loss could bring back the copy's own marks, and hide the bug.
+        world.inject(Kill, 1, 45_000);
         commit(&mut world, 0, 20)?;
         world.finish()
     });
