@@ -158,6 +158,8 @@ pub enum Action {
 
 /// This machine's part of its signed record. It changes rarely.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
 pub struct Published {
     /// At most two relays.
     pub relays: Vec<Id>,

@@ -128,7 +128,10 @@ impl Paths {
     ///
     /// The relay header is not authenticated, so the packet must come from a link that belongs to its source.
     pub fn forward(&self, from: Link, source: Id, destination: Id) -> Option<Link> {
-        let allowed = self.local.forwards && source != destination && self.owner(from) == Some(source);
+        let heard = || self.pairs.get(&source).and_then(|pair| pair.route(Via::Direct(from))?.heard).is_some();
+        // A dialled connection has its owner before anybody has answered on it.
+        let owned = self.owner(from) == Some(source) && (matches!(from, Link::Udp(_)) || heard());
+        let allowed = self.local.forwards && source != destination && owned;
         self.pairs.get(&destination).filter(|_| allowed)?.current?.link()
     }
 
@@ -182,7 +185,11 @@ impl Paths {
 
     pub fn status(&self, peer: Id, now: Micros) -> Status {
         let tcp = self.hop(peer).is_some_and(|hop| matches!(hop.link, Link::Tcp(_)));
-        self.pairs.get(&peer).map_or(Status::Untried, |pair| pair.status(tcp, now))
+        match self.pairs.get(&peer).map(|pair| (pair.status(tcp, now), self.wants(peer, pair, now))) {
+            // The peer may just have closed a session that this machine does not need.
+            None | Some((Status::Silent, false)) => Status::Untried,
+            Some((status, _)) => status,
+        }
     }
 
     /// Tests the paths to these peers, one shortly after the other, and opens sessions if necessary. On a fast link,
@@ -265,7 +272,7 @@ impl Paths {
             }
         }
         let index = pair.routes.len();
-        pair.routes.push(Route::new(via, self.next_number() as u32, self.estimate(via)));
+        pair.routes.push(Route::new(via, self.next_number() as u32, self.estimate(via), now));
         &mut pair.routes[index]
     }
 
@@ -285,7 +292,7 @@ impl Paths {
         if pair.current.take_if(|current| *current == via).is_some() {
             pair.lacking = now;
             pair.start_search(Reason::Call, now);
-            if let Some(search) = pair.search.as_mut().filter(|_| via.rank() == 1) {
+            if let Some(search) = pair.search.as_mut().filter(|_| via.is_tcp()) {
                 search.dial_at = now;
             }
         }

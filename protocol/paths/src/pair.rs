@@ -37,6 +37,10 @@ impl Via {
         }
     }
 
+    pub fn is_tcp(self) -> bool {
+        matches!(self, Via::Direct(Link::Tcp(_)))
+    }
+
     pub fn link(self) -> Option<Link> {
         match self {
             Via::Direct(link) => Some(link),
@@ -77,12 +81,15 @@ pub(crate) struct Route {
     pub confirmed: Option<Micros>,
     /// When an authenticated packet last arrived.
     pub heard: Option<Micros>,
+    /// When either end last had it as its current route, or when it was added.
+    pub chosen: Micros,
 }
 
 impl Route {
-    pub fn new(via: Via, number: u32, estimate: Option<Micros>) -> Route {
+    pub fn new(via: Via, number: u32, estimate: Option<Micros>, now: Micros) -> Route {
         let (round_trip, least) = (estimate.unwrap_or(FIRST_ROUND_TRIP), Micros::MAX);
-        Route { via, number, dialled: None, round_trip, least, probed: None, asked: None, confirmed: None, heard: None }
+        let (dialled, probed, asked, confirmed, heard) = Default::default();
+        Route { via, number, dialled, round_trip, least, probed, asked, confirmed, heard, chosen: now }
     }
 
     pub fn answered(&mut self, sent: Micros, now: Micros) {
@@ -93,9 +100,9 @@ impl Route {
         self.asked = self.asked.filter(|&asked| asked > sent);
     }
 
-    /// The last sign of use.
-    pub fn active(&self) -> Option<Micros> {
-        self.heard.max(self.probed).max(self.asked)
+    /// The last sign of use. Probes alone keep no TCP connection open.
+    pub fn active(&self) -> Micros {
+        if self.via.is_tcp() { self.chosen } else { self.heard.max(self.probed).unwrap_or(0).max(self.chosen) }
     }
 }
 
@@ -222,7 +229,11 @@ impl Pair {
             Some(Search { reason: if calling { Reason::Call } else { reason }, rounds: 0, last: None, dial_at });
         self.searched = Some(now);
         // The two ends take turns to call. A router that gives its port to an early packet lets only one order succeed.
-        self.punch_at = now + if reason == Reason::Reply { 55 * SECOND } else { 60 * SECOND };
+        match reason {
+            Reason::Call => self.punch_at = now + 60 * SECOND,
+            Reason::Reply => self.punch_at = now + 55 * SECOND,
+            Reason::Suspicion => {}
+        }
     }
 
     /// Ends the back-off of the search and of the handshake.

@@ -11,7 +11,8 @@
 //! | 1 + 18 n | The address from which the answered probe came, if any |
 //! | 1 + 18 n | The sender's addresses |
 //!
-//! An address is 16 bytes of IPv6, or of mapped IPv4, and a port. Unknown flags and further bytes are left to later versions.
+//! An address is 16 bytes of IPv6, or of mapped IPv4, and a port. Unknown flags and further bytes are left to later
+//! versions.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

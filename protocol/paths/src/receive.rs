@@ -74,10 +74,13 @@ impl Paths {
         let route = self.route(peer, pair, via, now);
         let new = !within(route.heard.replace(now), OUTDATED, now);
         let probed = route.probed;
+        if in_use {
+            route.chosen = now;
+        }
         self.owners.extend(via.link().map(|link| (link, peer)));
         pair.session = true;
 
-        let Some(&current) = pair.current().filter(|_| !(response && pair.troubled(now))) else {
+        let Some(&current) = pair.current().filter(|_| !(response && pair.failed(now))) else {
             pair.adopt(via);
             return pair.start_search(if response { Reason::Call } else { Reason::Reply }, now);
         };
@@ -120,5 +123,68 @@ impl Paths {
         if news && via.relay().is_some() {
             pair.doubted = Some(now);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use super::*;
+    use crate::{Local, Peer};
+
+    fn udp(port: u16, relayed: bool) -> Hop {
+        Hop { link: Link::Udp(SocketAddr::from(([192, 0, 2, 1], port))), relayed }
+    }
+
+    /// Machine 0, to which the machines 1 and 2 have sent from the ports 1 and 2.
+    fn machine(forwards: bool) -> Paths {
+        let mut paths = Paths::new(0);
+        let local = Local { forwards, task_networks: vec![([10, 210, 0, 0].into(), 16)], ..Local::default() };
+        paths.configure(local, [1, 2].map(|id| Peer { id, ..Peer::default() }).into(), 0);
+        for id in [1, 2] {
+            paths.received(id, udp(id as u16, false), Packet::Data, 0);
+        }
+        paths
+    }
+
+    #[test]
+    fn only_direct_data_from_a_new_address_moves_an_endpoint() {
+        let mut paths = machine(true);
+        let task = Hop { link: Link::Udp("[::ffff:10.210.3.1]:7400".parse().unwrap()), relayed: false };
+        for (hop, packet) in [(udp(2, true), Packet::Data), (udp(9, false), Packet::Initiation), (task, Packet::Data)] {
+            paths.received(1, hop, packet, MS);
+            assert_eq!(paths.hop(1), Some(udp(1, false)), "{hop:?}");
+        }
+        paths.received(1, udp(9, false), Packet::Data, MS);
+        assert_eq!(paths.hop(1), Some(udp(9, false)));
+    }
+
+    #[test]
+    fn a_relay_forwards_only_from_the_source_to_a_member() {
+        let (paths, [first, second, other]) = (machine(true), [1, 2, 9].map(|port| udp(port, false).link));
+        assert_eq!(paths.forward(first, 1, 2), Some(second));
+        for (from, source, destination) in [(other, 1, 2), (second, 1, 2), (first, 1, 1), (first, 1, 3)] {
+            assert_eq!(paths.forward(from, source, destination), None);
+        }
+        assert_eq!(machine(false).forward(first, 1, 2), None);
+    }
+
+    #[test]
+    fn damaged_probes_from_many_addresses_take_bounded_memory() {
+        let mut paths = machine(true);
+        let addresses = vec!["192.0.2.7:7".parse().unwrap(); 3];
+        let whole = Probe { call: true, in_use: true, route: 1, addresses, ..Probe::default() }.encode();
+        let mut refused = 0;
+        for round in 1..3000_usize {
+            let mut bytes = whole.clone();
+            bytes[round % whole.len()] = (round / 7) as u8;
+            let now = round as Micros * MS;
+            refused += usize::from(!paths.received(1, udp(round as u16, false), Packet::Probe(&bytes), now));
+            paths.tick(now);
+            while paths.action().is_some() {}
+            assert!(paths.deadline() > Some(now));
+        }
+        assert!(refused > 0 && paths.owners.len() < 50 && paths.pairs[&1].routes.len() < 50);
     }
 }

@@ -18,7 +18,9 @@ const FULL_INTERVAL: Micros = 600 * SECOND;
 /// A silent relay is replaced after the first time, or dropped without a replacement after the second.
 const REPLACE_AFTER: Micros = 5 * SECOND;
 const DROP_AFTER: Micros = 30 * SECOND;
-/// After the first survey, a working relay yields to a nearer one only if the relays have not changed for this time.
+/// For this time after the first choice, a nearer relay wins at once.
+const SETTLING: Micros = 15 * SECOND;
+/// Later, a working relay yields to a nearer one only if the relays have not changed for this time.
 const TENURE: Micros = 300 * SECOND;
 /// The observed addresses stay for the first time if only ports change, and otherwise for the second.
 const PORT_TENURE: Micros = 600 * SECOND;
@@ -42,6 +44,12 @@ pub(crate) struct Relays {
     observed: Option<Micros>,
     /// Whether the relays were chosen by an earlier process.
     restored: bool,
+}
+
+impl Relays {
+    fn settling(&self, now: Micros) -> bool {
+        !self.restored && self.first.is_none_or(|first| now < first + SETTLING)
+    }
 }
 
 impl Paths {
@@ -150,8 +158,7 @@ impl Paths {
         let others = self.pairs.keys().filter(|id| !chosen.contains(id));
         let mut challengers: Vec<_> = others.filter_map(|&id| Some((self.cost(id, since, now)?, id))).collect();
         challengers.sort_unstable();
-        let settling = !self.relays.restored && self.relays.first.is_none_or(|first| now < first + SURVEY_TIME);
-        let open = settling || !within(self.relays.chosen, TENURE, now);
+        let open = self.relays.settling(now) || !within(self.relays.chosen, TENURE, now);
         for ((private, distance), id) in challengers.into_iter().take(RELAYS) {
             let beaten = |relay: Id| match self.cost(relay, 0, now) {
                 None => !within(down.get(&relay).copied(), REPLACE_AFTER, now),
@@ -194,9 +201,10 @@ impl Paths {
         let working: Vec<&Id> = published.relays.iter().filter(|id| !down.contains_key(id)).collect();
         let public = working.iter().filter(|id| self.peers.get(id).is_some_and(|peer| peer.public)).count();
         let (short, none) = (working.len() < RELAYS || public < candidates[0].len().min(RELAYS), working.is_empty());
+        let settling = self.relays.settling(now);
         let interval = |surveys: u32| match surveys {
+            0 if short || settling => SECOND,
             _ if !short => FULL_INTERVAL,
-            0 => SECOND,
             _ if none => SURVEY_TIME,
             _ => (SURVEY_TIME << (surveys - 1).min(8)).min(SHORT_INTERVAL),
         };

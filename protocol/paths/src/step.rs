@@ -59,7 +59,7 @@ impl Paths {
     }
 
     /// A machine that does not want a session only reacts to its peer.
-    fn wants(&self, id: Id, pair: &Pair, now: Micros) -> bool {
+    pub(crate) fn wants(&self, id: Id, pair: &Pair, now: Micros) -> bool {
         self.needs(id, pair, now) || self.serves(id, pair, now)
     }
 
@@ -98,10 +98,11 @@ impl Paths {
     }
 
     fn expire_routes(&mut self, id: Id, pair: &mut Pair, now: Micros) {
+        pair.routes.iter_mut().filter(|route| Some(route.via) == pair.current).for_each(|route| route.chosen = now);
         let expired = |route: &Route, current: Option<Via>| {
             let limit = TCP_LIMIT.max(4 * route.round_trip);
             let silent = route.asked.is_some() && !within(route.asked.max(route.heard), limit, now);
-            (route.via.rank() == 1 && silent) || (Some(route.via) != current && !within(route.active(), OUTDATED, now))
+            (route.via.is_tcp() && silent) || (Some(route.via) != current && now >= route.active() + OUTDATED)
         };
         while let Some(via) = pair.routes.iter().find(|route| expired(route, pair.current)).map(|route| route.via) {
             self.drop_route(id, pair, via, now);
@@ -248,7 +249,7 @@ impl Paths {
         // The peer's record may be outdated, and it probably has sessions with this machine's relays.
         let theirs = self.peers.get(&id).map_or(&[][..], |peer| &peer.relays);
         let relays = theirs.iter().chain(&self.published().relays).filter(|_| self.needs(id, pair, now));
-        let known = pair.routes.iter().filter(|route| route.via.rank() == 1 || within(route.heard, OUTDATED, now));
+        let known = pair.routes.iter().filter(|route| route.via.is_tcp() || within(route.heard, OUTDATED, now));
         let addresses = if addresses { self.addresses_of(id, pair) } else { Vec::new() };
         let mut routes = Vec::new();
         let all = relays.map(|&relay| Via::Relay(relay)).chain(pair.current).chain(known.map(|route| route.via));
