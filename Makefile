@@ -134,6 +134,7 @@ soak: upgrade package-test guest guest-hosts guest-volumes faults model
 	$(TARGET)/sim --seeds $(SEEDS) --peers $(PEERS)
 	$(TARGET)/locks-sim --seeds $(SEEDS)
 	cargo test --workspace --test mirror_sim -- --ignored --nocapture
+	cargo test --workspace --test paths_sim -- --ignored --nocapture
 	cargo test --workspace --test stories -- --ignored --nocapture
 	cargo test --workspace --test rialto_protocol -- --ignored a_year_of_minutes
 	cargo test --workspace --test lab -- --ignored --nocapture --test-threads 1 --skip lab_soak:: --skip lab_model:: --skip lab_examples
