@@ -27,8 +27,8 @@ pub enum Output {
     /// Replaces the order for one of this machine's copies of a block volume. The copy reports [`crate::Input::Copy`].
     Copy { volume: VolumeId, order: Box<CopyOrder> },
     /// Find out whether a member completes a handshake at exactly this address, then report
-    /// [`PlaceFact::Proof`](crate::model::place::PlaceFact::Proof).
-    Prove { id: u64, peer: PeerId, address: std::net::SocketAddr },
+    /// [`PlaceFact::Proof`](crate::model::place::PlaceFact::Proof). `is_older` means a protocol below 4.
+    Prove { id: u64, peer: PeerId, address: std::net::SocketAddr, is_older: bool },
 }
 
 /// The result of any successful request. [`Reply`] is closed, so a new reply is a variant here.

@@ -38,7 +38,7 @@ impl Driver {
                         Output::Copy { volume, order } => self.ports.network.order_copy(volume, *order),
                         Output::Peer { to, message } => self.ports.network.send_newer(to, message),
                         Output::AwaitRequests { claim, ports } => self.await_requests(claim, ports),
-                        Output::Prove { id, peer, address } => self.prove(id, peer, address),
+                        Output::Prove { id, peer, address, is_older } => self.prove(id, peer, address, is_older),
                         // The output may hold a secret, so the log does not show it.
                         _ => tracing::error!("the driver has no port for an output of the brain"),
                     }
@@ -99,8 +99,8 @@ impl Driver {
         result
     }
 
-    fn prove(&mut self, id: u64, peer: PeerId, address: SocketAddr) {
-        let Some(pending) = self.ports.network.prove(peer, address) else { return };
+    fn prove(&mut self, id: u64, peer: PeerId, address: SocketAddr, is_older: bool) {
+        let Some(pending) = self.ports.network.prove(peer, address, is_older) else { return };
         self.awaited.push(Box::pin(async move {
             let outcome = pending.await.ok()?;
             Some(Input::Place(Box::new(PlaceFact::Proof { id, outcome })))

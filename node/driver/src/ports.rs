@@ -37,7 +37,7 @@ pub trait Network: Send {
     /// Replaces the order for this machine's copy of a block volume. Its reports arrive as inputs.
     fn order_copy(&self, _volume: VolumeId, _order: CopyOrder) {}
     /// Dials a member at exactly this address. Returns the channel for the result, or `None` if it cannot.
-    fn prove(&self, _peer: PeerId, _address: SocketAddr) -> Option<oneshot::Receiver<Proof>> {
+    fn prove(&self, _peer: PeerId, _address: SocketAddr, _is_older: bool) -> Option<oneshot::Receiver<Proof>> {
         None
     }
 }

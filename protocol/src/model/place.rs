@@ -32,6 +32,8 @@ pub struct Place {
     pub site: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub settings: PlaceSettings,
+    /// The port at which the mesh listens. The advertised one may differ.
+    pub port: u16,
     /// The segments with an advertised address come first.
     pub segments: Vec<Segment>,
     #[serde(skip_serializing_if = "is_default")]
@@ -96,8 +98,8 @@ pub struct TunnelRecord {
 #[non_exhaustive]
 pub enum PlaceFact {
     /// The settings and the segments, without ids. The brain writes no `place` record before it has them.
-    /// `loopback` is the mesh's port if it listens on all addresses.
-    Configured { settings: PlaceSettings, segments: Vec<Segment>, loopback: Option<u16> },
+    /// `has_loopback` means that the mesh listens on all addresses.
+    Configured { settings: PlaceSettings, segments: Vec<Segment>, port: u16, has_loopback: bool },
     /// The tunnel has changed, or `None` if it has stopped. After a restart, the record stays as it is until this comes.
     Tunnel(Option<TunnelRecord>),
     /// All members that have dialled this machine's port directly, with their source addresses.
@@ -256,4 +258,106 @@ pub fn is_private(address: IpAddr) -> bool {
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::codec::{decode, encode};
+    use crate::model::{Executor, Resources};
+
+    fn machine(site: &str) -> Machine {
+        Machine {
+            name: "m1".into(),
+            addresses: Vec::new(),
+            labels: [(Machine::SITE_LABEL.into(), site.into())].into(),
+            label_overrides: BTreeMap::new(),
+            capacity: Resources::default(),
+            allows: Vec::new(),
+            protocol: 4,
+            version: String::new(),
+            life: 1,
+            life_since: 0,
+            draining: false,
+            switched_off: false,
+            restarting_until: None,
+            executor: Executor::Null,
+            network: None,
+        }
+    }
+
+    fn on(ip: &str, bits: u8, id: Option<u64>, foreign: &[u64]) -> Place {
+        let segment =
+            Segment { address: SocketAddr::new(ip.parse().unwrap(), 7400), bits, id, foreign: foreign.into() };
+        Place { segments: vec![segment], ..Place::default() }
+    }
+
+    /// The mode of a machine in the site `a` and one in `site`. It must not depend on their order.
+    fn mode(here: &Place, there: Option<&Place>, site: &str) -> PairMode {
+        let (one, other) = (machine("a"), machine(site));
+        let mode = PairMode::of((&one, Some(here)), (&other, there));
+        assert_eq!(PairMode::of((&other, there), (&one, Some(here))), mode);
+        mode
+    }
+
+    #[test]
+    fn only_a_proved_private_segment_within_one_site_is_plain() {
+        let (home, full) = (on("192.168.1.5", 24, Some(1), &[]), [9; FOREIGN_MAX]);
+        for (there, site, expected) in [
+            (on("192.168.1.6", 24, Some(1), &[]), "a", PairMode::Plain),
+            (on("192.168.1.6", 16, Some(1), &full), "a", PairMode::Plain),
+            (on("192.168.1.6", 24, Some(1), &[]), "b", PairMode::Encrypted),
+            (on("192.168.1.5", 24, Some(2), &[]), "b", PairMode::Undecided),
+            (on("192.168.1.6", 24, None, &[]), "a", PairMode::Undecided),
+            (on("192.168.1.6", 24, None, &[1]), "a", PairMode::Encrypted),
+            (on("192.168.1.6", 24, Some(2), &full), "a", PairMode::Encrypted),
+            (on("192.168.2.6", 16, Some(1), &[]), "a", PairMode::Encrypted),
+            (on("192.168.1.6", 255, Some(1), &[]), "a", PairMode::Encrypted),
+            (on("fd00::6", 0, Some(1), &[]), "a", PairMode::Encrypted),
+        ] {
+            assert_eq!(mode(&home, Some(&there), site), expected, "{there:?} in {site}");
+        }
+        for (one, other, bits, expected) in [
+            ("203.0.113.1", "203.0.113.2", 24, PairMode::Encrypted),
+            ("100.64.0.1", "100.64.0.2", 10, PairMode::Encrypted),
+            ("2001:db8::1", "2001:db8::2", 64, PairMode::Encrypted),
+            ("fd00::1", "fd00::2", 64, PairMode::Plain),
+            ("127.0.0.1", "::1", 8, PairMode::Plain),
+        ] {
+            assert_eq!(
+                mode(&on(one, bits, Some(1), &[]), Some(&on(other, bits, Some(1), &[])), "a"),
+                expected,
+                "{one}"
+            );
+        }
+    }
+
+    #[test]
+    fn settings_and_upgrades_change_the_mode() {
+        let with = |site: Option<&str>, encrypts_always, is_upgraded| {
+            let settings = PlaceSettings { site: site.map(String::from), encrypts_always, never_relays: false };
+            Place { settings, is_upgraded, ..Place::default() }
+        };
+        let (named, upgraded) = (with(Some("a"), false, false), with(None, false, true));
+        assert_eq!(mode(&named, Some(&named), "a"), PairMode::Plain);
+        assert_eq!(mode(&named, Some(&named), "b"), PairMode::Encrypted);
+        assert_eq!(mode(&named, Some(&with(Some("b"), false, false)), "a"), PairMode::Encrypted);
+        assert_eq!(mode(&named, Some(&upgraded), "a"), PairMode::Encrypted);
+        assert_eq!(mode(&upgraded, Some(&upgraded), "a"), PairMode::Switching);
+        assert_eq!(mode(&named, None, "a"), PairMode::Undecided);
+        for there in [None, Some(&named), Some(&upgraded)] {
+            assert_eq!(mode(&with(Some("a"), true, true), there, "a"), PairMode::Encrypted);
+        }
+    }
+
+    #[test]
+    fn a_record_round_trips_and_is_bounded() {
+        let mut place = on("fd00::1", 64, Some(u64::MAX), &[7; 100]);
+        place.segments = vec![place.segments[0].clone(); 100];
+        place.tunnel =
+            Some(TunnelRecord::new([1; 32], vec![place.segments[0].address; 100], vec![PeerId([2; 32]); 100]));
+        place.reach = Reach::Public;
+        assert_eq!(decode::<Place>(&encode(&place)).unwrap(), place);
+        assert!(encode(&place.bounded()).len() < 2_000);
+    }
 }

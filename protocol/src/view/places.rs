@@ -61,7 +61,7 @@ impl<'a> View<'a> {
                 is_older: machine.protocol < PROTOCOL_POOL,
                 is_down: self.brain.members().state(peer) > State::Suspect,
                 subnet: self.owned_subnet(peer),
-                addresses: self.endpoints_of(peer),
+                addresses: self.machine_addresses(peer),
                 neighbour_at: shared.map(|segment| segment.address.ip()).collect(),
                 elsewhere_at: elsewhere.map(|segment| segment.address.ip()).collect(),
                 tunnel: place.and_then(|place| place.tunnel.clone()),
@@ -73,7 +73,7 @@ impl<'a> View<'a> {
     }
 
     /// A machine's advertised addresses, and then its other local ones.
-    pub fn endpoints_of(&self, peer: &PeerId) -> Vec<SocketAddr> {
+    pub fn machine_addresses(&self, peer: &PeerId) -> Vec<SocketAddr> {
         let advertised = self.brain.index().machines.get(peer).into_iter().flat_map(|machine| &machine.addresses);
         let mut addresses: Vec<SocketAddr> = advertised.filter_map(|address| address.parse().ok()).collect();
         for segment in self.place(peer).into_iter().flat_map(|place| &place.segments) {

@@ -213,7 +213,7 @@ fn wanted(view: View<'_>, me: PeerId, is_running: bool) -> Option<(Table, Vec<Pa
     let ranges = view.network_machines().ranges();
     table.task_ranges =
         ranges.iter().flat_map(|ranges| ranges.blocks()).map(|block| (block.base, block.prefix)).collect();
-    table.addresses = view.endpoints_of(&me);
+    table.addresses = view.machine_addresses(&me);
     Some((table, members))
 }
 

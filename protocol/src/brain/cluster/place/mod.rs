@@ -61,7 +61,8 @@ impl Contacts {
     /// Has the driver dial a member at one address. Returns the id of the response.
     fn prove(&mut self, env: &mut Env, peer: PeerId, address: SocketAddr) -> u64 {
         self.last_proof += 1;
-        env.cx.emit(Output::Prove { id: self.last_proof, peer, address });
+        let is_older = env.state.index().is_older(&peer);
+        env.cx.emit(Output::Prove { id: self.last_proof, peer, address, is_older });
         self.last_proof
     }
 }
@@ -69,9 +70,10 @@ impl Contacts {
 impl Places {
     pub fn learn(&mut self, env: &Env, fact: PlaceFact) {
         match fact {
-            PlaceFact::Configured { settings, segments, loopback } => {
-                self.own.get_or_insert_with(|| first_place(env)).settings = settings;
-                self.segments.configure(segments, loopback);
+            PlaceFact::Configured { settings, segments, port, has_loopback } => {
+                let own = self.own.get_or_insert_with(|| first_place(env));
+                (own.settings, own.port) = (settings, port);
+                self.segments.configure(segments, has_loopback);
             }
             PlaceFact::Tunnel(tunnel) => self.own.iter_mut().for_each(|own| own.tunnel.clone_from(&tunnel)),
             PlaceFact::Called(callers) => self.contacts.callers = callers,

@@ -32,8 +32,8 @@ type Holder = (PeerId, SocketAddr);
 #[derive(Debug, Default)]
 pub(super) struct Segments {
     configured: Vec<Segment>,
-    /// The port at which the mesh also listens on the loopback address.
-    loopback: Option<u16>,
+    /// Whether the mesh also listens on the loopback address.
+    has_loopback: bool,
     /// By this machine's address.
     attempts: BTreeMap<SocketAddr, BTreeMap<Subject, Attempt>>,
     /// The ids that a holder has confirmed since the start.
@@ -74,8 +74,8 @@ struct Review<'a> {
 }
 
 impl Segments {
-    pub fn configure(&mut self, segments: Vec<Segment>, loopback: Option<u16>) {
-        (self.configured, self.loopback) = (segments, loopback);
+    pub fn configure(&mut self, segments: Vec<Segment>, has_loopback: bool) {
+        (self.configured, self.has_loopback) = (segments, has_loopback);
     }
 
     pub fn verify_again(&mut self) {
@@ -147,8 +147,8 @@ impl Segments {
             // The link is down, or has no lease yet. The machine will probably return to the same network.
             segments.extend(own.segments.iter().filter(|segment| !is_loopback(segment)).cloned());
         }
-        if let Some(port) = self.loopback.filter(|_| has_member_on_loopback(env)) {
-            segments.push(Segment::new((Ipv4Addr::LOCALHOST, port).into(), 8));
+        if self.has_loopback && has_member_on_loopback(env) {
+            segments.push(Segment::new((Ipv4Addr::LOCALHOST, own.port).into(), 8));
         }
         segments.truncate(SEGMENTS_MAX);
         let is_kept = |held: &Segment| segments.iter().any(|segment| segment.address.ip() == held.address.ip());
