@@ -13,6 +13,7 @@ mod bootstrap;
 mod generate;
 mod gpus;
 mod layer;
+mod place;
 mod proxy;
 mod settings;
 mod size;

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::SockaddrStorage;
 use rialto_protocol::model::Resources;
 use rialto_protocol::model::floating::is_floating_label;
 use rialto_protocol::model::resources::DISK_BYTES;
@@ -117,6 +118,41 @@ pub(crate) fn interface_addresses(with_v6: bool) -> Vec<IpAddr> {
         })
         .filter(|ip| seen.insert(*ip))
         .collect()
+}
+
+/// An address of this machine on a network segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Prefix {
+    pub ip: IpAddr,
+    /// The length of the prefix.
+    pub bits: u8,
+    /// Whether the interface is the bridge of a container engine, which many machines have with the same prefix.
+    pub is_engine_bridge: bool,
+}
+
+/// Returns the addresses that can have neighbours, excluding loopback, link-local and floating ones. A point-to-point
+/// interface is no segment, because its other end may be anywhere.
+pub(crate) fn prefixes() -> Vec<Prefix> {
+    let ip_of = |address: SockaddrStorage| {
+        let v4 = address.as_sockaddr_in().map(|a| IpAddr::from(a.ip()));
+        v4.or_else(|| address.as_sockaddr_in6().map(|a| IpAddr::from(a.ip())))
+    };
+    let prefixes = getifaddrs().into_iter().flatten().filter_map(|interface| {
+        let (ip, name) = (ip_of(interface.address?)?, &interface.interface_name);
+        let (bits, is_usable) = match (ip, ip_of(interface.netmask?)?) {
+            (IpAddr::V4(ip), IpAddr::V4(mask)) => {
+                (mask.to_bits().count_ones(), !ip.is_link_local() && !mask.is_broadcast())
+            }
+            (IpAddr::V6(ip), IpAddr::V6(mask)) => {
+                (mask.to_bits().count_ones(), !ip.is_unicast_link_local() && mask.to_bits() != u128::MAX)
+            }
+            _ => return None,
+        };
+        let is_lan = interface.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_BROADCAST);
+        let prefix = Prefix { ip, bits: bits as u8, is_engine_bridge: is_private_bridge(name) };
+        (is_usable && is_lan && !is_floating_label(name)).then_some(prefix)
+    });
+    prefixes.collect()
 }
 
 pub(crate) fn is_private_bridge(interface: &str) -> bool {

@@ -65,6 +65,8 @@ pub(super) struct Shared {
     /// Set once the brain runs.
     pub invitations: OnceLock<InvitationLookup>,
     pub forwarding: OnceLock<Box<dyn Forwarding>>,
+    /// What this machine says about itself when it joins.
+    pub joiner: OnceLock<super::hello::Joiner>,
     /// Limits the joins that this peer forwards at once.
     pub forwards: Arc<Semaphore>,
     pub counters: Counters,

@@ -82,7 +82,7 @@ pub(super) async fn greet(
     };
     let exchanged = async {
         let channel = connected.await.map_err(|error| HelloError::Unreachable(error.to_string()))?;
-        match hello::ask(channel, &Hello::of(invitation)).await? {
+        match hello::ask(channel, &Hello::of(shared, invitation)).await? {
             Answer::Forwarded { chain, relay_chain } => Ok(Forwarded { chain, relay_chain }),
             Answer::Refused { reason } => Err(HelloError::Refused(reason)),
             _ => Err(HelloError::Malformed("it is not a decision".into())),

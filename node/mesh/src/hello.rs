@@ -8,6 +8,7 @@ use futures::{AsyncRead, AsyncWrite, SinkExt, StreamExt};
 use rialto_node_base::invitation::{Invitation, Secret};
 use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
 use rialto_protocol::ledger::record::Stored;
+use rialto_protocol::model::place::{ENCRYPT_ALWAYS, is_private};
 use rialto_protocol::wire;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -58,15 +59,27 @@ pub(super) struct Hello {
     secret: Secret,
     /// The protocol versions that the joining machine supports.
     versions: Vec<u32>,
+    #[serde(default)]
+    joiner: Joiner,
+}
+
+/// What decides whether a joining machine can work with members that have no tunnel.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Joiner {
+    pub encrypts_always: bool,
+    /// It advertises only private addresses.
+    pub is_private: bool,
 }
 
 impl Hello {
-    pub(super) fn of(invitation: &Invitation) -> Self {
+    pub(super) fn of(shared: &Shared, invitation: &Invitation) -> Self {
         Self {
             cluster: invitation.cluster,
             invitation: invitation.invitation,
             secret: invitation.secret.clone(),
             versions: (wire::PROTOCOL_MIN..=wire::PROTOCOL).collect(),
+            joiner: shared.joiner.get().copied().unwrap_or_default(),
         }
     }
 }
@@ -99,7 +112,7 @@ pub(super) enum Answer {
 
 /// Runs the joining machine's side of the exchange.
 pub(super) async fn greet(shared: &Shared, invitation: &Invitation) -> Result<HelloResponse, HelloError> {
-    match exchange(shared, invitation.inviter, &invitation.addresses, &Hello::of(invitation)).await? {
+    match exchange(shared, invitation.inviter, &invitation.addresses, &Hello::of(shared, invitation)).await? {
         Answer::Admitted { chain } => Ok(HelloResponse { chain }),
         Answer::Refused { reason } => Err(HelloError::Refused(reason)),
         _ => Err(HelloError::Malformed("it is not a decision".into())),
@@ -207,7 +220,11 @@ async fn decide(shared: &Shared, from: PeerId, hello: Hello) -> Result<Vec<Arc<S
     check_cluster(shared, hello.cluster)?;
     let (reply, answer) = oneshot::channel();
     let (cluster, invitation, secret_hash) = (hello.cluster, hello.invitation, hello.secret.hash());
-    shared.emit(MeshNotice::Join { from, cluster, invitation, secret_hash, protocol, reply }).await;
+    let is_behind_nat =
+        hello.joiner.is_private && shared.wires.of(&from).iter().any(|one| !is_private(one.remote.ip()));
+    let tunnel_feature =
+        hello.joiner.encrypts_always.then_some(ENCRYPT_ALWAYS).or(is_behind_nat.then_some("joining through NAT"));
+    shared.emit(MeshNotice::Join { from, cluster, invitation, secret_hash, protocol, tunnel_feature, reply }).await;
     match timeout(HELLO_MAX - Duration::from_secs(1), answer).await {
         Ok(Ok(decided)) => decided,
         _ => Err(BUSY.into()),

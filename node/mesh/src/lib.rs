@@ -206,6 +206,7 @@ impl Mesh {
             outboxes: Mutex::default(),
             invitations: OnceLock::new(),
             forwarding: OnceLock::new(),
+            joiner: OnceLock::new(),
             forwards: StreamKind::Forward.semaphore(),
             counters: counters::Counters::default(),
             outgoing: counters::Traffic::default(),
@@ -342,6 +343,13 @@ impl Mesh {
     /// Presents an invitation to its inviter.
     pub async fn hello(&self, invitation: &Invitation) -> Result<HelloResponse, HelloError> {
         hello::greet(&self.shared, invitation).await
+    }
+
+    /// Sets what [`Mesh::hello`] says about this machine: whether it has `--encrypt always`, and whether all its
+    /// addresses are private. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn describe_joiner(&self, encrypts_always: bool, is_private: bool) {
+        let _ = self.shared.joiner.set(hello::Joiner { encrypts_always, is_private });
     }
 
     /// Presents an invitation to its inviter through the member at `relay`.

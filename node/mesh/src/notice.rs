@@ -24,6 +24,8 @@ pub enum MeshNotice {
         invitation: InvitationId,
         secret_hash: [u8; 32],
         protocol: u32,
+        /// The feature for which the machine needs the tunnel with every member.
+        tunnel_feature: Option<&'static str>,
         reply: oneshot::Sender<Result<Vec<Arc<Stored>>, String>>,
     },
 }

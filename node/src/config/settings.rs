@@ -6,10 +6,12 @@ use std::net::SocketAddr;
 
 use clap::Parser;
 use rialto_node_acme::Dns;
+use rialto_protocol::model::place::PlaceSettings;
 use serde::Deserialize;
 
 use super::acme_dns::AcmeDns;
 use super::layer::{Addition, Layers, Variable};
+use super::place::PlaceFlags;
 use super::{Address, Config, ConfigError, Environment, Flags, default_config};
 
 /// The distance of the default volume port from the peer port. Many peers serve their API one port above that.
@@ -32,12 +34,13 @@ pub struct Settings {
     pub address_command: Option<String>,
     /// How the machine changes DNS records for ACME challenges, if it can.
     pub(crate) acme_dns: Option<Dns>,
+    pub(crate) place: PlaceSettings,
 }
 
 impl Settings {
     /// Reads the flags, the variables and the file. `args` starts with the program name.
     pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Self, ConfigError> {
-        let (config, Added { volume_port, http, https, address_command, acme_dns }) = read(args, environment)?;
+        let (config, Added { volume_port, http, https, address_command, acme_dns, place }) = read(args, environment)?;
         Ok(Self {
             config,
             log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE),
@@ -46,6 +49,7 @@ impl Settings {
             https,
             address_command,
             acme_dns: acme_dns.resolve().map_err(ConfigError::Invalid)?,
+            place: place.resolve().map_err(ConfigError::Invalid)?,
         })
     }
 
@@ -71,6 +75,7 @@ impl From<Config> for Settings {
             https: None,
             address_command: None,
             acme_dns: None,
+            place: PlaceSettings::default(),
         }
     }
 }
@@ -96,6 +101,9 @@ pub(super) struct Added {
     #[command(flatten)]
     #[serde(flatten)]
     acme_dns: AcmeDns,
+    #[command(flatten)]
+    #[serde(flatten)]
+    place: PlaceFlags,
 }
 
 impl Addition for Added {
@@ -108,6 +116,9 @@ impl Addition for Added {
         ("ACME_DNS_SERVER", "acme-dns-server", false),
         ("ACME_DNS_KEY", "acme-dns-key", false),
         ("ACME_DNS_CHECK", "acme-dns-check", false),
+        ("SITE", "site", false),
+        ("ENCRYPT", "encrypt", false),
+        ("RELAY", "relay", false),
     ];
     const KEYS: &[&str] = &[
         "volume-port",
@@ -118,6 +129,9 @@ impl Addition for Added {
         "acme-dns-server",
         "acme-dns-key",
         "acme-dns-check",
+        "site",
+        "encrypt",
+        "relay",
     ];
 
     fn or(self, lower: Self) -> Self {
@@ -127,6 +141,7 @@ impl Addition for Added {
             https: self.https.or(lower.https),
             address_command: self.address_command.or(lower.address_command),
             acme_dns: self.acme_dns.or(lower.acme_dns),
+            place: self.place.or(lower.place),
         }
     }
 }

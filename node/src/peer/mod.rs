@@ -38,6 +38,7 @@ use rialto_node_proxy::client::Proxy;
 use rialto_protocol::Restored;
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
+use rialto_protocol::model::place::PlaceSettings;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -175,6 +176,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         StartMode::Founder { membership, .. } => (membership, true),
         StartMode::Joiner { invitation, .. } => {
             progress.begin("waiting for admission to the cluster");
+            services::place::describe_joiner(&config, settings.place.encrypts_always, &mesh);
             let joining = Joining::new(&mesh, &invitation, config.join.as_deref(), &config.bootstrap);
             tokio::select! {
                 joined = joining.run(&data_dir, None) => (joined?, false),
@@ -201,7 +203,16 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         membership.save(data_dir.path())?;
     }
     let ledger = ledger.map_or_else(|| Store::open(&data_dir.file(LEDGER_FILE)), Ok)?;
-    let sockets = Sockets { mesh, mesh_events, listeners, volume_listen, proxy, acme_dns: settings.acme_dns, warnings };
+    let sockets = Sockets {
+        mesh,
+        mesh_events,
+        listeners,
+        volume_listen,
+        proxy,
+        acme_dns: settings.acme_dns,
+        place: settings.place,
+        warnings,
+    };
     progress.begin("loading the ledger, and setting up containers and their network");
     let peer = Peer::start(config, data_dir, identity, membership, ledger, sockets).await?;
     drop(progress);
@@ -221,6 +232,7 @@ struct Sockets {
     proxy: ProxySettings,
     /// How the machine changes DNS records for ACME challenges, if it can.
     acme_dns: Option<rialto_node_acme::Dns>,
+    place: PlaceSettings,
     warnings: Warnings,
 }
 
@@ -281,7 +293,7 @@ impl Peer {
         identity: Identity,
         membership: ClusterMembership,
         (store, restored): (Store, Restored),
-        Sockets { mesh, mesh_events, mut listeners, volume_listen, proxy, acme_dns, warnings }: Sockets,
+        Sockets { mesh, mesh_events, mut listeners, volume_listen, proxy, acme_dns, place, warnings }: Sockets,
     ) -> Result<Self, PeerError> {
         let me = identity.peer();
         let brain = bootstrap::brain_config(&config, &identity, &membership)?;
@@ -326,6 +338,7 @@ impl Peer {
         if let Some(network) = network.clone() {
             services::overflow::start(network, config.overflow_range, handle.clone(), closing.clone()).await;
         }
+        services::place::start(&config, place, &mesh, brain_inputs.clone(), &closing).await;
         handle.tell(Request::Describe(describe.now())).await;
         host_monitor::report_free_space(data_dir.path(), &brain_inputs);
         bootstrap::log_changed_hardware(me, &config.name, &handle).await;

@@ -1,6 +1,7 @@
 //! Implements the driver's network port with the mesh, and dispatches the mesh's events.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,13 +18,15 @@ use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::ledger::record::Frame;
 use rialto_protocol::model::copies::CopyOrder;
+use rialto_protocol::model::place::Proof;
 use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::wire::{Message, PeerMessage};
 use rialto_protocol::{Event, Input};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::peer::services::locks::Locks;
+use crate::peer::services::place;
 use crate::peer::services::volume_moves::Transfers;
 
 /// The maximum number of newer messages that wait for the brain. Their senders repeat what matters.
@@ -52,11 +55,14 @@ pub struct Net {
     copies: Option<Copies>,
     plain: LastFrame,
     packed: LastFrame,
+    /// The runtime of the mesh. The driver calls this port from a thread of its own.
+    runtime: tokio::runtime::Handle,
 }
 
 impl Net {
     pub fn new(mesh: Mesh, transfers: Transfers, copies: Option<Copies>) -> Self {
-        Self { mesh, transfers, copies, plain: LastFrame::default(), packed: LastFrame::default() }
+        let runtime = tokio::runtime::Handle::current();
+        Self { mesh, transfers, copies, plain: LastFrame::default(), packed: LastFrame::default(), runtime }
     }
 }
 
@@ -111,6 +117,12 @@ impl Network for Net {
 
     fn transfer(&self, id: MoveId, transfer: Transfer) {
         self.transfers.start(id, transfer);
+    }
+
+    fn prove(&self, peer: PeerId, address: SocketAddr, is_older: bool) -> Option<oneshot::Receiver<Proof>> {
+        let (mesh, (result, receiver)) = (self.mesh.clone(), oneshot::channel());
+        self.runtime.spawn(async move { result.send(place::prove(&mesh, peer, address, is_older).await) });
+        Some(receiver)
     }
 
     fn order_copy(&self, volume: VolumeId, order: CopyOrder) {
@@ -176,7 +188,7 @@ pub async fn carry(
                 }
                 continue;
             }
-            MeshNotice::Join { from, cluster, invitation, secret_hash, protocol, reply } => {
+            MeshNotice::Join { from, cluster, invitation, secret_hash, protocol, tunnel_feature, reply } => {
                 let request = Request::Admit { key: from, cluster, invitation, secret_hash };
                 let handle = handle.clone();
                 tokio::spawn(async move {
@@ -184,7 +196,12 @@ pub async fn carry(
                     if reply.is_closed() {
                         return;
                     }
-                    let refusal = handle.read(move |brain, now| brain.view(now).protocol_refusal(protocol));
+                    let refusal = handle.read(move |brain, now| {
+                        let view = brain.view(now);
+                        // This refusal names machines, so it needs an open invitation.
+                        let feature = tunnel_feature.filter(|_| view.invitation_route(&invitation).is_some());
+                        view.protocol_refusal(protocol).or_else(|| view.tunnel_refusal(feature?))
+                    });
                     if let Some(refusal) = refusal.await.flatten() {
                         let _ = reply.send(Err(refusal));
                         return;

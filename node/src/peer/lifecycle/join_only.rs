@@ -13,6 +13,7 @@ use super::integrity;
 use super::join::Joining;
 use crate::config::Config;
 use crate::peer::PeerError;
+use crate::peer::services::place;
 use crate::peer::warnings::Warnings;
 
 /// How long to retry.
@@ -37,6 +38,7 @@ pub async fn join_only(config: Config, data_dir: DataDir, token: String) -> Resu
     };
     let settings = mesh::Config { identity, listen: config.listen, cluster: None, data: data_dir.path().into() };
     let (mesh, _events) = Mesh::start(settings).await?;
+    place::describe_joiner(&config, false, &mesh);
     let joining = Joining::new(&mesh, &invitation, config.join.as_deref(), &config.bootstrap);
     let joined = joining.run(&data_dir, Some(JOIN_TIMEOUT)).await;
     // This writes the address cache, from which the first start finds a member.

@@ -10,6 +10,7 @@
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
 //! - `tunnel` runs the tunnel, keeps its table up to date, and publishes its key.
+//! - `place` reports the machine's network segments, and which members have dialled it.
 //! - `floating` takes, renews and gives up floating addresses.
 //! - `overflow` reports the overflow range, and any network of the machine that overlaps it.
 //! - `sibling_hosts` keeps `/etc/hosts` of the tasks on the host network up to date.
@@ -48,6 +49,7 @@ mod lock_monitor;
 pub mod locks;
 pub mod overflow;
 mod permits;
+pub mod place;
 mod registers;
 mod rights;
 pub mod routes;

@@ -1,0 +1,135 @@
+//! Tells the brain where this machine is in the network: its settings, its segments, and which members have dialled it.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use rialto_node_mesh as mesh;
+use rialto_node_mesh::Mesh;
+use rialto_protocol::Input;
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::place::{PlaceFact, PlaceSettings, Proof, Segment, is_private};
+use tokio::sync::mpsc;
+use tokio::time::{MissedTickBehavior, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::Config;
+use crate::machine::{self, Prefix};
+
+/// Interval between checks of the machine's interfaces.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum interval between two reports of the callers.
+const CALLERS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns once the brain has the first report, and then follows the changes. Call it before the machine is described:
+/// the brain recognises an upgraded machine by a description from an earlier run.
+pub async fn start(
+    config: &Config,
+    settings: PlaceSettings,
+    mesh: &Mesh,
+    inputs: mpsc::Sender<Input>,
+    closing: &CancellationToken,
+) {
+    let listen = SocketAddr::new(config.listen.ip(), mesh.listening().first().unwrap_or(&config.listen).port());
+    let advertised: Vec<IpAddr> = config.advertise.iter().map(|advertised| advertised.ip).collect();
+    let configured = move |segments: &[Segment]| {
+        let (settings, segments, has_loopback) = (settings.clone(), segments.into(), listen.ip().is_unspecified());
+        Input::Place(Box::new(PlaceFact::Configured { settings, segments, port: listen.port(), has_loopback }))
+    };
+    let mut reported = segments(machine::prefixes(), listen, &advertised, &[]);
+    let _ = inputs.send(configured(&reported)).await;
+    // The queue holds one input, so a free slot shows that the brain has taken it.
+    drop(inputs.reserve().await);
+
+    let mut callers = mesh.direct_callers();
+    callers.mark_changed();
+    let follow = async move {
+        let mut checks = tokio::time::interval(CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = checks.tick() => {
+                    let current = segments(machine::prefixes(), listen, &advertised, &reported);
+                    if current != reported {
+                        reported = current;
+                        let _ = inputs.send(configured(&reported)).await;
+                    }
+                }
+                Ok(()) = callers.changed() => {
+                    let called = PlaceFact::Called(callers.borrow_and_update().clone());
+                    let _ = inputs.send(Input::Place(Box::new(called))).await;
+                    sleep(CALLERS_INTERVAL).await;
+                }
+            }
+        }
+    };
+    tokio::spawn(closing.clone().run_until_cancelled_owned(follow));
+}
+
+/// Tells the mesh what an inviter must know in order to refuse this machine while older peers remain.
+pub fn describe_joiner(config: &Config, encrypts_always: bool, mesh: &Mesh) {
+    let addresses = machine::addresses(config, config.listen);
+    let is_inside = |address: &String| address.parse().is_ok_and(|address: SocketAddr| is_private(address.ip()));
+    mesh.describe_joiner(encrypts_always, addresses.iter().all(is_inside));
+}
+
+/// Finds out whether a member answers at an address.
+pub async fn prove(mesh: &Mesh, peer: PeerId, address: SocketAddr, is_older: bool) -> Proof {
+    let proof = if is_older { mesh.prove_older(peer, address).await } else { mesh.prove(peer, address).await };
+    tracing::debug!(%peer, %address, ?proof, "dialled a member at one address");
+    match proof {
+        mesh::Proof::Answered => Proof::Answered,
+        mesh::Proof::Absent => Proof::Absent,
+        mesh::Proof::Unsure => Proof::Unsure,
+    }
+}
+
+/// Chooses the segments on which the mesh listens, with one address each. An address of `before` stays while it exists.
+fn segments(mut own: Vec<Prefix>, listen: SocketAddr, advertised: &[IpAddr], before: &[Segment]) -> Vec<Segment> {
+    if listen.ip().is_loopback() {
+        return vec![Segment::new(listen, 8)];
+    }
+    own.retain(|prefix| match listen.ip().is_unspecified() {
+        true => {
+            (listen.is_ipv6() || prefix.ip.is_ipv4()) && (!prefix.is_engine_bridge || advertised.contains(&prefix.ip))
+        }
+        false => prefix.ip == listen.ip(),
+    });
+    let is_new = |ip: IpAddr| before.iter().all(|segment| segment.address.ip() != ip);
+    own.sort_by_key(|prefix| (!advertised.contains(&prefix.ip), prefix.ip.is_ipv6(), is_new(prefix.ip)));
+    let mut segments: Vec<Segment> = Vec::new();
+    for segment in own.into_iter().map(|prefix| Segment::new((prefix.ip, listen.port()).into(), prefix.bits)) {
+        if !segments.iter().any(|other| other.overlaps(&segment)) {
+            segments.push(segment);
+        }
+    }
+    segments
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(listen: &str, advertised: &[&str], before: &[&str]) -> Vec<String> {
+        let own = [
+            ("fd00::5", 64, false),
+            ("192.168.1.5", 24, false),
+            ("192.168.1.6", 24, false),
+            ("172.17.0.1", 16, true),
+            ("10.0.0.5", 16, false),
+        ];
+        let own = own.map(|(ip, bits, is_engine_bridge)| Prefix { ip: ip.parse().unwrap(), bits, is_engine_bridge });
+        let advertised: Vec<IpAddr> = advertised.iter().map(|ip| ip.parse().unwrap()).collect();
+        let before: Vec<_> = before.iter().map(|address| Segment::new(address.parse().unwrap(), 24)).collect();
+        let segments = segments(own.into(), listen.parse().unwrap(), &advertised, &before);
+        segments.iter().map(|segment| segment.address.ip().to_string()).collect()
+    }
+
+    #[test]
+    fn a_machine_publishes_one_address_for_each_segment_on_which_it_listens() {
+        assert_eq!(chosen("0.0.0.0:1", &[], &[]), ["192.168.1.5", "10.0.0.5"]);
+        assert_eq!(chosen("0.0.0.0:1", &["203.0.113.7"], &["192.168.1.6:1"]), ["192.168.1.6", "10.0.0.5"]);
+        assert_eq!(chosen("[::]:1", &["172.17.0.1"], &[]), ["172.17.0.1", "192.168.1.5", "10.0.0.5", "fd00::5"]);
+        assert_eq!(chosen("10.0.0.5:1", &[], &[]), ["10.0.0.5"]);
+        assert_eq!(chosen("127.0.0.9:1", &[], &[]), ["127.0.0.9"]);
+    }
+}
