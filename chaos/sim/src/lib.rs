@@ -21,7 +21,7 @@
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `transactions` |
-//! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`executor`], [`preparation`], [`network`], `sites`, [`signing`], [`rng`] |
+//! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`executor`], [`preparation`], [`network`], `sites`, [`places`], [`signing`], [`rng`] |
 //! | Inputs | [`workload`], `tenants`, `ranges`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
 //! | Output | [`trace`], `trace_format` |
@@ -57,6 +57,7 @@ pub mod oracle;
 pub mod parallel;
 mod perform;
 mod phase;
+pub mod places;
 pub mod preparation;
 mod queue;
 mod ranges;

@@ -15,6 +15,7 @@ use crate::disk::Disk;
 use crate::executor::VirtualExecutor;
 use crate::hostile::Hostile;
 use crate::leases::LeaseRenewers;
+use crate::places::Attachment;
 use crate::rng::SimRng;
 
 /// The address range for tasks. It has few subnets, so that machines sometimes pick the same one.
@@ -82,6 +83,8 @@ pub struct Machine {
     pub hardware: Option<u64>,
     /// Whether the brain allows traffic with the lock group.
     pub(crate) lock_traffic: bool,
+    /// Its network segment, if the simulation models that.
+    pub attachment: Option<Attachment>,
     pub capacity: Resources,
     pub labels: BTreeMap<String, String>,
     /// The task range in the default description.
@@ -135,6 +138,7 @@ impl Machine {
             keepers: LeaseRenewers::default(),
             members: BTreeSet::new(),
             wants: BTreeSet::new(),
+            attachment: None,
             hardware: None,
             lock_traffic: true,
             capacity: Resources::of(4_000, 8 * gib),
@@ -218,9 +222,10 @@ impl Machine {
 
     /// Builds the machine description that the driver gives to the brain.
     pub fn description(&self) -> Description {
+        let on_lan = || format!("10.0.0.{}:7400", self.name.trim_start_matches('m'));
         self.own.clone().unwrap_or_else(|| Description {
             name: self.name.clone(),
-            addresses: vec![format!("10.0.0.{}:7400", self.name.trim_start_matches('m'))],
+            addresses: vec![self.attachment.as_ref().map_or_else(on_lan, Attachment::advertised)],
             labels: self.labels.clone(),
             capacity: self.capacity.clone(),
             allows: Vec::new(),

@@ -32,6 +32,10 @@ impl World {
                 self.send_traffic(machine, &to, message);
                 continue;
             }
+            if let Output::Prove { id, peer, address, .. } = output {
+                self.prove(machine, id, peer, address);
+                continue;
+            }
             if let Output::AwaitRequests { claim, .. } = output {
                 let (process, at_us) = (self.machines[machine].process, self.now_us + self.rng.between(1, 300_000));
                 self.schedule(at_us, SimEvent::RequestsEnded { machine, process, claim });

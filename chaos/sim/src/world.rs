@@ -61,6 +61,8 @@ pub(super) enum SimEvent {
     Feed { machine: usize, process: u64, event: Event },
     /// The last request from a proxy to a stopping task ends.
     RequestsEnded { machine: usize, process: u64, claim: ClaimId },
+    /// A proof ends, or a machine is dialled.
+    Place { machine: usize, process: u64, fact: Box<rialto_protocol::model::place::PlaceFact> },
     /// A container changes state.
     Container { machine: usize, boot: u64, claim: ClaimId, course: ContainerStep },
     /// The daemon samples its machine's load.
@@ -266,6 +268,7 @@ impl World {
                 }
             }
             SimEvent::Container { machine, boot, claim, course } => self.container_moves(machine, boot, claim, course),
+            SimEvent::Place { machine, process, fact } => self.deliver_place(machine, process, fact),
             SimEvent::Measure { machine, process } => self.measure(machine, process),
             SimEvent::Resume { machine, process } => self.resume(machine, process),
             SimEvent::Retired { machine, process } => self.retire(machine, process),
@@ -416,7 +419,8 @@ impl World {
         if let Some(InjectedBug::Brain(plant)) = self.plant {
             brain.plant(plant);
         }
-        if self.earlier.remove(&machine) {
+        let is_earlier = self.earlier.remove(&machine);
+        if is_earlier {
             self.trace.line(self.now_us, || format!("m{machine} runs an older version until it restarts"));
             brain.plant(BrainBug::EarlierVersion);
         } else if target.later {
@@ -431,6 +435,7 @@ impl World {
             description.capacity.add(&self.machines[machine].capacity.clone());
         }
         self.identify(machine, &description);
+        self.configure_place(machine, is_earlier);
         if let Some(setting) = self.machines[machine].overflow {
             self.request(machine, Requester::Driver, Request::SetOverflow(setting));
         }

@@ -35,6 +35,7 @@ mod one_off;
 mod order;
 mod overload;
 mod packed_frames;
+mod places;
 mod quotas;
 mod rebalance;
 mod replacements;
