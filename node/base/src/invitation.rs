@@ -20,6 +20,8 @@ pub const ADDRESSES_MAX: usize = 16;
 /// Maximum number of other members in the token of a reusable invitation, and of addresses for each.
 const MEMBERS_MAX: usize = 8;
 const MEMBER_ADDRESSES_MAX: usize = 3;
+/// Maximum number of addresses of relays in a token.
+const RELAYS_MAX: usize = 8;
 
 /// The secret of an invitation, known only to the inviter and the token's holder.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +89,35 @@ pub fn alternatives(token: &str) -> Vec<Invitation> {
     };
     let at = |(inviter, addresses)| Invitation { cluster, inviter, invitation, secret: secret.clone(), addresses };
     members.into_iter().take(MEMBERS_MAX).map(at).collect()
+}
+
+/// The contents of a token whose inviter may be behind NAT. It also decodes as an [`Invitation`].
+#[derive(Serialize, Deserialize)]
+struct Relayed {
+    cluster: ClusterId,
+    inviter: PeerId,
+    invitation: InvitationId,
+    secret: Secret,
+    addresses: Vec<String>,
+    /// The addresses of members that forward to the inviter.
+    relays: Vec<String>,
+}
+
+/// Adds relays to the token of a counted invitation.
+pub fn with_relays(token: String, relays: &[SocketAddr]) -> String {
+    match Invitation::parse(&token) {
+        Ok(Invitation { cluster, inviter, invitation, secret, addresses }) if !relays.is_empty() => {
+            let relays = relays.iter().take(RELAYS_MAX).map(SocketAddr::to_string).collect();
+            to_token(&Relayed { cluster, inviter, invitation, secret, addresses, relays })
+        }
+        _ => token,
+    }
+}
+
+/// Returns the addresses of a token's relays.
+pub fn relays(token: &str) -> Vec<SocketAddr> {
+    let relayed = payload(token).ok().and_then(|bytes| wire::decode::<Relayed>(&bytes).ok());
+    relayed.iter().flat_map(|one| &one.relays).filter_map(|address| address.parse().ok()).take(RELAYS_MAX).collect()
 }
 
 /// The reason why a token is invalid.
@@ -214,6 +245,15 @@ mod tests {
         let others = alternatives(&token);
         let second = Invitation { inviter: PeerId([10; 32]), addresses: addresses[..3].to_vec(), ..first };
         assert_eq!((others.len(), &others[0]), (8, &second));
+    }
+
+    #[test]
+    fn a_token_with_relays_is_still_an_invitation() {
+        let (plain, relay) = (invitation().encode(), SocketAddr::from(([203, 0, 113, 7], 7400)));
+        assert_eq!((with_relays(plain.clone(), &[]), relays(&plain)), (plain.clone(), Vec::new()));
+        let token = with_relays(plain, &[relay; 20]);
+        assert_eq!((Invitation::parse(&token), relays(&token)), (Ok(invitation()), vec![relay; RELAYS_MAX]));
+        assert_eq!(alternatives(&token), []);
     }
 
     #[test]

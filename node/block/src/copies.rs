@@ -14,7 +14,7 @@ mod supervisor;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
@@ -75,6 +75,7 @@ struct Shared {
     settings: Arc<Settings>,
     daemon: Arc<dyn Daemon>,
     runtime: Handle,
+    gateway: watch::Sender<Option<Ipv4Addr>>,
     table: Mutex<Table>,
 }
 
@@ -97,7 +98,8 @@ impl Copies {
     /// Call it within a Tokio runtime. Without copies it reads one directory and starts nothing.
     pub fn start(settings: Settings, daemon: Arc<dyn Daemon>) -> Self {
         let (found, settings) = (Layout::all(&settings.data), Arc::new(settings));
-        let copies = Self(Arc::new(Shared { settings, daemon, runtime: Handle::current(), table: Mutex::default() }));
+        let (runtime, gateway) = (Handle::current(), watch::Sender::default());
+        let copies = Self(Arc::new(Shared { settings, daemon, runtime, gateway, table: Mutex::default() }));
         found.into_iter().for_each(|layout| copies.add(&mut lock(&copies.0.table), layout.volume, None));
         copies
     }
@@ -117,9 +119,14 @@ impl Copies {
         }
     }
 
+    /// Sets a further address to listen at, through which the copies in other sites connect.
+    pub fn set_gateway(&self, gateway: Option<Ipv4Addr>) {
+        self.0.gateway.send_if_modified(|known| std::mem::replace(known, gateway) != gateway);
+    }
+
     fn add(&self, table: &mut Table, volume: VolumeId, order: Option<CopyOrder>) {
-        let Shared { settings, daemon, runtime, .. } = &*self.0;
-        let listen = || Listener::start(runtime, settings.listen, settings.data.clone());
+        let Shared { settings, daemon, runtime, gateway, .. } = &*self.0;
+        let listen = || Listener::start(runtime, settings.listen, gateway.subscribe(), settings.data.clone());
         let port = table.listener.get_or_insert_with(listen).port.clone();
         let copy = Arc::new(LocalCopy {
             layout: Layout::new(&settings.data, volume),

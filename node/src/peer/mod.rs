@@ -170,7 +170,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     let (membership, is_new) = match mode {
         StartMode::Member { membership, invitation, .. } => {
             invitation.into_iter().for_each(|invitation| join::find_inviter(&mesh, invitation));
-            tokio::spawn(discovery::find_members(mesh.clone(), config.bootstrap.clone()));
+            tokio::spawn(discovery::find_members(mesh.clone(), config.bootstrap.clone(), config.join.clone()));
             (membership, false)
         }
         StartMode::Founder { membership, .. } => (membership, true),
@@ -438,6 +438,7 @@ impl Peer {
         );
         let traffic = services::traffic::run(proxy.clone(), proxy_events.needs, handle.clone(), brain_inputs.clone());
         tokio::spawn(closing.clone().run_until_cancelled_owned(traffic));
+        tokio::spawn(adapters::sites::follow_gateways(mesh.clone(), copies.clone(), handle.clone()));
         tokio::spawn(adapters::network::carry(
             mesh.clone(),
             mesh_events,

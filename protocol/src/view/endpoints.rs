@@ -81,15 +81,19 @@ impl View<'_> {
         match own {
             Some(address) => Some((address.to_string(), true)),
             None if is_disconnected() == Some(true) => None,
-            None => Some((self.brain.state().address_of(&entry.owner)?, false)),
+            None => Some((self.host_address(&entry.owner)?, false)),
         }
     }
 
     /// Whether a task on this machine uses the host network.
     pub fn has_task_on_host_network(&self) -> bool {
-        let (index, me) = (self.brain.index(), self.brain.me());
-        let claims = index.claims_of(&me).filter(|claim| claim.address.is_none() && !claim.state.has_ended());
-        let mut entries = claims.filter_map(|claim| index.find(&me, &claim.id));
+        self.runs_on_host_network(&self.brain.me())
+    }
+
+    fn runs_on_host_network(&self, peer: &PeerId) -> bool {
+        let index = self.brain.index();
+        let claims = index.claims_of(peer).filter(|claim| claim.address.is_none() && !claim.state.has_ended());
+        let mut entries = claims.filter_map(|claim| index.find(peer, &claim.id));
         entries.any(|entry| self.task_address(entry).is_some_and(|(_, is_own)| !is_own))
     }
 
@@ -97,8 +101,15 @@ impl View<'_> {
     pub fn machine_address(&self, name: &str) -> Option<String> {
         let (peer, row) = self.machine(name)?;
         (row.name == name && self.brain.members().state(&peer) <= State::Suspect)
-            .then(|| self.brain.state().address_of(&peer))
+            .then(|| self.named_address(&peer))
             .flatten()
+    }
+
+    /// The SRV records of tasks on the host network point to their machine's name. Its gateway is closed without them.
+    fn named_address(&self, peer: &PeerId) -> Option<String> {
+        let gateway = self.brain.index().encrypted_gateway(&self.brain.me(), peer);
+        let gateway = gateway.filter(|_| self.runs_on_host_network(peer));
+        gateway.map(|gateway| gateway.to_string()).or_else(|| self.brain.state().address_of(peer))
     }
 
     /// The DNS name of an address, without the zone: `1.web.shop` or `web-1.shop` for a task, `web.shop` for a service,
@@ -136,7 +147,7 @@ impl View<'_> {
         }
         let at = |peer: &&PeerId| {
             self.brain.members().state(peer) <= State::Suspect
-                && self.brain.state().address_of(peer).and_then(|text| text.parse().ok()) == Some(address)
+                && self.named_address(peer).and_then(|text| text.parse().ok()) == Some(address)
         };
         let peer = self.brain.index().machines.keys().find(at)?;
         Some((format!("{}.machine", self.brain.state().machine_name(peer)), None))

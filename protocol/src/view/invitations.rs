@@ -34,6 +34,19 @@ impl View<'_> {
         })
     }
 
+    /// Whether this machine forwards a stranger to `inviter`. The invitation must be open, or have just admitted a machine
+    /// that may have missed the response.
+    pub fn forwards_join(&self, id: &InvitationId, inviter: &PeerId) -> bool {
+        let (index, me) = (self.brain.index(), self.brain.me());
+        let is_retry = |peer: &PeerId| {
+            let admissions = self.brain.state().admissions_of(peer);
+            admissions.iter().any(|held| held.by == *inviter && held.value.invitation == Some(*id))
+        };
+        let is_open = self.open_invitations().get(id).is_some_and(|(issuer, _)| issuer == inviter);
+        let is_willing = index.place(&me).is_none_or(|place| !place.settings.never_relays) && !self.has_departed(&me);
+        is_willing && (is_open || !self.is_revoked(id) && index.strangers.iter().any(is_retry))
+    }
+
     fn open_invitations(&self) -> BTreeMap<InvitationId, (PeerId, &InvitationRecord)> {
         let majority = self.now.wall.saturating_add_signed(self.brain.majority_offset_ms(self.now));
         self.brain.state().open_invitations(majority)
@@ -144,11 +157,13 @@ impl View<'_> {
         warnings
     }
 
-    /// The other live members and their addresses, for the token of a reusable invitation. Draining ones come last.
+    /// The other live members and their addresses, for the token of a reusable invitation. Relays come first, and
+    /// draining members last.
     pub fn contacts(&self) -> Vec<(PeerId, Vec<String>)> {
         let is_up = |peer: &PeerId| *peer != self.brain.me() && self.brain.members().state(peer) <= State::Suspect;
         let mut machines: Vec<_> = self.brain.index().machines.iter().filter(|(peer, _)| is_up(peer)).collect();
-        machines.sort_by_key(|(_, machine)| machine.draining);
+        let relays = self.join_relays();
+        machines.sort_by_key(|(peer, machine)| (!relays.contains(peer), machine.draining));
         machines.into_iter().map(|(peer, machine)| (*peer, machine.addresses.clone())).collect()
     }
 

@@ -52,12 +52,6 @@ impl View<'_> {
         ends.collect()
     }
 
-    /// Whether a relay is up that the internet can reach.
-    pub fn has_public_relay(&self) -> bool {
-        let is_public = |peer: &PeerId| self.place(peer).is_some_and(|place| place.reach == Reach::Public);
-        self.relay_candidates().iter().any(|peer| is_public(peer) && self.brain.members().state(peer) <= State::Suspect)
-    }
-
     /// The sites, sorted by name, if there are several.
     pub(super) fn site_rows(&self) -> Vec<SiteRow> {
         if !self.brain.index().has_several_sites() {

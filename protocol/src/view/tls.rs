@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use crate::api::TlsInfo;
 use crate::brain::{TlsRoots, cluster};
+use crate::model::place::is_private;
 use crate::view::View;
 
 /// The maximum number of addresses that a client is given.
@@ -24,7 +25,9 @@ impl View<'_> {
             let addresses = listener.addresses.iter().filter_map(|address| address.parse::<SocketAddr>().ok());
             for (place, address) in addresses.take(ADDRESSES_MAX).enumerate() {
                 // Every machine's first address comes before any machine's second.
-                ranked.push(((!is_up, place, peer != self.brain.me()), listener.custom, address));
+                // A client that reaches this machine hardly reaches the private addresses of another site.
+                let is_hidden = self.is_far(&peer) && is_private(address.ip());
+                ranked.push(((is_hidden, !is_up, place, peer != self.brain.me()), listener.custom, address));
             }
         }
         ranked.sort_by_key(|(rank, ..)| *rank);

@@ -64,6 +64,7 @@ pub async fn create(
     match (reusable, uses) {
         (false, Some(uses @ 1..=USES_MAX)) => {
             api.handle.request(Request::Invite { invitation: id, secret_hash, uses, ttl_ms }).await?;
+            let token = invitation::with_relays(token, &api.read(|view| view.join_relay_addresses()).await?);
             (issued.token, issued.contacts, issued.uses) = (token, 1, uses);
         }
         (false, _) => return Err(Problem::invalid(format!("an invitation must allow 1 to {USES_MAX} uses")).at("uses")),
@@ -74,17 +75,18 @@ pub async fn create(
             (issued.token, issued.contacts) = invitation::with_members(token, members.ok_or_else(Problem::going_down)?);
         }
     }
-    issued.private_only = is_private_only(&issued.token) && !api.read(|view| view.has_public_relay()).await?;
+    issued.private_only = is_private_only(&issued.token);
     let mut answer = api.answer_with(issued).await?;
     answer.0.data.expires_at = rfc3339(answer.0.as_of + ttl_ms);
     Ok(answer)
 }
 
-/// Whether the members that can accept a token have only private addresses in it.
+/// Whether the members that can accept or forward a token have only private addresses in it.
 fn is_private_only(token: &str) -> bool {
     let Ok(own) = invitation::Invitation::parse(token) else { return false };
     let mut addresses = [own].into_iter().chain(invitation::alternatives(token)).flat_map(|one| one.addresses);
     addresses.all(|address| address.parse::<SocketAddr>().is_ok_and(|address| is_private(address.ip())))
+        && invitation::relays(token).iter().all(|relay| is_private(relay.ip()))
 }
 
 pub async fn list(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Invitations>>, Problem> {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,6 +30,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The bound port, or the reason why there is none.
 pub(super) type Port = Result<u16, String>;
 
+type Gateway = watch::Receiver<Option<Ipv4Addr>>;
+
 /// Listens until it is dropped.
 pub(super) struct Listener {
     pub port: watch::Receiver<Option<Port>>,
@@ -37,9 +39,9 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    pub fn start(runtime: &tokio::runtime::Handle, address: SocketAddr, data: PathBuf) -> Self {
+    pub fn start(runtime: &tokio::runtime::Handle, address: SocketAddr, gateway: Gateway, data: PathBuf) -> Self {
         let (announce, port) = watch::channel(None);
-        Self { port, task: runtime.spawn(listen(address, data, announce)) }
+        Self { port, task: runtime.spawn(listen(address, gateway, data, announce)) }
     }
 }
 
@@ -49,13 +51,13 @@ impl Drop for Listener {
     }
 }
 
-async fn listen(address: SocketAddr, data: PathBuf, port: watch::Sender<Option<Port>>) {
-    let listener = loop {
+async fn listen(address: SocketAddr, gateway: Gateway, data: PathBuf, port: watch::Sender<Option<Port>>) {
+    let (number, listener) = loop {
         let bound = TcpListener::bind(address).await.and_then(|bound| Ok((bound.local_addr()?.port(), bound)));
         match bound {
             Ok((number, listener)) => {
                 port.send_replace(Some(Ok(number)));
-                break listener;
+                break (number, listener);
             }
             Err(error) => {
                 let reason = format!("cannot listen for other copies on {address}: {error}");
@@ -66,6 +68,35 @@ async fn listen(address: SocketAddr, data: PathBuf, port: watch::Sender<Option<P
             }
         }
     };
+    if address.ip().is_unspecified() {
+        accept(listener, data).await;
+    } else {
+        tokio::join!(accept(listener, data.clone()), listen_at_gateway(gateway, number, data));
+    }
+}
+
+async fn listen_at_gateway(mut gateway: Gateway, port: u16, data: PathBuf) {
+    loop {
+        let address = *gateway.borrow_and_update();
+        let serve = async {
+            let Some(address) = address else { return std::future::pending::<()>().await };
+            loop {
+                match TcpListener::bind((address, port)).await {
+                    Ok(listener) => accept(listener, data.clone()).await,
+                    // The task network may not exist yet.
+                    Err(error) => debug!(%address, %error, "cannot listen for other copies"),
+                }
+                sleep(BIND_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            () = serve => {}
+            changed = gateway.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+async fn accept(listener: TcpListener, data: PathBuf) {
     let mut strangers: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
         let Ok((stream, sender)) = listener.accept().await else {

@@ -142,6 +142,7 @@ pub async fn carry(
     locks: Option<Locks>,
     closing: CancellationToken,
 ) {
+    mesh.serve_forwarding(super::sites::ForwardedJoins(handle.clone()));
     let reader = handle.clone();
     mesh.serve_inquiries(Arc::new(move |id| {
         let handle = reader.clone();

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use rialto_node_base::invitation::relays;
 use rialto_node_mesh::Mesh;
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
@@ -38,8 +39,11 @@ pub async fn resolve(hosts: &[Bootstrap]) -> (Vec<SocketAddr>, Vec<String>) {
     (addresses, errors)
 }
 
-/// Dials the bootstrap addresses until this member has reached another. The others may all have moved while it was off.
-pub async fn find_members(mesh: Mesh, hosts: Vec<Bootstrap>) {
+/// Dials the bootstrap addresses and the relays of the token until this member has reached another. The others may all
+/// have moved while it was off.
+pub async fn find_members(mesh: Mesh, mut hosts: Vec<Bootstrap>, token: Option<String>) {
+    let relays = token.as_deref().map(relays).unwrap_or_default();
+    hosts.extend(relays.iter().filter_map(|relay| relay.to_string().parse::<Bootstrap>().ok()));
     let mut attempt = FIRST_RETRY;
     while !hosts.is_empty() {
         sleep(retry_delay(attempt)).await;

@@ -6,16 +6,17 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use rialto_node_base::identity::ClusterMembership;
-use rialto_node_base::invitation::{Invitation, alternatives};
+use rialto_node_base::invitation::{Invitation, alternatives, relays};
 use rialto_node_base::verify::proved;
-use rialto_node_mesh::{HelloError, Mesh, OpenError};
+use rialto_node_mesh::{Forwarded, HelloError, Mesh, OpenError};
 use rialto_protocol::base::codec::decode;
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::ledger::index::Admission;
 use rialto_protocol::ledger::record::{Kind, Stored};
+use tokio::time::timeout;
 
 use super::data_dir::DataDir;
 use super::discovery;
@@ -24,6 +25,11 @@ use crate::peer::PeerError;
 
 /// How long one member may take to respond before the next one is asked too.
 const NEXT_MEMBER: Duration = Duration::from_secs(2);
+/// How long the inviter may take to respond before the relays are asked too.
+const NEXT_RELAY: Duration = Duration::from_secs(1);
+/// The advice if no member has responded.
+const UNREACHABLE: &str = "this machine must reach the port of at least one member; if all members are behind NAT, \
+                           forward that port to one, start it with --advertise, and create a new token";
 /// Maximum number of reasons in one message.
 const REASONS_MAX: usize = 16;
 
@@ -33,6 +39,8 @@ pub struct Joining<'a> {
     invitation: &'a Invitation,
     /// The members that the token names, each in the inviter's place.
     named: Vec<Invitation>,
+    /// The members that forward to the inviter.
+    relays: Vec<SocketAddr>,
     bootstrap: &'a [Bootstrap],
     /// The addresses of those members and of all that were found since.
     known: Mutex<BTreeMap<PeerId, Vec<String>>>,
@@ -44,13 +52,42 @@ enum Contact<'a> {
     Address(SocketAddr),
 }
 
+/// The chain of admissions that a machine keeps. Its own comes last.
+type Chain = Vec<Arc<Stored>>;
+
+/// The reason why one request failed.
+struct Failure {
+    reason: String,
+    has_responded: bool,
+}
+
+impl From<HelloError> for Failure {
+    fn from(error: HelloError) -> Self {
+        let has_responded = !matches!(error, HelloError::Unreachable(_) | HelloError::TimedOut);
+        Self { reason: error.to_string(), has_responded }
+    }
+}
+
+impl Failure {
+    fn invalid_chain() -> Self {
+        let reason = "the admission records do not lead from the cluster's founder to this machine".into();
+        Self { reason, has_responded: true }
+    }
+
+    fn through(self, address: Option<SocketAddr>) -> Self {
+        let prefix = address.map(|address| format!("through {address}: ")).unwrap_or_default();
+        Self { reason: prefix + &self.reason, ..self }
+    }
+}
+
 impl<'a> Joining<'a> {
-    /// `token` is the text of the invitation, which names further members if the invitation is reusable.
+    /// `token` is the text of the invitation, which may name further members or relays.
     pub fn new(mesh: &'a Mesh, invitation: &'a Invitation, token: Option<&str>, bootstrap: &'a [Bootstrap]) -> Self {
         let mut named = vec![invitation.clone()];
         named.extend(token.into_iter().flat_map(alternatives));
-        let joining = Self { mesh, invitation, named, bootstrap, known: Mutex::default() };
-        joining.named.iter().for_each(|member| joining.remember(member));
+        let relays = token.map(relays).unwrap_or_default();
+        let joining = Self { mesh, invitation, named, relays, bootstrap, known: Mutex::default() };
+        joining.named.iter().for_each(|member| joining.remember(member.inviter, member.addresses.clone()));
         joining
     }
 
@@ -63,7 +100,7 @@ impl<'a> Joining<'a> {
         let chain = loop {
             let why = match self.ask_in_turn().await {
                 Ok(chain) => break chain,
-                Err(reasons) => reasons.into_iter().take(REASONS_MAX).collect::<Vec<_>>().join("; "),
+                Err(why) => why,
             };
             if attempt == 0 {
                 // Report readiness to the service manager, and keep retrying.
@@ -86,64 +123,109 @@ impl<'a> Joining<'a> {
 
     /// Asks at the bootstrap addresses and then the token's members, until one admits this machine. Returns the chain
     /// of admissions, or the distinct reasons for failure.
-    async fn ask_in_turn(&self) -> Result<Vec<Arc<Stored>>, BTreeSet<String>> {
+    async fn ask_in_turn(&self) -> Result<Chain, String> {
         let (addresses, unresolved) = discovery::resolve(self.bootstrap).await;
         let mut contacts: Vec<Contact<'_>> = addresses.into_iter().map(Contact::Address).collect();
         contacts.extend(self.named.iter().map(Contact::Member));
         let (mut contacts, mut asked) = (contacts.into_iter(), FuturesUnordered::new());
-        let mut reasons = BTreeSet::from_iter(unresolved);
+        let (mut reasons, mut has_responded) = (BTreeSet::from_iter(unresolved), false);
         loop {
             asked.extend(contacts.next().map(|contact| self.ask(contact)));
-            match tokio::time::timeout(NEXT_MEMBER, asked.next()).await {
+            match timeout(NEXT_MEMBER, asked.next()).await {
                 Ok(Some(Ok(chain))) => return Ok(chain),
-                Ok(Some(Err(reason))) => drop(reasons.insert(reason)),
-                Ok(None) => return Err(reasons),
+                Ok(Some(Err(failures))) => {
+                    has_responded |= failures.iter().any(|failure| failure.has_responded);
+                    reasons.extend(failures.into_iter().map(|failure| failure.reason));
+                }
+                Ok(None) => break,
                 Err(_) => {}
+            }
+        }
+        let advice = (!has_responded).then(|| UNREACHABLE.to_owned());
+        Err(reasons.into_iter().take(REASONS_MAX).chain(advice).collect::<Vec<_>>().join("; "))
+    }
+
+    async fn ask(&self, contact: Contact<'_>) -> Result<Chain, Vec<Failure>> {
+        match contact {
+            Contact::Member(member) => self.ask_member(member, None, &self.relays).await,
+            Contact::Address(address) => {
+                let located = self.mesh.locate(self.invitation, address).await;
+                let member = located.map_err(|error| vec![Failure::from(error).through(Some(address))])?;
+                self.remember(member.inviter, member.addresses.clone());
+                // A member that refers to the inviter can also forward to it.
+                let relay = (!member.addresses.contains(&address.to_string())).then_some(address);
+                self.ask_member(&member, Some(address), relay.as_slice()).await
             }
         }
     }
 
-    async fn ask(&self, contact: Contact<'_>) -> Result<Vec<Arc<Stored>>, String> {
-        let answer = match contact {
-            Contact::Member(member) => self.mesh.hello(member).await.map_err(|error| error.to_string())?,
-            Contact::Address(address) => {
-                let failed = |error: HelloError| format!("through {address}: {error}");
-                let member = self.mesh.locate(self.invitation, address).await.map_err(failed)?;
-                self.remember(&member);
-                self.mesh.hello(&member).await.map_err(failed)?
+    /// Asks a member directly, and through the relays too unless it responds soon.
+    async fn ask_member(
+        &self,
+        member: &Invitation,
+        through: Option<SocketAddr>,
+        relays: &[SocketAddr],
+    ) -> Result<Chain, Vec<Failure>> {
+        let direct = self.mesh.hello(member).map(|answer| self.verified(answer?.chain));
+        let mut asked = FuturesUnordered::from_iter([direct.map(move |result| (through, result)).boxed()]);
+        let (mut relays, mut failures) = (relays, Vec::new());
+        loop {
+            match timeout(NEXT_RELAY, asked.next()).await {
+                Ok(Some((_, Ok(chain)))) => return Ok(chain),
+                Ok(Some((through, Err(failure)))) => match failure.through(through) {
+                    failure if failure.has_responded => return Err(vec![failure]),
+                    failure => failures.push(failure),
+                },
+                Ok(None) => return Err(failures),
+                Err(_) => {}
             }
-        };
-        match admits(&answer.chain, self.invitation.cluster, self.mesh.peer()) {
-            true => Ok(answer.chain),
-            false => Err("the admission records do not lead from the cluster's founder to this machine".into()),
+            for relay in std::mem::take(&mut relays) {
+                asked.push(self.ask_through(member, *relay).map(move |result| (Some(*relay), result)).boxed());
+            }
         }
+    }
+
+    /// The result includes the relay's admission, so that the first start accepts the ledger from the relay.
+    async fn ask_through(&self, inviter: &Invitation, address: SocketAddr) -> Result<Chain, Failure> {
+        let Forwarded { chain, mut relay_chain, .. } = self.mesh.hello_through(inviter, address).await?;
+        let chain = self.verified(chain)?;
+        let relay = admitted(&relay_chain, self.invitation.cluster).ok_or_else(Failure::invalid_chain)?;
+        self.remember(relay, vec![address.to_string()]);
+        relay_chain.retain(|one| !chain.contains(one));
+        Ok([relay_chain, chain].concat())
+    }
+
+    fn verified(&self, chain: Chain) -> Result<Chain, Failure> {
+        let is_mine = admitted(&chain, self.invitation.cluster) == Some(self.mesh.peer());
+        if is_mine { Ok(chain) } else { Err(Failure::invalid_chain()) }
     }
 
     /// Gives the mesh a member's addresses, which it caches. The brain knows none until it has the ledger, and startup
     /// may fail after the admission.
-    fn remember(&self, member: &Invitation) {
+    fn remember(&self, member: PeerId, addresses: Vec<String>) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.insert(member.inviter, member.addresses.clone());
+        known.insert(member, addresses);
         self.mesh.set_members(known.clone().into_iter().collect());
     }
 }
 
-/// Whether a chain of signed admissions leads from the founder of `cluster` to `me`. Only members can produce one.
-fn admits(chain: &[Arc<Stored>], cluster: ClusterId, me: PeerId) -> bool {
+/// Returns the peer to which a chain of signed admissions leads from the founder of `cluster`. Only members can produce
+/// such a chain.
+fn admitted(chain: &[Arc<Stored>], cluster: ClusterId) -> Option<PeerId> {
     let mut last: Option<PeerId> = None;
     for record in chain.iter().map(|stored| &stored.record) {
         let value = record.value.as_deref().filter(|_| record.key.kind == Kind::ADMISSION);
-        let Some(admission) = value.and_then(|value| decode::<Admission>(value).ok()) else { return false };
+        let admission = decode::<Admission>(value?).ok()?;
         let is_member = match last {
             Some(admitted) => admitted == record.owner,
             None => admission.nonce.is_some_and(|nonce| ClusterId::of_founder(&record.owner, &nonce) == cluster),
         };
         if !is_member || admission.cluster != cluster {
-            return false;
+            return None;
         }
         last = Some(admission.peer);
     }
-    last == Some(me) && proved(chain)
+    last.filter(|_| proved(chain))
 }
 
 /// Dials the inviter at the token's addresses until it is reached. This reconnects a cluster in which every address has
@@ -193,7 +275,7 @@ mod tests {
     use super::*;
     use std::path::Path;
 
-    use futures::FutureExt;
+    use futures::future::BoxFuture;
     use rialto_protocol::base::codec::encode;
     use rialto_protocol::base::ids::InvitationId;
     use rialto_protocol::ledger::record::{Draft, Record, RecordKey, SCHEMA};
@@ -201,7 +283,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use rialto_node_base::identity::Identity;
-    use rialto_node_base::invitation::Secret;
+    use rialto_node_base::invitation::{Secret, with_relays};
     use rialto_node_mesh as mesh;
     use rialto_node_mesh::MeshEvent;
 
@@ -267,7 +349,7 @@ mod tests {
 
     #[test]
     fn only_a_chain_from_the_founder_to_this_machine_admits() {
-        let is_valid = |links: &[(u8, u8)]| admits(&chain(links), cluster(), identity(2).peer());
+        let is_valid = |links: &[(u8, u8)]| admitted(&chain(links), cluster()) == Some(identity(2).peer());
         assert!(is_valid(&[(1, 1), (1, 2)]) && is_valid(&[(1, 1), (1, 3), (3, 2)]));
         assert!(!is_valid(&[]) && !is_valid(&[(1, 1), (1, 3)]), "it must end at this machine");
         assert!(!is_valid(&[(1, 1), (3, 2)]), "the signer must be a member");
@@ -305,5 +387,43 @@ mod tests {
         assert_eq!(ClusterMembership::load(two.path()).unwrap(), Some(membership));
         assert!(cached_addresses(&joiner, two.path()).await.contains(&token.addresses[0]));
         inviter.shutdown().await;
+    }
+
+    struct Ledger;
+
+    impl mesh::Forwarding for Ledger {
+        fn may_forward(&self, _: InvitationId, _: PeerId) -> BoxFuture<'_, bool> {
+            async { true }.boxed()
+        }
+
+        fn relay_chain(&self, _: PeerId) -> BoxFuture<'_, Result<Chain, String>> {
+            async { Ok(chain(&[(1, 1), (1, 3)])) }.boxed()
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_machine_that_joins_through_a_relay_keeps_its_admission_and_address() {
+        let data: [_; 3] = std::array::from_fn(|_| tempfile::tempdir().unwrap());
+        let (inviter, mut events) = mesh(1, Some(cluster()), data[0].path()).await;
+        let (relay, _events) = mesh(3, Some(cluster()), data[1].path()).await;
+        for (one, other) in [(&inviter, &relay), (&relay, &inviter)] {
+            one.set_members(vec![(other.peer(), invitation(other).addresses)]);
+            one.serve_forwarding(Ledger);
+        }
+        tokio::spawn(async move {
+            while let Some(MeshEvent::Hello { reply, .. }) = events.recv().await {
+                let _ = reply.send(Ok(chain(&[(1, 1), (1, 2)])));
+            }
+        });
+        let (joiner, _events) = mesh(2, None, data[2].path()).await;
+        let hidden = Invitation { addresses: vec![joiner.listening()[0].to_string()], ..invitation(&inviter) };
+        let data_dir = DataDir::take(data[2].path()).unwrap();
+        let error = Joining::new(&joiner, &hidden, None, &[]).run(&data_dir, Some(Duration::ZERO)).await.unwrap_err();
+        assert!(error.to_string().contains("behind NAT"), "{error}");
+
+        let token = with_relays(hidden.encode(), relay.listening());
+        let membership = Joining::new(&joiner, &hidden, Some(&token), &[]).run(&data_dir, None).await.unwrap();
+        assert_eq!(membership.chain, chain(&[(1, 3), (1, 1), (1, 2)]));
+        assert!(cached_addresses(&joiner, data[2].path()).await.contains(&relay.listening()[0].to_string()));
     }
 }

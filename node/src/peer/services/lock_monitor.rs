@@ -72,7 +72,9 @@ impl Locks {
 
     /// Queries the members. One that does not respond keeps its last URL. Returns whether all responded.
     async fn learn_client_urls(&self, members: &[u64]) -> bool {
-        let Some(rows) = self.handle.watch(|brain, now| brain.view(now).machines()).await else { return false };
+        let read = self.handle.watch(|brain, now| (brain.view(now).machines(), brain.view(now).gateways().remote));
+        let Some((rows, remote)) = read.await else { return false };
+        let remote = &remote;
         let ip_of = |address: &Option<String>| Some(address.as_ref()?.parse::<SocketAddr>().ok()?.ip());
         let here = rows.iter().find(|row| row.this).and_then(|row| ip_of(&row.address));
         let machines = rows.iter().filter_map(|row| Some((PeerId::from_hex(&row.id)?, ip_of(&row.address)?, row.this)));
@@ -80,6 +82,8 @@ impl Locks {
             machines.filter(|(peer, ..)| members.contains(&node_id(&peer.0))).map(async |(peer, ip, this)| {
                 let listener = match this {
                     true => self.client_urls().own.get().copied(),
+                    // A client that followed this URL would send its keys between sites in plain text.
+                    false if remote.iter().any(|(other, _)| *other == peer) => None,
                     false => timeout(self.handle.exchange_time(REQUEST_TIMEOUT), self.query_etcd_address(peer))
                         .await
                         .ok()?

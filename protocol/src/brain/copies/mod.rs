@@ -172,6 +172,7 @@ impl Copies {
             Applied::VolumeSize { .. }
             | Applied::Namespace { .. }
             | Applied::Hardware { .. }
+            | Applied::Place
             | Applied::CopySupport => {
                 self.review.by(now + SOON_MS);
             }

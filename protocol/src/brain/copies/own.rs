@@ -276,14 +276,12 @@ fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volu
     let member = |(peer, record): (PeerId, &CopyRecord)| {
         let round_trip_ms = rounded(env.round_trip_ms(&peer));
         let addresses = env.state.addresses(&peer).into_iter().filter_map(|one| one.parse::<SocketAddr>().ok());
-        (
-            peer,
-            Member {
-                hosts: addresses.map(|address| address.ip()).collect(),
-                contact: record.report.contact,
-                round_trip_ms,
-            },
-        )
+        // Each address that is out of reach would delay the connection by a timeout.
+        let hosts = match index.encrypted_gateway(&me, &peer) {
+            Some(gateway) => vec![gateway.into()],
+            None => addresses.map(|address| address.ip()).collect(),
+        };
+        (peer, Member { hosts, contact: record.report.contact, round_trip_ms })
     };
     // A time in the future would make the copy scrub again and again.
     let requested = block.copies().map(|(_, record)| record.scrub_at).filter(|at| *at <= wall);

@@ -121,7 +121,7 @@ impl State {
     }
 
     /// The chain of admissions from the founder's to a peer's. `None` until all of them are durable here.
-    pub(in crate::brain) fn chain_of(&self, peer: &PeerId) -> Option<Vec<Arc<Stored>>> {
+    pub(crate) fn chain_of(&self, peer: &PeerId) -> Option<Vec<Arc<Stored>>> {
         let mut chain = Vec::new();
         let mut peer = *peer;
         for _ in 0..=self.index.admissions.len() {

@@ -13,6 +13,7 @@ mod disk_use;
 mod ended_runs;
 pub(crate) mod evictions;
 pub(crate) mod floating;
+mod gateways;
 pub(crate) mod images;
 pub(crate) mod invitations;
 pub(crate) mod namespaces;

@@ -1,0 +1,60 @@
+//! Gives the mesh and the copies of volumes what they need from the ledger in a cluster over several sites.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use rialto_node_block::Copies;
+use rialto_node_driver::handle::Handle;
+use rialto_node_mesh::{Forwarding, Mesh};
+use rialto_protocol::base::ids::{InvitationId, PeerId};
+use rialto_protocol::event::Request;
+use rialto_protocol::ledger::record::Stored;
+use rialto_protocol::wire::PROTOCOL_POOL;
+
+/// Minimum interval between two readings of all members.
+const READ_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Keeps the gateway addresses up to date until the brain stops.
+pub async fn follow_gateways(mesh: Mesh, copies: Option<Copies>, handle: Handle) {
+    let mut known = HashMap::new();
+    loop {
+        let changed = handle.cluster_change();
+        let Some(gateways) = handle.watch(|brain, now| brain.view(now).gateways()).await else { return };
+        // A pair is undecided for a moment whenever one of its machines starts.
+        let kept = gateways.undecided.iter().filter_map(|peer| Some((*peer, *known.get(peer)?)));
+        known = kept.chain(gateways.remote).collect();
+        let own = gateways.own.filter(|_| !known.is_empty());
+        mesh.set_remote(known.clone(), own);
+        if let Some(copies) = &copies {
+            copies.set_gateway(own);
+        }
+        if !changed.await {
+            return;
+        }
+        tokio::time::sleep(READ_INTERVAL).await;
+    }
+}
+
+/// Lets this peer take part in joins through a relay.
+pub struct ForwardedJoins(pub Handle);
+
+impl Forwarding for ForwardedJoins {
+    fn may_forward(&self, invitation: InvitationId, inviter: PeerId) -> BoxFuture<'_, bool> {
+        let allowed = self.0.read(move |brain, now| brain.view(now).forwards_join(&invitation, &inviter));
+        allowed.map(|allowed| allowed == Some(true)).boxed()
+    }
+
+    fn relay_chain(&self, relay: PeerId) -> BoxFuture<'_, Result<Vec<Arc<Stored>>, String>> {
+        Box::pin(async move {
+            let chain = self.0.read(move |brain, now| brain.view(now).admission_chain(&relay)).await;
+            let chain = chain.flatten().ok_or("the relay is not a member")?;
+            let request =
+                Request::RequireProtocol { protocol: PROTOCOL_POOL, feature: "joining through a relay".into() };
+            self.0.request(request).await.map_err(|error| error.to_string())?;
+            Ok(chain)
+        })
+    }
+}
