@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use rialto_protocol::Input;
+use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::place::{PairMode, PlaceFact, Reach, TunnelRecord};
 use rialto_protocol::view::View;
@@ -263,4 +264,34 @@ fn every_machine_keeps_links_to_two_relays_also_after_one_has_died() {
     run(&mut world, 20_000);
     assert!((4..16).all(|at| relays(&world, at) == [0, 1, 2]));
     assert_eq!(view(&world, 1).pairs().iter().filter(|pair| pair.is_down && pair.peer == ids[0]).count(), 1);
+}
+
+#[test]
+fn a_home_dials_other_sites_at_their_gateways_and_invites_through_the_relay() {
+    let mut world = world(1, &[CLOUD, 1, 1, 2]);
+    join_at_once(&mut world);
+    run(&mut world, 20_000);
+    let ids: Vec<PeerId> = world.machines.iter().map(|machine| machine.id).collect();
+    let remote = view(&world, 1).gateways().remote;
+    for other in [0, 3] {
+        let (_, address) = remote.iter().find(|(peer, _)| *peer == ids[other]).unwrap();
+        assert_eq!(address.unwrap().ip(), view(&world, other).gateways().own.unwrap());
+    }
+    assert_eq!(remote.len(), 2, "a neighbour needs no gateway");
+    assert_eq!(view(&world, 1).join_relay_addresses()[0].ip(), Ipv4Addr::new(203, 0, 113, 10));
+    assert_eq!(view(&world, 1).contacts()[0].0, ids[0]);
+    assert_eq!(view(&world, 0).join_relay_addresses(), []);
+
+    let (invitation, secret_hash) = (InvitationId([7; 16]), [7; 32]);
+    let forwards_after = |world: &mut World, request: Request| {
+        world.call(1, request).unwrap().unwrap();
+        run(world, 2_000);
+        assert!(!view(world, 0).forwards_join(&invitation, &ids[3]), "m3 is not the inviter");
+        view(world, 0).forwards_join(&invitation, &ids[1])
+    };
+    assert!(!view(&world, 0).forwards_join(&invitation, &ids[1]));
+    assert!(forwards_after(&mut world, Request::Invite { invitation, secret_hash, uses: 1, ttl_ms: 60_000 }));
+    let admit = Request::Admit { key: PeerId([7; 32]), cluster: world.cluster, invitation, secret_hash };
+    assert!(forwards_after(&mut world, admit), "the new machine may have missed the response");
+    assert!(!forwards_after(&mut world, Request::Revoke { invitation, inviter: ids[1] }));
 }
