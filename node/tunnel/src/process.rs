@@ -123,7 +123,7 @@ impl Server {
         engine.set_device(device.into())?;
         control.set_nonblocking(true)?;
         poller.add(&control, Source::Control)?;
-        poller.add(&addresses.0, Source::Addresses)?;
+        poller.add(&addresses.socket, Source::Addresses)?;
         let mut server = Self {
             program,
             setup,

@@ -1,5 +1,6 @@
 //! Waits for descriptors, and for changes of the machine's addresses.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
@@ -78,7 +79,11 @@ impl Poller {
 }
 
 /// A subscription to the kernel's notifications about addresses and routes.
-pub(super) struct AddressMonitor(pub OwnedFd);
+pub(super) struct AddressMonitor {
+    pub socket: OwnedFd,
+    /// The interface and the address of each addition. The kernel repeats it for each renewal and router advertisement.
+    added: BTreeSet<Vec<u8>>,
+}
 
 impl AddressMonitor {
     pub fn open() -> io::Result<Self> {
@@ -87,25 +92,62 @@ impl AddressMonitor {
         let groups =
             libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV6_IFADDR | libc::RTMGRP_IPV4_ROUTE | libc::RTMGRP_IPV6_ROUTE;
         bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups as u32))?;
-        Ok(Self(socket))
+        Ok(Self { socket, added: BTreeSet::new() })
     }
 
     /// Whether a global address or the default route has changed. Tasks cause many other notifications.
-    pub fn has_news(&self) -> bool {
+    pub fn has_news(&mut self) -> bool {
         let mut has_news = false;
         for _ in 0..NOTIFICATIONS_MAX {
-            // An `nlmsghdr`, and the start of an `ifaddrmsg` or an `rtmsg`. The kernel discards the rest.
-            let mut start = [0; 24];
-            has_news |= match recv(self.0.as_raw_fd(), &mut start, MsgFlags::empty()) {
-                Ok(_) => match u16::from_ne_bytes([start[4], start[5]]) {
-                    libc::RTM_NEWADDR | libc::RTM_DELADDR => start[19] == libc::RT_SCOPE_UNIVERSE,
-                    libc::RTM_NEWROUTE | libc::RTM_DELROUTE => start[17] == 0 && start[20] == libc::RT_TABLE_MAIN,
-                    _ => false,
-                },
-                Err(Errno::ENOBUFS) => true,
+            // An `nlmsghdr`, and then an `rtmsg`, or an `ifaddrmsg` and its address. The kernel discards the rest.
+            let mut start = [0; 44];
+            let received = recv(self.socket.as_raw_fd(), &mut start, MsgFlags::empty());
+            let address = &start[20..if i32::from(start[16]) == libc::AF_INET { 32 } else { 44 }];
+            let is_usable = start[19] == libc::RT_SCOPE_UNIVERSE && u32::from(start[18]) & libc::IFA_F_TENTATIVE == 0;
+            has_news |= match received.map(|_| u16::from_ne_bytes([start[4], start[5]])) {
+                Ok(libc::RTM_NEWADDR) => is_usable && self.added.insert(address.into()),
+                Ok(libc::RTM_DELADDR) => self.added.remove(address) || is_usable,
+                Ok(libc::RTM_NEWROUTE | libc::RTM_DELROUTE) => start[17] == 0 && start[20] == libc::RT_TABLE_MAIN,
+                Ok(_) => false,
+                Err(Errno::ENOBUFS) => {
+                    self.added.clear();
+                    true
+                }
                 Err(_) => break,
             };
         }
         has_news
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::sched::{CloneFlags, unshare};
+
+    use super::*;
+
+    #[test]
+    fn only_new_addresses_and_default_routes_are_news() {
+        if !rialto_test_support::require_root() || !rialto_test_support::require_program("ip") {
+            return;
+        }
+        let in_namespace = || {
+            unshare(CloneFlags::CLONE_NEWNET).unwrap();
+            let mut monitor = AddressMonitor::open().unwrap();
+            for (command, is_news) in [
+                ("link set lo up", false),
+                ("address add 192.0.2.1/24 dev lo", true),
+                ("address replace 192.0.2.1/24 dev lo valid_lft 600 preferred_lft 600", false),
+                ("route add 10.208.0.0/22 dev lo", false),
+                ("route add default dev lo table 1000", false),
+                ("route add default dev lo", true),
+                ("address del 192.0.2.1/24 dev lo", true),
+                ("address add 192.0.2.1/24 dev lo", true),
+            ] {
+                assert!(std::process::Command::new("ip").args(command.split(' ')).status().unwrap().success());
+                assert_eq!(monitor.has_news(), is_news, "{command}");
+            }
+        };
+        std::thread::spawn(in_namespace).join().unwrap();
     }
 }
