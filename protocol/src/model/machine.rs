@@ -58,6 +58,11 @@ impl Machine {
         self.labels.get(Self::SITE_LABEL).map_or(Self::DEFAULT_SITE, String::as_str)
     }
 
+    /// Whether the machine's peer is too old for sites and the tunnel, which came with protocol 4.
+    pub(crate) fn predates_sites(&self) -> bool {
+        self.protocol < 4
+    }
+
     /// The OCI name of the CPU architecture, such as `amd64`. Machines of protocol 2 report none.
     pub fn architecture(&self) -> Option<&str> {
         self.labels.get(ARCHITECTURE).map(|name| oci_architecture(name))

@@ -6,7 +6,6 @@ use super::LedgerIndex;
 use crate::base::ids::PeerId;
 use crate::model::Machine;
 use crate::model::place::{PairMode, Place};
-use crate::wire::PROTOCOL_POOL;
 
 impl LedgerIndex {
     /// The record of a machine. That of a downgraded machine is out of date, and is ignored.
@@ -16,7 +15,7 @@ impl LedgerIndex {
 
     /// Whether a machine is known to be too old for the tunnel.
     pub(crate) fn is_older(&self, peer: &PeerId) -> bool {
-        self.machines.get(peer).is_some_and(|machine| machine.protocol < PROTOCOL_POOL)
+        self.machines.get(peer).is_some_and(|machine| machine.predates_sites())
     }
 
     /// The members besides `me`, including those that are down.
@@ -31,7 +30,7 @@ impl LedgerIndex {
         };
         let mode = PairMode::of((first, self.place(one)), (second, self.place(other)));
         // An older peer has no record, so the other can only have insisted on encryption.
-        let has_older = first.protocol.min(second.protocol) < PROTOCOL_POOL;
+        let has_older = first.predates_sites() || second.predates_sites();
         if has_older && mode != PairMode::Encrypted { PairMode::Plain } else { mode }
     }
 

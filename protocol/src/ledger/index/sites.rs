@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use super::LedgerIndex;
 use crate::base::ids::PeerId;
 use crate::model::Machine;
-use crate::wire::PROTOCOL_POOL;
 
 /// The members that have a `machine` record and have not departed.
 #[derive(Clone, Debug, Default)]
@@ -20,7 +19,7 @@ impl LedgerIndex {
     pub(super) fn count_site(&mut self, peer: &PeerId, step: i32) {
         let Some(machine) = self.machines.get(peer).filter(|_| !self.departed.contains_key(peer)) else { return };
         let counts = &mut self.site_counts;
-        counts.unaware = counts.unaware.saturating_add_signed(step * i32::from(machine.protocol < PROTOCOL_POOL));
+        counts.unaware = counts.unaware.saturating_add_signed(step * i32::from(machine.predates_sites()));
         let count = counts.members.entry(machine.site().into()).or_default();
         *count = count.saturating_add_signed(step);
         if *count == 0 {
