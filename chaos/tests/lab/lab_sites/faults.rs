@@ -21,7 +21,8 @@ fn a_connection_outlasts_a_restart_an_upgrade_a_crash_and_a_new_address() {
     let Some((_permit, mut lab)) = in_sites(&[Site::Cloud, Site::Cone, Site::Symmetric]) else { return };
     let capture = lab.internet().capture().unwrap();
     form(&mut lab, 3);
-    deploy_on(&lab, &["m3"]);
+    // A peer without tasks would end its tunnel when it stops.
+    deploy_on(&lab, &["m2", "m3"]);
     let mut connection = Connection::open(lab.machine(1), "m3");
     let [first] = tunnels(lab.machine(1))[..] else { panic!("m2 has one tunnel") };
 
