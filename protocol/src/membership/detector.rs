@@ -81,7 +81,7 @@ impl Membership {
 
     /// Sets the round trips that the timeouts follow: those of neighbours, and the longest in the cluster.
     pub(crate) fn set_round_trips(&mut self, measured: impl Iterator<Item = (PeerId, u64)>, slowest_ms: u64) {
-        let measured: BTreeMap<PeerId, u64> = measured.filter(|_| slowest_ms > 0).collect();
+        let measured: BTreeMap<PeerId, u64> = measured.filter(|(_, ms)| *ms > 0 || slowest_ms > 0).collect();
         if (&measured, slowest_ms) != (&self.round_trips_ms, self.slowest_ms) {
             (self.round_trips_ms, self.slowest_ms) = (measured, slowest_ms);
             self.suspect_ms = 0;

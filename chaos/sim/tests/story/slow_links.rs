@@ -128,6 +128,7 @@ fn a_paused_or_slow_machine_does_not_delay_the_auctions_of_a_lan() {
     (0..4).for_each(|at| cluster.world.network.set_distance(at, 4, Distance::new(1_000, 0.0)));
     cluster.run(70_000);
     assert_eq!((round_trip_ms(&cluster, 0, 1), round_trip_ms(&cluster, 0, 4) / 100), (0, 10));
+    assert_eq!(cluster.view(0).slowest_round_trip_ms(), 0);
     let mut fast = 0;
     for app in ["a", "b", "c", "d"] {
         cluster.deploy(app, vec![("web", service(6, 100))]);

@@ -128,7 +128,8 @@ impl Agent {
         let images = Images { known, present, name: &solicit.image };
         let response = self.bid_within_quota(env, steward, solicit, until_ms, images, bid);
         if let BidResponse::Bid(bid) = &response {
-            let least_ms = env.wait_for_ms(&steward, 0, RESERVATION_ROUND_TRIPS);
+            // This peer may not have measured the steward yet.
+            let least_ms = env.wait_for_ms(&steward, 0, RESERVATION_ROUND_TRIPS / 2);
             self.bidder.keep_until(&bid.bid, env.cx.now().ms + env.wait_for_all_ms(least_ms, RESERVATION_ROUND_TRIPS));
         }
         self.within_rights(env, solicit, response)

@@ -73,6 +73,8 @@ pub(super) struct RoundTrips {
     /// The longest measurement of a live member in each other site.
     other_sites_ms: BTreeMap<String, u64>,
     /// The longest measurement of a live member, or the assumption while no other site is measured.
+    worst_ms: u64,
+    /// The same without this site if it is a LAN, so that one slow machine does not slow down the others.
     slowest_ms: u64,
     /// That value when the daemon was last told of a change.
     announced_ms: u64,
@@ -123,7 +125,9 @@ impl RoundTrips {
         own_site.sort_unstable();
         self.own_site_ms = own_site.get(own_site.len().saturating_sub(1) / 2).copied().unwrap_or(0);
         let assumed = (self.other_sites_ms.is_empty() && self.foreign.iter().any(is_live)).then_some(UNKNOWN_MS);
-        self.slowest_ms = self.other_sites_ms.values().copied().chain(settled).chain(assumed).max().unwrap_or(0);
+        let other_ms = self.other_sites_ms.values().copied().chain(assumed).max().unwrap_or(0);
+        self.worst_ms = settled.into_iter().fold(other_ms, u64::max);
+        self.slowest_ms = if self.own_site_ms < NEAR_MS { other_ms } else { self.worst_ms };
         members.set_round_trips(self.measurements(), self.slowest_ms);
     }
 
@@ -178,7 +182,12 @@ impl Env {
         if is_near { 0 } else { self.round_trip_ms(peer) }
     }
 
-    /// The longest known round trip to a live member, in ms. It is 0 on a LAN.
+    /// The longest known round trip to a live member, in ms.
+    pub(crate) fn worst_round_trip_ms(&self) -> u64 {
+        self.peers.round_trips.worst_ms
+    }
+
+    /// The same for waits that concern the whole cluster. It is 0 on a LAN, even if one machine is slow.
     pub(crate) fn slowest_round_trip_ms(&self) -> u64 {
         self.peers.round_trips.slowest_ms
     }

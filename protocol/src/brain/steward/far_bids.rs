@@ -37,7 +37,7 @@ pub(super) fn awaits_needed_bid(env: &Env, auction: &Auction) -> Option<u64> {
     if usable.map(|bid| bid.count as usize).sum::<usize>() >= auction.slots.len() {
         return None;
     }
-    round_end_by(env, auction, |peer| env.round_trip_ms(peer).max(env.slowest_round_trip_ms()))
+    round_end_by(env, auction, |peer| env.round_trip_ms(peer).max(env.worst_round_trip_ms()))
 }
 
 /// The time after the start of an auction at which no further round begins on slow links, in ms.
