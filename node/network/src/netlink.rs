@@ -19,6 +19,7 @@ use rtnetlink::{
     Error, Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan,
     RouteMessageBuilder, new_connection,
 };
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 /// The interface index of a task's `eth0`. It is fixed, which saves a lookup.
@@ -74,6 +75,8 @@ pub struct Route {
 pub struct Netlink {
     handle: Handle,
     connection: JoinHandle<()>,
+    /// Held during a dump. The kernel refuses a second one on the same socket.
+    dumping: Mutex<()>,
 }
 
 impl Drop for Netlink {
@@ -86,12 +89,13 @@ impl Netlink {
     /// Opens a connection in the current thread's namespace. Call it within a Tokio runtime.
     pub fn open() -> io::Result<Self> {
         let (connection, handle, _) = new_connection()?;
-        Ok(Self { handle, connection: tokio::spawn(connection) })
+        Ok(Self { handle, connection: tokio::spawn(connection), dumping: Mutex::new(()) })
     }
 
     /// Returns all interfaces.
     pub async fn links(&self) -> io::Result<Vec<Link>> {
         let mut found = Vec::new();
+        let _turn = self.dumping.lock().await;
         let mut links = self.handle.link().get().execute();
         while let Some(message) = links.try_next().await.map_err(to_io_error)? {
             let (mut name, mut bridge, mut is_bridge) = (None, None, false);
@@ -160,6 +164,7 @@ impl Netlink {
         use rtnetlink::packet_route::address::AddressAttribute;
         let links = self.links().await?;
         let mut found = Vec::new();
+        let _turn = self.dumping.lock().await;
         let mut addresses = self.handle.address().get().execute();
         while let Some(message) = addresses.try_next().await.map_err(to_io_error)? {
             let (prefix, link) = (message.header.prefix_len, message.header.index);
@@ -191,6 +196,7 @@ impl Netlink {
     /// their interfaces.
     pub async fn routes(&self) -> io::Result<BTreeSet<Route>> {
         let mut found = BTreeSet::new();
+        let _turn = self.dumping.lock().await;
         let mut routes = self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
         while let Some(message) = routes.try_next().await.map_err(to_io_error)? {
             if message.header.protocol != MADE_HERE {

@@ -17,6 +17,7 @@ impl Netlink {
     pub async fn foreign_route(&self, block: Block, is_own: impl Fn(&str) -> bool) -> io::Result<Option<Block>> {
         // The widest match on each interface.
         let mut found: BTreeMap<Option<u32>, Block> = BTreeMap::new();
+        let turn = self.dumping.lock().await;
         let mut routes = self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
         while let Some(message) = routes.try_next().await.map_err(to_io_error)? {
             let (mut to, mut link) =
@@ -35,6 +36,7 @@ impl Netlink {
                 found.insert(link, to);
             }
         }
+        drop(turn);
         if !found.is_empty() {
             for link in self.links().await?.iter().filter(|link| is_own(&link.name)) {
                 found.remove(&Some(link.index));

@@ -26,6 +26,7 @@ impl Netlink {
     /// Returns the interface index and the MAC address of each resolved IPv4 neighbour.
     pub async fn neighbours(&self) -> io::Result<BTreeMap<Ipv4Addr, (u32, Mac)>> {
         let mut found = BTreeMap::new();
+        let _turn = self.dumping.lock().await;
         let mut neighbours = self.handle.neighbours().get().set_family(IpVersion::V4).execute();
         while let Some(message) = neighbours.try_next().await.map_err(to_io_error)? {
             let (mut address, mut mac) = (None, None);
@@ -79,6 +80,7 @@ impl Netlink {
 
     /// Makes Rialto's policy rules equal to `wanted`. The table of a removed rule is emptied.
     async fn set_rules(&self, mut wanted: Vec<RuleMessage>) -> io::Result<()> {
+        let _turn = self.dumping.lock().await;
         let mut present: Vec<RuleMessage> =
             self.handle.rule().get(IpVersion::V4).execute().try_collect().await.map_err(to_io_error)?;
         present.retain(|rule| rule.attributes.contains(&RuleAttribute::Protocol(MADE_HERE)));

@@ -22,6 +22,7 @@ impl Netlink {
             route.destination_prefix(block.base, block.prefix).priority(METRIC).build()
         };
         let mut present = Vec::new();
+        let _turn = self.dumping.lock().await;
         let mut routes = self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
         while let Some(route) = routes.try_next().await.map_err(to_io_error)? {
             if route.header.protocol == MADE_HERE && route.header.kind == RouteType::Unreachable {
