@@ -40,6 +40,10 @@ pub(super) async fn attempt(
     preamble: Option<Preamble>,
     deadline: Instant,
 ) -> Result<Connection, Failure> {
+    let is_tunnelled = preamble.is_some_and(|preamble| preamble.is_tunnelled);
+    if is_tunnelled && !shared.paths.has_route(address) {
+        return Err(Failure::Connect(io::ErrorKind::NetworkUnreachable.into()));
+    }
     let connected = timeout_at(deadline, TcpStream::connect(address)).await;
     let stream = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(Failure::Connect)?;
     // Two homes often give their machines the same address.
@@ -50,8 +54,7 @@ pub(super) async fn attempt(
         return Err(Failure::Mistaken);
     }
     let is_bulk = preamble.is_some_and(|preamble| preamble.purpose == Purpose::Connection(Lane::Bulk));
-    let (lane, is_tunnelled) =
-        (if is_bulk { Lane::Bulk } else { Lane::Main }, preamble.is_some_and(|preamble| preamble.is_tunnelled));
+    let lane = if is_bulk { Lane::Bulk } else { Lane::Main };
     let socket = Socket::new(stream, Origin { lane, is_dialled: true, is_tunnelled }, shared.stalls.clone());
     let secured = handshake::secure(shared, socket.map_err(Failure::Connect)?, preamble).await;
     Some(secured.map_err(Failure::Handshake)?)

@@ -17,7 +17,7 @@ use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::ledger::record::Stored;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::compat::{FuturesAsyncReadCompatExt, TokioAsyncReadCompatExt};
 
 use super::access::{StreamKind, StreamPermit};
@@ -31,6 +31,8 @@ use super::hello::{self, Answer, Hello, HelloError};
 const FORWARD_MAX: Duration = Duration::from_secs(30);
 /// The bytes that a relay passes to the inviter. A handshake and a request need less than a kilobyte.
 const REQUEST_BYTES_MAX: u64 = 8 << 10;
+/// A refusal keeps its permit this long, which limits the rate of lookups.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(50);
 const PROLOGUE: &[u8] = b"rialto forwarded join 1";
 
 /// The relay's first byte.
@@ -101,7 +103,9 @@ pub(super) async fn relay(shared: &Arc<Shared>, mut socket: TcpStream, inviter: 
     let Ok(permit) = shared.forwards.clone().try_acquire_owned() else { return socket.write_u8(BUSY).await };
     if !ledger.may_forward(invitation, inviter).await {
         shared.counters.hello_refused.add(1);
-        return socket.write_u8(NOT_OPEN).await;
+        socket.write_u8(NOT_OPEN).await?;
+        sleep(REFUSAL_PAUSE).await;
+        return Ok(());
     }
     let Ok((stream, _)) = shared.open(inviter, StreamKind::Forward, &[]).await else {
         return socket.write_u8(NO_INVITER).await;

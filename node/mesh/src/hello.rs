@@ -190,7 +190,7 @@ async fn respond(shared: &Shared, from: PeerId, request: &[u8], relay: Option<Pe
         Some(relay) => Some(shared.forwarding.get().ok_or(BUSY)?.relay_chain(relay).await?),
         None => None,
     };
-    let chain = decide(shared, from, hello).await?;
+    let chain = decide(shared, from, hello, relay.is_some()).await?;
     shared.counters.hello_admitted.add(1);
     tracing::info!(peer = %from, "admitted a machine by invitation");
     Ok(match relay_chain {
@@ -211,7 +211,7 @@ pub(super) fn check_cluster(shared: &Shared, theirs: ClusterId) -> Result<(), St
     }
 }
 
-async fn decide(shared: &Shared, from: PeerId, hello: Hello) -> Result<Vec<Arc<Stored>>, String> {
+async fn decide(shared: &Shared, from: PeerId, hello: Hello, is_relayed: bool) -> Result<Vec<Arc<Stored>>, String> {
     let protocol = hello.versions.iter().copied().max().unwrap_or(0);
     let spoken = wire::PROTOCOL_MIN..=wire::PROTOCOL;
     if !hello.versions.iter().any(|version| spoken.contains(version)) {
@@ -221,7 +221,7 @@ async fn decide(shared: &Shared, from: PeerId, hello: Hello) -> Result<Vec<Arc<S
     let (reply, answer) = oneshot::channel();
     let (cluster, invitation, secret_hash) = (hello.cluster, hello.invitation, hello.secret.hash());
     let is_behind_nat =
-        hello.joiner.is_private && shared.wires.of(&from).iter().any(|one| !is_private(one.remote.ip()));
+        is_relayed || hello.joiner.is_private && shared.wires.of(&from).iter().any(|one| !is_private(one.remote.ip()));
     let tunnel_feature =
         hello.joiner.encrypts_always.then_some(ENCRYPT_ALWAYS).or(is_behind_nat.then_some("joining through NAT"));
     shared.emit(MeshNotice::Join { from, cluster, invitation, secret_hash, protocol, tunnel_feature, reply }).await;

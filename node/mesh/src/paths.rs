@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::Subnet;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::Instant;
 
@@ -56,6 +57,18 @@ impl Paths {
 
     pub(super) fn gateway(&self, peer: &PeerId) -> Option<SocketAddr> {
         *self.remote.lock().expect("the lock is not poisoned").get(peer)?
+    }
+
+    /// Whether the task network routes a gateway yet. Until then, a dial would follow the default route. No packet is sent.
+    pub(super) fn has_route(&self, gateway: SocketAddr) -> bool {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0));
+        match (
+            socket.and_then(|socket| socket.connect(gateway).and_then(|()| socket.local_addr())),
+            *self.gateway.borrow(),
+        ) {
+            (Ok(SocketAddr::V4(source)), Some(own)) => Subnet::of(*source.ip()) == Subnet::of(own),
+            _ => false,
+        }
     }
 
     pub(super) fn came_up(&self) -> broadcast::Receiver<PeerId> {

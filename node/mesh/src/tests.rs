@@ -50,7 +50,7 @@ impl Node {
     /// Makes `other` reachable at its gateway.
     fn tunnel_to(&self, other: &Node) {
         other.mesh.set_remote([(self.peer, None)].into(), Some(GATEWAY));
-        self.mesh.set_remote([(other.peer, Some((GATEWAY, other.address.port()).into()))].into(), None);
+        self.mesh.set_remote([(other.peer, Some((GATEWAY, other.address.port()).into()))].into(), Some(GATEWAY));
     }
 }
 

@@ -43,8 +43,10 @@ impl View<'_> {
     /// The address at which this machine reaches the programs on a member's own network, without a port. Plain packets
     /// to its advertised address must not leave the site, so that is its gateway if the pair is encrypted.
     pub(super) fn host_address(&self, peer: &PeerId) -> Option<String> {
-        let gateway = self.brain.index().encrypted_gateway(&self.brain.me(), peer);
-        gateway.map(|gateway| gateway.to_string()).or_else(|| self.brain.state().address_of(peer))
+        match self.brain.index().sealed_host(&self.brain.me(), peer) {
+            Some(gateway) => gateway.map(|gateway| gateway.to_string()),
+            None => self.brain.state().address_of(peer),
+        }
     }
 
     /// The live members that can forward a join to this machine, the best first.

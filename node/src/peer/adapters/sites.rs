@@ -10,9 +10,7 @@ use rialto_node_block::Copies;
 use rialto_node_driver::handle::Handle;
 use rialto_node_mesh::{Forwarding, Mesh};
 use rialto_protocol::base::ids::{InvitationId, PeerId};
-use rialto_protocol::event::Request;
 use rialto_protocol::ledger::record::Stored;
-use rialto_protocol::wire::PROTOCOL_POOL;
 
 /// Minimum interval between two readings of all members.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,13 +46,7 @@ impl Forwarding for ForwardedJoins {
     }
 
     fn relay_chain(&self, relay: PeerId) -> BoxFuture<'_, Result<Vec<Arc<Stored>>, String>> {
-        Box::pin(async move {
-            let chain = self.0.read(move |brain, now| brain.view(now).admission_chain(&relay)).await;
-            let chain = chain.flatten().ok_or("the relay is not a member")?;
-            let request =
-                Request::RequireProtocol { protocol: PROTOCOL_POOL, feature: "joining through a relay".into() };
-            self.0.request(request).await.map_err(|error| error.to_string())?;
-            Ok(chain)
-        })
+        let chain = self.0.read(move |brain, now| brain.view(now).admission_chain(&relay));
+        chain.map(|chain| chain.flatten().ok_or_else(|| "the relay is not a member".into())).boxed()
     }
 }

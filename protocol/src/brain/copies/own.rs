@@ -18,6 +18,7 @@ use crate::model::Volume;
 use crate::model::copies::{CopyOrder, Intent, Member, Role};
 use crate::model::copy_records::CopyRecord;
 use crate::model::namespace::unqualify;
+use crate::model::place::PairMode;
 use crate::wire::StopReason;
 
 /// How long a user's promotion stays on record, in ms.
@@ -277,10 +278,10 @@ fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volu
         let round_trip_ms = rounded(env.round_trip_ms(&peer));
         let addresses = env.state.addresses(&peer).into_iter().filter_map(|one| one.parse::<SocketAddr>().ok());
         // Each address that is out of reach would delay the connection by a timeout.
-        let hosts = match index.encrypted_gateway(&me, &peer) {
-            Some(gateway) => vec![gateway.into()],
-            None => addresses.map(|address| address.ip()).collect(),
-        };
+        let gateway = index.encrypted_gateway(&me, &peer);
+        let is_direct = gateway.is_none() || index.pair_mode(&me, &peer) == PairMode::Switching;
+        let advertised = addresses.map(|address| address.ip()).filter(|_| is_direct);
+        let hosts = gateway.map(Into::into).into_iter().chain(advertised).collect();
         (peer, Member { hosts, contact: record.report.contact, round_trip_ms })
     };
     // A time in the future would make the copy scrub again and again.
