@@ -13,7 +13,7 @@ use socket2::Socket;
 use super::SECOND;
 use super::events::{Poller, Source};
 use super::links::{Links, Origin};
-use super::sessions::{OVERHEAD, Opened, Sessions, is_message};
+use super::sessions::{OVERHEAD, Opened, Sender, Sessions, is_message};
 use super::tally::{Reason, Tally};
 use super::tcp::Connections;
 use super::udp::Udp;
@@ -25,6 +25,8 @@ use crate::wire::{self, DATAGRAM_MAX, RELAY_HEADER};
 /// One source's share of a round, after which the others have their turn.
 const ROUND_FRAMES: usize = 64;
 const ROUND_BYTES: usize = 256 << 10;
+/// The share of a TCP connection on which no member has authenticated itself. It holds any datagram.
+const STRANGER_BYTES: usize = 2 * DATAGRAM_MAX;
 /// The limits of the frames that wait for a session: in all, for one member, and in time.
 const WAITING_MAX: usize = 512;
 const WAITING_BYTES_MAX: usize = 1 << 20;
@@ -189,7 +191,11 @@ impl Engine {
 
     pub fn read_udp(&mut self, buffer: &mut [u8]) {
         for (remote, local, datagrams) in self.links.udp.receive(buffer) {
-            self.receive_all(Origin { link: Link::Udp(remote), remote: remote.ip(), local }, datagrams);
+            let link = Link::Udp(remote);
+            self.receive_all(
+                Origin { link, remote: remote.ip(), local, is_stranger: self.is_stranger(link) },
+                datagrams,
+            );
         }
     }
 
@@ -203,12 +209,16 @@ impl Engine {
 
     pub fn serve_tcp(&mut self, connection: u64, buffer: &mut [u8]) {
         self.links.tcp.write(connection);
-        match self.links.tcp.read(connection, &mut buffer[..ROUND_BYTES]) {
-            Ok((remote, datagrams)) => {
-                self.receive_all(Origin { link: Link::Tcp(connection), remote, local: None }, datagrams);
-            }
+        let link = Link::Tcp(connection);
+        let is_stranger = self.is_stranger(link);
+        match self.links.tcp.read(connection, &mut buffer[..if is_stranger { STRANGER_BYTES } else { ROUND_BYTES }]) {
+            Ok((remote, datagrams)) => self.receive_all(Origin { link, remote, local: None, is_stranger }, datagrams),
             Err(reason) => self.close(connection, reason),
         }
+    }
+
+    fn is_stranger(&self, link: Link) -> bool {
+        self.paths.owner(link).is_none()
     }
 
     fn close(&mut self, connection: u64, reason: Option<Reason>) {
@@ -229,7 +239,13 @@ impl Engine {
         self.act();
         let mut plain = [0; DATAGRAM_MAX];
         for datagram in datagrams {
-            self.receive(origin, datagram, &mut plain).unwrap_or_else(|reason| self.tally.dropped(reason, 1));
+            let Err(reason) = self.receive(origin, datagram, &mut plain) else { continue };
+            match (origin.link, reason) {
+                (Link::Tcp(connection), Reason::Malformed | Reason::Forged) if origin.is_stranger => {
+                    return self.close(connection, Some(reason));
+                }
+                _ => self.tally.dropped(reason, 1),
+            }
         }
     }
 
@@ -247,7 +263,8 @@ impl Engine {
             }
         };
         let hop = Hop { link: origin.link, relayed: source.is_some() };
-        let (peer, packet, reply) = match self.sessions.open(message, (origin.remote, source), self.now, plain)? {
+        let sender = Sender { remote: origin.remote, is_stranger: origin.is_stranger, source };
+        let (peer, packet, reply) = match self.sessions.open(message, sender, self.now, plain)? {
             Opened::Packet(peer, probe) if is_probe(probe) => (peer, Packet::Probe(probe), None),
             Opened::Packet(peer, packet) => {
                 let (_, sender) = self.members.get(&peer).ok_or(Reason::Unknown)?;

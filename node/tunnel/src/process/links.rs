@@ -21,6 +21,8 @@ pub(super) struct Origin {
     pub remote: IpAddr,
     /// The address to which it was sent over UDP.
     pub local: Option<IpAddr>,
+    /// Whether no member has authenticated itself on the link.
+    pub is_stranger: bool,
 }
 
 pub(super) struct Links {

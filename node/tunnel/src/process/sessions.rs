@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use boringtun::noise::errors::WireGuardError;
@@ -26,13 +26,25 @@ pub(super) const OVERHEAD: usize = 32;
 const HANDSHAKE_MAX: usize = 148;
 /// Beyond this many initiations in a second, a sender must prove its address with a cookie.
 const COOKIES_ABOVE: u64 = 100;
-/// The most initiations in a second for which keys are computed.
+/// The most initiations in a second for which keys are computed. Strangers get half, because a removed member knows the key.
 const INITIATIONS_MAX: u32 = 1_000;
+/// The share of one address of a stranger, or of one IPv6 network, while cookies prove it.
+const INITIATIONS_PER_ADDRESS_MAX: u32 = 50;
 /// An initiation arrives on several paths. Within this time, its copies are no replays.
 const COPIES_WITHIN: Micros = 2 * SECOND;
 const RECENT_MAX: usize = 256;
 /// The receiver's index in a message names the session with its upper 24 bits.
 const INDEX_SHIFT: u32 = 8;
+
+/// What is known about a message's sender before it is authenticated.
+#[derive(Clone, Copy)]
+pub(super) struct Sender {
+    pub remote: IpAddr,
+    /// Whether no member has authenticated itself on the link.
+    pub is_stranger: bool,
+    /// The machine that the relay header names.
+    pub source: Option<Id>,
+}
 
 /// The content of a message.
 pub(super) enum Opened<'a> {
@@ -80,6 +92,7 @@ pub(super) struct Sessions {
     limiter: RateLimiter,
     unlimited: Arc<RateLimiter>,
     initiations: u32,
+    by_address: BTreeMap<IpAddr, u32>,
     /// The `mac1` fields of the initiations that were accepted lately.
     recent: VecDeque<([u8; 16], Micros)>,
     keys: BTreeMap<Id, Key>,
@@ -95,9 +108,21 @@ impl Sessions {
         let public = PublicKey::from(&secret);
         let (limiter, unlimited) =
             (RateLimiter::new(&public, COOKIES_ABOVE), RateLimiter::new(&public, u64::MAX).into());
-        let (initiations, recent, keys, indexes, sessions) = Default::default();
+        let (initiations, by_address, recent, keys, indexes, sessions) = Default::default();
         let last_index = u32::from_ne_bytes(random()?);
-        Ok(Self { secret, public, limiter, unlimited, initiations, recent, keys, indexes, sessions, last_index })
+        Ok(Self {
+            secret,
+            public,
+            limiter,
+            unlimited,
+            initiations,
+            by_address,
+            recent,
+            keys,
+            indexes,
+            sessions,
+            last_index,
+        })
     }
 
     pub fn secret(&self) -> [u8; 32] {
@@ -150,6 +175,7 @@ impl Sessions {
     /// Runs WireGuard's timers, which expire old session keys, and passes their messages to `send`.
     pub fn each_second(&mut self, mut send: impl FnMut(Id, &[u8])) {
         self.initiations = 0;
+        self.by_address.clear();
         self.limiter.reset_count();
         for session in self.sessions.values_mut().filter(|session| session.is_established()) {
             if let TunnResult::WriteToNetwork(message) = session.tunn.update_timers(&mut [0; HANDSHAKE_MAX]) {
@@ -158,18 +184,17 @@ impl Sessions {
         }
     }
 
-    /// Authenticates a message that has come from `remote`, and in the name of `source` if it is relayed. `buffer` is no
-    /// shorter than the message.
+    /// Authenticates a message. `buffer` is no shorter than the message.
     pub fn open<'a>(
         &mut self,
         message: &[u8],
-        (remote, source): (IpAddr, Option<Id>),
+        sender @ Sender { remote, source, .. }: Sender,
         now: Micros,
         buffer: &'a mut [u8],
     ) -> Result<Opened<'a>, Reason> {
         let parsed = Tunn::parse_incoming_packet(message).map_err(reason)?;
         let index = match &parsed {
-            Packet::HandshakeInit(_) => return self.respond(message, (remote, source), now, buffer),
+            Packet::HandshakeInit(_) => return self.respond(message, sender, now, buffer),
             Packet::HandshakeResponse(response) => response.receiver_idx,
             Packet::PacketCookieReply(cookie) => cookie.receiver_idx,
             Packet::PacketData(data) => data.receiver_idx,
@@ -188,10 +213,30 @@ impl Sessions {
         }
     }
 
+    /// Counts an initiation, unless it exceeds a limit.
+    fn admits(&mut self, sender: Sender) -> bool {
+        if self.initiations >= if sender.is_stranger { INITIATIONS_MAX / 2 } else { INITIATIONS_MAX } {
+            return false;
+        }
+        if sender.is_stranger && u64::from(self.initiations) >= COOKIES_ABOVE {
+            let address = match sender.remote {
+                IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+                address => address,
+            };
+            let count = self.by_address.entry(address).or_default();
+            if *count >= INITIATIONS_PER_ADDRESS_MAX {
+                return false;
+            }
+            *count += 1;
+        }
+        self.initiations += 1;
+        true
+    }
+
     fn respond<'a>(
         &mut self,
         message: &[u8],
-        (remote, source): (IpAddr, Option<Id>),
+        sender @ Sender { remote, source, .. }: Sender,
         now: Micros,
         buffer: &'a mut [u8],
     ) -> Result<Opened<'a>, Reason> {
@@ -203,7 +248,7 @@ impl Sessions {
             return Ok(Opened::Nothing);
         }
         let initiation = match self.limiter.verify_packet(Some(remote), message, buffer) {
-            Ok(Packet::HandshakeInit(initiation)) if self.initiations < INITIATIONS_MAX => initiation,
+            Ok(Packet::HandshakeInit(initiation)) if self.admits(sender) => initiation,
             Err(TunnResult::WriteToNetwork(cookie)) => {
                 let length = cookie.len();
                 return Ok(Opened::Refused(&buffer[..length]));
@@ -211,7 +256,6 @@ impl Sessions {
             Err(TunnResult::Err(error)) => return Err(reason(error)),
             _ => return Err(Reason::RateLimited),
         };
-        self.initiations += 1;
         let key = parse_handshake_anon(&self.secret, &self.public, &initiation).map_err(reason)?.peer_static_public;
         let is_sender = |(peer, known): &(&Id, &Key)| **known == key && source.is_none_or(|source| source == **peer);
         let peer = *self.keys.iter().find(is_sender).ok_or(Reason::Unknown)?.0;
@@ -259,7 +303,7 @@ fn random<const N: usize>() -> io::Result<[u8; N]> {
 mod tests {
     use super::*;
 
-    const FROM: (IpAddr, Option<Id>) = (IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), None);
+    const FROM: Sender = Sender { remote: IpAddr::V6(Ipv6Addr::LOCALHOST), is_stranger: true, source: None };
     const PACKET: [u8; 20] = [0x45, 0, 0, 20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
     /// The machines 1 and 2.
@@ -306,7 +350,10 @@ mod tests {
         let mut changed = message;
         changed[20] ^= 1;
         assert_eq!(open(&mut two, &changed, 0), Err(Reason::Forged));
-        assert!(matches!(two.open(&message, (FROM.0, Some(3)), 0, &mut [0; 200]), Err(Reason::Forged)));
+        assert!(matches!(
+            two.open(&message, Sender { source: Some(3), ..FROM }, 0, &mut [0; 200]),
+            Err(Reason::Forged)
+        ));
         assert_eq!(open(&mut two, &message[..31], 0), Err(Reason::Malformed));
         assert_eq!(open(&mut two, &message, 0), Ok(("packet", PACKET.into())));
         assert_eq!(open(&mut two, &message, 0), Err(Reason::Replayed));
@@ -322,7 +369,7 @@ mod tests {
         let (mut one, mut two) = pair();
         let first = initiation(&mut one);
         for _ in 0..COOKIES_ABOVE {
-            assert!(two.limiter.verify_packet(Some(FROM.0), &first, &mut [0; 200]).is_ok());
+            assert!(two.limiter.verify_packet(Some(FROM.remote), &first, &mut [0; 200]).is_ok());
         }
         let (kind, cookie) = open(&mut two, &first, 0).unwrap();
         assert_eq!((kind, two.sessions.len()), ("refused", 0));
@@ -330,5 +377,17 @@ mod tests {
         assert_eq!(open(&mut two, &initiation(&mut one), 0).unwrap().0, "initiation");
         two.initiations = INITIATIONS_MAX;
         assert_eq!(open(&mut two, &initiation(&mut one), 0), Err(Reason::RateLimited));
+    }
+
+    #[test]
+    fn strangers_cannot_use_up_the_handshakes_of_others() {
+        let (mut sessions, _) = pair();
+        let mut admitted = |is_stranger, address: fn(u128) -> u128| {
+            let sender = |number| Sender { remote: Ipv6Addr::from_bits(address(number)).into(), is_stranger, ..FROM };
+            (0..2_000).filter(|number| sessions.admits(sender(*number))).count()
+        };
+        assert_eq!(admitted(true, |host| host), 150);
+        assert_eq!(admitted(true, |network| network << 64), 350);
+        assert_eq!(admitted(false, |_| 1), 500);
     }
 }

@@ -147,7 +147,11 @@ fn bad_packets_are_counted_and_a_removed_member_loses_access() {
         stream.write_all(bytes).and(stream.set_read_timeout(Some(PATIENCE))).unwrap();
         stream
     };
-    assert_eq!(dial(&[&PREAMBLE[..], &[0xff; 2]].concat()).read(&mut [0]).unwrap(), 0, "it is closed");
+    for lengths in [[0xff; 20], [0; 20]] {
+        assert_eq!(dial(&[&PREAMBLE[..], &lengths].concat()).read(&mut [0]).unwrap(), 0, "it is closed");
+    }
+    two.until_dropped("malformed", expected["malformed"] + 2);
+    assert_eq!(two.counters().dropped["malformed"], expected["malformed"] + 2, "each ends at its first fault");
     let mut strangers: Vec<TcpStream> = (0..100).map(|_| dial(&PREAMBLE)).collect();
     assert!(strangers[0].read(&mut [0]).is_ok_and(|count| count == 0) || strangers[0].write(&[0]).is_err());
     two.until_dropped("rate_limited", 1);
