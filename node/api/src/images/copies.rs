@@ -31,7 +31,7 @@ pub async fn await_copies(api: &Shared, mut row: ImageRow) -> Result<ImageRow, P
             let is_done = own.wanted_on.is_empty() && builds.iter().all(|build| build.misnamed_on.is_empty());
             let mut machines: Vec<String> = own.holders.iter().map(|peer| view.name_of(peer)).collect();
             machines.sort();
-            Some((machines, is_done, own.wanted_on.iter().copied().collect::<Vec<PeerId>>()))
+            Some((machines, is_done, own.wanted_on.to_vec()))
         });
         // The image may have been removed already.
         let Some((machines, is_done, wanted_on)) = state.await? else { return Ok(row) };
