@@ -57,6 +57,12 @@ impl Network {
         self.0.tunnel.get().map(|attached| &attached.tunnel)
     }
 
+    /// Waits until no packet for a task address can follow the default route. Cancel-safe.
+    #[doc(hidden)]
+    pub async fn fenced(&self) {
+        let _ = self.0.is_fenced.subscribe().wait_for(|is_fenced| *is_fenced).await;
+    }
+
     /// Returns the findings that the routes follow. The caller stores them, and adds the pairs that have switched.
     #[doc(hidden)]
     pub fn findings(&self) -> &watch::Sender<Findings> {

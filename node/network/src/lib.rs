@@ -151,6 +151,8 @@ struct Inner {
     overflow: Mutex<overflow::Overflow>,
     tunnel: OnceLock<encryption::Attached>,
     findings: watch::Sender<Findings>,
+    /// Whether the task addresses have their `unreachable` routes.
+    is_fenced: watch::Sender<bool>,
     round_trip: ping::RoundTrip,
     hops: report::Hops,
     /// The current warnings, for status output.
@@ -254,6 +256,7 @@ impl Network {
             overflow: Mutex::default(),
             tunnel: OnceLock::new(),
             findings: watch::Sender::default(),
+            is_fenced: watch::Sender::new(false),
             hops: report::Hops::new(round_trip.clone()),
             round_trip,
             seen: Mutex::default(),

@@ -98,14 +98,16 @@ impl Routes {
         }
         let needs_tap =
             others.iter().any(|machine| pairs.get(&machine.peer).is_some_and(|pair| pair.mode.uses_tunnel()));
+        // A packet may arrive as soon as the device is up, and its reply must not follow the default route.
+        let needs_fence = wanted.has_strangers || pairs.values().any(|pair| pair.mode != PairMode::Plain);
+        let fenced = if needs_fence { self.fence(range.tasks().collect()).await } else { Ok(()) };
         let tap = self.network.set_up_tap(*subnet, &addresses, needs_tap).await;
         self.tap = tap.as_ref().ok().copied().flatten();
         let mut reached =
             tap.map(drop).map_err(|error| io::Error::other(format!("cannot set up the tunnel's device: {error}")));
         // The device outlasts the last encrypted machine, to which connections may still send.
-        let is_fenced =
-            self.tap.is_some() || wanted.has_strangers || pairs.values().any(|pair| pair.mode != PairMode::Plain);
-        reached = reached.and(self.fence(range.tasks().filter(|_| is_fenced).collect()).await);
+        let blocks = range.tasks().filter(|_| self.tap.is_some()).collect();
+        reached = reached.and(if needs_fence { fenced } else { self.fence(blocks).await });
 
         let before: BTreeMap<Subnet, Route> = self.of_tasks().map(|route| (Subnet::of(route.to), *route)).collect();
         let (mut routes, mut near, mut ways) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
@@ -193,6 +195,7 @@ impl Routes {
             if !blocks.is_empty() || !self.network.shares_host().await? {
                 self.network.0.netlink.set_unreachable(&blocks).await?;
             }
+            self.network.0.is_fenced.send_replace(!blocks.is_empty());
             self.fenced = Some(blocks);
         }
         Ok(())

@@ -21,7 +21,7 @@ use rialto_protocol::view::View;
 use rialto_storage::state_file;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::task_network::Pace;
@@ -32,6 +32,8 @@ const FINDINGS_FILE: &str = "paths.cbor";
 const CONTACT_POLL: Duration = Duration::from_millis(100);
 /// The interval between the probes of the pairs that have yet to switch, and between attempts to store the findings.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// How long the tunnel waits for the routes. A machine without a subnet gets none, but can still relay.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most pairs that are probed at once.
 const PROBED_MAX: usize = 128;
 
@@ -98,6 +100,10 @@ impl TunnelService {
                 members.iter().filter(|pair| pair.mode.uses_tunnel() || stays(pair)).map(|pair| pair.peer).collect();
             if let Some(table) = &mut table {
                 table.peers = members.iter().filter_map(|pair| peer(pair, encrypted.contains(&pair.peer))).collect();
+            }
+            if table.is_some() && !is_wanted {
+                // The replies to the tunnel's first packets must not leave in plain text.
+                let _ = timeout(FENCE_TIMEOUT, self.network.fenced()).await;
             }
             is_wanted = table.is_some();
             tunnel.set_table(table);
