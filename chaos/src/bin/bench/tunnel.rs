@@ -30,12 +30,15 @@ const WIREGUARD: &str = "mount -t tmpfs none /run; ln -s PROGRAM /run/wireguard-
 /run/wireguard-go --foreground wg0 & until test -S /run/wireguard/wg0.sock; do sleep 0.05; done
 wg set wg0 listen-port 51820 private-key FOLDER/wg-HOST peer $(wg pubkey <FOLDER/wg-OTHER) allowed-ips 10.90.0.0/24 ENDPOINT
 ip addr add 10.90.0.HOST/24 dev wg0; ip link set wg0 mtu 1280 up";
+/// The firewall admits only [`SERVERS`], or Rialto would take Nebula for a direct path between the homes.
 const NEBULA: &str = "pki: {ca: FOLDER/ca.crt, cert: FOLDER/HOST.crt, key: FOLDER/HOST.key}
 static_host_map: {10.91.0.1: ['PUBLIC:4242']}
 listen: {host: 0.0.0.0, port: 4242}
 punchy: {punch: true, respond: true}
 tun: {dev: nebula, mtu: 1280}
-firewall: {outbound: [{port: any, proto: any, host: any}], inbound: [{port: any, proto: any, host: any}]}
+firewall:
+  outbound: [{port: 5201, proto: tcp, host: any}, {port: 7, proto: udp, host: any}]
+  inbound: [{port: 5201, proto: tcp, host: any}, {port: 7, proto: udp, host: any}]
 ";
 const NEBULA_RELAY: &str = "lighthouse: {am_lighthouse: true}\nrelay: {am_relay: true}";
 /// Without the list, Nebula would find a path through the other tunnels.
