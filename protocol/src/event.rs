@@ -67,6 +67,8 @@ pub enum Input {
     SoleVoter(Option<PeerId>),
     /// A fact about where this machine is in the network.
     Place(Box<crate::model::place::PlaceFact>),
+    /// The use of this machine's tasks. The driver measures it only while the machine has tasks.
+    Sample(Box<crate::model::sample::MachineSample>),
     /// Injects a bug for the simulator.
     #[doc(hidden)]
     Inject(CopyBug),

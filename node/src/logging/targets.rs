@@ -4,7 +4,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 /// Each module and its released target. A module comes before the crate that contains it.
-const TARGETS: [(&str, &str); 24] = [
+const TARGETS: [(&str, &str); 25] = [
     ("rialto_node_api::backup", "rialto_node::backup"),
     ("rialto_node_api::certificates", "rialto_node::certificates"),
     ("rialto_node_api", "rialto_node::api"),
@@ -25,6 +25,7 @@ const TARGETS: [(&str, &str); 24] = [
     ("rialto_node_network", "rialto_node::executor::network"),
     ("rialto_node_acme", "rialto_node::acme"),
     ("rialto_node_floating", "rialto_node::floating"),
+    ("rialto_node_pools", "rialto_node::pools"),
     ("rialto_node_proxy", "rialto_node::proxy"),
     ("rialto_node_tunnel", "rialto_node::tunnel"),
     ("rialto_node_task::transfer", "rialto_node::executor::transfer"),

@@ -292,6 +292,7 @@ impl Brain {
                 self.cluster.places.learn(&self.env, *fact);
                 Event::Woke
             }
+            Input::Sample(_sample) => Event::Woke,
             Input::DiskFree(bytes) => {
                 self.agent.free_space_measured(&mut self.env, bytes);
                 Event::Woke

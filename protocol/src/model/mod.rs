@@ -20,6 +20,7 @@
 //! - Routes through the proxy: [`route`], and the syntax of their parts in `route_names`.
 //! - Addresses that move between machines: [`floating`].
 //! - The network segments of a machine, and which pairs encrypt: [`place`].
+//! - The measured use of tasks: [`sample`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -75,6 +76,7 @@ pub mod resources;
 pub mod rollout;
 pub mod route;
 pub(crate) mod route_names;
+pub mod sample;
 mod scaling;
 pub mod schedule;
 pub mod secret;

@@ -108,6 +108,8 @@ pub struct TaskOptions {
     /// Marks the task in which a peer runs restic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupTask>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub tier: Tier,
     /// Makes the first health checks follow each other closely, because requests wait for the task. Its machine sets this
     /// for a service that can sleep, so it is not part of a revision.
     #[serde(skip_serializing_if = "is_default")]
@@ -117,6 +119,18 @@ pub struct TaskOptions {
     #[cfg(test)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) example: bool,
+}
+
+/// The kind of capacity in which a task runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Tier {
+    /// Capacity that is reserved for the task.
+    #[default]
+    Ordinary,
+    /// CPU and memory that ordinary tasks do not use. The machine evicts the task when they need it.
+    Spare,
 }
 
 /// The maximum length of a cache's key, in bytes.

@@ -17,6 +17,10 @@ use serde::{Deserialize, Serialize};
 pub const CPU_MILLIS: &str = "cpu_millis";
 /// Bytes of memory.
 pub const MEMORY_BYTES: &str = "memory_bytes";
+/// What a spare task has instead of [`CPU_MILLIS`].
+pub const SPARE_CPU_MILLIS: &str = "spare_cpu_millis";
+/// What a spare task has instead of [`MEMORY_BYTES`].
+pub const SPARE_MEMORY_BYTES: &str = "spare_memory_bytes";
 /// Bytes of disk space for tasks. A task's reservation is accounted but not enforced.
 pub const DISK_BYTES: &str = "disk_bytes";
 /// The prefix of host port dimensions. Every machine implicitly has one unit of each port.

@@ -1,0 +1,1 @@
+//! Runs the providers of machine pools.
