@@ -7,7 +7,7 @@ use crate::lease::Need;
 use crate::ledger::record::{Draft, Stored};
 use crate::model::copies::CopyOrder;
 use crate::model::volume_move::Transfer;
-use crate::model::{ClockReport, TaskSpec, Volume};
+use crate::model::{ClockReport, Resources, TaskSpec, Volume};
 use crate::permits::PermitRequest;
 use crate::rights::RightsRequest;
 use crate::wire::{Message, PeerMessage};
@@ -24,6 +24,9 @@ pub enum Output {
     Reply { request: u64, reply: Result<ClientReply, RequestError> },
     /// Report [`crate::Input::RequestsEnded`] once no proxy is connected to these ports of a stopping task.
     AwaitRequests { claim: ClaimId, ports: Vec<u16> },
+    /// Gives a task that was started another [`TaskSpec::reserved_cpu_millis`] and other [`TaskSpec::limits`]. It may be
+    /// repeated, and is ignored for a task that has ended. A memory limit never falls below what the task uses.
+    Resize { claim: ClaimId, cpu_millis: u64, limits: Resources },
     /// Replaces the order for one of this machine's copies of a block volume. The copy reports [`crate::Input::Copy`].
     Copy { volume: VolumeId, order: Box<CopyOrder> },
     /// Find out whether a member completes a handshake at exactly this address, then report

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::health::HealthTest;
-use rialto_protocol::model::{Health, TaskSpec};
+use rialto_protocol::model::{Health, Resources, TaskSpec};
 
 use super::rng::SimRng;
 
@@ -125,6 +125,14 @@ impl VirtualExecutor {
         self.live.insert(claim, Container { phase: Phase::Starting, ..Container::running(spec, wall) });
         let after = self.dice.between(5_000, 50_000);
         Todo { report: Some(TaskReport::Starting), later: vec![(after, ContainerStep::Run)], made: true }
+    }
+
+    /// Changes the CPU reservation and the limits of a live container.
+    pub(crate) fn resize(&mut self, claim: ClaimId, cpu_millis: u64, limits: Resources) {
+        if let Some(container) = self.live.get_mut(&claim) {
+            let spec = Arc::make_mut(&mut container.spec);
+            (spec.reserved_cpu_millis, spec.limits) = (cpu_millis, limits);
+        }
     }
 
     /// Records that a task failed to start.

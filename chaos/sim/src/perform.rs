@@ -41,6 +41,11 @@ impl World {
                 self.schedule(at_us, SimEvent::RequestsEnded { machine, process, claim });
                 continue;
             }
+            if let Output::Resize { claim, cpu_millis, limits } = output {
+                self.trace.mix_bytes(&cpu_millis.to_le_bytes());
+                self.machines[machine].executor.resize(claim, cpu_millis, limits);
+                continue;
+            }
             let effect = output.into_effect().expect("the simulator performs every output");
             self.trace.mix_effect(&effect);
             if self.trace.print {

@@ -38,6 +38,9 @@ impl Driver {
                         Output::Copy { volume, order } => self.ports.network.order_copy(volume, *order),
                         Output::Peer { to, message } => self.ports.network.send_newer(to, message),
                         Output::AwaitRequests { claim, ports } => self.await_requests(claim, ports),
+                        Output::Resize { claim, cpu_millis, limits } => {
+                            self.ports.tasks.resize(claim, cpu_millis, limits)
+                        }
                         Output::Prove { id, peer, address, is_older } => self.prove(id, peer, address, is_older),
                         // The output may hold a secret, so the log does not show it.
                         _ => tracing::error!("the driver has no port for an output of the brain"),

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use rialto_protocol::base::ids::{ClaimId, MoveId, PeerId, VolumeId};
 use rialto_protocol::lease::Need;
 use rialto_protocol::ledger::record::Frame;
-use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::copies::CopyOrder;
 use rialto_protocol::model::place::Proof;
 use rialto_protocol::model::volume_move::Transfer;
+use rialto_protocol::model::{Resources, TaskSpec};
 use rialto_protocol::permits::PermitRequest;
 use rialto_protocol::rights::RightsRequest;
 use rialto_protocol::wire::{Message, PeerMessage};
@@ -56,6 +56,9 @@ pub trait Tasks: Send + Sync {
 
     /// Cancels a preparation, or releases its image.
     fn discard(&self, _job: ClaimId) {}
+
+    /// Changes the CPU reservation and the limits of a task without restarting it.
+    fn resize(&self, _claim: ClaimId, _cpu_millis: u64, _limits: Resources) {}
 
     /// Returns a channel that resolves once no proxy is connected to these ports of a task, or `None` if none can be.
     fn await_requests(&self, _claim: ClaimId, _ports: Vec<u16>) -> Option<oneshot::Receiver<()>> {
