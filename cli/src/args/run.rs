@@ -8,6 +8,7 @@ use rialto_protocol::compose;
 use rialto_protocol::model::access::Role;
 use rialto_protocol::model::constraint::Constraint;
 use rialto_protocol::model::gpus::GpuSelection;
+use rialto_protocol::model::options::Tier;
 use rialto_protocol::model::resources::GPUS_MAX;
 use rialto_protocol::model::{NetworkMode, PortSpec};
 
@@ -71,6 +72,12 @@ pub struct Run {
     /// Without retries, a lost machine gives exit code 125.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub retries: u32,
+    /// With `spare`, run in CPU and memory that other tasks do not use [default: ordinary].
+    ///
+    /// The machine evicts a spare task when other tasks need its capacity, and the task starts again from the
+    /// beginning. It therefore needs `--retries`, although an eviction uses none of them.
+    #[arg(long, value_name = "ordinary|spare")]
+    pub tier: Option<Tier>,
     /// Give the task the API at `RIALTO_SOCKET` with this role: `viewer`, `deployer` or `admin`.
     #[arg(long, value_name = "ROLE")]
     pub api_role: Option<Role>,
@@ -105,6 +112,11 @@ pub(super) fn without_service(grammar: Command) -> Command {
         run.mut_arg("service", |flag| flag.long("service ").hide(true))
             .mut_arg("no_tty", |flag| flag.short(None::<char>).long("no-tty ").hide(true))
     })
+}
+
+/// Like [`without_service`], and also leaves a `--tier` after the image to the command. Released versions lack that flag.
+pub(super) fn as_released(grammar: Command) -> Command {
+    without_service(grammar).mut_subcommand("run", |run| run.mut_arg("tier", |flag| flag.long("tier ").hide(true)))
 }
 
 // The options that configure the container. A doc comment here would replace the description of the command.

@@ -19,6 +19,12 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         };
         service.priority = reader.value(&entry.value, &join(path, "priority"), read).unwrap_or(0);
     }
+    if let Some(entry) = level.remove("tier") {
+        let read = |text: &str| text.parse().map_err(|why| format!("invalid tier '{}'; {why}", shown(text)));
+        let mut options = service.container.options().clone();
+        options.tier = reader.value(&entry.value, &join(path, "tier"), read).unwrap_or_default();
+        service.container.set_options(options);
+    }
     if let Some(entry) = level.remove("gang") {
         service.gang = reader.value(&entry.value, &join(path, "gang"), container::switch).unwrap_or(false);
     }

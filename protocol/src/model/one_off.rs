@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::attachment::Membership;
 use super::names::{is_app_name, is_host_name_template, is_service_name};
+use super::options::Tier;
 use super::shipped::WritableCopy;
 use super::template::{self, MACHINE, Placeholder};
 use super::volume::{Content, Mounts, Named};
@@ -131,6 +132,8 @@ impl Container {
         self.mounts.shipped.iter_mut().for_each(|shipped| shipped.app = Some(base.app.clone()));
         let mut options = self.options().clone();
         options.base_service = Some(base);
+        // An eviction would run the command twice, so the user must ask for spare capacity.
+        options.tier = Tier::Ordinary;
         self.set_options(options);
     }
 

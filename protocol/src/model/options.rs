@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -131,6 +132,18 @@ pub enum Tier {
     Ordinary,
     /// CPU and memory that ordinary tasks do not use. The machine evicts the task when they need it.
     Spare,
+}
+
+impl FromStr for Tier {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "ordinary" => Ok(Self::Ordinary),
+            "spare" => Ok(Self::Spare),
+            _ => Err("expected ordinary or spare"),
+        }
+    }
 }
 
 /// The maximum length of a cache's key, in bytes.

@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use rialto_protocol::compose::{self, FILE_BYTES_MAX, NoInputs, Options, Source};
+use rialto_protocol::model::options::Tier;
 use rialto_protocol::model::resources::{CPU_MILLIS, GPU_SHARE, GPUS, MEMORY_BYTES};
 use rialto_protocol::model::{AppSpec, Container, NetworkMode, OnLost, Restart, ServiceSpec};
 use serde_json::json;
@@ -38,6 +39,15 @@ pub fn spec(run: Run, base: Option<ServiceSpec>) -> Result<AppSpec, Failure> {
     container.user = options.user.or(container.user.take());
     (container.tty, container.stdin_open) = (options.tty, options.interactive);
     container.stdin_once = options.interactive && !run.detach;
+    if let Some(tier) = run.tier {
+        let mut task = container.options().clone();
+        task.tier = tier;
+        container.set_options(task);
+    }
+    if run.tier == Some(Tier::Spare) && run.retries == 0 {
+        let hint = "add --retries 1 if the command is safe to run twice";
+        return Err(Failure::usage("a spare task starts again after an eviction, so it needs --retries").hint(hint));
+    }
     if let Some(gpus) = options.gpus {
         service.reservations.0.retain(|name, _| name != GPUS && name != GPU_SHARE);
         container.gpus = None;
@@ -175,6 +185,17 @@ volumes: {data: {}, logs: {}}
         assert_eq!(service("--entrypoint= web").unwrap().container.entrypoint, Some(Vec::new()));
         assert!(service("web").unwrap().container.is_usual());
         assert!(service("-v data:relative web").unwrap_err().message.starts_with("--volume: "));
+    }
+
+    #[test]
+    fn a_spare_run_needs_retries() {
+        let spare = service("--tier spare --retries 1 web").unwrap();
+        assert_eq!(spare.container.options().tier, Tier::Spare);
+        assert!(service("--tier spare web").unwrap_err().message.contains("--retries"));
+        let app = AppSpec { services: [("web".into(), spare)].into(), single_run: false };
+        let one_off = based_on(app.one_off("shop", "web", "1", false), "--service shop.web").unwrap();
+        assert_eq!(one_off.container.options().tier, Tier::Ordinary);
+        assert_eq!(service("web --tier spare").unwrap().command, ["--tier", "spare"]);
     }
 
     #[test]

@@ -303,6 +303,11 @@ pub const EXTENSION: Level = Level {
             "higher priorities are placed first; a task may preempt tasks that are at least 10 lower",
         ),
         supported(
+            "tier",
+            OneOf(&["ordinary", "spare"]),
+            "`spare`: run in CPU and memory that other tasks do not use, and be evicted when they need it",
+        ),
+        supported(
             "api",
             OneOf(&["viewer", "deployer", "admin"]),
             "the task's role for the API at `RIALTO_SOCKET`, within its namespace",

@@ -86,7 +86,7 @@ services:
     image: host
     command: "true"
     network_mode: none
-    x-rialto: { count: 4, parallelism: 2, retries: 3, deadline: 10m }
+    x-rialto: { count: 4, parallelism: 2, retries: 3, deadline: 10m, tier: spare }
   report:
     image: host
     network_mode: host

@@ -56,6 +56,7 @@ const KEYS: &[(&str, &str)] = &[
     ("deploy.resources.reservations.memory", "reservations.memory_bytes"),
     ("x-rialto.disk", "reservations.disk_bytes"),
     ("x-rialto.priority", "priority"),
+    ("x-rialto.tier", "container.network.task.tier"),
     ("x-rialto.gang", "gang"),
     ("x-rialto.ordered", "ordered"),
     ("x-rialto.singleton", "singleton"),

@@ -116,6 +116,7 @@ fn placement(all: &mut Settings, service: &ServiceSpec) {
     all.optional("platform", placement.architecture.as_ref().map(|architecture| format!("linux/{architecture}")));
     all.list("x-rialto.apart_from", &placement.apart_from);
     all.unless_default("x-rialto.priority", &service.priority);
+    all.unless_default("x-rialto.tier", &service.container.options().tier);
     all.unless_default("x-rialto.gang", &service.gang);
     all.unless_default("x-rialto.ordered", &service.ordered);
     all.unless_default("x-rialto.routing", &service.options().routing);
