@@ -69,6 +69,9 @@ pub enum Input {
     Place(Box<crate::model::place::PlaceFact>),
     /// The use of this machine's tasks. The driver measures it only while the machine has tasks.
     Sample(Box<crate::model::sample::MachineSample>),
+    /// The kernel has killed this spare task because the machine was short of memory, not at the task's own limit. This
+    /// precedes the [`Event::Task`] that reports the exit.
+    KilledForShortage(ClaimId),
     /// Injects a bug for the simulator.
     #[doc(hidden)]
     Inject(CopyBug),

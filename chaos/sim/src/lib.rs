@@ -21,7 +21,7 @@
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `transactions` |
-//! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`executor`], [`preparation`], [`network`], `sites`, [`places`], [`signing`], [`rng`] |
+//! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`usage`], [`executor`], [`preparation`], [`network`], `sites`, [`places`], [`signing`], [`rng`] |
 //! | Inputs | [`workload`], `tenants`, `ranges`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
 //! | Output | [`trace`], `trace_format` |
@@ -79,6 +79,7 @@ mod tokens;
 pub mod trace;
 mod trace_format;
 mod transactions;
+pub mod usage;
 mod volume_data;
 pub mod volume_moves;
 pub mod workload;

@@ -49,6 +49,8 @@ pub(super) enum SimEvent {
     Transfer { machine: usize, process: u64, id: MoveId, transfer: Transfer, versions: Vec<Option<u64>> },
     /// The copies of block volumes take a step.
     Copies,
+    /// The usage of tasks takes a step.
+    Usage,
     /// A brain's deadline is reached.
     Wake { machine: usize, process: u64, due_ms: u64 },
     /// A message arrives.
@@ -140,6 +142,7 @@ pub struct World {
     pub locks: LockGroup,
     pub(super) volume_data: VolumeData,
     pub(super) blocks: BlockVolumes,
+    pub(super) usage: crate::usage::UsageModel,
     pub answers: VecDeque<Response>,
     /// The durable records of each change, by change ID. Several peers may have received and written the same change.
     pub(super) changes: HashMap<String, Vec<Arc<Stored>>>,
@@ -176,6 +179,7 @@ impl World {
             locks: LockGroup::default(),
             volume_data: VolumeData::default(),
             blocks: BlockVolumes::default(),
+            usage: Default::default(),
             machines,
             at,
             clones: Clones::default(),
@@ -252,6 +256,7 @@ impl World {
             SimEvent::Transfer { machine, process, id, transfer, versions } => {
                 self.end_transfer((machine, process), id, transfer, &versions);
             }
+            SimEvent::Usage => self.step_usage(),
             SimEvent::Copies => self.step_copies(),
             SimEvent::Wake { machine, process, due_ms } => self.wake(machine, process, due_ms),
             SimEvent::Deliver { from, to, process, message } => self.deliver(from, to, process, message),
@@ -579,18 +584,6 @@ impl World {
         let process = target.process;
         let at_us = target.world_us(due);
         self.schedule(at_us, SimEvent::Wake { machine, process, due_ms: due });
-    }
-
-    fn measure(&mut self, machine: usize, process: u64) {
-        if self.machines[machine].process != process {
-            return;
-        }
-        let load_millis = 50 * self.machines[machine].executor.live.len() as u64;
-        let images = self.machines[machine].images.clone();
-        let disk_full = self.machines[machine].short;
-        self.feed(machine, Event::Measured { load_millis, images, disk_full });
-        let next = self.now_us + self.rng.between(4_500_000, 5_500_000);
-        self.schedule(next, SimEvent::Measure { machine, process });
     }
 }
 

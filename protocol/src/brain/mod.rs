@@ -292,7 +292,14 @@ impl Brain {
                 self.cluster.places.learn(&self.env, *fact);
                 Event::Woke
             }
-            Input::Sample(_sample) => Event::Woke,
+            Input::Sample(sample) => {
+                self.agent.sampled(&mut self.env, &sample);
+                Event::Woke
+            }
+            Input::KilledForShortage(claim) => {
+                self.agent.killed_for_shortage(&mut self.env, claim);
+                Event::Woke
+            }
             Input::DiskFree(bytes) => {
                 self.agent.free_space_measured(&mut self.env, bytes);
                 Event::Woke

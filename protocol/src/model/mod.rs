@@ -20,7 +20,7 @@
 //! - Routes through the proxy: [`route`], and the syntax of their parts in `route_names`.
 //! - Addresses that move between machines: [`floating`].
 //! - The network segments of a machine, and which pairs encrypt: [`place`].
-//! - The measured use of tasks: [`sample`].
+//! - The measured use of tasks: [`sample`]. Tasks that run in what others do not use: `spare`.
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -86,6 +86,7 @@ pub mod sidecar;
 pub mod singleton;
 pub(crate) mod sleep;
 pub mod snapshots;
+pub(crate) mod spare;
 pub mod task;
 pub(crate) mod template;
 pub mod tls;

@@ -59,6 +59,7 @@ mod roles;
 mod round_trips;
 mod route_list;
 mod routes;
+mod samples;
 mod schedules;
 mod shares;
 mod shipped;

@@ -27,6 +27,8 @@
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
 //! - `volumes`: reserves disk space for this machine's volumes, and finds the tasks that use them.
 //! - `traffic`: reports the requests that this machine's proxy serves.
+//! - `samples`: passes on the measured use of tasks.
+//! - `spare`: estimates the spare capacity, and evicts spare tasks.
 //! - `machine`: follows this machine's description and measurements.
 
 mod budget;
@@ -51,7 +53,9 @@ mod quota;
 mod repair;
 mod replicas;
 mod rights;
+mod samples;
 mod shared_network;
+mod spare;
 mod start_rate;
 mod stop;
 mod tasks;
@@ -158,7 +162,7 @@ impl Agent {
         self.bidder.restore(claim, None);
     }
 
-    pub(super) fn bidder(&self) -> &Bidder {
+    pub(crate) fn bidder(&self) -> &Bidder {
         &self.bidder
     }
 

@@ -1,0 +1,11 @@
+//! Passes each measurement of this machine to the parts of the agent that decide on it.
+
+use super::Agent;
+use crate::brain::env::Env;
+use crate::model::sample::MachineSample;
+
+impl Agent {
+    pub(in crate::brain) fn sampled(&mut self, env: &mut Env, sample: &MachineSample) {
+        self.estimate_spare(env, sample);
+    }
+}
