@@ -141,6 +141,11 @@ pub enum ClientRequest {
         address: std::net::Ipv4Addr,
         change: crate::model::floating::FloatingChange,
     },
+    /// Removes a machine that its pool deletes, whether it is up or down. The tokens that it signed stay valid. The reply
+    /// is [`crate::effect::Reply::Done`].
+    Retire {
+        peer: PeerId,
+    },
     /// Starts a scrub of all copies of a block volume. This machine must have one. The reply is
     /// [`crate::effect::Reply::Done`].
     ScrubVolume {

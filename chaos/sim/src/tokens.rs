@@ -1,9 +1,11 @@
 //! The token phase of a run: users create and revoke tokens while partitions and restarts come and go. At the end, a
-//! machine that has signed and revoked tokens is removed, in most runs as if its key had been stolen.
+//! machine that has signed and revoked tokens is removed, in most runs as if its key had been stolen. In some
+//! it is retired as a pool does it, and its tokens stay valid.
 
 use rialto_protocol::api::TokenBody;
-use rialto_protocol::base::ids::TokenId;
-use rialto_protocol::event::Request;
+use rialto_protocol::base::ids::{PeerId, TokenId};
+use rialto_protocol::effect::{Reply, RequestError};
+use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::model::access::Role;
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::token::Authority;
@@ -25,6 +27,8 @@ struct Phase<'a> {
     rng: SimRng,
     members: Vec<usize>,
     oracle: TokenOracle,
+    /// Whether a machine whose key was not stolen is retired.
+    retires: bool,
 }
 
 fn operator() -> Authority {
@@ -35,7 +39,21 @@ impl World {
     /// Runs the token phase on the machines `members` of a settled cluster. Any violation is added to
     /// [`World::promises`].
     pub fn exercise_tokens(&mut self, seed: u64, members: Vec<usize>) {
-        Phase { world: self, rng: SimRng::new(seed, "tokens"), members, oracle: TokenOracle::default() }.run();
+        let retires = self.plant.is_none() && self.earlier.is_empty() && SimRng::new(seed, "retirement").chance(0.6);
+        Phase { world: self, rng: SimRng::new(seed, "tokens"), members, oracle: TokenOracle::default(), retires }.run();
+    }
+
+    /// Lets the machine `at` retire `peer`, and runs until it responds. Returns `None` if it does not within ten seconds.
+    pub fn retire(&mut self, at: usize, peer: PeerId) -> Option<Result<Reply, RequestError>> {
+        const TICKET: u64 = u64::MAX - 7;
+        self.submit(at, TICKET, ClientRequest::Retire { peer });
+        for _ in 0..self.stretched(2_000) {
+            if let Some(found) = self.answers.iter().position(|answer| answer.ticket == TICKET) {
+                return self.answers.remove(found).map(|answer| answer.reply);
+            }
+            self.run_until(self.now_ms() + 5);
+        }
+        None
     }
 }
 
@@ -93,9 +111,19 @@ impl Phase<'_> {
         self.revoke(leaving, token);
         self.agree();
         let last = trusted.filter(|_| self.rng.chance(0.8));
-        if let Some(Ok(_)) = self.world.call(staying, Request::Depart { peer, force: true, last }) {
+        // An adoption covers only the records that have arrived.
+        let has_records = |world: &World| {
+            let view = settles::look(world, staying);
+            self.oracle.issued.iter().all(|one| view.is_some_and(|view| view.token(&one.grant.id).is_some()))
+        };
+        let retires = self.retires && last.is_none() && has_records(self.world);
+        let reply = match retires {
+            true => self.world.retire(staying, peer),
+            false => self.world.call(staying, Request::Depart { peer, force: true, last }),
+        };
+        if let Some(Ok(_)) = reply {
             self.members.retain(|at| *at != leaving);
-            self.oracle.removed = Some(leaving);
+            self.oracle.removed = (!retires).then_some(leaving);
             self.world.run_until(self.world.now_ms() + self.world.stretched(REMOVAL_MS));
             self.agree();
         }

@@ -138,6 +138,9 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
     if service.container.options().backup.is_some() && !service.is_backup_task() {
         return fault(".container.network.task.backup", "only a peer can define a backup task".into());
     }
+    if service.is_provider_task() {
+        return fault(".container.network.task.provider", "only a peer can define the task of a provider".into());
+    }
     if let Some((field, message)) = service.volume_options_fault().or_else(|| service.routes_fault()) {
         return fault(&format!(".metadata.options.{field}"), message);
     }

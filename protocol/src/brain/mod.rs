@@ -276,6 +276,10 @@ impl Brain {
                 copies::promote(&mut self.env, id, &scope, &name, accept_data_loss);
                 Event::Woke
             }
+            Input::Request { id, request: ClientRequest::Retire { peer } } => {
+                cluster::retire(&mut self.env, &mut self.retention, id, peer);
+                Event::Woke
+            }
             Input::Request { id, request: ClientRequest::ScrubVolume { scope, name } } => {
                 copies::scrub(&mut self.env, id, &scope, &name);
                 Event::Woke

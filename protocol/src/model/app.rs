@@ -218,6 +218,9 @@ impl ServiceSpec {
     /// The resources that a machine reserves for one task, including fixed host ports. CPU and memory come from the
     /// reservations, else from the limits, else from the defaults.
     pub fn need(&self) -> Resources {
+        if self.is_provider_task() {
+            return Resources::default();
+        }
         let amount = |name: &str, default: u64| {
             [&self.reservations, &self.limits].into_iter().map(|r| r.get(name)).find(|a| *a > 0).unwrap_or(default)
         };

@@ -21,6 +21,7 @@
 //! - Addresses that move between machines: [`floating`].
 //! - The network segments of a machine, and which pairs encrypt: [`place`].
 //! - The measured use of tasks: [`sample`]. Tasks that run in what others do not use: `spare`.
+//! - The task that runs a pool's provider: [`provider_task`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -68,6 +69,7 @@ pub mod pool;
 pub mod port_variable;
 pub mod ports;
 pub mod protection;
+pub mod provider_task;
 pub mod proxy;
 pub mod rank;
 pub mod register;

@@ -16,6 +16,7 @@ use super::container::{Container, path_fault};
 use super::copies::COPIES_MAX;
 use super::one_off::BaseService;
 use super::protection::{BackupPolicy, SnapshotPolicy};
+use super::provider_task::ProviderTask;
 use super::route::{Histories, Route};
 use super::traffic::ErrorLimit;
 use super::volume::Named;
@@ -109,6 +110,9 @@ pub struct TaskOptions {
     /// Marks the task in which a peer runs restic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupTask>,
+    /// Marks the task in which a peer runs a pool's provider.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provider: Option<ProviderTask>,
     #[serde(skip_serializing_if = "is_default")]
     pub tier: Tier,
     /// Makes the first health checks follow each other closely, because requests wait for the task. Its machine sets this

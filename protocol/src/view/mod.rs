@@ -54,6 +54,7 @@ mod recoveries;
 mod replicas;
 mod restarts;
 mod restores;
+mod retirement;
 mod rights;
 mod roles;
 mod round_trips;

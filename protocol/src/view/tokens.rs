@@ -65,8 +65,7 @@ impl View<'_> {
     /// A warning about the valid tokens that the removal of a machine invalidates.
     pub(super) fn token_warning(&self, peer: &PeerId) -> Option<String> {
         let checker = self.token_checker();
-        let is_lost =
-            |grant: &&Grant| grant.lineage().any(|(_, issuer)| issuer == *peer) && checker.check(grant, 0).is_ok();
+        let is_lost = |grant: &&Grant| !checker.survives(grant, Some(peer)) && checker.check(grant, 0).is_ok();
         let lost = self.token_records().map(|record| &record.grant).filter(is_lost);
         let users: BTreeSet<String> = lost.map(|grant| grant.user.clone()).collect();
         (!users.is_empty()).then(|| {

@@ -59,6 +59,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_SAFETY, Flag("support for separate networks and host names", has_networks), Some(ONE_NETWORK)),
         (PROTOCOL_POOL, Flag("rialto run --service", |one| one.container.base_service().is_some()), None),
         (PROTOCOL_POOL, Flag("a backup task", |one| one.container.options().backup.is_some()), None),
+        (PROTOCOL_POOL, Flag("the task of a provider", |one| one.is_provider_task()), None),
         (PROTOCOL_POOL, Flag("a cache", |one| one.container.options().cache.is_some()), None),
         (PROTOCOL_POOL, Flag("a comma in an SMB password", has_comma_in_password), None),
         (PROTOCOL_POOL, FirstOf(volume_option), None),

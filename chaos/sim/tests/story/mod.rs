@@ -42,6 +42,7 @@ mod replacements;
 mod replicas;
 mod reports;
 mod restores;
+mod retirement;
 mod rollouts;
 mod routes;
 mod scheduled_backups;

@@ -353,8 +353,9 @@ impl Agent {
             command: award.command.clone(),
             environment,
             limits: award.limits.clone(),
-            // A sidecar's reservation is part of its owner's, so it does not tell the sidecar's weight.
-            reserved_cpu_millis: match award.container.network.sidecar {
+            // A sidecar's reservation is part of its owner's, so it does not tell the sidecar's weight. A provider
+            // has no reservation.
+            reserved_cpu_millis: match award.container.network.sidecar || award.container.options().provider.is_some() {
                 true => DEFAULT_CPU_MILLIS,
                 false => claim.need.get(CPU_MILLIS),
             },

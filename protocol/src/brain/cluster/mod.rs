@@ -31,7 +31,7 @@ use crate::brain::state::Applied;
 pub(super) use machine_labels::label_machine;
 pub(super) use machine_record::{announce_restart, describe, drain};
 pub(super) use members::{REMEMBERED, unfreeze, unfreeze_all};
-pub(super) use removal::depart;
+pub(super) use removal::{depart, retire};
 pub(super) use revocation::revoke;
 pub(crate) use revocation::revoked_by_removal;
 pub(super) use tls::advertise_tls;

@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
+use super::admission::require_membership;
 use super::revocation::close_admissions;
+use super::tokens::adopt_tokens;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{ChangeId, PeerId};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::retention::Retention;
-use crate::effect::{Reply, RequestError};
+use crate::effect::{Effect, Reply, RequestError};
 use crate::ledger::change::ClassifiedChange;
 use crate::ledger::index::{Admission, Departure};
 use crate::ledger::record::{Kind, Stored};
 use crate::membership::State;
+use crate::wire::PROTOCOL_POOL;
 
 /// Removes a machine permanently. If `last` is set, its key was stolen, and all peers discard its records after
 /// that sequence number.
@@ -53,6 +56,24 @@ pub(in crate::brain) fn depart(
     }
     env.cx.reply_when_durable(request, Reply::Done);
     Ok(())
+}
+
+/// Removes a machine that its pool deletes. Unlike a removal by a user, this keeps the tokens that it signed valid.
+pub(in crate::brain) fn retire(env: &mut Env, retention: &mut Retention, request: u64, peer: PeerId) {
+    if env.state.index().departed.contains_key(&peer) {
+        return env.cx.reply_when_durable(request, Reply::Done);
+    }
+    let allowed = require_membership(env).and_then(|()| env.require_protocol(PROTOCOL_POOL, "a machine pool"));
+    let result = allowed.and_then(|()| {
+        // `depart` refuses to remove this peer.
+        if peer != env.cx.me() {
+            adopt_tokens(env, peer);
+        }
+        depart(env, retention, request, peer, true, None)
+    });
+    if let Err(refusal) = result {
+        env.cx.emit(Effect::Reply { request, reply: Err(refusal) });
+    }
 }
 
 /// Whether the admission chain of `member` contains a record that `by` wrote after sequence number `last`.

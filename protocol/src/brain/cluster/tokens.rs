@@ -9,7 +9,7 @@ use std::mem::take;
 use super::Cluster;
 use super::expired::surplus;
 use crate::base::codec::encode;
-use crate::base::ids::TokenId;
+use crate::base::ids::{PeerId, TokenId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
@@ -197,6 +197,17 @@ pub(in crate::brain) fn revoke_token(
     Ok(())
 }
 
+/// Keeps the valid tokens that `peer` has signed or adopted valid after its removal.
+pub(super) fn adopt_tokens(env: &mut Env, peer: PeerId) {
+    let (checker, tokens) = (token_checker(env), &env.state.index().tokens);
+    // Expiry does not count, because this peer's clock may be wrong.
+    let is_open = |grant: &Grant| checker.survives(grant, None) && !tokens.revoked.contains(&grant.id);
+    let theirs = tokens.issued.of(peer).chain(tokens.adopted.of(peer)).filter(|(_, record)| is_open(&record.grant));
+    for (id, value) in theirs.map(|(id, record)| (id, encode(record))).collect::<Vec<_>>() {
+        env.write_and_apply(Kind::TOKEN, &id.hex(), Some(value), Urgency::Now);
+    }
+}
+
 fn write_token_revocation(env: &mut Env, id: TokenId, expires: u64) {
     let value = encode(&TokenRevocation { expires });
     env.write_and_apply(Kind::TOKEN_REVOCATION, &id.hex(), Some(value), Urgency::Now);
@@ -206,7 +217,10 @@ fn write_token_revocation(env: &mut Env, id: TokenId, expires: u64) {
 pub(super) fn collect_tokens(env: &mut Env) {
     let (me, tokens) = (env.cx.me(), &env.state.index().tokens);
     let horizon = env.majority_now().wall.saturating_sub(RETENTION_MS);
-    let issued = surplus(tokens.issued.of(me).map(|(id, record)| (record.grant.expires, id)), horizon);
+    let issued = surplus(
+        tokens.issued.of(me).chain(tokens.adopted.of(me)).map(|(id, record)| (record.grant.expires, id)),
+        horizon,
+    );
     let revoked = surplus(tokens.revoked.of(me).map(|(id, record)| (record.expires, id)), horizon);
     for (kind, ids) in [(Kind::TOKEN, issued), (Kind::TOKEN_REVOCATION, revoked)] {
         for id in ids {

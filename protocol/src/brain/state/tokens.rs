@@ -18,8 +18,16 @@ impl State {
         value: Option<&[u8]>,
     ) -> Option<Applied> {
         let id = TokenId::from_hex(id).or_else(|| unreadable(cx, owner))?;
-        let record = checked(cx, owner, value, |one: &TokenRecord| one.grant.id == id && one.grant.issuer == owner)?;
-        self.index.tokens.issued.set(id, owner, record);
+        let record = checked(cx, owner, value, |one: &TokenRecord| one.grant.id == id)?;
+        let tokens = &mut self.index.tokens;
+        let (issued, adopted) = match record {
+            Some(record) if record.grant.issuer != owner => (None, Some(record)),
+            record => (record, None),
+        };
+        tokens.issued.set(id, owner, issued);
+        if adopted.is_some() || tokens.adopted.contains(&id) {
+            Arc::make_mut(&mut tokens.adopted).set(id, owner, adopted);
+        }
         None
     }
 

@@ -55,6 +55,11 @@ impl Secrets {
         self.secrets.keys().filter_map(|name| self.get(name))
     }
 
+    /// The keys that encrypt a secret that is set.
+    pub(crate) fn keys_in_use(&self) -> BTreeSet<KeyId> {
+        self.with_tls_roots().map(|secret| secret.key).collect()
+    }
+
     /// The cluster's TLS roots, each with its creation time.
     pub(crate) fn tls_roots(&self) -> impl Iterator<Item = (RootName, u64)> {
         self.with_prefix(ROOT_PREFIX).filter_map(|secret| Some((RootName::parse(&secret.name)?, secret.at)))

@@ -1,10 +1,10 @@
 //! Decides whether a user's token is valid, and who manages it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::invitations::ByOwner;
-use super::tokens::TokenRevocation;
+use super::tokens::{TokenRecord, TokenRevocation};
 use super::{Admission, LedgerIndex};
 use crate::base::ids::{ClusterId, PeerId, TokenId};
 use crate::base::time::rfc3339;
@@ -33,7 +33,9 @@ pub enum TokenFault {
 pub struct TokenChecker {
     cluster: ClusterId,
     admissions: Arc<BTreeMap<PeerId, (PeerId, Admission)>>,
-    departed: BTreeSet<PeerId>,
+    /// Each with the last valid sequence number of a stolen key.
+    departed: BTreeMap<PeerId, Option<u64>>,
+    adopted: Arc<ByOwner<TokenId, TokenRecord>>,
     revoked: Arc<ByOwner<TokenId, TokenRevocation>>,
     /// The incarnation of each namespace that exists.
     namespaces: BTreeMap<String, u32>,
@@ -47,7 +49,8 @@ impl TokenChecker {
         Self {
             cluster,
             admissions: index.admissions.clone(),
-            departed: index.departed.keys().copied().collect(),
+            departed: index.departed.clone(),
+            adopted: index.tokens.adopted.clone(),
             revoked: index.tokens.revoked.clone(),
             namespaces: index.namespaces.iter().map(|one| (one.name.clone(), one.incarnation)).collect(),
             wall,
@@ -67,13 +70,29 @@ impl TokenChecker {
             Err(TokenFault::Revoked)
         } else if self.wall.saturating_add(elapsed_ms) >= grant.expires {
             Err(TokenFault::Expired(grant.expires))
-        } else if grant.lineage().any(|(_, issuer)| self.departed.contains(&issuer)) {
+        } else if !self.survives(grant, None) {
             Err(TokenFault::IssuerRemoved)
         } else if !grant.cluster_admin && self.namespaces_in(grant).next().is_none() {
             Err(TokenFault::NamespaceRemoved)
         } else {
             Ok(())
         }
+    }
+
+    /// Whether a member stands behind a token and each of its ancestors, if `going` is removed too.
+    ///
+    /// That member is the issuer, or a peer that has adopted the token. An adoption covers only the recorded contents,
+    /// so the key of a retired machine cannot sign anything new.
+    pub(crate) fn survives(&self, grant: &Grant, going: Option<&PeerId>) -> bool {
+        let stays = |peer: &PeerId| !self.departed.contains_key(peer) && going != Some(peer);
+        grant.lineage().enumerate().all(|(depth, (id, issuer))| {
+            let is_same = |adopted: &Grant| match depth == grant.ancestors.len() {
+                true => adopted == grant,
+                false => adopted.issuer == issuer,
+            };
+            let is_stolen = self.departed.get(&issuer).is_some_and(Option::is_some);
+            stays(&issuer) || !is_stolen && self.adopted.get(&id).any(|(by, one)| stays(by) && is_same(&one.grant))
+        })
     }
 
     /// The namespaces that a caller is confined to. A token loses a namespace that is removed, even if the name is

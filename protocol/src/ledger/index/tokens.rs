@@ -1,7 +1,7 @@
 //! The records about users' tokens, and their index.
 //!
 //! A token is valid without its record, which serves only to list it and to revoke it by its ID. The record holds no
-//! signature, so the token cannot be rebuilt from it.
+//! signature, so the token cannot be rebuilt from it. Only the token of a retired machine needs a record.
 
 use std::sync::Arc;
 
@@ -15,6 +15,8 @@ use crate::model::token::Grant;
 pub(crate) const RETENTION_MS: u64 = 3_600_000;
 
 /// The value of a `token` record. Its key is the token's ID in hexadecimal, and its owner is the issuer.
+///
+/// A peer that retires a pool's machine adopts its tokens: it writes their records again as its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TokenRecord {
     pub grant: Grant,
@@ -37,6 +39,8 @@ pub(crate) struct TokenRevocation {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tokens {
     pub issued: ByOwner<TokenId, TokenRecord>,
+    /// The records whose owner is not the issuer.
+    pub adopted: Arc<ByOwner<TokenId, TokenRecord>>,
     pub revoked: Arc<ByOwner<TokenId, TokenRevocation>>,
 }
 

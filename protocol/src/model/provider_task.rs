@@ -1,0 +1,54 @@
+//! The task in which a pool's provider answers one request.
+//!
+//! A pool grows when the cluster is full, so this task reserves nothing. Only a peer can define one.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{AppSpec, OnLost, Restart, ServiceSpec};
+
+/// Marks the task in which a peer runs a pool's provider.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ProviderTask {
+    /// When the peer stops waiting for the task, in ms since the Unix epoch.
+    pub expires_at: u64,
+}
+
+impl ProviderTask {
+    /// The name of the app's only service.
+    pub const SERVICE: &str = "provider";
+
+    /// The app that runs `provider` once, for at most `timeout_ms` from `now`. Its machine enforces that deadline too,
+    /// because the peer that waits may fail.
+    pub fn app(mut provider: ServiceSpec, now: u64, timeout_ms: u64) -> AppSpec {
+        (provider.replicas, provider.restart, provider.on_lost) = (1, Restart::No, OnLost::Retry(0));
+        (provider.batch.deadline_ms, provider.stop_grace_ms) = (Some(timeout_ms), Some(1_000));
+        let container = &mut provider.container;
+        (container.stdin_open, container.stdin_once, container.tty) = (true, true, false);
+        let mut options = container.options().clone();
+        options.provider = Some(Self { expires_at: now.saturating_add(timeout_ms) });
+        container.set_options(options);
+        AppSpec { services: [(Self::SERVICE.into(), provider)].into(), single_run: true }
+    }
+}
+
+impl ServiceSpec {
+    /// Whether the service is marked as a [`ProviderTask`].
+    pub fn is_provider_task(&self) -> bool {
+        self.container.options().provider.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::spec_check;
+
+    #[test]
+    fn a_provider_task_reserves_nothing_and_users_cannot_define_one() {
+        let app = ProviderTask::app(ServiceSpec { image: "host".into(), ..ServiceSpec::default() }, 5, 1_000);
+        assert!(app.services[ProviderTask::SERVICE].need().0.is_empty());
+        assert!(spec_check::check(&app).unwrap_err().message.contains("only a peer"));
+    }
+}
