@@ -1,0 +1,148 @@
+//! A machine's side: turns the samples of its tasks into peaks, and decides when to report them.
+
+use crate::{HOUR_MS, MINUTE_MS, Summary};
+
+/// CPU use is averaged over this time, in ms.
+const WINDOW_MS: u64 = 5 * MINUTE_MS;
+/// A task's first window is shorter, so that a new service soon has a recommendation.
+const FIRST_WINDOW_MS: u64 = 20_000;
+/// The shortest interval between a machine's reports of a peak that raises the recommendation, in ms.
+const URGENT_MS: u64 = 30_000;
+/// The interval at which it reports the other peaks of periods that are over, in ms.
+const ROUTINE_MS: u64 = HOUR_MS;
+
+/// Averages the CPU use of one task. Times are monotonic, in ms.
+#[derive(Clone, Copy, Debug)]
+pub struct Meter {
+    begun_ms: u64,
+    sampled_ms: u64,
+    /// The sum of millicores times ms in the current window.
+    work: u64,
+    is_first: bool,
+}
+
+impl Meter {
+    /// Starts at a task's first sample, whose CPU use covers an unknown time.
+    pub fn new(now_ms: u64) -> Self {
+        Self { begun_ms: now_ms, sampled_ms: now_ms, work: 0, is_first: true }
+    }
+
+    /// Adds the mean use since the previous sample. Returns the mean of the window if this sample completes it.
+    pub fn sample(&mut self, now_ms: u64, cpu_millis: u64) -> Option<u64> {
+        self.work = self.work.saturating_add(cpu_millis.saturating_mul(now_ms.saturating_sub(self.sampled_ms)));
+        self.sampled_ms = self.sampled_ms.max(now_ms);
+        let length_ms = self.sampled_ms - self.begun_ms;
+        if length_ms < if self.is_first { FIRST_WINDOW_MS } else { WINDOW_MS } {
+            return None;
+        }
+        let mean = self.work / length_ms;
+        *self = Self { is_first: false, ..Self::new(self.sampled_ms) };
+        Some(mean)
+    }
+
+    /// The mean of an ended task's last window, unless that window is too short to represent the task.
+    pub fn finish(self) -> Option<u64> {
+        let length_ms = self.sampled_ms - self.begun_ms;
+        self.work.checked_div(length_ms).filter(|_| self.is_first || length_ms >= FIRST_WINDOW_MS)
+    }
+}
+
+/// Collects the peaks of one service on one machine, until the cluster's summary has them.
+///
+/// A report needs no acknowledgement: it is repeated until the summary covers it. Steady use therefore causes one report
+/// for each period, or none if another machine was first.
+#[derive(Clone, Debug)]
+pub struct Reporter {
+    own: Summary,
+    /// Whether `own` may hold a peak that the cluster's summary lacks.
+    has_news: bool,
+    /// The monotonic times from which the next urgent and routine reports may be sent, in ms.
+    urgent_ms: u64,
+    routine_ms: u64,
+}
+
+impl Reporter {
+    pub fn new(now_ms: u64) -> Self {
+        Self { own: Summary::default(), has_news: false, urgent_ms: now_ms, routine_ms: now_ms }
+    }
+
+    /// Adds a measurement of one task, as [`Summary::observe`] does.
+    pub fn observe(&mut self, wall_ms: u64, cpu_millis: Option<u64>, memory_bytes: Option<u64>) {
+        self.has_news |= self.own.observe(wall_ms, cpu_millis, memory_bytes);
+    }
+
+    /// Whether some peak still has to reach the cluster's summary.
+    pub fn has_news(&self) -> bool {
+        self.has_news
+    }
+
+    /// Returns the report that is due, if any. `recorded` provides the cluster's summary.
+    pub fn report(&mut self, now_ms: u64, wall_ms: u64, recorded: impl FnOnce() -> Summary) -> Option<Summary> {
+        // The routine keeps the phase of the first task's start, so that services do not all report when a period begins.
+        let is_routine = now_ms >= self.routine_ms;
+        if is_routine {
+            self.routine_ms = now_ms + ROUTINE_MS;
+        }
+        if !self.has_news || now_ms < self.urgent_ms && !is_routine {
+            return None;
+        }
+        let recorded = recorded();
+        self.own = self.own.until(wall_ms);
+        if recorded.covers(&self.own) {
+            self.has_news = false;
+            return None;
+        }
+        if self.own.peak().cpu_millis == 0 && recorded.peak().cpu_millis == 0 {
+            // Memory alone gives no recommendation.
+            return None;
+        }
+        self.urgent_ms = now_ms + URGENT_MS;
+        let news = self.own.beyond(&recorded);
+        if recorded.used().is_none_or(|used| !used.covers(news.peak())) {
+            return Some(news);
+        }
+        Some(news.finished(wall_ms)).filter(|finished| is_routine && !recorded.covers(finished))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{DAY_MS, MIB};
+
+    /// The seconds at which a machine reports during a day, given the MiB in use at each time and which reports are lost.
+    fn reports(mib: impl Fn(u64) -> u64, is_lost: impl Fn(u64) -> bool) -> Vec<u64> {
+        let (mut meter, mut reporter, mut recorded) = (Meter::new(0), Reporter::new(0), Summary::default());
+        let mut times = Vec::new();
+        for now_ms in (0..DAY_MS).step_by(10_000) {
+            let second = now_ms / 1_000;
+            reporter.observe(now_ms, meter.sample(now_ms, 200), Some(mib(second) * MIB));
+            if let Some(report) = reporter.report(now_ms, now_ms, || recorded.clone()) {
+                times.push(second);
+                if !is_lost(second) {
+                    recorded.merge(&report);
+                }
+            }
+        }
+        times
+    }
+
+    #[test]
+    fn steady_use_is_reported_once_for_each_period() {
+        assert_eq!(reports(|second| 100 - second % 7, |_| false), [20, 43_200, 64_800]);
+    }
+
+    #[test]
+    fn a_new_peak_is_repeated_until_the_summary_has_it() {
+        let times = reports(|second| if second == 1_000 { 200 } else { 100 }, |second| (1_000..1_050).contains(&second));
+        assert_eq!(times[..5], [20, 1_000, 1_030, 1_060, 43_200]);
+    }
+
+    #[test]
+    fn cpu_is_weighted_by_time_and_a_short_task_counts() {
+        let mut meter = Meter::new(0);
+        assert_eq!((meter.finish(), meter.sample(2_000, 1_000), meter.finish()), (None, None, Some(1_000)));
+        assert_eq!(meter.sample(20_000, 0), Some(100));
+        assert_eq!((meter.sample(22_000, 4_000), meter.finish()), (None, None));
+    }
+}
