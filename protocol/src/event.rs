@@ -80,6 +80,8 @@ pub enum Input {
     IgnoreHostOwners,
     #[doc(hidden)]
     InjectSleepBug(SleepBug),
+    #[doc(hidden)]
+    InjectSummaryBug(crate::base::injected_bug::SummaryBug),
     /// What this machine's proxy has seen since the previous sample. The driver takes one every
     /// [`SAMPLE_MS`](crate::model::traffic::SAMPLE_MS) while [a service needs it](crate::view::View::sampled_services). It is
     /// empty if the machine has no proxy.

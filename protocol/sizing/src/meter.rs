@@ -56,6 +56,8 @@ pub struct Reporter {
     own: Summary,
     /// Whether `own` may hold a peak that the cluster's summary lacks.
     has_news: bool,
+    /// Whether such a peak may raise the recommendation.
+    is_urgent: bool,
     /// The monotonic times from which the next urgent and routine reports may be sent, in ms.
     urgent_ms: u64,
     routine_ms: u64,
@@ -63,12 +65,14 @@ pub struct Reporter {
 
 impl Reporter {
     pub fn new(now_ms: u64) -> Self {
-        Self { own: Summary::default(), has_news: false, urgent_ms: now_ms, routine_ms: now_ms }
+        Self { own: Summary::default(), has_news: false, is_urgent: false, urgent_ms: now_ms, routine_ms: now_ms }
     }
 
     /// Adds a measurement of one task, as [`Summary::observe`] does.
     pub fn observe(&mut self, wall_ms: u64, cpu_millis: Option<u64>, memory_bytes: Option<u64>) {
-        self.has_news |= self.own.observe(wall_ms, cpu_millis, memory_bytes);
+        if self.own.observe(wall_ms, cpu_millis, memory_bytes) {
+            (self.has_news, self.is_urgent) = (true, true);
+        }
     }
 
     /// Whether some peak still has to reach the cluster's summary.
@@ -83,7 +87,7 @@ impl Reporter {
         if is_routine {
             self.routine_ms = now_ms + ROUTINE_MS;
         }
-        if !self.has_news || now_ms < self.urgent_ms && !is_routine {
+        if !self.has_news || !(is_routine || self.is_urgent && now_ms >= self.urgent_ms) {
             return None;
         }
         let recorded = recorded();
@@ -96,9 +100,10 @@ impl Reporter {
             // Memory alone gives no recommendation.
             return None;
         }
-        self.urgent_ms = now_ms + URGENT_MS;
         let news = self.own.beyond(&recorded);
-        if recorded.used().is_none_or(|used| !used.covers(news.peak())) {
+        self.is_urgent = recorded.used().is_none_or(|used| !used.covers(news.peak()));
+        if self.is_urgent {
+            self.urgent_ms = now_ms + URGENT_MS;
             return Some(news);
         }
         Some(news.finished(wall_ms)).filter(|finished| is_routine && !recorded.covers(finished))
@@ -134,7 +139,8 @@ mod tests {
 
     #[test]
     fn a_new_peak_is_repeated_until_the_summary_has_it() {
-        let times = reports(|second| if second == 1_000 { 200 } else { 100 }, |second| (1_000..1_050).contains(&second));
+        let times =
+            reports(|second| if second == 1_000 { 200 } else { 100 }, |second| (1_000..1_050).contains(&second));
         assert_eq!(times[..5], [20, 1_000, 1_030, 1_060, 43_200]);
     }
 

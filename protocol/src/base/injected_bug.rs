@@ -128,6 +128,14 @@ pub enum SleepBug {
     TrustSilence,
 }
 
+/// A bug in the summaries of services' use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SummaryBug {
+    /// A steward replaces its record with the latest reports.
+    Overwrite,
+}
+
 /// A bug in the [keeper](crate::steward::floating::Keeper) of a floating address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -324,6 +324,10 @@ impl Brain {
                 self.agent.report_traffic(&mut self.env, vec![Traffic::of(app, service)]);
                 Event::Woke
             }
+            Input::InjectSummaryBug(bug) => {
+                self.env.cx.summary_bug = Some(bug);
+                Event::Woke
+            }
             Input::InjectSleepBug(bug) => {
                 self.env.cx.sleep_bug = Some(bug);
                 Event::Woke

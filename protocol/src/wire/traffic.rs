@@ -1,11 +1,13 @@
-//! The messages with which stewards learn of the requests that the machines' proxies serve. They need protocol 4.
+//! The messages with which stewards learn of the load on services: the requests that the machines' proxies serve, and the
+//! peak use of tasks. They need protocol 4.
 
+use rialto_sizing::Summary;
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::AppId;
 use crate::model::traffic::Traffic;
 
-/// A message about the traffic of services.
+/// A message about the load on services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -16,6 +18,8 @@ pub enum TrafficMessage {
     IdleQuery { app: AppId, service: String, round: u64 },
     /// The response: the sender's proxy has had no request for the service for at least this long.
     Idle { app: AppId, service: String, round: u64, idle_ms: u64 },
+    /// To a steward: by app and service, the peaks of the sender's tasks that the ledger lacks.
+    Peaks(Vec<(AppId, String, Summary)>),
 }
 
 impl TrafficMessage {
@@ -24,6 +28,7 @@ impl TrafficMessage {
             Self::Traffic(_) => "traffic",
             Self::IdleQuery { .. } => "idle_query",
             Self::Idle { .. } => "idle",
+            Self::Peaks(_) => "peaks",
         }
     }
 }

@@ -28,6 +28,7 @@
 //! - `volumes`: reserves disk space for this machine's volumes, and finds the tasks that use them.
 //! - `traffic`: reports the requests that this machine's proxy serves.
 //! - `samples`: passes on the measured use of tasks.
+//! - `peaks`: reports the peak use of services to their stewards.
 //! - `spare`: estimates the spare capacity, and evicts spare tasks.
 //! - `machine`: follows this machine's description and measurements.
 
@@ -47,6 +48,7 @@ mod machine;
 mod offers;
 mod open_requests;
 mod order;
+mod peaks;
 mod permits;
 mod prepare;
 mod quota;
@@ -97,6 +99,7 @@ pub(crate) struct Agent {
     permits: permits::PermitState,
     order: order::StopOrder,
     proxy: traffic::ProxyUse,
+    peaks: peaks::Peaks,
     /// Images that are present on this machine.
     images: BTreeSet<String>,
     /// The volumes that users have created or restored since this peer started, and that no task has used.

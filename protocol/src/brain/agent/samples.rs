@@ -7,5 +7,6 @@ use crate::model::sample::MachineSample;
 impl Agent {
     pub(in crate::brain) fn sampled(&mut self, env: &mut Env, sample: &MachineSample) {
         self.estimate_spare(env, sample);
+        self.peaks.sampled(env, sample);
     }
 }

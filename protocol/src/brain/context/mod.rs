@@ -48,6 +48,7 @@ pub(super) struct Context {
     planted: BTreeSet<InjectedBug>,
     copy_bug: Option<CopyBug>,
     pub(super) sleep_bug: Option<SleepBug>,
+    pub(super) summary_bug: Option<crate::base::injected_bug::SummaryBug>,
     /// The user whose request is being handled.
     user: Option<String>,
     /// The namespace of that request, which pays for its writes.
@@ -73,6 +74,7 @@ impl Context {
             planted: BTreeSet::new(),
             copy_bug: None,
             sleep_bug: None,
+            summary_bug: None,
             config,
         }
     }

@@ -119,6 +119,7 @@ pub(in crate::brain) fn traffic_received(
     }
     match message {
         TrafficMessage::Traffic(samples) => steward.handle_traffic(env, from, &samples),
+        TrafficMessage::Peaks(reports) => steward.handle_peaks(env, reports),
         TrafficMessage::IdleQuery { app, service, round } => agent.report_idle(env, from, app, service, round),
         TrafficMessage::Idle { app, service, round, idle_ms } => {
             steward.handle_idle(env, from, (&app, &service), round, idle_ms);

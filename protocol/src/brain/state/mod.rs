@@ -15,6 +15,7 @@
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
 //! - `restore`: loads the stored records at startup.
 //! - `sleep`: applies the records that say which services sleep.
+//! - `summaries`: applies the summaries of services' use, and derives recommendations.
 //! - `routes`: indexes the routes, and decides which one gets a host and a path.
 //! - `subnets`: finds a subnet for a machine, or explains why there is none.
 //! - `volumes`: applies the records about volumes, their sizes and their moves.
@@ -39,6 +40,7 @@ mod restore;
 mod routes;
 mod sleep;
 mod subnets;
+mod summaries;
 mod tokens;
 mod volumes;
 

@@ -15,6 +15,7 @@
 //! - `unhealthy`: replaces unhealthy tasks.
 //! - `autoscale`: resizes services by their CPU use or their requests.
 //! - `sleep`: puts idle services to sleep, and wakes them.
+//! - `summaries`: records the peak use of services.
 //! - `traffic`: handles the reports of proxies, and judges the responses of a new revision.
 //! - `frameworks`: places the tasks of frameworks.
 //! - `sidecars`: places each sidecar next to its owner.
@@ -52,6 +53,7 @@ mod sites;
 mod sleep;
 mod status;
 mod successors;
+mod summaries;
 mod timings;
 mod traffic;
 mod unhealthy;
@@ -150,6 +152,7 @@ struct StewardedApp {
     /// By service, the recent CPU reports and recommendations.
     autoscalers: BTreeMap<String, autoscale::Autoscaler>,
     sleepers: BTreeMap<String, sleep::Sleeper>,
+    peaks: summaries::Unwritten,
     /// By service, the responses of the revision that is being rolled out.
     responses: BTreeMap<String, traffic::Responses>,
     /// Queued migrations, in order.
@@ -342,6 +345,7 @@ impl Steward {
             self.remove_old_runs(env, retention);
             retention.expire_evictions(env);
             env.expire_events();
+            summaries::delete_obsolete(env);
         } else if self.runs.deadline().is_some_and(|ms| ms <= env.cx.now().ms) {
             self.remove_old_runs(env, retention);
         }

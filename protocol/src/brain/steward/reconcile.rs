@@ -60,6 +60,7 @@ impl Steward {
         stewarded.sent.retain(|_, again| *again > now.ms);
         let spec = if document.deleted { Arc::default() } else { document.spec.clone() };
         self.drop_settled_awards(env, app);
+        self.write_summaries(env, app);
         self.review_sleep(env, app, &spec);
         self.evaluate_conditions(env, app, &spec, size > UNPACED_SIZE_MAX);
         let mut services: BTreeSet<String> = spec.services.keys().cloned().collect();

@@ -24,6 +24,7 @@ pub mod secrets;
 mod sites;
 mod sleep;
 pub mod subnets;
+pub(crate) mod summaries;
 mod tallies;
 pub(crate) mod token_checker;
 pub(crate) mod tokens;
@@ -265,6 +266,7 @@ pub struct LedgerIndex {
     pub(crate) disk_uses: disk_use::DiskUses,
     pub stewardships: Table<AppId, Arc<BTreeMap<PeerId, Stewardship>>>,
     pub(crate) sleep: Arc<sleep::SleepRecords>,
+    pub(crate) summaries: Arc<summaries::Summaries>,
     pub admissions: Arc<BTreeMap<PeerId, (PeerId, Admission)>>,
     /// The addresses and ports of each machine.
     pub(crate) listeners: Arc<BTreeMap<PeerId, crate::model::listeners::Listeners>>,

@@ -1,0 +1,64 @@
+//! Follows the peak use of this machine's tasks, and reports to each steward what its summaries lack.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rialto_sizing::{Meter, Reporter};
+
+use crate::base::ids::{ClaimId, PeerId};
+use crate::brain::env::Env;
+use crate::ledger::index::summaries::ServiceKey;
+use crate::model::sample::MachineSample;
+use crate::wire::PROTOCOL_POOL;
+use crate::wire::traffic::TrafficMessage;
+
+/// The maximum number of services in one report.
+const REPORT_SERVICES_MAX: usize = 64;
+
+/// The measurements that this machine keeps in memory.
+#[derive(Debug, Default)]
+pub(super) struct Peaks {
+    tasks: BTreeMap<ClaimId, (ServiceKey, Meter)>,
+    /// The services that run here, and those whose last peaks have not been recorded yet.
+    services: BTreeMap<ServiceKey, Reporter>,
+}
+
+impl Peaks {
+    pub(super) fn sampled(&mut self, env: &mut Env, sample: &MachineSample) {
+        let now = env.majority_now();
+        let mut ended = std::mem::take(&mut self.tasks);
+        for task in &sample.tasks {
+            let start = || {
+                let id = &env.state.index().claim_of(&env.cx.me(), &task.claim)?.task;
+                let is_summarised = env.state.is_summarised(&id.app, &id.service);
+                is_summarised.then(|| ((id.app.clone(), id.service.clone()), Meter::new(now.ms)))
+            };
+            let Some((key, mut meter)) = ended.remove(&task.claim).or_else(start) else { continue };
+            let reporter = self.services.entry(key.clone()).or_insert_with(|| Reporter::new(now.ms));
+            reporter.observe(now.wall, meter.sample(now.ms, task.cpu_millis), Some(task.memory_bytes));
+            self.tasks.insert(task.claim, (key, meter));
+        }
+        for (key, meter) in ended.into_values() {
+            if let Some((reporter, cpu_millis)) = self.services.get_mut(&key).zip(meter.finish()) {
+                reporter.observe(now.wall, Some(cpu_millis), None);
+            }
+        }
+        let running: BTreeSet<&ServiceKey> = self.tasks.values().map(|(key, _)| key).collect();
+        self.services.retain(|key, reporter| {
+            env.state.is_summarised(&key.0, &key.1) && (reporter.has_news() || running.contains(key))
+        });
+
+        let mut reports: BTreeMap<PeerId, Vec<_>> = BTreeMap::new();
+        for (key, reporter) in &mut self.services {
+            let recorded = || env.state.index().summaries.merged(key, now.wall);
+            let Some(report) = reporter.report(now.ms, now.wall, recorded) else { continue };
+            if let Some(steward) = env.steward_of(&key.0).filter(|peer| env.state.supports(peer, PROTOCOL_POOL)) {
+                reports.entry(steward).or_default().push((key.0.clone(), key.1.clone(), report));
+            }
+        }
+        for (steward, reports) in reports {
+            for some in reports.chunks(REPORT_SERVICES_MAX) {
+                env.cx.send(steward, TrafficMessage::Peaks(some.to_vec()));
+            }
+        }
+    }
+}
