@@ -1,7 +1,7 @@
 //! Events: the inputs of a brain.
 
 use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, MoveId, PeerId, TokenId, VolumeId};
-use crate::base::injected_bug::{CopyBug, SleepBug};
+use crate::base::injected_bug::{CopyBug, GangBug, SleepBug};
 use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
 use crate::model::access::Scope;
@@ -82,6 +82,8 @@ pub enum Input {
     InjectSleepBug(SleepBug),
     #[doc(hidden)]
     InjectSummaryBug(crate::base::injected_bug::SummaryBug),
+    #[doc(hidden)]
+    InjectGangBug(GangBug),
     /// What this machine's proxy has seen since the previous sample. The driver takes one every
     /// [`SAMPLE_MS`](crate::model::traffic::SAMPLE_MS) while [a service needs it](crate::view::View::sampled_services). It is
     /// empty if the machine has no proxy.

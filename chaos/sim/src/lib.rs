@@ -14,6 +14,7 @@
 //! | The phase of volume moves, also as a run of its own | [`volume_moves`] |
 //! | The phase of ordered stops, also as a run of its own | [`stop_order`] |
 //! | The phase of block volumes, also as a run of its own | [`mirrors`] |
+//! | The phase of a gang that restarts together, also as a run of its own | [`gangs`] |
 //! | The phase of routes, also as a run of its own | [`routes`] |
 //! | Proxies, and the phase of sleeping services, also as a run of its own | [`sleep`] |
 //! | The phase of a floating address, also as a run of its own | [`floating`] |
@@ -42,6 +43,7 @@ pub mod faults;
 pub mod floating;
 pub mod foresee;
 pub mod frameworks;
+pub mod gangs;
 pub mod hard_limits;
 mod hostile;
 pub mod injected_bug;

@@ -235,6 +235,7 @@ pub fn run(settings: &Settings) -> Outcome {
             if has_floating && run.world.promises.is_kept() {
                 run.world.exercise_floating(*seed, None);
             }
+            run.world.exercise_gangs(*seed);
         }
     }
     Outcome {

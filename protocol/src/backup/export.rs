@@ -161,7 +161,8 @@ impl View<'_> {
 /// The outcomes that keep a service's tasks from running twice: those of tasks that have just finished, and those of
 /// unfinished tasks that are never retried after a loss.
 fn unrecorded_outcomes(document: &Document, name: &str, service: &ServiceSpec, claims: &Slots) -> Vec<Outcome> {
-    if !service.is_batch() {
+    // The success of one task is not final in a gang that restarts together.
+    if !service.is_batch() || service.restarts_together() {
         return Vec::new();
     }
     let revision = service.revision();

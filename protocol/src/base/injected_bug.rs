@@ -136,6 +136,14 @@ pub enum SummaryBug {
     Overwrite,
 }
 
+/// A bug in the handling of gangs that restart together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum GangBug {
+    /// The other members keep running when one has failed.
+    KeepSurvivors,
+}
+
 /// A bug in the [keeper](crate::steward::floating::Keeper) of a floating address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

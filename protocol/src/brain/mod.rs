@@ -320,6 +320,10 @@ impl Brain {
                 self.steward.resize_by_traffic(&mut self.env);
                 Event::Woke
             }
+            Input::InjectGangBug(bug) => {
+                self.env.cx.gang_bug = Some(bug);
+                Event::Woke
+            }
             Input::Demand { app, service } => {
                 self.agent.report_traffic(&mut self.env, vec![Traffic::of(app, service)]);
                 Event::Woke

@@ -28,6 +28,11 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     if let Some(entry) = level.remove("gang") {
         service.gang = reader.value(&entry.value, &join(path, "gang"), container::switch).unwrap_or(false);
     }
+    if let Some(entry) = level.remove("restart_together") {
+        let (path, mut options) = (join(path, "restart_together"), service.container.options().clone());
+        options.restart_together = reader.value(&entry.value, &path, container::switch).unwrap_or(false);
+        service.container.set_options(options);
+    }
     for (key, flag) in
         [("ordered", &mut service.ordered), ("stable_address", &mut service.container.network.stable_address)]
     {

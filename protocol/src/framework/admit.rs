@@ -116,6 +116,7 @@ fn normalize(template: &ServiceSpec, gang: bool) -> Result<Arc<ServiceSpec>, Ref
         ("global mode", template.mode == Mode::Global),
         ("a strict singleton", template.guard().is_some()),
         ("retries", template.batch.retries.is_some()),
+        ("restart_together", template.container.options().restart_together),
         ("a volume per replica", template.container.mounts.has_per_replica()),
         ("the options of a volume", template.options().volumes().next().is_some()),
         ("a route", !template.options().routes.is_empty()),

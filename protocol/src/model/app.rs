@@ -405,7 +405,7 @@ impl ServiceSpec {
                 "parallelism, retries and deadline apply only to batch jobs: set restart: no or on-failure",
             );
         }
-        None
+        self.gang_fault()
     }
 }
 

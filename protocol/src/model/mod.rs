@@ -22,7 +22,7 @@
 //! - The network segments of a machine, and which pairs encrypt: [`place`].
 //! - The measured use of tasks: [`sample`]. Tasks that run in what others do not use: `spare`.
 //! - The task that runs a pool's provider: [`provider_task`].
-//! - Queue order: [`rank`].
+//! - Queue order: [`rank`]. The variables and restarts of gangs: `gang`.
 //! - Units in messages: `format`.
 
 pub mod access;
@@ -47,6 +47,7 @@ pub mod event_log;
 pub mod filesystem;
 pub mod floating;
 pub(crate) mod format;
+pub(crate) mod gang;
 pub mod gpus;
 pub mod hardware;
 pub mod health;

@@ -134,6 +134,7 @@ impl Container {
         options.base_service = Some(base);
         // An eviction would run the command twice, so the user must ask for spare capacity.
         options.tier = Tier::Ordinary;
+        options.restart_together = false;
         self.set_options(options);
     }
 

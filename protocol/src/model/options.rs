@@ -115,6 +115,9 @@ pub struct TaskOptions {
     pub provider: Option<ProviderTask>,
     #[serde(skip_serializing_if = "is_default")]
     pub tier: Tier,
+    /// For a gang: when one task fails or is lost, all tasks stop and start again.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restart_together: bool,
     /// Makes the first health checks follow each other closely, because requests wait for the task. Its machine sets this
     /// for a service that can sleep, so it is not part of a revision.
     #[serde(skip_serializing_if = "is_default")]

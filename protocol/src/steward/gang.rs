@@ -3,7 +3,7 @@
 //! A gang is auctioned as a whole, and its claims wait in the `accepted` state. Once every task has a durable claim,
 //! the steward tells each to start. An incomplete gang is released and auctioned again, so that two gangs cannot
 //! deadlock on each other's capacity. After it has started, a gang is like any other service: lost tasks are replaced
-//! individually.
+//! individually. `rounds` handles the gangs that restart together instead.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +14,16 @@ use crate::model::{ClaimState, ServiceSpec};
 use crate::wire::StopReason;
 
 use super::reconcile::Plan;
+
+/// Stops all of `outdated` if one has an old revision, because a new revision is a new gang. Returns whether it did.
+pub(super) fn stop_outdated(outdated: &mut Vec<(PeerId, ClaimId, StopReason)>, plan: &mut Plan) -> bool {
+    let has_old = outdated.iter().any(|(.., why)| *why == StopReason::Outdated);
+    if has_old {
+        plan.stop.append(outdated);
+        plan.missing.clear();
+    }
+    has_old
+}
 
 /// Adapts a plan for individual tasks to a gang. `finished` returns whether a slot's work is done, and `loss` the
 /// status of a claim's machine.
@@ -26,10 +36,7 @@ pub(super) fn plan_gang(
     outdated: &mut Vec<(PeerId, ClaimId, StopReason)>,
     plan: &mut Plan,
 ) {
-    // A new revision is a new gang, so the old one stops as a whole.
-    if outdated.iter().any(|(.., why)| *why == StopReason::Outdated) {
-        plan.stop.append(outdated);
-        plan.missing.clear();
+    if stop_outdated(outdated, plan) {
         return;
     }
     let revision = spec.revision();

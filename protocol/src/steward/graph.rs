@@ -78,7 +78,8 @@ fn holds(condition: Condition, other: &Dependency<'_>, slot: &str) -> bool {
             };
             match outcome {
                 Some(outcome) => outcome.exit_code == Some(0),
-                None => current().any(ended_well),
+                // A task that has succeeded runs again if its gang restarts.
+                None => current().any(ended_well) && !other.spec.restarts_together(),
             }
         }
     }

@@ -13,7 +13,7 @@
 //! - `cluster_backup`: the time and the machine of the cluster's next backup.
 //! - [`floating`]: when a machine takes, keeps or gives up a floating address.
 //! - [`snapshots`]: when a volume gets its next snapshot, and which ones go.
-//! - [`global`] and `gang`: one task per machine, and all-or-nothing placement.
+//! - [`global`] and `gang`: one task per machine, and all-or-nothing placement. `rounds`: gangs that restart together.
 //! - [`graph`]: dependencies between services. `ordered`: the order in which replicas start.
 
 pub mod array;
@@ -33,6 +33,7 @@ pub(crate) mod overlap;
 pub(crate) mod readiness;
 pub mod reconcile;
 pub mod rollout;
+mod rounds;
 pub(crate) mod slot;
 pub mod snapshots;
 mod surplus;

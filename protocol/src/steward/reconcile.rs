@@ -9,7 +9,7 @@ use super::readiness::Readiness;
 use super::rollout::{self, RolloutInput, RolloutTimers};
 use super::slot::{Outdated, SlotContext, SlotStatus, did_well, end, has_worked, restore, serves, unwanted, was_up_as};
 use super::surplus::stop_surplus;
-use super::{array, gang, ordered};
+use super::{array, gang, ordered, rounds};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
@@ -154,8 +154,9 @@ pub(crate) fn reconcile_with(
     let own = own_slots(&work);
     let mut count = Count::default();
     let mut outdated = Vec::new();
+    let last_round = rounds::last_attempt(&work, claims);
     for name in &own {
-        reconcile_slot(now, &work, name, 0, claims, cluster, &mut plan, &mut count, &mut outdated);
+        reconcile_slot(now, &work, name, (0, last_round), claims, cluster, &mut plan, &mut count, &mut outdated);
     }
     // Do not stop a running gang for a revision that cannot start yet.
     let is_old = |one: &&Outdated| one.why == StopReason::Outdated;
@@ -164,7 +165,11 @@ pub(crate) fn reconcile_with(
         let finished = |slot: &str| work.outcomes.get(slot).is_some_and(|outcome| outcome.revision == revision);
         let loss = |entry: &ClaimEntry| cluster.loss(&entry.owner, spec.lost_after_ms());
         let mut leaving = outdated.iter().map(|one| (one.owner, one.claim, one.why)).collect();
-        gang::plan_gang(spec, claims, work.given, finished, loss, &mut leaving, &mut plan);
+        if last_round.is_none() {
+            gang::plan_gang(spec, claims, work.given, finished, loss, &mut leaving, &mut plan);
+        } else if !gang::stop_outdated(&mut leaving, &mut plan) {
+            rounds::plan(now, &work, claims, loss, &mut plan);
+        }
         outdated.retain(|one| leaving.iter().any(|(_, claim, _)| *claim == one.claim));
     }
     let mut of_own = count;
@@ -182,7 +187,17 @@ pub(crate) fn reconcile_with(
     }
     for (run, asked) in work.runs.into_iter().flatten() {
         for name in array::slots(Some(run), asked.size) {
-            reconcile_slot(now, &work, &name, asked.size, claims, cluster, &mut plan, &mut count, &mut Vec::new());
+            reconcile_slot(
+                now,
+                &work,
+                &name,
+                (asked.size, None),
+                claims,
+                cluster,
+                &mut plan,
+                &mut count,
+                &mut Vec::new(),
+            );
         }
     }
     if let Some(due) = plan.due.take() {
@@ -240,13 +255,13 @@ fn requested_slots(work: &Work<'_>) -> Vec<String> {
 }
 
 /// Reconciles one slot. `of` is the size of the slot's run, which newer revisions do not affect, or 0 for one of the
-/// service's own slots.
+/// service's own slots. For a gang that runs in rounds, no attempt up to `last_round` finishes or delays the slot.
 #[allow(clippy::too_many_arguments)]
 fn reconcile_slot(
     now: Now,
     work: &Work<'_>,
     name: &str,
-    of: u32,
+    (of, last_round): (u32, Option<u32>),
     claims: &Slots,
     cluster: &impl ClusterState,
     plan: &mut Plan,
@@ -264,7 +279,7 @@ fn reconcile_slot(
         count.finished += 1;
         return end(entries, StopReason::Duplicate, plan);
     }
-    let floor = outcome.map_or(0, |outcome| outcome.attempt);
+    let floor = last_round.unwrap_or(outcome.map_or(0, |outcome| outcome.attempt));
     let overdue = work.watch.overdue_ms(spec).is_some_and(|due| due <= now.ms);
     let context = SlotContext { now, spec, revision, any_revision: apart, floor, of, machine, overdue, cluster };
     match context.look(name, entries, plan) {
@@ -307,7 +322,7 @@ fn follow_schedule(
     for instant in &due.run {
         let of = due.size(*instant, work.spec);
         for name in due.slots(*instant, work.spec) {
-            reconcile_slot(now, work, &name, of, claims, cluster, plan, count, &mut Vec::new());
+            reconcile_slot(now, work, &name, (of, None), claims, cluster, plan, count, &mut Vec::new());
         }
     }
     plan.outcomes.truncate(before);

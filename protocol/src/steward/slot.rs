@@ -288,7 +288,7 @@ pub fn last_machine(entries: &[ClaimEntry]) -> Option<PeerId> {
 
 /// The number of consecutive quick exits, and the earliest restart time in monotonic ms. `ended` lists the ended
 /// claims, latest attempt first.
-fn back_off(ended: &[&ClaimEntry]) -> (u32, u64) {
+pub(super) fn back_off(ended: &[&ClaimEntry]) -> (u32, u64) {
     let quick = ended.iter().take_while(|entry| ended_soon(entry)).count() as u32;
     let wait_ms = BACKOFF_MS.saturating_mul(1 << quick.saturating_sub(1).min(16)).min(BACKOFF_MAX_MS);
     // Use this peer's clock, because the machine's may be wrong.

@@ -160,6 +160,7 @@ impl View<'_> {
                 && is_meant(claim.revision)
                 && Some(claim.attempt) > floor
                 && document.spec.services[service].finishes(claim.exit_code)
+                && !document.spec.services[service].restarts_together()
         })
     }
 

@@ -33,7 +33,8 @@ pub(crate) enum Body {
     Polled { id: u64, silent_ms: Option<u64> },
     /// From the leader: stop these claims, each with an optional grace period in ms.
     Stop(Vec<(ClaimId, StopReason, Option<u64>)>),
-    /// From the leader: start these members of a complete gang, each with its rank.
+    /// From the leader: start these members of a complete gang, each with its rank. The steward of an app sends it too, to
+    /// peers of protocol 4.
     Go { members: Vec<(ClaimId, u32)>, addresses: Vec<String> },
 }
 

@@ -260,6 +260,9 @@ pub(crate) mod preempted {
 /// it must not change.
 pub(crate) const OVER_DISK_LIMIT: &str = "its namespace exceeded its disk limit";
 
+/// A further text of [`StopReason::Ungathered`], for a task that had started. It is stored in claims, so it must not change.
+pub(crate) const GANG_BROKEN: &str = "its gang lost another task";
+
 impl StopReason {
     /// The reason as a message for users, which is stored in claims.
     ///
@@ -301,6 +304,7 @@ impl StopReason {
             "its room went to work of a higher priority" => Some(Self::Preempted),
             preempted::RECLAIMED | preempted::OVER_LIMIT => Some(Self::Preempted),
             "it ran for longer than its deadline" | OVER_DISK_LIMIT => Some(Self::Overdue),
+            GANG_BROKEN => Some(Self::Ungathered),
             "replaced because it was unhealthy" => Some(Self::Unhealthy),
             _ => None,
         }

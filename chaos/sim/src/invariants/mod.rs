@@ -103,6 +103,8 @@ pub const TOKENS: &str = "tokens-valid";
 pub const ONE_HOLDER: &str = "one-holder";
 /// No task of a gang starts before all are claimed.
 pub const GANGS: &str = "gang-atomic";
+/// The members of a gang that restarts together belong to one attempt, and know each other's addresses.
+pub const GANG_ROUNDS: &str = "gang-rounds";
 /// A task with a volume runs on the machine that has the volume.
 pub const VOLUMES: &str = "volumes-pinned";
 /// No volume is written by two tasks of its slot.

@@ -15,6 +15,7 @@ mod fair_share;
 mod floating;
 mod foresee;
 mod frameworks;
+mod gangs;
 mod gc;
 mod gossip;
 mod gpus;

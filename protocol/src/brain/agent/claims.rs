@@ -240,14 +240,6 @@ impl Agent {
         }
     }
 
-    /// Starts a claim whose gang is complete.
-    pub(in crate::brain) fn start_gang(&mut self, env: &mut Env, id: ClaimId) {
-        self.displace(env, &id);
-        if self.bidder.go(&id) {
-            self.start_if_due(&mut env.cx, &env.state, &id);
-        }
-    }
-
     fn claims_for(
         &mut self,
         env: &mut Env,
@@ -341,6 +333,7 @@ impl Agent {
         if let Some(instant) = array::instant(&claim.task.slot) {
             set("RIALTO_SCHEDULED_AT".into(), rfc3339(instant));
         }
+        super::gangs::join_gang(&mut environment, &claim.task.slot);
         // A program opens the ports of a large range on demand, so readiness does not wait for them.
         let tcp = claim.ports.iter().filter(|port| port.protocol == "tcp" && port.following == 0);
         let mut spec = TaskSpec {

@@ -43,11 +43,11 @@ pub(super) fn with_launch(mut spec: TaskSpec, launch: &Launch) -> TaskSpec {
 }
 
 impl Agent {
-    fn framework_claim(&self, app: &AppId, id: &ClaimId) -> Option<&LocalClaim> {
+    pub(super) fn live_claim_of(&self, app: &AppId, id: &ClaimId) -> Option<&LocalClaim> {
         self.bidder.claims.get(id).filter(|mine| mine.claim.task.app == *app && !mine.claim.state.has_ended())
     }
 
-    fn replace_spec(&mut self, env: &mut Env, id: &ClaimId, spec: TaskSpec) {
+    pub(super) fn replace_spec(&mut self, env: &mut Env, id: &ClaimId, spec: TaskSpec) {
         env.cx.write_local(Local { key: spec_key(id), value: Some(encode(&spec)) }, Urgency::Now);
         self.bidder.set_spec(id, Arc::new(spec));
     }
@@ -63,7 +63,7 @@ impl Agent {
             return;
         }
         for (id, why, grace_ms) in claims {
-            let Some(mine) = self.framework_claim(app, id) else { continue };
+            let Some(mine) = self.live_claim_of(app, id) else { continue };
             let is_stopping = mine.claim.state == ClaimState::Stopping;
             let differs = |(spec, grace_ms): &(&Arc<TaskSpec>, u64)| match is_stopping {
                 true => *grace_ms < spec.grace_ms,
@@ -78,33 +78,10 @@ impl Agent {
             self.stop_claim(env, *id, *why);
         }
     }
-
-    /// Starts members of a complete gang, with the variables that describe it.
-    pub(in crate::brain) fn start_framework_gang(
-        &mut self,
-        env: &mut Env,
-        from: PeerId,
-        app: &AppId,
-        members: &[(ClaimId, u32)],
-        addresses: &[String],
-    ) {
-        if !accepts_commands(env, from, app) {
-            return;
-        }
-        for (id, rank) in members {
-            let held = self.framework_claim(app, id).filter(|mine| mine.hold_until_ms.is_some());
-            let Some(mut spec) = held.and_then(|mine| mine.spec.as_deref().cloned()) else { continue };
-            let variables =
-                [("RANK", rank.to_string()), ("SIZE", addresses.len().to_string()), ("ADDRESSES", addresses.join(","))];
-            spec.environment.extend(variables.map(|(name, value)| (format!("RIALTO_GANG_{name}"), value)));
-            self.replace_spec(env, id, spec);
-            self.start_gang(env, *id);
-        }
-    }
 }
 
-/// Whether a peer may give commands about a framework's tasks. Reports it otherwise.
-fn accepts_commands(env: &mut Env, from: PeerId, app: &AppId) -> bool {
+/// Whether a peer may give commands about the tasks of an app or a framework. Reports it otherwise.
+pub(super) fn accepts_commands(env: &mut Env, from: PeerId, app: &AppId) -> bool {
     let is_leader = from == env.cx.me() || env.is_plausible_steward(app, &from);
     if !is_leader {
         env.cx.report(Some(from), BadInput::Usurped);

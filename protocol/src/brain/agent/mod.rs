@@ -13,6 +13,7 @@
 //! - `finished`: keeps finished claims, and drops them in time.
 //! - `bundles`: stores the claims of frameworks, many in one record.
 //! - `frameworks`: carries out the commands of a framework's leader.
+//! - `gangs`: starts and stops the members of gangs.
 //! - `container`: adapts a container to this machine and to its namespace.
 //! - `cpu`: reports the CPU use of autoscaled tasks.
 //! - `stop`: stops tasks, after a drain period where one is configured.
@@ -40,6 +41,7 @@ mod cpu;
 mod disk;
 mod finished;
 mod frameworks;
+mod gangs;
 mod global;
 mod isolation;
 mod leases;

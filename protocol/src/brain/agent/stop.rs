@@ -47,6 +47,7 @@ impl Agent {
                 StopReason::Outdated | StopReason::Draining | StopReason::Duplicate => {
                     self.disrupt(env, id, Disruption::Command(why));
                 }
+                StopReason::Ungathered => self.stop_member(env, id),
                 _ => self.stop_or_defer(env, id, why),
             }
         } else {

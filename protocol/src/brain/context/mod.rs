@@ -18,7 +18,7 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 use self::write_shares::WriteShares;
 use self::writer::{Durable, Writer};
 use crate::base::ids::PeerId;
-use crate::base::injected_bug::{CopyBug, InjectedBug, SleepBug};
+use crate::base::injected_bug::{CopyBug, GangBug, InjectedBug, SleepBug};
 use crate::base::time::Now;
 use crate::brain::{Config, later};
 use crate::effect::{BadInput, Effect, Note, Output, Reply};
@@ -46,6 +46,7 @@ pub(super) struct Context {
     retired: bool,
     /// Bugs that the simulator injected.
     planted: BTreeSet<InjectedBug>,
+    pub(super) gang_bug: Option<GangBug>,
     copy_bug: Option<CopyBug>,
     pub(super) sleep_bug: Option<SleepBug>,
     pub(super) summary_bug: Option<crate::base::injected_bug::SummaryBug>,
@@ -72,6 +73,7 @@ impl Context {
             payer: None,
             write_shares: WriteShares::default(),
             planted: BTreeSet::new(),
+            gang_bug: None,
             copy_bug: None,
             sleep_bug: None,
             summary_bug: None,

@@ -129,7 +129,7 @@ impl Frameworks {
         from: PeerId,
         FrameworkMessage { app, body }: FrameworkMessage,
     ) {
-        if !app.is_framework() {
+        if !app.is_framework() && !matches!(body, Body::Go { .. }) {
             return env.cx.report(Some(from), crate::effect::BadInput::Malformed);
         }
         match body {
@@ -139,7 +139,7 @@ impl Frameworks {
             Body::Poll { id } => answer_poll(env, journals, from, &app, id),
             Body::Polled { id, silent_ms } => self.handle_polled(env, journals, from, &app, id, silent_ms),
             Body::Stop(claims) => agent.stop_framework_claims(env, from, &app, &claims),
-            Body::Go { members, addresses } => agent.start_framework_gang(env, from, &app, &members, &addresses),
+            Body::Go { members, addresses } => agent.start_members(env, from, &app, &members, &addresses),
         }
     }
 }

@@ -110,7 +110,8 @@ impl Identity {
 
     /// Whether to ignore a message because it may be meant for another daemon of this identity. The sender retries.
     pub(super) fn ignores(&self, message: &Message) -> bool {
-        let is_work = matches!(message, Message::Award(_) | Message::Keep { .. } | Message::Go { .. });
+        let is_work = matches!(message, Message::Award(_) | Message::Keep { .. } | Message::Go { .. })
+            || matches!(message, Message::Framework(start) if !start.app.is_framework());
         is_work && self.own.as_ref().is_some_and(Instance::is_contested)
     }
 

@@ -37,10 +37,11 @@ impl Steward {
         gang: bool,
         slots: Vec<Slot>,
     ) {
-        let award = Award { gang, ..rules::award(env, auction, bid, app, service, spec, slots) };
+        let mut award = Award { gang, ..rules::award(env, auction, bid, app, service, spec, slots) };
         if app.is_framework() {
             return self.award_framework_tasks(env, journals, machine, award);
         }
+        super::gangs::introduce(env, spec, &mut award);
         let award = Arc::new(award);
         let message = Message::Award(award.clone());
         match award.container.mounts.has_named() {

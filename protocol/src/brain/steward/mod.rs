@@ -18,6 +18,7 @@
 //! - `summaries`: records the peak use of services.
 //! - `traffic`: handles the reports of proxies, and judges the responses of a new revision.
 //! - `frameworks`: places the tasks of frameworks.
+//! - `gangs`: starts the members of complete gangs.
 //! - `sidecars`: places each sidecar next to its owner.
 //! - `dependencies`: starts tasks in order after a reboot, a stop or a restart.
 //! - `successors`: keeps the tasks of a renamed service until its port has a new one.
@@ -39,6 +40,7 @@ mod explain;
 mod failovers;
 mod far_bids;
 mod frameworks;
+mod gangs;
 mod migration;
 mod pacing;
 mod penalties;
@@ -73,11 +75,11 @@ use crate::brain::env::{Env, Signal};
 use crate::brain::journals::Journals;
 use crate::brain::retention::{self, Retention};
 use crate::brain::rules::Hold;
-use crate::brain::state::{Applied, ClaimChange, State};
+use crate::brain::state::{Applied, ClaimChange};
 use crate::brain::timers::Timers;
 use crate::effect::Effect;
 use crate::ledger::index::Stewardship;
-use crate::ledger::record::{Kind, RecordKey};
+use crate::ledger::record::Kind;
 use crate::market::auction::{Auction, Outstanding};
 use crate::market::reasons::AuctionResponses;
 use crate::model::rank::Rank;
@@ -269,29 +271,6 @@ impl Steward {
                     if is_hopeful { waiting.again_ms.min(now + 100).max(now) } else { waiting.soon(now) };
             });
             timers.schedule(&app, now);
-        }
-    }
-
-    /// Sends the start command to the claims of a complete gang. This machine's own claims are visible before they are
-    /// durable, and could still be lost, so the command waits for them.
-    fn send_gang_start(&mut self, cx: &mut Context, state: &State, app: &AppId, gang: &[(PeerId, ClaimId)]) {
-        let mut own = gang.iter().filter(|(owner, _)| *owner == cx.me());
-        let is_kept = |id: &ClaimId| {
-            state.ledger().get(&cx.me(), &RecordKey { kind: Kind::CLAIM, id: id.hex().into() }).is_some()
-        };
-        if !own.all(|(_, id)| is_kept(id)) {
-            self.undurable_gangs.insert(app.clone());
-            return;
-        }
-        for (owner, claim) in gang {
-            self.send_command(cx, app, *owner, *claim, Message::Go { claim: *claim, app: app.clone() });
-        }
-    }
-
-    /// Reconciles the gangs that waited for this machine's claims to become durable.
-    pub(super) fn wake_gangs(&mut self, cx: &Context) {
-        for app in std::mem::take(&mut self.undurable_gangs) {
-            self.timers.schedule(&app, cx.now().ms);
         }
     }
 

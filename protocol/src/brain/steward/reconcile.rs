@@ -125,7 +125,9 @@ impl Steward {
             }
             self.send_command(&mut env.cx, app, owner, claim, Message::Stop { claim, app: app.clone(), why });
         }
-        self.send_gang_start(&mut env.cx, &env.state, app, &plan.go);
+        if let Some(gang) = spec.services.get(service) {
+            self.send_gang_start(env, (app, service, gang), &plan.go);
+        }
         let Some(stewarded) = self.stewarded.get_mut(app) else { return };
         let timers = &mut self.timers;
         plan.look_ms.into_iter().for_each(|ms| timers.schedule(app, ms));

@@ -144,6 +144,19 @@ fn placement_and_priority_keys_are_read() {
 }
 
 #[test]
+fn a_tier_and_the_restart_of_a_gang_are_read() {
+    let web = service("x-rialto: {tier: spare, gang: true, restart_together: true}");
+    assert!(web.is_spare() && web.restarts_together());
+    for (keys, message) in
+        [("tier: idle", "expected ordinary or spare"), ("restart_together: true", "set x-rialto.gang")]
+    {
+        let text = format!("services: {{web: {{image: web, x-rialto: {{{keys}}}}}}}");
+        let errors = crate::compose::parse(&text, "compose.yaml").unwrap_err();
+        assert!(errors[0].message.ends_with(message), "{errors:?}");
+    }
+}
+
+#[test]
 fn the_examples_are_read() {
     let examples = [
         include_str!("../../../../examples/web/compose.yaml"),

@@ -87,6 +87,9 @@ services:
     command: "true"
     network_mode: none
     x-rialto: { count: 4, parallelism: 2, retries: 3, deadline: 10m, tier: spare }
+  train:
+    image: host
+    x-rialto: { count: 3, gang: true, restart_together: true }
   report:
     image: host
     network_mode: host
