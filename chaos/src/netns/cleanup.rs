@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::{LabError, Result, until};
 
-/// The parent cgroup of all peers, in each hierarchy.
-const PEERS: &str = "rialto";
+/// The parent cgroups of all peers, for ordinary and for spare tasks, in each hierarchy.
+const PEERS: [&str; 2] = ["rialto", "rialto-spare"];
 /// A peer's cgroup is named after this many digits of its id.
 const PEER_DIGITS: usize = 12;
 /// The file in a machine's directory that holds those digits, for cleaning up after a killed lab.
@@ -30,7 +30,7 @@ pub(crate) fn remove_cgroups(folder: &Path) {
     if peer.len() != PEER_DIGITS {
         return;
     }
-    for peers in hierarchies().iter().map(|mount| mount.join(PEERS)) {
+    for peers in hierarchies().iter().flat_map(|mount| PEERS.map(|name| mount.join(name))) {
         remove_when_released(&peers.join(&peer));
         // An earlier identity of the machine may have left its empty cgroup. Peers create theirs again when they need it.
         for other in std::fs::read_dir(&peers).into_iter().flatten().flatten() {

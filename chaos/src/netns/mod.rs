@@ -40,6 +40,7 @@ mod mirrors;
 mod probe;
 mod processes;
 mod python;
+mod surges;
 
 use std::time::Duration;
 
@@ -59,6 +60,7 @@ pub use mirrors::can_mirror;
 pub use probe::{NetworkHandle, Service, until};
 pub use processes::{processor_time, resident_bytes};
 pub use python::python_sdk;
+pub use surges::{Surge, Surges};
 
 /// An error of the lab itself. The test decides whether it means that a peer misbehaved.
 #[derive(Debug, thiserror::Error)]

@@ -99,6 +99,7 @@ mod lab_snapshots;
 mod lab_soak;
 mod lab_start;
 mod lab_stateful;
+mod lab_surges;
 mod lab_terminal;
 mod lab_tls;
 mod lab_tokens;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rialto_node_executor::{Command, Executor};
 use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::TaskSpec;
+use rialto_protocol::model::{Resources, TaskSpec};
 use tokio::sync::oneshot;
 
 use crate::ports::Tasks;
@@ -28,6 +28,10 @@ impl Tasks for Executor {
 
     fn discard(&self, job: ClaimId) {
         self.discard_job(job);
+    }
+
+    fn resize(&self, claim: ClaimId, cpu_millis: u64, limits: Resources) {
+        self.resize_task(claim, cpu_millis, &limits);
     }
 
     fn await_requests(&self, claim: ClaimId, ports: Vec<u16>) -> Option<oneshot::Receiver<()>> {

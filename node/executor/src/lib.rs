@@ -13,7 +13,8 @@
 //! [`Executor::order`] submits a [`Command`] without waiting, and repeating a command is harmless. The executor reports
 //! [`ExecutorEvent`]s: first the adopted tasks, then [`ExecutorEvent::Found`], then every change.
 //!
-//! - `Start` for a known task, or `Stop` for an ended one, repeats the task's last report.
+//! - `Start` for a known task, or `Stop` for an ended one, repeats the task's last report. `Start` also applies its
+//!   limits to a task that still runs.
 //! - `Stop` for an unknown task reports `Failed`.
 //! - An ended task keeps its log until `Forget`.
 //! - [`Executor::stop_all`] stops every task. Dropping the executor stops none.

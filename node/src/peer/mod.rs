@@ -373,7 +373,13 @@ impl Peer {
             services::volume_scan::start(sessions, handle.clone(), brain_inputs.clone()).await;
         }
         copy_service.report_to(brain_inputs.clone(), &closing).await;
-        tokio::spawn(executor::carry(reports, logs.clone(), brain_events.clone()));
+        tokio::spawn(executor::carry(
+            reports,
+            logs.clone(),
+            sessions.clone(),
+            brain_events.clone(),
+            brain_inputs.clone(),
+        ));
 
         let locks =
             Locks::start((me, membership.cluster), data_dir.path(), mesh.clone(), handle.clone(), closing.clone());
@@ -396,7 +402,7 @@ impl Peer {
                 closing.clone().run_until_cancelled_owned(services::cache_eviction::run(data_dir.path().into())),
             );
             tokio::spawn(services::sibling_hosts::run(sessions.clone(), handle.clone()));
-            tokio::spawn(services::cpu_monitor::run(sessions.clone(), handle.clone(), brain_events.clone()));
+            tokio::spawn(services::usage_monitor::run(sessions.clone(), handle.clone(), brain_inputs.clone()));
         }
         let snapshots = sessions.as_ref().map(|sessions| Snapshots::new(sessions.volume_stores().0, copies.clone()));
         if let Some(snapshots) = snapshots.clone() {

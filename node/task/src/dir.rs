@@ -46,7 +46,8 @@ const EXIT_BYTES: usize = 4_096;
 #[derive(Clone, Debug)]
 pub struct TaskDir(PathBuf);
 
-/// The task that a shim runs (`plan.json`). The daemon writes it before starting the shim.
+/// The task that a shim runs (`plan.json`). The daemon writes it before starting the shim, and again when it
+/// changes the limits.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
     pub version: u32,
@@ -168,7 +169,7 @@ pub struct Layers {
 }
 
 /// The cgroup limits of a task. `None` means unlimited.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     pub cpu_millis: Option<u64>,
     pub memory_bytes: Option<u64>,

@@ -5,6 +5,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `dir` | The task directory and its state files |
+//! | `limits`, `eviction` | Changes the limits of a running task; kills a spare task for its machine's memory |
 //! | `control` | The protocol of the shim's control socket |
 //! | `fork_request` | The protocol of the fork server |
 //! | `start_gate` | Holds a shim back until the task's network is ready |
@@ -30,9 +31,11 @@ pub mod control;
 pub mod devices;
 pub mod dir;
 pub mod disk_use;
+pub mod eviction;
 pub mod fork_request;
 pub mod freeze;
 pub mod host_image;
+pub mod limits;
 pub mod log_file;
 pub mod mounts;
 pub mod passwd;

@@ -24,6 +24,7 @@ mod revisions;
 mod revocation;
 mod runs;
 mod shipping;
+mod spare;
 mod starts;
 mod stream;
 mod tenants;
@@ -41,7 +42,7 @@ use rialto_chaos::netns::{Binaries, Lab, can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 26] = [
+const PARTS: [&str; 28] = [
     "run",
     "start",
     "place",
@@ -63,6 +64,8 @@ const PARTS: [&str; 26] = [
     "tenants",
     "namespaces",
     "reclaim",
+    "spare",
+    "surges",
     "python",
     "framework",
     "framework-memory",
@@ -77,7 +80,8 @@ struct Arguments {
     #[arg(long)]
     quick: bool,
     /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
-    /// crowd, death, exit, revoke, names, tenants, namespaces, reclaim, python, framework, framework-memory, nomad, nomad-death.
+    /// crowd, death, exit, revoke, names, tenants, namespaces, reclaim, spare, surges, python, framework,
+    /// framework-memory, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -92,10 +96,11 @@ struct Arguments {
     /// Measure only this system in the parts nomad and nomad-death.
     #[arg(long, value_name = "SYSTEM")]
     side: Option<nomad::Side>,
-    /// The duration of each run in the parts mirror, proxy and tunnel.
+    /// The duration of each run in the parts mirror, proxy, tunnel and spare.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// The directory of `rialtod` and `rialto` for the parts mirror, proxy and tunnel [default: that of this program].
+    /// The directory of `rialtod` and `rialto` for the parts mirror, proxy, tunnel, spare and surges [default: that of
+    /// this program].
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
 }
@@ -205,6 +210,17 @@ fn main() -> Result<()> {
     }
     if arguments.wants("reclaim") {
         reclaim::measure(&mut results, arguments.samples(2, 10))?;
+    }
+    if arguments.wants("spare") {
+        spare::measure_latency(
+            &mut results,
+            arguments.equip(Lab::new(2)?)?,
+            arguments.samples(1, 5),
+            arguments.seconds,
+        )?;
+    }
+    if arguments.wants("surges") {
+        spare::measure_surges(&mut results, arguments.equip(Lab::new(1)?)?, arguments.samples(10, 50))?;
     }
     if arguments.wants("python") {
         python::measure(&mut results, arguments.samples(2_000, 10_000), arguments.samples(2, 10))?;

@@ -37,8 +37,8 @@ services:
         NGINX server { listen 8000 backlog=4096; return 200 BODY; } }
     x-rialto: {routes: [{host: bench.test, port: 8000}]}
 ";
-/// The start of both configurations of nginx.
-const NGINX: &str = "daemon off; user root; pid /dev/null; events { worker_connections 8192; } http { access_log off; \
+/// The start of every configuration of nginx.
+pub const NGINX: &str = "daemon off; user root; pid /dev/null; events { worker_connections 8192; } http { access_log off; \
     keepalive_requests 100000000; client_body_temp_path /tmp; proxy_temp_path /tmp; fastcgi_temp_path /tmp; \
     uwsgi_temp_path /tmp; scgi_temp_path /tmp;";
 const NGINX_PROXY: &str = r#"worker_processes auto; NGINX
@@ -122,9 +122,9 @@ fn report(results: &mut Results, what: &str, runs: &[Vec<Run>; 3]) {
     add("p99 latency", "ms", |run| run.p99_ms, Target::AtMost(1.0));
 }
 
-struct Run {
-    rate: f64,
-    p99_ms: f64,
+pub struct Run {
+    pub rate: f64,
+    pub p99_ms: f64,
 }
 
 struct Bench {
@@ -208,7 +208,7 @@ impl Drop for Bench {
     }
 }
 
-fn parse_wrk(output: &str) -> Option<Run> {
+pub fn parse_wrk(output: &str) -> Option<Run> {
     let value = |name: &str| output.lines().find_map(|line| line.trim().strip_prefix(name)).map(str::trim);
     let latency = value("99%")?;
     let in_ms = |(unit, ms): (&str, f64)| Some(latency.strip_suffix(unit)?.parse::<f64>().ok()? * ms);

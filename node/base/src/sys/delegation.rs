@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `UNIT/shims` | The shims and the unit's own process |
 //! | `UNIT/rialto/PEER/CLAIM` | One task |
+//! | `UNIT/rialto-spare/PEER/CLAIM` | One spare task |
 
 use std::fs;
 use std::io;
@@ -38,7 +39,7 @@ fn companion(own: &str, hierarchies: &Hierarchies) -> Option<String> {
 
 /// Moves the calling shim into the companion unit, if the task's `cgroup` is below one.
 pub fn enter(hierarchies: &Hierarchies, cgroup: &str) -> io::Result<()> {
-    let Some((name, _)) = cgroup.split_once(&format!("{SUFFIX}/{PEERS}/")) else { return Ok(()) };
+    let Some((name, _)) = cgroup.split_once(&format!("{SUFFIX}/{PEERS}")) else { return Ok(()) };
     for unit in hierarchies.paths(&format!("{name}{SUFFIX}")) {
         let shims = unit.join(SHIMS);
         // Under cgroup v2, the unit's cgroup must have no process of its own before its children can use controllers.

@@ -35,10 +35,7 @@ fn ticks(stat: &str) -> Option<(u64, u64)> {
 /// Returns the memory in use, in bytes. Caches that the kernel can reclaim do not count.
 pub fn memory_used() -> u64 {
     let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let kib = |name: &str| -> Option<u64> {
-        info.lines().find_map(|line| line.strip_prefix(name))?.trim().trim_end_matches(" kB").parse().ok()
-    };
-    kib("MemTotal:").zip(kib("MemAvailable:")).map_or(0, |(total, available)| total.saturating_sub(available) << 10)
+    super::memory::of_host(&info).map_or(0, |host| host.total.saturating_sub(host.available))
 }
 
 #[cfg(test)]

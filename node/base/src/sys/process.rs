@@ -72,6 +72,14 @@ impl Pidfd {
         }
     }
 
+    /// Frees the private memory of a process that has been killed, without waiting for it to run. Before Linux 5.15 it
+    /// does nothing.
+    pub fn release_memory(&self) {
+        use std::os::fd::AsRawFd;
+        // SAFETY: the call takes only integers. After a failure, the process frees its memory when it exits.
+        unsafe { libc::syscall(libc::SYS_process_mrelease, self.0.as_raw_fd(), 0) };
+    }
+
     /// Waits at most `ms_max` milliseconds for the process to exit. Returns whether it has.
     pub fn wait(&self, ms_max: u16) -> bool {
         use nix::poll::{PollFd, PollFlags, poll};

@@ -29,7 +29,7 @@ impl Supervisor {
         let Some(blocks) = self.block_volumes.get() else { return Ok(permit) };
         let mut mounts = Vec::new();
         for (name, id) in &spec.volumes {
-            let Some(mounted) = blocks.attach(*id, Some(self.cgroup(claim))) else { continue };
+            let Some(mounted) = blocks.attach(*id, Some(self.cgroup(claim, spec))) else { continue };
             mounts.push(async move { mounted.await.map_err(|error| format!("volume {}: {error}", unqualify(name).1)) });
         }
         if mounts.is_empty() {
@@ -37,7 +37,7 @@ impl Supervisor {
         }
         drop(permit);
         try_join_all(mounts).await?;
-        Ok(self.starts.take(&spec.task.app.namespace).await)
+        Ok(self.start_permit(spec).await)
     }
 }
 

@@ -10,6 +10,8 @@
 //! | `shipped`, `written_file` | Mounts the content that ships with an app; the copy of a file that tasks write to |
 //! | `fork_client` | Starts shims through the fork server |
 //! | `parent_cgroups` | Removes the parents of the tasks' cgroups when no task needs them |
+//! | `memory_guard` | Kills spare tasks when the machine's memory runs short |
+//! | `resize` | Changes the limits of running tasks |
 //! | `shim_client` | The client side of a shim's control socket |
 //! | `adopt` | Takes over the tasks of an earlier run |
 //! | `health`, `port_readiness` | Health checks, and readiness of tasks without a check |
@@ -31,6 +33,7 @@ mod fork_client;
 mod health;
 mod health_tls;
 pub mod logs;
+mod memory_guard;
 pub(super) mod messages;
 mod name_files;
 mod null;
@@ -38,6 +41,7 @@ mod open_requests;
 mod parent_cgroups;
 mod port_readiness;
 mod prepare;
+mod resize;
 pub(super) mod sessions;
 mod shim_client;
 mod shipped;
@@ -53,8 +57,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_node_images::{Fetch, Images};
+use rialto_node_task::dir::Limits;
 use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::TaskSpec;
+use rialto_protocol::model::{Resources, TaskSpec};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -117,6 +122,14 @@ impl Executor {
     pub fn discard_job(&self, job: ClaimId) {
         if let Kind::Container(supervisor) = &self.0 {
             supervisor.preparations.discard(job);
+        }
+    }
+
+    /// Changes the CPU reservation and the limits of a task, as soon as it runs. The null executor ignores it.
+    #[doc(hidden)]
+    pub fn resize_task(&self, claim: ClaimId, cpu_millis: u64, limits: &Resources) {
+        if let Kind::Container(supervisor) = &self.0 {
+            supervisor.resize(claim, Limits::of(cpu_millis, limits));
         }
     }
 

@@ -14,30 +14,31 @@ const KEPT: Duration = Duration::from_secs(2);
 
 pub(super) struct ParentCgroups {
     hierarchies: Arc<Hierarchies>,
-    /// The path of an imaginary task's cgroup.
-    child: String,
+    /// The path of an imaginary task's cgroup below each parent.
+    children: Vec<String>,
     timer: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
 impl ParentCgroups {
-    /// `prefix` is the cgroup that holds those of the tasks.
-    pub fn new(hierarchies: Arc<Hierarchies>, prefix: &str) -> Self {
-        Self { hierarchies, child: format!("{}/task", prefix.trim_matches('/')), timer: Mutex::default() }
+    /// `parents` are the cgroups that hold those of the tasks.
+    pub fn new(hierarchies: Arc<Hierarchies>, parents: &[String]) -> Self {
+        let children = parents.iter().map(|parent| format!("{parent}/task")).collect();
+        Self { hierarchies, children, timer: Mutex::default() }
     }
 
     /// Restarts the timer. Call it within a Tokio runtime.
     pub fn task_ended(&self) {
-        let (hierarchies, child) = (self.hierarchies.clone(), self.child.clone());
+        let (hierarchies, children) = (self.hierarchies.clone(), self.children.clone());
         let timer = tokio::spawn(async move {
             tokio::time::sleep(KEPT).await;
-            tokio::task::spawn_blocking(move || hierarchies.remove_parents(&child));
+            tokio::task::spawn_blocking(move || children.iter().for_each(|child| hierarchies.remove_parents(child)));
         });
         *self.timer.lock().unwrap_or_else(PoisonError::into_inner) = Some(AbortOnDropHandle::new(timer));
     }
 
     /// Removes the parents at once, unless a task uses them.
     pub fn remove(&self) {
-        self.hierarchies.remove_parents(&self.child);
+        self.children.iter().for_each(|child| self.hierarchies.remove_parents(child));
     }
 }
 

@@ -14,15 +14,17 @@ use std::time::Duration;
 
 use rialto_node_base::pool::{Permit, Pool};
 use rialto_node_base::sys::cgroup::Hierarchies;
+use rialto_node_base::sys::spare;
 use rialto_node_images::{Fetch, Images, Lease};
 use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::control::{Request, Response, State, TEARDOWN_DELAY};
-use rialto_node_task::dir::{Exit, Lease as TaskLease, TaskDir, VERSION};
+use rialto_node_task::dir::{Exit, Lease as TaskLease, Limits, TaskDir, VERSION};
 use rialto_node_task::volumes::VolumeStore;
 use rialto_node_task::{devices, mounts, userns};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::TaskSpec;
+use rialto_protocol::model::options::Tier;
 use rialto_protocol::model::volume::Content;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -78,11 +80,17 @@ pub(super) struct Supervisor {
     pub sockets: super::workload::SocketQueue,
     pub siblings: super::name_files::Siblings,
     pub hierarchies: Arc<Hierarchies>,
+    /// The cgroups that hold those of the ordinary tasks and of the spare tasks.
+    pub cgroup_parents: [String; 2],
     pub parent_cgroups: ParentCgroups,
+    pub memory_guard: super::memory_guard::MemoryGuard,
+    pub resizes: super::resize::Resizes,
     etc: HostEtc,
     shims: ForkClient,
     /// Limits each namespace's concurrent starts. More would only compete for the same CPUs.
-    pub starts: Pool,
+    starts: Pool,
+    /// The same for spare tasks, which start slowly on a busy machine and must not hold up other tasks.
+    spare_starts: Pool,
     /// Cancelled when the executor is dropped. Jobs end then, but containers keep running.
     pub quit: CancellationToken,
     /// Keeps the descriptor that `config.shim` refers to open.
@@ -130,12 +138,16 @@ impl Supervisor {
         Handle::current().spawn_blocking(move || counting.count_disks(&parents));
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let quit = CancellationToken::new();
+        let cgroup_parents = [config.prefix.trim_matches('/').to_owned(), spare::parent_beside(&config.prefix)];
         Ok(Self {
             etc,
             anonymous: AnonymousVolumes::at(&config.data),
             block_volumes: OnceLock::new(),
             volumes_used: Notify::new(),
-            parent_cgroups: ParentCgroups::new(hierarchies.clone(), &config.prefix),
+            parent_cgroups: ParentCgroups::new(hierarchies.clone(), &cgroup_parents),
+            cgroup_parents,
+            memory_guard: Default::default(),
+            resizes: Default::default(),
             shims: ForkClient::new(config.shim.clone(), &config.data.join(TASKS), quit.clone()),
             config,
             images,
@@ -149,6 +161,7 @@ impl Supervisor {
             siblings: Default::default(),
             hierarchies,
             starts: Pool::new((2 * cores).max(4)),
+            spare_starts: Pool::new((2 * cores).max(4)),
             quit,
             _program: program,
             runtime: Handle::current(),
@@ -164,8 +177,15 @@ impl Supervisor {
     }
 
     /// The cgroup of a task, from the root of a hierarchy.
-    pub fn cgroup(&self, claim: ClaimId) -> String {
-        format!("/{}/{}", self.config.prefix.trim_matches('/'), claim.hex())
+    pub fn cgroup(&self, claim: ClaimId, spec: &TaskSpec) -> String {
+        let [ordinary, spare] = &self.cgroup_parents;
+        format!("/{}/{}", if is_spare(spec) { spare } else { ordinary }, claim.hex())
+    }
+
+    /// Waits until the task may start.
+    pub async fn start_permit(&self, spec: &TaskSpec) -> Permit {
+        let pool = if is_spare(spec) { &self.spare_starts } else { &self.starts };
+        pool.take(&spec.task.app.namespace).await
     }
 
     fn bench(&self) -> PathBuf {
@@ -180,7 +200,11 @@ impl Supervisor {
         match order {
             Command::Start { claim, spec } => match self.table.enter(claim, Phase::Starting, TaskReport::Starting) {
                 Ok(stop_requests) => self.job(self.clone().begin(claim, spec, stop_requests)),
-                Err(last) => self.repeat(claim, last),
+                Err(last) => {
+                    // The previous daemon may have ended before it had resized the task.
+                    self.resize(claim, Limits::of(spec.reserved_cpu_millis, &spec.limits));
+                    self.repeat(claim, last);
+                }
             },
             Command::Stop { claim, grace_ms } => {
                 if let Err(last) = self.table.request_stop(claim, after(grace_ms), false) {
@@ -281,7 +305,7 @@ impl Supervisor {
         if let Some(network) = self.config.network.as_ref().filter(|_| spec.address.is_some()) {
             network.wait_until_set_up().await;
         }
-        let permit = self.starts.take(&spec.task.app.namespace).await;
+        let permit = self.start_permit(spec).await;
         Ok((images, leases, secrets, permit))
     }
 
@@ -310,6 +334,10 @@ impl Supervisor {
         let plan = self.dir(claim).read_plan().ok();
         // Steps may take long, and must not hold up the starts of other tasks.
         permit = permit.filter(|_| plan.as_ref().is_none_or(|plan| plan.step_images.is_empty()));
+        let spare_cgroup = plan.as_ref().filter(|plan| plan.is_spare()).map(|plan| plan.cgroup.clone());
+        if let Some(cgroup) = spare_cgroup.clone() {
+            self.guard_against(claim, cgroup);
+        }
         let check = plan.as_ref().and_then(Check::of);
         let mut deadline = plan.as_ref().filter(|plan| plan.leased).map(|_| self.config.deadlines.of(claim));
         // Deliver a deadline that was set before the shim started.
@@ -367,6 +395,11 @@ impl Supervisor {
                 Ok(()) = stop_requests.changed() => {
                     let stop_by = stop_requests.borrow_and_update().stop_by;
                     if let Some(stop_by) = stop_by {
+                        if spare_cgroup.is_some() && runs.is_some() && stop_by <= Instant::now() {
+                            // An eviction must free the memory at once, even if the task gets no CPU time.
+                            let supervisor = self.clone();
+                            let _ = self.runtime.spawn_blocking(move || supervisor.kill_spare(claim)).await;
+                        }
                         let first = plan.as_ref().and_then(|plan| plan.container.pre_stop.clone());
                         // Run the pre-stop command only for a running task's first stop request. A second request skips
                         // it.
@@ -400,6 +433,7 @@ impl Supervisor {
             }
         };
         drop(permit);
+        self.memory_guard.forget(claim);
         self.report_start(claim, &mut report_at, &runs).await;
         self.end(claim, &exit, &stop_requests).await;
         // While this connection is open, the shim leaves the parent cgroups to the daemon.
@@ -452,6 +486,10 @@ impl Supervisor {
         }
         self.table.remove(claim);
     }
+}
+
+fn is_spare(spec: &TaskSpec) -> bool {
+    spec.container.options().tier == Tier::Spare
 }
 
 async fn stop(shim: &mut ShimClient, stop_by: Instant) {

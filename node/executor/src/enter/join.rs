@@ -18,6 +18,7 @@ use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocma
 use nix::unistd::{Pid, execvpe};
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::OOM_SCORE;
+use rialto_node_base::sys::spare;
 use rialto_node_task::passwd::User;
 
 use super::{Entered, reaper};
@@ -83,6 +84,9 @@ fn write_all(to: &OwnedFd, bytes: &[u8]) -> io::Result<()> {
 fn join(entered: &Entered, spec: &oci::Spec) -> io::Result<()> {
     // Use the OOM score of tasks instead of inheriting the daemon's, which is killed last.
     let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
+    if entered.plan.is_spare() {
+        spare::demote_process(std::process::id() as i32)?;
+    }
     apparmor::leave_host_profiles(&entered.plan.container);
     // The container must not inspect a process that still has access to the host.
     set_dumpable(false)?;

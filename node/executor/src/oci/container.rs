@@ -16,6 +16,7 @@ use libcontainer::syscall::syscall::SyscallType;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::Pidfd;
 use rialto_node_task::dir::{Plan, TaskDir};
+use rialto_node_task::limits::{PERIOD_US, cpu_quota_us, cpu_shares, cpu_weight};
 use rialto_node_task::mounts::PreparedMounts;
 use rialto_node_task::passwd::User;
 use rialto_node_task::userns::Users;
@@ -338,9 +339,6 @@ fn first_process(plan: &Plan, process: Process) -> Result<oci::Process, Containe
 
 fn resources(plan: &Plan, hierarchies: &Hierarchies) -> Result<oci::LinuxResources, ContainerError> {
     let limits = &plan.limits;
-    const PERIOD_US: u64 = 100_000;
-    // The kernel's minimum quota is 1 ms.
-    const QUOTA_US_MIN: u64 = 1_000;
     let mut resources = oci::LinuxResourcesBuilder::default()
         .devices(spec::device_rules(&plan.container)?)
         .pids(oci::LinuxPidsBuilder::default().limit(limits.pids.min(i64::MAX as u64) as i64).build()?);
@@ -364,8 +362,7 @@ fn resources(plan: &Plan, hierarchies: &Hierarchies) -> Result<oci::LinuxResourc
     }
     let mut cpu = oci::LinuxCpuBuilder::default();
     if let Some(millis) = limits.cpu_millis {
-        let quota = millis.saturating_mul(PERIOD_US / 1000).clamp(QUOTA_US_MIN, i64::MAX as u64) as i64;
-        cpu = cpu.period(PERIOD_US).quota(quota);
+        cpu = cpu.period(PERIOD_US).quota(cpu_quota_us(millis));
     }
     match limits.reserved_cpu_millis {
         // The library's conversion from shares to a weight is not linear, so it would distort the proportions.
@@ -379,26 +376,4 @@ fn resources(plan: &Plan, hierarchies: &Hierarchies) -> Result<oci::LinuxResourc
         resources = resources.unified(files);
     }
     Ok(resources.cpu(cpu.build()?).build()?)
-}
-
-/// Converts a reservation to `cpu.weight` of cgroup v2. One core has the kernel's default weight.
-fn cpu_weight(millis: u64) -> u64 {
-    (millis / 10).clamp(1, 10_000)
-}
-
-/// Converts a reservation to `cpu.shares` of cgroup v1. One core has the kernel's default shares.
-fn cpu_shares(millis: u64) -> u64 {
-    (millis.saturating_mul(1_024) / 1_000).clamp(2, 262_144)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cpu_weights_are_proportional_within_the_kernels_range() {
-        let millis = [1, 500, 1_000, 1_400, u64::MAX];
-        assert_eq!(millis.map(cpu_weight), [1, 50, 100, 140, 10_000]);
-        assert_eq!(millis.map(cpu_shares), [2, 512, 1_024, 1_433, 262_144]);
-    }
 }

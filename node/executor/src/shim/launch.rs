@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::unistd::{Pid, pipe2};
 use rialto_node_base::sys::cgroup::Hierarchies;
-use rialto_node_base::sys::delegation;
 use rialto_node_base::sys::process::{OOM_SCORE, Pidfd, Process, wall_ms};
+use rialto_node_base::sys::{delegation, spare};
 use rialto_node_task::dir::{Plan, ShimInfo, TaskDir};
 use rialto_node_task::log_file::Stream;
 use rialto_node_task::mounts::{self, PreparedMounts};
@@ -103,6 +103,10 @@ impl Launcher<'_> {
         let Staged { root, process, mounts } = staged;
         let (streams, reads, attached) = streams_of(plan, &process.user)?;
         self.hierarchies.hold(&plan.cgroup).map_err(|error| format!("cannot create the task's cgroup: {error}"))?;
+        if plan.is_spare() {
+            spare::demote_cgroup(self.hierarchies, &plan.cgroup)
+                .map_err(|error| format!("cannot lower the CPU priority of the spare task: {error}"))?;
+        }
         if !plan.container.sysctls.is_empty() {
             // They may refer to the task's interface.
             self.gate.pass()?;
@@ -115,16 +119,19 @@ impl Launcher<'_> {
         let outputs = outputs.map_err(|error| format!("cannot create the task's log: {error}"))?;
         self.gate.pass()?;
         let lease = lease_of(self.dir, plan)?;
-        let (init, pidfd) = self.begin(&mut created, is_task)?;
+        let (init, pidfd) = self.begin(&mut created, plan, is_task)?;
         Ok(Task { init, pidfd, outputs, attached, lease, held: mounts.held })
     }
 
-    fn begin(&mut self, created: &mut Created, is_task: bool) -> Result<(Pid, Pidfd), String> {
+    fn begin(&mut self, created: &mut Created, plan: &Plan, is_task: bool) -> Result<(Pid, Pidfd), String> {
         let describe = |error: io::Error| error.to_string();
         let pid = created.pid().ok_or("the new container has no process")?;
         let pidfd = Pidfd::of(pid).map_err(describe)?;
         // Raising the score needs no privilege.
         let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), OOM_SCORE);
+        if plan.is_spare() {
+            spare::demote_process(pid).map_err(|error| format!("cannot lower the spare task's priority: {error}"))?;
+        }
         self.mounts = is_task.then(|| File::open(format!("/proc/{pid}/ns/mnt")).ok()).flatten();
         self.shim_info.init = Process::of(pid);
         self.shim_info.started_at = is_task.then(wall_ms);

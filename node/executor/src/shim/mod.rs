@@ -43,7 +43,7 @@ use rialto_node_base::sys::process::{Pidfd, Process, boot_id, wall_ms};
 use rialto_node_task::control::{State, TEARDOWN_DELAY};
 use rialto_node_task::dir::{Exit, Image, Layers, Plan, ShimInfo, TaskDir, VERSION};
 use rialto_node_task::start_gate::Gate;
-use rialto_node_task::{mounts, passwd, userns};
+use rialto_node_task::{eviction, mounts, passwd, userns};
 
 use crate::oci::container::Process as FirstProcess;
 use control_server::ControlServer;
@@ -113,7 +113,7 @@ fn run(dir: &TaskDir, gate: Gate) -> io::Result<()> {
             let started_at = launcher.shim_info.started_at.unwrap_or_default();
             control.set(State::Running { started_at, digest: plan.digest() });
             let (code, expired) = task.run(&plan, &mut control, &hierarchies);
-            let oom_killed = hierarchies.oom_kills(&plan.cgroup) > 0;
+            let oom_killed = eviction::note_oom_kill(dir, &plan, &hierarchies);
             Exit { version: VERSION, exit_code: Some(code), oom_killed, expired, ended_at: wall_ms(), reason: None }
         }
         Err(reason) => {

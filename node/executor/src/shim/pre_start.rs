@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use nix::mount::{MntFlags, umount2};
 use rialto_node_task::dir::{Image, Plan};
+use rialto_node_task::eviction;
 use rialto_protocol::model::sidecar::PreStartStep;
 
 use super::launch::Launcher;
@@ -30,7 +31,7 @@ impl Launcher<'_> {
         let task = task.map_err(|reason| format!("cannot start: {reason}"))?;
         let (code, expired) = task.run(plan, self.control, self.hierarchies);
         self.control.over = false;
-        let is_out_of_memory = self.hierarchies.oom_kills(&plan.cgroup) > 0;
+        let is_out_of_memory = eviction::note_oom_kill(self.dir, plan, self.hierarchies);
         remove_cgroup(self.hierarchies, plan);
         umount2(&plan.bench, MntFlags::MNT_DETACH).map_err(|errno| format!("cannot be unmounted: {errno}"))?;
         scratch.remove().map_err(|error| format!("left files that cannot be removed: {error}"))?;

@@ -15,10 +15,11 @@ use rialto_node_images::{Fetch, Images, Logins, Settings};
 use rialto_node_network as network;
 use rialto_node_network::Network;
 use rialto_node_task::host_image::exposed_directory;
-use rialto_protocol::Event;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::event::TaskReport;
+use rialto_protocol::model::resources::MEMORY_BYTES;
 use rialto_protocol::model::{Executor as Described, TaskSpec};
+use rialto_protocol::{Event, Input};
 use tokio::sync::mpsc;
 
 use super::data_dir::DataDir;
@@ -90,6 +91,9 @@ pub fn start(
         }
     };
     let (images, logs, sessions) = (executor.images().cloned(), executor.logs(), executor.sessions());
+    if let Some(sessions) = &sessions {
+        sessions.offer_memory(crate::machine::capacity(config).get(MEMORY_BYTES));
+    }
     let executor = Arc::new(executor);
     let looked_at = Arc::downgrade(&executor);
     let is_idle = Arc::new(move || looked_at.upgrade().is_none_or(|executor| executor.is_idle()));
@@ -163,8 +167,24 @@ fn network(config: &Config, me: PeerId, warnings: &Warnings) -> Option<Network> 
 }
 
 /// Forwards the executor's reports to the brain. `logs` is `None` if the machine keeps none.
-pub async fn carry(mut reports: mpsc::Receiver<ExecutorEvent>, logs: Option<LogStore>, events: mpsc::Sender<Event>) {
+pub async fn carry(
+    mut reports: mpsc::Receiver<ExecutorEvent>,
+    logs: Option<LogStore>,
+    sessions: Option<Sessions>,
+    events: mpsc::Sender<Event>,
+    inputs: mpsc::Sender<Input>,
+) {
     while let Some(report) = reports.recv().await {
+        // A task that has succeeded just before its eviction needs no second run.
+        if let ExecutorEvent::Task { claim, report } = &report
+            && report.is_end()
+            && !matches!(report, TaskReport::Exited { exit_code: 0, .. })
+            && sessions.as_ref().is_some_and(|sessions| sessions.was_evicted(*claim))
+        {
+            // The queue holds one input. Once it has room again, the brain has this one before the exit.
+            let _ = inputs.send(Input::KilledForShortage(*claim)).await;
+            let _ = inputs.reserve().await;
+        }
         if let ExecutorEvent::Task { claim, report: TaskReport::Exited { .. } } = report
             && logs.as_ref().is_none_or(|logs| logs.is_empty(claim))
         {

@@ -1,7 +1,7 @@
 //! Background tasks that run for as long as the peer does.
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
-//! - `cpu_monitor` reports the CPU use of autoscaled tasks, and `disk_monitor` the use under disk limits.
+//! - `usage_monitor` reports the CPU and memory use of tasks, and `disk_monitor` the use under disk limits.
 //! - `traffic` reports the proxy's requests for the services that sleep, autoscale or limit their errors.
 //! - `cache_eviction` deletes the caches of tasks.
 //! - `shipped` keeps three copies of the content that ships with apps, and deletes old versions.
@@ -32,7 +32,6 @@ pub mod addresses;
 pub mod cache_eviction;
 pub mod certificates;
 pub mod copies;
-pub mod cpu_monitor;
 pub mod disk_monitor;
 mod etcd_clients;
 pub mod floating;
@@ -62,5 +61,6 @@ pub mod task_network;
 pub mod tls;
 pub mod traffic;
 pub mod tunnel;
+pub mod usage_monitor;
 pub mod volume_moves;
 pub mod volume_scan;

@@ -8,6 +8,7 @@
 //! | `fork_server` | The process from which shims start |
 //! | `standard_mounts` | The file systems that every container has |
 //! | `images`, `volumes`, `userns`, `lease` | Tasks with images, mounts, remapped users and leases |
+//! | `spare`, `resize` | The priorities and the eviction of spare tasks; new limits for running tasks |
 //! | `null` | The null executor |
 //! | `speed` | Benchmarks |
 //! | `support` | The test fixture |
@@ -19,7 +20,9 @@ mod health;
 mod images;
 mod lease;
 mod null;
+mod resize;
 mod sessions;
+mod spare;
 mod speed;
 mod standard_mounts;
 pub mod support;

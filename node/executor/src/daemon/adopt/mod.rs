@@ -19,6 +19,7 @@ use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::{Pidfd, Process, boot_id, wall_ms};
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_node_task::dir::{Exit, TaskDir, VERSION};
+use rialto_node_task::eviction;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::Health;
@@ -202,7 +203,7 @@ pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies) -> Exit {
     }
     let oom_killed = match dir.read_plan() {
         Ok(plan) => {
-            let oom_killed = hierarchies.oom_kills(&plan.cgroup) > 0;
+            let oom_killed = eviction::note_oom_kill(dir, &plan, hierarchies);
             clear_cgroup(hierarchies, &plan.cgroup);
             oom_killed
         }

@@ -17,6 +17,7 @@ use nix::libc;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::delegation::PEERS;
 use rialto_node_base::sys::process::{Pidfd, Process, parent};
+use rialto_node_base::sys::spare;
 use rialto_node_network::{Network, Overlay, Settings};
 use rialto_protocol::base::ids::PeerId;
 use tracing::warn;
@@ -50,7 +51,12 @@ pub(super) async fn end(supervisor: &Supervisor) {
         // Tasks that started before the machine had the systemd unit for tasks are below the root.
         let outside = peers.ends_with(&format!("/{PEERS}")).then_some(PEERS);
         let parents = [peers.as_str()].into_iter().chain(outside);
-        parents.flat_map(|peers| end_tasks(&hierarchies, peers, &tasks)).collect::<BTreeSet<String>>()
+        let parents: Vec<_> =
+            parents.flat_map(|peers| [peers.to_owned(), format!("{peers}{}", spare::SUFFIX)]).collect();
+        let mut whose: BTreeSet<_> = parents.iter().flat_map(|peers| end_tasks(&hierarchies, peers, &tasks)).collect();
+        // A peer that has other tasks still needs its network.
+        whose.retain(|peer| parents.iter().all(|peers| hierarchies.processes(&format!("{peers}/{peer}")).is_empty()));
+        whose
     });
     let ended = ended.await;
     for peer in ended.unwrap_or_default() {
@@ -62,7 +68,7 @@ pub(super) async fn end(supervisor: &Supervisor) {
     }
 }
 
-/// Stops orphaned tasks. Returns the cgroup names of the peers that had orphans and have no other tasks.
+/// Stops orphaned tasks. Returns the cgroup names of the peers that had some.
 fn end_tasks(hierarchies: &Hierarchies, peers: &str, tasks: &Path) -> BTreeSet<String> {
     let (mut lost, mut whose, mut moved) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
     for peer in hierarchies.below(peers) {
@@ -99,7 +105,6 @@ fn end_tasks(hierarchies: &Hierarchies, peers: &str, tasks: &Path) -> BTreeSet<S
     if !lost.is_empty() {
         warn!(count = lost.len(), "stopped tasks that were still running after their directory was deleted");
     }
-    whose.retain(|peer| hierarchies.processes(&format!("{peers}/{peer}")).is_empty());
     whose
 }
 

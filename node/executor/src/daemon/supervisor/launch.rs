@@ -16,7 +16,6 @@ use rialto_node_task::fork_request::ForkRequest;
 use rialto_node_task::start_gate::Opener;
 use rialto_node_task::{devices, mounts, userns};
 use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use rialto_protocol::model::{Guard, Subnet, TaskSpec, port_variable};
 use tokio::time::Instant;
 
@@ -25,8 +24,6 @@ use crate::daemon::docker_socket;
 use crate::daemon::logs::LOG_BYTES_MAX;
 use crate::daemon::shim_client::ShimClient;
 
-/// The limit on processes and threads for a task that sets none.
-const PIDS_DEFAULT: u64 = 4096;
 /// The environment variable that gives tasks the address of the etcd API.
 const ETCD: &str = "RIALTO_ETCD";
 /// The greatest age of the copy of the host's `/etc` for a task that has waited for its image or its turn.
@@ -171,22 +168,16 @@ impl Supervisor {
     }
 
     fn plan(&self, claim: ClaimId, spec: &TaskSpec, image: Image) -> Plan {
-        let limit = |name: &str| Some(spec.limits.get(name)).filter(|amount| *amount > 0);
         Plan {
             version: VERSION,
             claim: claim.hex(),
-            cgroup: self.cgroup(claim),
+            cgroup: self.cgroup(claim, spec),
             hostname: String::new(),
             image,
             step_images: Vec::new(),
             command: spec.command.clone(),
             environment: spec.environment.clone(),
-            limits: Limits {
-                cpu_millis: limit(CPU_MILLIS),
-                memory_bytes: limit(MEMORY_BYTES),
-                pids: limit("pids").unwrap_or(PIDS_DEFAULT),
-                reserved_cpu_millis: Some(spec.reserved_cpu_millis).filter(|millis| *millis > 0),
-            },
+            limits: Limits::of(spec.reserved_cpu_millis, &spec.limits),
             container: spec.container.clone(),
             mounts: Vec::new(),
             units: Vec::new(),

@@ -69,6 +69,19 @@ impl Peer {
         Self::with(Arc::new(()), Vec::new(), provisions, Some(remap)).await
     }
 
+    /// Creates a peer whose ordinary and spare tasks share a top-level cgroup, as they do under systemd.
+    pub async fn delegated() -> Self {
+        let mut peer = Self::new().await;
+        peer.prefix += "/rialto/peer";
+        peer.restart().await;
+        peer
+    }
+
+    /// Returns the top-level cgroup of the peer's tasks.
+    pub fn top(&self) -> &str {
+        self.prefix.split('/').next().unwrap()
+    }
+
     /// Creates a peer whose data directory is inside `dir`.
     pub async fn within(dir: &Path) -> Self {
         Self::at(tempfile::tempdir_in(dir).unwrap(), Arc::new(()), Vec::new(), HostResources::default(), None).await
@@ -214,8 +227,7 @@ impl Peer {
 
     /// Returns the path of `file` in a task's cgroup for `controller`.
     pub fn cgroup_file(&self, claim: ClaimId, controller: &str, file: &str) -> PathBuf {
-        let hierarchy = if is_unified() { PathBuf::from(CGROUPS) } else { Path::new(CGROUPS).join(controller) };
-        hierarchy.join(&self.prefix).join(claim.hex()).join(file)
+        hierarchy(controller).join(&self.prefix).join(claim.hex()).join(file)
     }
 
     /// Waits for the last step of a shim whose task has ended.
@@ -230,9 +242,18 @@ impl Peer {
 
     /// The process id of the shim of a running task.
     pub fn shim(&self, claim: ClaimId) -> i32 {
+        self.pid(claim, "shim")
+    }
+
+    /// Sends a signal to the first process of a running task.
+    pub fn signal(&self, claim: ClaimId, signal: nix::sys::signal::Signal) {
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(self.pid(claim, "init")), signal).unwrap();
+    }
+
+    fn pid(&self, claim: ClaimId, process: &str) -> i32 {
         let life = std::fs::read(self.dir(claim).join("life.json")).unwrap();
         let life: serde_json::Value = serde_json::from_slice(&life).unwrap();
-        life["shim"]["pid"].as_i64().unwrap() as i32
+        life[process]["pid"].as_i64().unwrap() as i32
     }
 
     /// Returns the path of the container's OCI configuration.
@@ -250,7 +271,7 @@ impl Peer {
     pub async fn close(mut self) {
         self.executor().stop_all(0).await;
         self.executor = None;
-        let prefix = self.prefix.clone();
+        let prefix = self.top().to_owned();
         let clean = || {
             let cgroups = hierarchies().iter().any(|root| root.join(&prefix).exists());
             let data = self.data.path().to_string_lossy().into_owned();
@@ -288,15 +309,12 @@ impl Drop for Peer {
             }
         }
         for _ in 0..100 {
-            let all = hierarchies().into_iter().map(|root| root.join(&self.prefix));
+            let all = hierarchies().into_iter().map(|root| root.join(self.top()));
             let left: Vec<_> = all.filter(|cgroup| cgroup.exists()).collect();
             if left.is_empty() {
                 return;
             }
-            for cgroup in left {
-                list(&cgroup).iter().filter(|path| path.is_dir()).for_each(|leaf| drop(std::fs::remove_dir(leaf)));
-                let _ = std::fs::remove_dir(cgroup);
-            }
+            left.iter().for_each(|cgroup| remove_cgroup(cgroup));
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -368,6 +386,28 @@ pub fn of_image(image: &str, command: &[&str]) -> TaskSpec {
 /// Returns whether the host uses only cgroup v2.
 pub fn is_unified() -> bool {
     Path::new(CGROUPS).join("cgroup.controllers").exists()
+}
+
+/// Returns the root of the hierarchy that has `controller`.
+pub fn hierarchy(controller: &str) -> PathBuf {
+    if is_unified() { CGROUPS.into() } else { Path::new(CGROUPS).join(controller) }
+}
+
+/// Waits until `is_met`, for at most a minute.
+pub async fn eventually(what: &str, is_met: impl Fn() -> bool) {
+    let met = async {
+        while !is_met() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), met).await.expect(what);
+}
+
+/// Removes a cgroup and its descendants, unless they have processes.
+fn remove_cgroup(cgroup: &Path) {
+    let entries = std::fs::read_dir(cgroup).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).filter(|path| path.is_dir()).for_each(|child| remove_cgroup(&child));
+    let _ = std::fs::remove_dir(cgroup);
 }
 
 /// Returns the root of each cgroup hierarchy.

@@ -1,0 +1,57 @@
+//! Kills a spare task when its machine is short of memory, and records that this is why it ended.
+//!
+//! The record is an empty file in the task's directory, so it survives a restart of the daemon.
+
+use std::fs::File;
+
+use nix::libc;
+use rialto_node_base::sys::cgroup::Hierarchies;
+use rialto_node_base::sys::memory::MemoryMeter;
+use rialto_node_base::sys::process::Pidfd;
+use rialto_protocol::model::options::Tier;
+
+use super::dir::{Plan, TaskDir};
+
+const MARK: &str = "evicted";
+
+impl Plan {
+    pub fn is_spare(&self) -> bool {
+        self.container.options().tier == Tier::Spare
+    }
+}
+
+/// Records that a task is killed for its machine's memory. If that fails, the kill counts as the task's failure.
+pub fn mark(dir: &TaskDir) {
+    let _ = File::create(dir.path().join(MARK));
+}
+
+pub fn is_marked(dir: &TaskDir) -> bool {
+    dir.path().join(MARK).exists()
+}
+
+/// Returns whether the kernel has killed a process of the task for memory. Marks a spare task whose own limit was not
+/// the cause. Call it before the task's cgroup is removed.
+pub fn note_oom_kill(dir: &TaskDir, plan: &Plan, hierarchies: &Hierarchies) -> bool {
+    let was_killed = hierarchies.oom_kills(&plan.cgroup) > 0;
+    let is_shortage = || MemoryMeter::of(hierarchies).is_some_and(|meter| !meter.has_reached_limit(&plan.cgroup));
+    if was_killed && plan.is_spare() && is_shortage() {
+        mark(dir);
+    }
+    was_killed
+}
+
+/// Kills a task's processes and frees their memory on the calling thread. On a busy machine, an idle process would wait
+/// long for the CPU time to free it itself.
+pub fn kill(dir: &TaskDir, hierarchies: &Hierarchies, cgroup: &str) {
+    let pids = hierarchies.processes(cgroup);
+    // The first process dies first. It could otherwise outlive its children and exit with success.
+    let init = dir.read_shim_info().ok().and_then(|shim_info| shim_info.init?.open());
+    if let Some(init) = &init {
+        let _ = init.signal(libc::SIGKILL);
+    }
+    for process in init.into_iter().chain(pids.into_iter().flat_map(Pidfd::of)) {
+        if process.signal(libc::SIGKILL).is_ok() {
+            process.release_memory();
+        }
+    }
+}
