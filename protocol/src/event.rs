@@ -150,6 +150,11 @@ pub enum ClientRequest {
     Retire {
         peer: PeerId,
     },
+    /// Changes the records of a machine pool. The reply is [`crate::effect::Reply::Done`].
+    Pool {
+        name: String,
+        change: crate::model::machine_pool::PoolChange,
+    },
     /// Starts a scrub of all copies of a block volume. This machine must have one. The reply is
     /// [`crate::effect::Reply::Done`].
     ScrubVolume {

@@ -33,10 +33,12 @@ impl View<'_> {
         let namespaces = self.brain.index().namespaces.records().cloned().collect();
         let schedule = self.brain.index().cluster_backups.setting().and_then(|setting| setting.policy.clone());
         let route_settings = self.route_settings().clone();
+        let pools = self.brain.index().pools.iter().filter(|pool| !pool.is_being_removed());
         LedgerBackup {
             apps,
             volumes,
             floating: self.floating_addresses(),
+            pools: pools.map(|pool| pool.spec.clone()).collect(),
             protocol,
             namespaces,
             schedule,

@@ -19,6 +19,7 @@ use crate::model::certificate::AcmeSetting;
 use crate::model::change::ChangeClass;
 use crate::model::cluster_backup::Setting;
 use crate::model::floating::{Listing, address_fault};
+use crate::model::machine_pool::{Pool, PoolSpec};
 use crate::model::route::SettingsRecord;
 use crate::model::secret::{Seal, Secret};
 use crate::wire::PROTOCOL_SAFETY;
@@ -101,6 +102,12 @@ impl Founding {
             let id = address.to_string();
             check(Kind::FLOATING_ADDRESS, &id, address_fault(*address))?;
             self.write(Kind::FLOATING_ADDRESS, &id, encode(&Listing { version: 1, removed: false }));
+        }
+        for spec in &backup.pools {
+            check(Kind::POOL, &spec.name, spec.fault().map(|(_, message)| message))?;
+            // The old cluster's machines may still exist, and this cluster can neither count nor delete them.
+            let pool = Pool { spec: PoolSpec { paused: true, ..spec.clone() }, version: 1, ..Pool::default() };
+            self.write(Kind::POOL, &spec.name, encode(&pool));
         }
         for record in &backup.repositories {
             check(Kind::BACKUP, &record.name, record.fault())?;
@@ -241,10 +248,13 @@ mod tests {
             cursors: BTreeMap::new(),
             exactly_once: Vec::new(),
         };
+        let mut pool = PoolSpec { name: "cloud".into(), ..PoolSpec::default() };
+        (pool.shape.resources, pool.provider.service.image) = (crate::model::Resources::of(1, 1), "cloud".into());
         let backup = LedgerBackup {
             apps: vec![app],
             volumes: vec![AwaitedVolume { name: "data".into(), ..AwaitedVolume::default() }],
             floating: vec![[192, 0, 2, 10].into()],
+            pools: vec![pool],
             protocol: 0,
             repositories: vec![BackupRecord { name: "data".into(), ..BackupRecord::default() }],
             namespaces: vec![NamespaceRecord { namespace: Namespace::new("team"), version: 1, removed: false }],

@@ -44,6 +44,9 @@ pub struct LedgerBackup {
     /// The floating addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     floating: Vec<std::net::Ipv4Addr>,
+    /// The definitions of the machine pools.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pools: Vec<crate::model::machine_pool::PoolSpec>,
     /// Where the backups of the volumes are.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     repositories: Vec<BackupRecord>,

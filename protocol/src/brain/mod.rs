@@ -288,6 +288,10 @@ impl Brain {
                 resources::change_floating(&mut self.env, id, address, change);
                 Event::Woke
             }
+            Input::Request { id, request: ClientRequest::Pool { name, change } } => {
+                resources::change_pool(&mut self.env, id, &name, change);
+                Event::Woke
+            }
             Input::Snapshots { volume, record } => {
                 volumes::publish_snapshots(&mut self.env, volume, &record);
                 Event::Woke

@@ -91,6 +91,8 @@ kinds! {
     pub(crate) ORDER = 112, "order", describes_machine;
     pub(crate) FLOATING_ADDRESS = 114, "floating address", is_backed_up;
     pub(crate) FLOATING_REPORT = 115, "floating report", describes_machine;
+    pub(crate) POOL = 129, "pool", is_backed_up;
+    pub(crate) POOL_REPORT = 130, "pool report", describes_machine;
     pub(crate) ROUTE_SETTINGS = 107, "route settings", is_backed_up;
     pub(crate) PLACE = 119, "place", describes_machine;
 }

@@ -19,6 +19,7 @@
 //! - Services that sleep: `sleep`. Other decisions from the requests of routes: [`traffic`].
 //! - Routes through the proxy: [`route`], and the syntax of their parts in `route_names`.
 //! - Addresses that move between machines: [`floating`].
+//! - Pools of machines that grow and shrink: [`machine_pool`].
 //! - The network segments of a machine, and which pairs encrypt: [`place`].
 //! - The measured use of tasks: [`sample`]. Tasks that run in what others do not use: `spare`.
 //! - The task that runs a pool's provider: [`provider_task`].
@@ -57,6 +58,7 @@ pub mod kind;
 pub mod limits;
 pub mod listeners;
 pub mod machine;
+pub mod machine_pool;
 pub mod metadata;
 pub mod names;
 pub mod namespace;

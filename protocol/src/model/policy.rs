@@ -35,7 +35,8 @@ const SMALLEST_LIMITS: [(&str, u64); 3] = [(CPU_MILLIS, 10), (MEMORY_BYTES, 6 <<
 #[non_exhaustive]
 pub struct Policy {
     /// The kinds of host access: [`HOST_IMAGE`], [`HOST_NETWORK`], [`MACHINE_ADDRESSES`], and the entries of a
-    /// machine's `allow` setting. An entry that ends in `*` matches by prefix.
+    /// machine's `allow` setting. `pool=NAME` lets pending tasks grow that machine pool. An entry that ends in `*`
+    /// matches by prefix.
     pub allow: Vec<String>,
     /// The fixed ports that services may publish, as inclusive ranges.
     pub ports: Vec<(u16, u16)>,
@@ -73,6 +74,12 @@ impl Policy {
     /// Whether the policy grants a permission.
     pub fn allows(&self, permission: &str) -> bool {
         unallowed(&[permission.into()], &self.allow).is_none()
+    }
+
+    /// Whether pending tasks may grow a machine pool. Machines cost money, so `privileged` does not imply that.
+    pub(crate) fn allows_pool(&self, pool: &str) -> bool {
+        let named: Vec<String> = self.allow.iter().filter(|entry| *entry != "privileged").cloned().collect();
+        unallowed(&[format!("pool={pool}")], &named).is_none()
     }
 
     /// The first thing that a service uses and the policy forbids, such as `image=host` or `port 80`.
@@ -186,12 +193,14 @@ fn permission_fault(permission: &str) -> Option<String> {
         Some(("bind" | "device", path)) => path.starts_with('/') || path == "*",
         Some(("cap", name)) => !name.is_empty() && name.chars().all(|c| c.is_ascii_uppercase() || "_*".contains(c)),
         Some(("mount", source)) => !source.is_empty(),
+        Some(("pool", name)) => name == "*" || super::app::is_dns_label(name.trim_end_matches(['*', '-'])),
         _ => FIXED.contains(&permission) || HostNamespace::is_permission(permission),
     };
     let is_text = permission.len() <= PERMISSION_BYTES_MAX && !permission.contains(char::is_control);
     (!is_known || !is_text).then(|| {
         let shown: String = permission.escape_debug().take(99).collect();
-        let known = "bind=PATH, device=PATH, cap=NAME, mount=TYPE:SOURCE, pid=host, ipc=host, uts=host, cgroup=host";
+        let known =
+            "bind=PATH, device=PATH, cap=NAME, mount=TYPE:SOURCE, pool=NAME, pid=host, ipc=host, uts=host, cgroup=host";
         format!("unknown permission '{shown}': use {known} or one of {}", FIXED.join(", "))
     })
 }

@@ -200,6 +200,7 @@ impl View<'_> {
                 .chain(self.certificate_warnings(reach))
                 .chain(self.namesakes())
                 .chain(self.floating_warnings(reach))
+                .chain(self.pool_warnings(reach))
                 .chain(self.floods())
                 .chain(self.floor_warning())
                 .chain(self.encryption_warning())

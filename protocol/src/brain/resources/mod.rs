@@ -9,6 +9,7 @@
 //! - `certificates`: records the ACME setting, and this machine's orders.
 //! - `floating`: records floating addresses, and this machine's reports about them.
 //! - `listeners`: publishes the addresses and ports of this machine.
+//! - `machine_pools`: records the definitions of pools, and the reports of their controller.
 //! - `namespaces`: stores namespaces and applies their policies.
 //! - `routes`: checks the routes of a deploy, and stores the cluster's settings for routes.
 //! - `secrets`: stores sealed secrets and their keys in the ledger.
@@ -20,6 +21,7 @@ mod certificates;
 mod cluster_backups;
 mod floating;
 mod listeners;
+mod machine_pools;
 mod namespaces;
 mod presence;
 mod restores;
@@ -36,6 +38,7 @@ pub(crate) use certificates::planner;
 pub(super) use cluster_backups::change_backups;
 pub(super) use floating::change_floating;
 pub(super) use listeners::set_listeners;
+pub(super) use machine_pools::change_pool;
 pub(super) use namespaces::{check_policy, existing_namespace, raise_floor_for_api, remove_namespace, set_namespace};
 pub(super) use restores::volume_restored;
 pub(super) use routes::{change_route_settings, check_routes, set_route_histories, with_route_histories};

@@ -23,10 +23,21 @@ pub(crate) fn passed_over(
     has: u32,
 ) -> Option<FilterReason> {
     match env.peers.members().state(peer) {
-        State::Alive => {}
-        State::Suspect => return Some(FilterReason::Suspect),
-        State::Down | State::Left => return Some(FilterReason::Down),
+        State::Alive => unfit(env, app, peer, machine, service, has),
+        State::Suspect => Some(FilterReason::Suspect),
+        State::Down | State::Left => Some(FilterReason::Down),
     }
+}
+
+/// Like [`passed_over`], for a machine that is assumed to be alive.
+pub(crate) fn unfit(
+    env: &Env,
+    app: &AppId,
+    peer: &PeerId,
+    machine: &Machine,
+    service: &ServiceSpec,
+    has: u32,
+) -> Option<FilterReason> {
     if let Executor::None(reason) = &machine.executor {
         return Some(FilterReason::Unfit(DeclineReason::NoExecutor(reason.clone())));
     }

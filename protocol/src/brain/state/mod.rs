@@ -13,6 +13,7 @@
 //! - `floating`: applies the records of floating addresses.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
+//! - `machine_pools`: applies the records of machine pools.
 //! - `restore`: loads the stored records at startup.
 //! - `sleep`: applies the records that say which services sleep.
 //! - `summaries`: applies the summaries of services' use, and derives recommendations.
@@ -34,6 +35,7 @@ mod evictions;
 mod floating;
 mod frameworks;
 mod invitations;
+mod machine_pools;
 mod machines;
 mod queries;
 mod restore;

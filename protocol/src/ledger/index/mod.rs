@@ -16,6 +16,7 @@ pub(crate) mod floating;
 mod gateways;
 pub(crate) mod images;
 pub(crate) mod invitations;
+mod machine_pools;
 pub(crate) mod namespaces;
 pub(crate) mod places;
 mod proxies;
@@ -262,6 +263,7 @@ pub struct LedgerIndex {
     /// The ACME setting, and the orders for the certificates of routes.
     pub(crate) certificates: Arc<certificates::Certificates>,
     pub(crate) floating: Arc<floating::Floating>,
+    pub(crate) pools: Arc<machine_pools::MachinePools>,
     /// The measured use of the namespaces that have a disk limit.
     pub(crate) disk_uses: disk_use::DiskUses,
     pub stewardships: Table<AppId, Arc<BTreeMap<PeerId, Stewardship>>>,

@@ -1,0 +1,72 @@
+//! Backoff, and amounts that must last before they count. All times are monotonic, in ms.
+
+/// The delay after the first failure, and the longest one.
+const FIRST_DELAY_MS: u64 = 5_000;
+const DELAY_MS_MAX: u64 = 600_000;
+
+/// Delays an action after failures.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Backoff {
+    failures: u32,
+    until_ms: u64,
+    /// The message of the last failure.
+    pub error: Option<String>,
+}
+
+impl Backoff {
+    /// Failures within one delay count once, because they come from concurrent calls.
+    pub fn fail(&mut self, now_ms: u64, error: String) {
+        if self.is_due(now_ms) {
+            self.until_ms = now_ms + (FIRST_DELAY_MS << self.failures.min(16)).min(DELAY_MS_MAX);
+            self.failures = self.failures.saturating_add(1);
+        }
+        self.error = Some(error);
+    }
+
+    pub fn is_due(&self, now_ms: u64) -> bool {
+        now_ms >= self.until_ms
+    }
+}
+
+/// For each unit of a changing amount, the time since which the amount has included it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sustained(Vec<u64>);
+
+impl Sustained {
+    /// Records the present amount. Returns its minimum over the last `period_ms`.
+    pub fn update(&mut self, now_ms: u64, amount: usize, period_ms: u64) -> usize {
+        self.0.resize(amount, now_ms);
+        self.0.partition_point(|since_ms| since_ms + period_ms <= now_ms)
+    }
+
+    /// Forgets the oldest units, which have been acted on.
+    pub fn consume(&mut self, amount: usize) {
+        self.0.drain(..amount.min(self.0.len()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_part_that_has_lasted_counts() {
+        let mut surplus = Sustained::default();
+        let samples = [(0, 3), (5, 1), (6, 4), (10, 4), (16, 4)];
+        assert_eq!(samples.map(|(now_ms, amount)| surplus.update(now_ms, amount, 10)), [0, 0, 0, 1, 4]);
+        surplus.consume(3);
+        assert_eq!(surplus.update(17, 2, 10), 1);
+    }
+
+    #[test]
+    fn the_delay_doubles_up_to_a_limit() {
+        let (mut backoff, mut now_ms, mut delays) = (Backoff::default(), 0, Vec::new());
+        for _ in 0..40 {
+            backoff.fail(now_ms, "full".into());
+            backoff.fail(now_ms + 1, "also full".into());
+            delays.push(backoff.until_ms - now_ms);
+            now_ms = backoff.until_ms;
+        }
+        assert_eq!((delays[0], delays[1], delays[39]), (FIRST_DELAY_MS, 2 * FIRST_DELAY_MS, DELAY_MS_MAX));
+    }
+}
