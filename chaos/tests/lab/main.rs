@@ -40,6 +40,7 @@ mod lab_examples_shared_cluster;
 mod lab_examples_spark;
 mod lab_examples_spark_plugin;
 mod lab_examples_storm;
+mod lab_examples_torchrun;
 mod lab_examples_traefik;
 mod lab_examples_zookeeper;
 mod lab_failover;

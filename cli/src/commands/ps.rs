@@ -4,8 +4,10 @@ use std::net::IpAddr;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use rialto_client::{Client, Error};
-use rialto_protocol::api::{Envelope, ErrorCode, TaskRow, Tasks};
+use rialto_protocol::api::{CountedTasks, Envelope, ErrorCode, TaskRow};
+use rialto_protocol::model::options::Tier;
 use rialto_protocol::model::ports::numbers_text;
+use serde::Serialize;
 use serde_json::json;
 
 use super::{framework, watch};
@@ -15,11 +17,30 @@ use crate::name::Name;
 use crate::output::{Output, one_line, report};
 use crate::{human, table};
 
-const HEADER: [&str; 7] = ["TASK", "STATE", "MACHINE", "ADDRESS", "PORTS", "STARTED", "REASON"];
+const HEADER: [&str; 8] = ["TASK", "STATE", "TIER", "MACHINE", "ADDRESS", "PORTS", "STARTED", "REASON"];
 /// The columns that are omitted when they are empty.
-const OPTIONAL: [&str; 3] = ["ADDRESS", "PORTS", "REASON"];
+const OPTIONAL: [&str; 4] = ["TIER", "ADDRESS", "PORTS", "REASON"];
 /// The number of namespaces that are queried at once.
 const QUERIES_MAX: usize = 8;
+
+/// A task as it is listed, also in JSON.
+#[derive(Serialize)]
+struct Listed<'a> {
+    #[serde(flatten)]
+    row: &'a TaskRow,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tier: Option<Tier>,
+}
+
+fn listed(tasks: &CountedTasks) -> Vec<Listed<'_>> {
+    let rows = tasks.list.tasks.iter();
+    rows.map(|row| Listed { row, tier: tasks.spare.contains(&row.task).then_some(Tier::Spare) }).collect()
+}
+
+/// The cell of the column `TIER`, which is empty for an ordinary task.
+pub fn tier_cell(tier: Option<Tier>) -> String {
+    if tier == Some(Tier::Spare) { "spare".into() } else { String::new() }
+}
 
 pub async fn ps(client: &Client, out: Output, ps: Ps) -> Result<(), Failure> {
     watch::repeat(client, ps.watch, async || show(client, out, &ps).await).await
@@ -28,7 +49,7 @@ pub async fn ps(client: &Client, out: Output, ps: Ps) -> Result<(), Failure> {
 async fn show_all_namespaces(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
     let namespaces = client.namespaces().await?.data.namespaces;
     let queries = namespaces.iter().map(|namespace| async move {
-        match client.clone().with_namespace(&namespace.name).tasks(None, ps.all).await {
+        match client.clone().with_namespace(&namespace.name).counted_tasks(None, ps.all).await {
             // The namespace was removed in the meantime.
             Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(None),
             answer => Ok::<_, Error>(Some((&namespace.name, answer?))),
@@ -38,8 +59,8 @@ async fn show_all_namespaces(client: &Client, out: Output, ps: &Ps) -> Result<()
     watch::clear(out, ps.watch)?;
     let (mut objects, mut lines) = (Vec::new(), Vec::new());
     for (namespace, answer) in answers.into_iter().flatten() {
-        answer.data.remarks.iter().for_each(|remark| report(format!("{namespace}: {}", one_line(remark))));
-        for row in &answer.data.tasks {
+        answer.data.list.remarks.iter().for_each(|remark| report(format!("{namespace}: {}", one_line(remark))));
+        for row in &listed(&answer.data) {
             let mut object = json!(row);
             object["namespace"] = json!(namespace);
             objects.push(object);
@@ -57,9 +78,9 @@ async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
     if ps.all_namespaces {
         return show_all_namespaces(client, out, ps).await;
     }
-    let answer = client.tasks(ps.name.as_deref(), ps.all).await?;
+    let answer = client.counted_tasks(ps.name.as_deref(), ps.all).await?;
     watch::clear(out, ps.watch)?;
-    if answer.data.tasks.is_empty() {
+    if answer.data.list.tasks.is_empty() {
         match ps.name.as_deref().map(Name::of) {
             None => report("no tasks yet; start one with `rialto run IMAGE` or `rialto deploy`"),
             // Report a missing app or service rather than an empty list.
@@ -73,25 +94,26 @@ async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
             }
         }
     }
-    answer.data.remarks.iter().for_each(|remark| report(one_line(remark)));
-    out.data(&answer.data.tasks, || rows(&answer))
+    answer.data.list.remarks.iter().for_each(|remark| report(one_line(remark)));
+    out.data(&listed(&answer.data), || rows(&answer))
 }
 
 /// Formats the table, or returns an empty string if there are no tasks.
-pub fn rows(answer: &Envelope<Tasks>) -> String {
-    if answer.data.tasks.is_empty() {
+fn rows(answer: &Envelope<CountedTasks>) -> String {
+    if answer.data.list.tasks.is_empty() {
         return String::new();
     }
-    let rows: Vec<Vec<String>> = answer.data.tasks.iter().map(|row| cells(row, answer.as_of)).collect();
+    let rows: Vec<Vec<String>> = listed(&answer.data).iter().map(|row| cells(row, answer.as_of)).collect();
     table::table(&HEADER, &OPTIONAL, &rows)
 }
 
-fn cells(row: &TaskRow, now: u64) -> Vec<String> {
+fn cells(Listed { row, tier }: &Listed<'_>, now: u64) -> Vec<String> {
     let started = row.started_at.as_ref().and_then(|at| human::age(at, now)).map(|age| format!("{age} ago"));
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
     vec![
         row.task.clone(),
         state(row),
+        tier_cell(*tier),
         or_dash(row.machine.clone()),
         row.address.clone().unwrap_or_default(),
         ports(row),
@@ -139,7 +161,7 @@ fn ports(row: &TaskRow) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rialto_protocol::api::PortRow;
+    use rialto_protocol::api::{PortRow, Tasks};
 
     #[test]
     fn tasks_are_a_table() {
@@ -195,6 +217,14 @@ mod tests {
         let lost = TaskRow { task: "job.work.1".into(), lost: true, ports: vec![], ..row.clone() };
         let tasks = Tasks { tasks: vec![lost, ended, pending, row], remarks: vec![] };
         // 2026-01-01T00:03:00Z
-        insta::assert_snapshot!(rows(&Envelope { as_of: 1_767_225_780_000, members_seen: 3, data: tasks }));
+        let data = CountedTasks::new(tasks, Default::default());
+        let mut answer = Envelope { as_of: 1_767_225_780_000, members_seen: 3, data };
+        insta::assert_snapshot!(rows(&answer));
+
+        answer.data.spare.insert("job.work.1".into());
+        let lines: Vec<bool> = rows(&answer).lines().map(|line| line.contains(" spare ")).collect();
+        assert_eq!(lines, [false, true, false, false, false]);
+        let objects = json!(listed(&answer.data));
+        assert!(objects[0]["tier"] == "spare" && objects[1].get("tier").is_none(), "{objects}");
     }
 }

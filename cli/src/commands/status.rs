@@ -3,7 +3,7 @@
 mod paths;
 
 use rialto_client::Client;
-use rialto_protocol::api::{Envelope, TypedStatus};
+use rialto_protocol::api::{Envelope, SpareStatus, TypedStatus};
 use rialto_protocol::model::app::NAMESPACE;
 
 use super::watch;
@@ -32,6 +32,9 @@ fn shown(answer: &Envelope<TypedStatus>) -> String {
         ("machines", format!("{} alive of {} known", status.machines_alive, status.machines_known)),
         ("tasks", format!("{} running, {} pending", status.tasks_running, status.tasks_pending)),
     ];
+    pairs.extend(answer.data.spare.map(|SpareStatus { running, pending, evicted, .. }| {
+        ("spare tasks", format!("{running} running, {pending} pending, {evicted} evicted in the last hour"))
+    }));
     if let count @ 1.. = answer.data.services_sleeping {
         pairs.push(("services", format!("{count} sleeping")));
     }

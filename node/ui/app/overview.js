@@ -19,10 +19,11 @@ import { dependencyGraph } from "./graph.js";
 const RUNS_MAX = 12;
 
 /** The traits of a service that its numbers do not show. @param {Api.ServiceSpec} spec */
-function traits({ mode, autoscale, gang, singleton }) {
+function traits({ mode, autoscale, gang, singleton, container }) {
   const scaling = autoscale && `autoscaled ${autoscale.min}–${autoscale.max}`;
   const all = [mode === "global" && "on every machine", scaling, gang && "gang", singleton === "strict" && "singleton"];
-  return all.filter(Boolean).join(", ");
+  const { tier, restart_together } = container?.network?.task ?? {};
+  return [...all, restart_together && "restarts together", tier === "spare" && "spare"].filter(Boolean).join(", ");
 }
 
 /** @param {Api.ServiceSpec} spec */

@@ -24,6 +24,7 @@ import { usageCharts } from "../workloads/usage.js";
  * @property {Api.RolloutRow[]} rollouts
  * @property {ReturnType<typeof summarizeApp>} summary
  * @property {Api.Explanation | Error | null} explanation
+ * @property {string[]} spare The names of the spare tasks.
  * @property {Record<string, number[]>} nextRuns
  * @property {Api.RouteRow[]} routes
  */
@@ -33,8 +34,8 @@ const TABS = ["Overview", "Tasks", "Logs", "Resources", "Events", "History"];
 /** @param {string} name @param {boolean} isOverview @param {AbortSignal} signal @returns {Promise<AppData | null>} */
 async function load(name, isOverview, signal) {
   const get = (/** @type {string} */ part) => api.get(path`/v1/apps/${name}` + part, { signal }).catch(missing);
-  /** @type {[Api.App | null, Api.Rollouts | null, Api.Tasks]} */
-  const [app, rollouts, { tasks }] = await Promise.all([
+  /** @type {[Api.App | null, Api.Rollouts | null, Api.CountedTasks]} */
+  const [app, rollouts, { tasks, spare = [] }] = await Promise.all([
     get(""),
     get("/rollout"),
     api.get("/v1/tasks", { query: { app: name }, signal }),
@@ -50,7 +51,7 @@ async function load(name, isOverview, signal) {
   const summary = summarizeApp(app, tasks, schedules?.failed_runs);
   const routes = /** @type {Api.RouteRow[]} */ (list?.routes ?? []).filter((row) => row.app === name);
   const nextRuns = schedules?.next ?? {};
-  return { app, tasks, rollouts: rollouts?.rollouts ?? [], summary, explanation, nextRuns, routes };
+  return { app, tasks, spare, rollouts: rollouts?.rollouts ?? [], summary, explanation, nextRuns, routes };
 }
 
 /** @type {import("../core/router.js").View} */
@@ -92,7 +93,7 @@ export function app({ root, params, query, signal }) {
       tabs(TABS.map((title) => [title, href(url(title)), title === tab])),
       rolloutCards(data),
       tab === "Overview" && showOverview(data),
-      tab === "Tasks" && card(null, tasks(current(data.tasks))),
+      tab === "Tasks" && card(null, tasks(current(data.tasks), data.spare)),
     ];
   };
 

@@ -20,7 +20,9 @@ const QUOTAS = /** @type {const} */ (["guaranteed", "limit"]);
 /** One resource of a namespace, on the scale of the cluster's capacity. @param {Api.UsageRow} row @param {string} resource @param {number} capacity */
 function quotaBar(row, resource, capacity) {
   const [held, guaranteed, limit] = [row.allocated[resource] ?? 0, row.guaranteed[resource] ?? 0, row.limit[resource]];
-  const [used, borrowed] = [row.used[resource], Math.max(0, held - guaranteed)];
+  // Spare tasks count against the limit, but not against the guarantee.
+  const spare = row.spare?.[resource] ?? 0;
+  const [used, borrowed] = [row.used[resource], Math.max(0, held - spare - guaranteed)];
   const scale = Math.max(capacity, held, guaranteed, limit ?? 0) || 1;
   const part = (/** @type {string} */ name, /** @type {number} */ from, /** @type {number} */ size) =>
     h("i", { class: name, style: { left: `${(from / scale) * 100}%`, width: `${(size / scale) * 100}%` } });
@@ -34,7 +36,7 @@ function quotaBar(row, resource, capacity) {
       "div",
       { class: "quota-bar", "aria-hidden": "true" },
       part("guaranteed", 0, guaranteed),
-      part("held", 0, held - borrowed),
+      part("held", 0, held - spare - borrowed),
       part("borrowed", guaranteed, borrowed),
       part("used", 0, Math.min(used ?? 0, scale)),
       limit !== undefined && part("limit", limit, 0),
@@ -46,6 +48,7 @@ function quotaBar(row, resource, capacity) {
       figure("Limit", limit, "none"),
       figure("Allocated", held),
       figure("Borrowed", borrowed || undefined),
+      spare > 0 && figure("Spare", spare),
       figure("Used", used),
     ),
   );

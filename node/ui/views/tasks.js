@@ -26,9 +26,9 @@ export function tasks({ root, query, signal }) {
     setQuery({ state: name === "all" ? null : name });
     view.redraw();
   };
-  /** @type {() => Promise<Api.Tasks>} */
+  /** @type {() => Promise<Api.CountedTasks>} */
   const load = () => api.get("/v1/tasks", { signal });
-  const view = live(root, signal, load, ({ tasks: attempts, remarks }) => {
+  const view = live(root, signal, load, ({ tasks: attempts, remarks, spare }) => {
     const rows = current(attempts);
     const fits = SELECTIONS.find(([name]) => name === selected)?.[2] ?? (() => true);
     /** @type {Array<[string, string]>} */
@@ -39,7 +39,7 @@ export function tasks({ root, query, signal }) {
         actions: segmented("State", options, selected, choose),
       }),
       remarks?.map((remark) => notice("warn", sentence(remark))),
-      card(null, list(rows.filter(fits))),
+      card(null, list(rows.filter(fits), spare)),
     ];
   });
 }

@@ -181,12 +181,18 @@ export function machineLink(name) {
   return name ? link(path`/machines/${name}`, name) : h("span", { class: "muted" }, "–");
 }
 
-/** Running tasks come first, and ended ones last. @param {import("../core/dom.js").Child} empty @returns {(rows: Api.TaskRow[]) => HTMLElement} */
+/**
+ * Running tasks come first, and ended ones last. `spare` names the spare tasks.
+ * @param {import("../core/dom.js").Child} empty @returns {(rows: Api.TaskRow[], spare?: string[]) => HTMLElement}
+ */
 export function taskTable(empty) {
+  /** @type {Set<string>} */
+  let spareTasks = new Set();
+  const tier = (/** @type {Api.TaskRow} */ row) => (spareTasks.has(row.task) ? "spare" : null);
   const list = table({
     key: (/** @type {Api.TaskRow} */ row) => `${row.task} ${row.claim}`,
     empty,
-    search: (row) => [row.task, row.state, stateOf(row)[0], row.machine, row.address, row.reason].join(" "),
+    search: (row) => [row.task, row.state, stateOf(row)[0], tier(row), row.machine, row.address, row.reason].join(" "),
     columns: [
       {
         title: "Task",
@@ -196,7 +202,7 @@ export function taskTable(empty) {
       {
         title: "State",
         sort: (row) => stateOf(row)[0],
-        cell: (row) => [taskBadge(row), row.outdated && isLive(row) && detail("old revision")],
+        cell: (row) => [taskBadge(row), tier(row) && detail(tier(row)), row.outdated && isLive(row) && detail("old revision")],
       },
       { title: "Machine", sort: (row) => row.machine ?? "", cell: (row) => machineLink(row.machine) },
       { title: "Address", class: "wide", cell: (row) => h("span", { class: "mono" }, row.address) },
@@ -206,7 +212,10 @@ export function taskTable(empty) {
     ],
   });
   const rank = (/** @type {Api.TaskRow} */ row) => (isLive(row) ? Number(row.state !== "running") : 2);
-  return (rows) => list(rows.toSorted((a, b) => rank(a) - rank(b)));
+  return (rows, spare) => {
+    spareTasks = new Set(spare);
+    return list(rows.toSorted((a, b) => rank(a) - rank(b)));
+  };
 }
 
 /** A second line in a table's cell. @param {import("../core/dom.js").Child} text */

@@ -1,6 +1,6 @@
 //! Response types for tasks, their resource usage and their logs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -33,13 +33,26 @@ pub struct CountedTasks {
     /// requested restarts do not count. Tasks without a restart are omitted. An older peer omits the field.
     #[serde(default)]
     pub restarts: Option<BTreeMap<String, u32>>,
+    /// The names of the listed tasks that are spare.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub spare: BTreeSet<String>,
 }
 
 impl CountedTasks {
     /// Combines a list with its numbers of restarts.
     pub fn new(list: Tasks, restarts: BTreeMap<String, u32>) -> Self {
-        Self { list, restarts: Some(restarts) }
+        Self { list, restarts: Some(restarts), spare: BTreeSet::new() }
     }
+}
+
+/// The numbers of spare tasks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SpareStatus {
+    pub running: u32,
+    pub pending: u32,
+    /// The evictions in the last hour, among the finished tasks that the machines still keep.
+    pub evicted: u32,
 }
 
 /// One row of `rialto ps`.

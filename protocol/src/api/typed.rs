@@ -87,6 +87,9 @@ pub struct TypedStatus {
     /// The number of services that sleep. Their replicas are neither running nor pending.
     #[serde(default, skip_serializing_if = "crate::base::codec::is_default")]
     pub services_sleeping: u32,
+    /// Present if there are spare tasks. They also count in `tasks_running` and `tasks_pending`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spare: Option<super::SpareStatus>,
     /// The site of the responding machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
@@ -124,6 +127,8 @@ struct ReceivedStatus {
     #[serde(default)]
     services_sleeping: u32,
     #[serde(default)]
+    spare: Option<super::SpareStatus>,
+    #[serde(default)]
     site: Option<String>,
     #[serde(default)]
     sites: Vec<SiteRow>,
@@ -135,10 +140,20 @@ struct ReceivedStatus {
 
 impl From<ReceivedStatus> for TypedStatus {
     fn from(received: ReceivedStatus) -> Self {
-        let ReceivedStatus { status, hold, volume_backups, backup, services_sleeping, site, sites, paths, relays } =
-            received;
+        let ReceivedStatus {
+            status,
+            hold,
+            volume_backups,
+            backup,
+            services_sleeping,
+            spare,
+            site,
+            sites,
+            paths,
+            relays,
+        } = received;
         let hold = hold.or_else(|| find_legacy_hold(&status));
-        Self { status, hold, volume_backups, backup, services_sleeping, site, sites, paths, relays }
+        Self { status, hold, volume_backups, backup, services_sleeping, spare, site, sites, paths, relays }
     }
 }
 

@@ -231,11 +231,11 @@ impl View<'_> {
             let index = status.warnings.iter().position(|warning| *warning == hold_warning(&detail))?;
             Some(HoldWarning { index, detail })
         });
-        let services_sleeping = self.sleeping(reach).count() as u32;
+        let (services_sleeping, spare) = (self.sleeping(reach).count() as u32, self.spare_status(reach));
         let site = self.brain.index().machines.get(&self.brain.me()).map(|own| own.site().to_string());
         // The driver knows the paths.
         let (sites, paths, relays) = (self.site_rows(), Vec::new(), Vec::new());
-        TypedStatus { status, hold, volume_backups, backup: None, services_sleeping, site, sites, paths, relays }
+        TypedStatus { status, hold, volume_backups, backup: None, services_sleeping, spare, site, sites, paths, relays }
     }
 
     /// Warnings about peers that exceed their write budget.

@@ -67,6 +67,7 @@ mod schedules;
 mod shares;
 mod shipped;
 pub mod snapshot;
+mod spare_tasks;
 mod subnets;
 mod task_service;
 mod tasks;

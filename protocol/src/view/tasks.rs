@@ -262,7 +262,7 @@ impl View<'_> {
     }
 
     /// The claims of all apps with this name, or of all apps of the view's namespace.
-    fn claims_of(&self, app: Option<&str>) -> impl Iterator<Item = &ClaimEntry> {
+    pub(super) fn claims_of(&self, app: Option<&str>) -> impl Iterator<Item = &ClaimEntry> {
         let id = |name: &str, generation| AppId { namespace: self.namespace.into(), name: name.into(), generation };
         let named = app.map(|name| self.brain.index().claims_in(id(name, 0)..=id(name, u32::MAX)));
         let named =

@@ -32,6 +32,7 @@ def test_options_become_fields_of_the_api():
         ({"memory": 0}, "invalid size"),
         ({"cpus": float("nan")}, "at least 0.01"),
         ({"constraints": ["disk = ssd"]}, "invalid constraint"),
+        ({"tier": "idle"}, "invalid tier"),
         ({"command": "sleep 1"}, "list of strings"),
         ({"cpu": 1}, "unknown option 'cpu'"),
     ],

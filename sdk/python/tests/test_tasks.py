@@ -81,3 +81,11 @@ def test_an_app_is_deployed_discovered_scaled_and_removed(cluster, until):
     until(lambda: not cluster.discover("shop"))
     with pytest.raises(rialto.NotFound):
         app.services()
+
+
+def test_a_spare_run_needs_retries_and_is_listed_as_spare(cluster):
+    with pytest.raises(ValueError, match="retries"):
+        cluster.run("host", ["true"], tier="spare")
+    run = cluster.run("host", ["true"], tier="spare", retries=1)
+    assert run.wait(60) == 0
+    assert run.name in cluster.request("GET", "/v1/tasks")["spare"]

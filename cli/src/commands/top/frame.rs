@@ -7,10 +7,21 @@ use crate::commands::ps;
 use crate::{human, table};
 
 const MACHINE_HEADER: [&str; 7] = ["MACHINE", "STATE", "TASKS", "CPU USED", "RESERVED", "MEMORY USED", "RESERVED"];
-const TASK_HEADER: [&str; 10] =
-    ["NAMESPACE", "TASK", "STATE", "MACHINE", "CPU", "MEMORY", "RESTARTS", "AGE", "NET R/S PER SECOND", "REASON"];
+const TASK_HEADER: [&str; 11] = [
+    "NAMESPACE",
+    "TASK",
+    "STATE",
+    "TIER",
+    "MACHINE",
+    "CPU",
+    "MEMORY",
+    "RESTARTS",
+    "AGE",
+    "NET R/S PER SECOND",
+    "REASON",
+];
 /// The columns that are omitted when they are empty.
-const OPTIONAL: [&str; 3] = ["NAMESPACE", "NET R/S PER SECOND", "REASON"];
+const OPTIONAL: [&str; 4] = ["NAMESPACE", "TIER", "NET R/S PER SECOND", "REASON"];
 const NO_TASKS: &str = "No tasks. Start one with `rialto run` or `rialto deploy`.";
 const BAR_WIDTH: u64 = 8;
 
@@ -100,8 +111,13 @@ fn summary(Snapshot { machines, tasks, .. }: &Snapshot) -> String {
     let cores = machines.iter().map(|machine| machine.used.cpu_millis).sum::<u64>() as f64 / 1e3;
     let memory = human::bytes(machines.iter().map(|machine| machine.used.memory_bytes).sum());
     let known = machines.len();
+    let spare = tasks.iter().filter(|task| task.tier.is_some()).filter_map(|task| task.stats.as_ref());
+    let spare = spare.map(|stats| (stats.cpu_millis, stats.memory_bytes)).reduce(|a, b| (a.0 + b.0, a.1 + b.1));
+    let spare = spare.map_or_else(String::new, |(millis, bytes)| {
+        format!(" (spare: {:.2}, {})", millis as f64 / 1e3, human::bytes(bytes))
+    });
     format!(
-        "Machines: {up} of {known} up. Tasks: {running} running, {pending} pending. Used: {cores:.2} cores, {memory}"
+        "Machines: {up} of {known} up. Tasks: {running} running, {pending} pending. Used: {cores:.2} cores, {memory}{spare}"
     )
 }
 
@@ -130,13 +146,14 @@ fn machine_table(machines: &[Machine]) -> String {
 }
 
 fn task_table(tasks: &[Task], now: u64) -> String {
-    let cells = |Task { namespace, row, restarts, stats, network_rates }: &Task| {
+    let cells = |Task { namespace, row, tier, restarts, stats, network_rates }: &Task| {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
         let rates = |(received, sent): (u64, u64)| format!("{} / {}", human::bytes(received), human::bytes(sent));
         vec![
             namespace.clone().unwrap_or_default(),
             row.task.clone(),
             ps::state(row),
+            ps::tier_cell(*tier),
             or_dash(row.machine.clone()),
             or_dash(stats.as_ref().map(|stats| format!("{:.1}%", stats.cpu_millis as f64 / 10.0))),
             or_dash(stats.as_ref().map(|stats| human::bytes(stats.memory_bytes))),
@@ -180,7 +197,14 @@ mod tests {
                 "task": format!("a.b.{slot}"), "app": "a", "service": "b", "slot": slot.to_string(),
                 "state": "pending", "ports": [], "attempt": 0, "reason": "one\nline",
             });
-            Task { namespace: None, row: from_value(row).unwrap(), restarts: 0, stats: None, network_rates: None }
+            Task {
+                namespace: None,
+                row: from_value(row).unwrap(),
+                tier: None,
+                restarts: 0,
+                stats: None,
+                network_rates: None,
+            }
         };
         let (machines, tasks) = ((1..=machines).map(machine).collect(), (1..=tasks).rev().map(task).collect());
         let mut snapshot = Snapshot { machines, tasks, ..Snapshot::default() };

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use futures::{StreamExt, TryStreamExt, stream};
 use rialto_client::{Client, Error};
 use rialto_protocol::api::{CountedTasks, Envelope, ErrorCode, MachineRow, Stats, StatsRow, TaskRow};
+use rialto_protocol::model::options::Tier;
 use serde::Serialize;
 
 use crate::args::{Top, TopOrder};
@@ -50,6 +51,9 @@ pub struct Task {
     pub namespace: Option<String>,
     #[serde(flatten)]
     pub row: TaskRow,
+    /// Present for a spare task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tier: Option<Tier>,
     /// How often the task was started again after an exit or a failure.
     pub restarts: u32,
     /// `None` unless the container runs and its machine has responded.
@@ -102,7 +106,7 @@ impl<'a> Sampler<'a> {
         for (namespace, tasks, stats) in responses {
             snapshot.warnings.extend(stats.data.remarks);
             current.extend(stats.data.stats.into_iter().map(|row| (row.claim.clone(), row)));
-            let CountedTasks { list, restarts, .. } = tasks.data;
+            let CountedTasks { list, restarts, spare, .. } = tasks.data;
             let restarts = restarts.unwrap_or_else(|| earlier_attempts(&list.tasks));
             for row in list.tasks.into_iter().filter(|row| LIVE_STATES.contains(&row.state.as_str())) {
                 let mut stats = row.claim.as_ref().and_then(|claim| current.get(claim)).cloned();
@@ -110,7 +114,8 @@ impl<'a> Sampler<'a> {
                 stats.iter_mut().for_each(|stats| rate(stats, earlier));
                 let network_rates = stats.as_ref().zip(earlier).and_then(|(now, earlier)| network_rates(now, earlier));
                 let restarts = restarts.get(&row.task).copied().unwrap_or(0);
-                snapshot.tasks.push(Task { namespace: namespace.clone(), row, restarts, stats, network_rates });
+                let tier = spare.contains(&row.task).then_some(Tier::Spare);
+                snapshot.tasks.push(Task { namespace: namespace.clone(), row, tier, restarts, stats, network_rates });
             }
         }
         self.earlier = current;

@@ -75,7 +75,9 @@ pub async fn list(
         let mut remarks = view.remarks();
         remarks.extend(view.conflicts(app.as_deref()));
         let filter = TaskFilter { app, service, slot, all };
-        Ok(CountedTasks::new(Tasks { tasks: view.tasks(&filter), remarks }, view.restarts(&filter)))
+        let mut counted = CountedTasks::new(Tasks { tasks: view.tasks(&filter), remarks }, view.restarts(&filter));
+        counted.spare = view.spare_tasks(filter.app.as_deref(), &counted.list.tasks);
+        Ok(counted)
     })
     .await
 }

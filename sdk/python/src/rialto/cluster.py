@@ -76,7 +76,12 @@ class Cluster:
         retries: int = 0,
         **options: Unpack[specs.ServiceOptions],
     ) -> Run:
-        """Starts one task and returns at once. If its machine is lost, it is started again up to `retries` times."""
+        """Starts one task and returns at once. If its machine is lost, it is started again up to `retries` times.
+
+        A spare task needs at least one retry, although its evictions use none.
+        """
+        if options.get("tier") == "spare" and not retries:
+            raise ValueError("a spare task starts again after an eviction, so it needs retries=1 or more")
         return Run.start(self._transport, specs.service(image, command, **options), name, retries)
 
     def task(self, name: str) -> Task:

@@ -29,6 +29,8 @@ class ServiceOptions(TypedDict, total=False):
     """Conditions such as `node.labels.disk == ssd` or `node.hostname != m1`."""
     api_role: Literal["viewer", "deployer", "admin"] | None
     """The role with which the task may call the API."""
+    tier: Literal["ordinary", "spare"] | None
+    """With `spare`, the task runs in CPU and memory that other tasks do not use, and is evicted when they need it."""
     spec: Mapping[str, Any] | None
     """Any other fields of a service in the HTTP API. They are merged into the result."""
 
@@ -46,6 +48,8 @@ def service(
         limits["cpu_millis"] = round(cpus * 1000)
     if (memory := options.get("memory")) is not None:
         limits["memory_bytes"] = size(memory)
+    if (tier := options.get("tier")) not in (None, "ordinary", "spare"):
+        raise ValueError(f"invalid tier {tier!r}; use 'ordinary' or 'spare'")
     ports = options.get("ports") or {}
     published = ports if isinstance(ports, Mapping) else dict.fromkeys(ports)
     fields = {
@@ -58,8 +62,16 @@ def service(
         "ports": [{"container": port, "host": host, "protocol": "tcp"} for port, host in published.items()],
         "constraints": [_constraint(text) for text in words(options.get("constraints") or ())],
         "api": options.get("api_role"),
+        "container": {"network": {"task": {"tier": tier}}} if tier == "spare" else None,
     }
     return merge({key: value for key, value in fields.items() if value is not None}, options.get("spec") or {})
+
+
+def is_spare(service: Mapping[str, Any]) -> bool:
+    """Returns whether the tasks of a service or a template run in spare capacity."""
+    for key in ("container", "network", "task"):
+        service = service.get(key) or {}
+    return service.get("tier") == "spare"
 
 
 def size(value: str | int) -> int:

@@ -27,6 +27,8 @@ _BATCH_GROWTH = 4
 # An idle link checks its session at this interval.
 _IDLE_SECONDS = 0.5
 _EXIT_SECONDS = 1.0
+# An eviction can end a session before its event arrives. A link waits this long for the event.
+_EVICTION_SECONDS = 2.0
 _STARTS_MAX = 3
 _GREETING_SECONDS = 60.0
 _GREETING_BYTES_MAX = 1 << 16
@@ -46,6 +48,7 @@ class Shared:
     count_workers: Callable[[], int]
     # The pickled call that installs packages.
     install: tuple[bytes, bytes] | None
+    is_spare: bool
 
 
 class _Crashed(Exception):
@@ -70,6 +73,8 @@ class Link:
         self._error_tail = ""
         self._end_cause: str | None = None
         self._is_retired = False
+        self.preempted = threading.Event()
+        """Set when the cluster preempts or evicts the task."""
         self.is_ready = False
         """Whether the worker's process has ever accepted calls."""
         self.failure: str | None = None
@@ -129,13 +134,17 @@ class Link:
             except (errors.Denied, errors.Invalid) as error:
                 raise errors.BrokenPool(f"cannot start a worker in {self._task}: {error}") from None
             except (errors.RialtoError, _Crashed) as error:
-                is_crash = isinstance(error, _Crashed) and not self._end_cause
+                is_evicted = self._shared.is_spare and self.preempted.wait(_EVICTION_SECONDS if self._running else 0)
+                is_crash = isinstance(error, _Crashed) and not self._end_cause and not is_evicted
                 cause = self._end_cause or str(error)
                 _log.info("%s; %d calls are affected", cause, len(self._running))
                 with self._lock:
                     self._session, self.idle_since = None, None
                     lost, self._running = self._running, deque()
-                self._shared.calls.retry(lost, cause, is_crash=is_crash)
+                if is_evicted:
+                    self._shared.calls.give_back(lost)
+                else:
+                    self._shared.calls.retry(lost, cause, is_crash=is_crash)
                 if isinstance(error, errors.ApiError) and error.code == "not_supported":
                     raise errors.BrokenPool(f"cannot start a worker: {error}") from None
                 failed_starts = 0 if has_started else failed_starts + is_crash

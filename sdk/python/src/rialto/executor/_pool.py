@@ -94,8 +94,9 @@ class Executor(concurrent.futures.Executor):
         requirements = _requirements.read(settings.pip, template.get("environment") or {})
         install = requirements.call(settings.pip_timeout) if requirements else None
         startup = _shipping.startup(settings.modules, _requirements.sources() if requirements else None)
+        is_spare = specs.is_spare(template)
         self._shared = Shared(
-            transport, self._calls, settings.python, startup, initializer, lambda: self._active, install
+            transport, self._calls, settings.python, startup, initializer, lambda: self._active, install, is_spare
         )
         self._lock = threading.Lock()
         self._wake = threading.Event()
@@ -259,6 +260,8 @@ class Executor(concurrent.futures.Executor):
                 self._has_lost_worker |= not is_removed
                 if link:
                     link.expect_end(event.describe())
+                    if event.cause == "preempted":
+                        link.preempted.set()
             if not event.finished:
                 return
             self._links.pop(event.id, None)
