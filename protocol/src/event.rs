@@ -84,6 +84,8 @@ pub enum Input {
     InjectSummaryBug(crate::base::injected_bug::SummaryBug),
     #[doc(hidden)]
     InjectGangBug(GangBug),
+    #[doc(hidden)]
+    InjectSpareBug(crate::base::injected_bug::SpareBug),
     /// What this machine's proxy has seen since the previous sample. The driver takes one every
     /// [`SAMPLE_MS`](crate::model::traffic::SAMPLE_MS) while [a service needs it](crate::view::View::sampled_services). It is
     /// empty if the machine has no proxy.

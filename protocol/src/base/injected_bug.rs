@@ -144,6 +144,16 @@ pub enum GangBug {
     KeepSurvivors,
 }
 
+/// A bug in the eviction of spare tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SpareBug {
+    /// A machine keeps its spare tasks although it is short of memory.
+    IgnoreShortage,
+    /// An evicted task counts as failed.
+    FailEvicted,
+}
+
 /// A bug in the [keeper](crate::steward::floating::Keeper) of a floating address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -304,6 +304,10 @@ impl Brain {
                 self.agent.sampled(&mut self.env, &sample);
                 Event::Woke
             }
+            Input::InjectSpareBug(bug) => {
+                self.agent.inject_spare_bug(bug);
+                Event::Woke
+            }
             Input::KilledForShortage(claim) => {
                 self.agent.killed_for_shortage(&mut self.env, claim);
                 Event::Woke

@@ -5,12 +5,13 @@
 //!
 //! The submodule `capacity` checks and reserves resources, `claims` tracks this machine's claims, `earmarks` sets
 //! capacity aside for replacements, `reclaim` reserves what other namespaces hold, and `ports` allocates addresses
-//! and ports.
+//! and ports. `measured` keeps bids out of the capacity that is in use without a reservation.
 
 mod capacity;
 mod claims;
 mod earmarks;
 mod gpus;
+mod measured;
 mod ports;
 mod reclaim;
 mod resting;
@@ -144,6 +145,7 @@ pub struct Bidder {
     last_address: Option<Ipv4Addr>,
     pub(crate) resting: resting::Resting,
     waiting: VecDeque<Waiting>,
+    pub(crate) measured: measured::Measured,
 }
 
 impl Bidder {
@@ -166,9 +168,10 @@ impl Bidder {
         Cow::Owned(used)
     }
 
-    /// The total resources of claims and reservations.
+    /// The total resources of claims and reservations, and those that are withheld.
     fn taken(&self) -> Resources {
-        let mut taken = self.used().into_owned();
+        let mut taken = self.withheld();
+        taken.add(&self.used());
         taken.add(&self.reserved);
         taken
     }
@@ -207,7 +210,14 @@ impl Bidder {
             Err(reason) => return decline(reason),
         };
         let earmarked = self.earmarked(|task| task.app != solicit.app || task.service != solicit.service);
-        let (used, mut taken) = (self.used(), self.taken());
+        let (mut used, mut taken) = (self.withheld(), self.taken());
+        if self.has_earmark(&solicit.app, &solicit.service) {
+            // The old task may have been stopped for this replacement, so memory that is in use must not keep it out.
+            let in_use = Resources::of(0, self.memory_in_use());
+            used.sub(&in_use);
+            taken.sub(&in_use);
+        }
+        used.add(&self.used());
         taken.add(&earmarked);
         let count = self.capacity.copies(&taken, &solicit.need, most);
         if self.reservations.len() < RESERVATIONS_MAX {
@@ -232,7 +242,7 @@ impl Bidder {
             self.waiting.push_back(Waiting { steward, solicit: solicit.clone(), until_ms });
             return BidResponse::Later;
         }
-        decline(DeclineReason::Full(self.capacity.lacks(&taken, &solicit.need).unwrap_or_default()))
+        decline(DeclineReason::Full(self.shortage(&taken, &solicit.need)))
     }
 
     /// Turns a reservation into that of an unsolicited offer, which expires sooner.

@@ -216,7 +216,7 @@ pub enum OnLost {
 
 impl ServiceSpec {
     /// The resources that a machine reserves for one task, including fixed host ports. CPU and memory come from the
-    /// reservations, else from the limits, else from the defaults.
+    /// reservations, else from the limits, else from the defaults. A spare task needs them in the spare dimensions.
     pub fn need(&self) -> Resources {
         if self.is_provider_task() {
             return Resources::default();
@@ -233,7 +233,7 @@ impl ServiceSpec {
         if self.container.gpus.is_some() && need.get(GPU_SHARE) == 0 {
             need.set(GPU_SHARE, SELECTED_SHARE);
         }
-        need
+        if self.is_spare() { need.into_spare() } else { need }
     }
 
     /// Whether a port is exclusive on its machine, so that no two tasks there can use it.
@@ -368,6 +368,9 @@ impl ServiceSpec {
             if ms.is_some_and(|ms| ms > TIME_MS_MAX) {
                 return Some((field, "the duration cannot exceed 30 days".into()));
             }
+        }
+        if let Some(message) = self.tier_fault() {
+            return Some(("tier", message));
         }
         self.kind_fault().or_else(|| self.replica_fault()).or_else(|| self.placement.fault())
     }

@@ -1,12 +1,16 @@
 //! Formats resource names, amounts and durations for messages.
 
-use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_SHARE, GPU_WHOLE, GPUS, MEMORY_BYTES, PORT_PREFIX};
+use crate::model::resources::{
+    CPU_MILLIS, DISK_BYTES, GPU_SHARE, GPU_WHOLE, GPUS, MEMORY_BYTES, PORT_PREFIX, SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES,
+};
 
 /// The display name of a resource.
 pub(crate) fn dimension(name: &str) -> String {
     match name {
         CPU_MILLIS => "cpu".into(),
         MEMORY_BYTES => "memory".into(),
+        SPARE_CPU_MILLIS => "spare cpu".into(),
+        SPARE_MEMORY_BYTES => "spare memory".into(),
         DISK_BYTES => "disk".into(),
         GPUS => "GPUs".into(),
         GPU_SHARE => "GPU".into(),
@@ -20,8 +24,10 @@ pub(crate) fn dimension(name: &str) -> String {
 /// Formats an amount of a resource: `1.5 GiB`, `0.5 cores`, `2 GPUs`.
 pub(crate) fn amount(name: &str, amount: u64) -> String {
     match name {
-        CPU_MILLIS => format!("{} core{}", thousandths(amount), if amount == 1000 { "" } else { "s" }),
-        MEMORY_BYTES | DISK_BYTES => bytes(amount),
+        CPU_MILLIS | SPARE_CPU_MILLIS => {
+            format!("{} core{}", thousandths(amount), if amount == 1000 { "" } else { "s" })
+        }
+        MEMORY_BYTES | SPARE_MEMORY_BYTES | DISK_BYTES => bytes(amount),
         GPUS => format!("{amount} GPU{}", if amount == 1 { "" } else { "s" }),
         GPU_SHARE => format!("{} of a GPU", thousandths(amount * 1000 / GPU_WHOLE)),
         _ => amount.to_string(),

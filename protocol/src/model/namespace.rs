@@ -6,7 +6,10 @@ use serde::{Deserialize, Serialize};
 use super::app::{NAMESPACE, ServiceSpec, is_dns_label};
 pub use super::policy::Policy;
 use super::protection::BackupPolicy;
-use super::resources::{GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, PORT_PREFIX, Resources};
+use super::resources::{
+    CPU_MILLIS, GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, MEMORY_BYTES, PORT_PREFIX, Resources, SPARE_CPU_MILLIS,
+    SPARE_MEMORY_BYTES,
+};
 use super::route_names::{ALL_DOMAINS, is_within};
 
 /// The maximum number of namespaces.
@@ -128,11 +131,13 @@ fn is_quota_dimension(name: &str) -> bool {
 }
 
 /// Converts a request, a claim's resources or a capacity to the dimensions of quotas. All GPUs are summed in
-/// [`GPU_SHARE`], in thousandths. Ports are left out.
+/// [`GPU_SHARE`], in thousandths. Spare CPU and memory count as CPU and memory. Ports are left out.
 pub fn quota_amounts(need: &Resources) -> Resources {
     let mut amounts = Resources::default();
     for (name, amount) in need.0.iter().filter(|(name, amount)| **amount > 0 && !name.starts_with(PORT_PREFIX)) {
         let (name, amount) = match name.as_str() {
+            SPARE_CPU_MILLIS => (CPU_MILLIS, *amount),
+            SPARE_MEMORY_BYTES => (MEMORY_BYTES, *amount),
             GPUS => (GPU_SHARE, amount.saturating_mul(GPU_WHOLE)),
             bound if bound.starts_with(GPU_PREFIX) => (GPU_SHARE, *amount),
             other => (other, *amount),

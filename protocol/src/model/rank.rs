@@ -1,13 +1,18 @@
-//! The order of the queue of pending tasks: by priority, which rises slightly with waiting time, then by age.
+//! The order of the queue of pending tasks: by priority, which rises slightly with waiting time, then by age. Spare
+//! tasks come after all others.
 
 use std::cmp::{Ordering, Reverse};
 
 use serde::{Deserialize, Serialize};
 
+use super::placement::PRIORITY_MAX;
+
 /// The waiting time that raises a rank by one level, in ms.
 const AGEING_MS: u64 = 300_000;
 /// The maximum number of levels gained by waiting. It is below the priority difference that allows preemption.
 const AGED_MAX: u64 = 9;
+/// The levels that a spare task loses. They exceed the range of priorities.
+const SPARE_LEVELS: i32 = 4 * PRIORITY_MAX;
 
 /// A position in the queue. The smallest rank is served first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +35,15 @@ impl Rank {
     pub fn of(priority: i32, since: u64, now_wall: u64) -> Self {
         let aged = (now_wall.saturating_sub(since) / AGEING_MS).min(AGED_MAX);
         Self { level: priority.saturating_add(aged as i32), since, ran_ms: 0 }
+    }
+
+    /// This rank for a task of either tier.
+    pub(crate) fn in_tier(self, is_spare: bool) -> Self {
+        Self { level: self.level.saturating_sub(if is_spare { SPARE_LEVELS } else { 0 }), ..self }
+    }
+
+    pub(crate) fn is_spare(&self) -> bool {
+        self.level < -SPARE_LEVELS / 2
     }
 }
 

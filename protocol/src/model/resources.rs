@@ -129,11 +129,14 @@ impl Resources {
     }
 
     /// The free amount of one dimension. For `gpu` this is the number of completely free GPUs, and for `gpu_milli` the
-    /// largest free share of one GPU.
+    /// largest free share of one GPU. For a spare dimension it is an upper bound, because only the machine knows what
+    /// its ordinary tasks use.
     pub fn free(&self, used: &Resources, name: &str) -> u64 {
         let capacity = match name {
             GPUS => return self.gpus(used).filter(|(_, free)| *free >= GPU_WHOLE).count() as u64,
             GPU_SHARE => return self.gpus(used).map(|(_, free)| free).max().unwrap_or(0),
+            SPARE_CPU_MILLIS => self.get(CPU_MILLIS),
+            SPARE_MEMORY_BYTES => self.get(MEMORY_BYTES) - super::spare::memory_margin(self.get(MEMORY_BYTES)),
             port if port.starts_with(PORT_PREFIX) => 1,
             other => self.get(other),
         };

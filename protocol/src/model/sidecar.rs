@@ -70,6 +70,7 @@ impl AppSpec {
         let checks = [
             (owner.container.network.shared_with.is_none(), "the owner of a sidecar needs its own network"),
             (!owner.is_batch() && !owner.gang, "a job or a gang cannot have a sidecar"),
+            (!owner.is_spare() && !service.is_spare(), "a spare service cannot have or be a sidecar"),
             (!service.is_batch(), "a sidecar must keep running; use pre_start for a command that ends"),
             (
                 !service.gang && service.autoscale.is_none() && service.guard().is_none(),

@@ -7,7 +7,9 @@
 //! - [`rebalance`] plans moves that even out the load.
 //! - `shares` accounts for quotas, and orders namespaces by guarantee and fair share.
 //! - `reclaim` chooses the tasks that give way to another namespace.
+//! - `eviction` chooses the spare tasks that a machine evicts.
 
+pub(crate) mod eviction;
 pub mod mix;
 pub mod preemption;
 pub mod rebalance;

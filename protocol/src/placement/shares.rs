@@ -81,7 +81,7 @@ pub(crate) struct Account {
     pub quota: Quota,
     /// All claims that have not ended, the volumes and the images. The limit applies to these.
     pub held: Resources,
-    /// The claims that are not stopping. They determine the share.
+    /// The ordinary claims that are not stopping. They determine the share.
     pub active: Resources,
     /// What cannot be preempted: some of the active claims, and the volumes.
     pub pinned: Resources,
@@ -146,9 +146,27 @@ pub(crate) struct Shares {
     committed: Resources,
     accounts: BTreeMap<String, Account>,
     over_limit: BTreeSet<String>,
+    /// The accounts of the spare claims alone. They have the weights, but no guarantees and no limits.
+    spare: Option<Box<Shares>>,
 }
 
 impl Shares {
+    /// The accounts by which namespaces share spare capacity.
+    pub fn spare(&self) -> &Shares {
+        static EMPTY: LazyLock<Shares> = LazyLock::new(Shares::default);
+        self.spare.as_deref().unwrap_or(&EMPTY)
+    }
+
+    /// The accounts that decide whose turn it is in a tier.
+    pub fn tier(&self, is_spare: bool) -> &Shares {
+        if is_spare { self.spare() } else { self }
+    }
+
+    /// Applies a change of `capacity` to the spare tier.
+    pub fn capacity_changed(&mut self) {
+        self.spare.get_or_insert_default().capacity = self.capacity.clone();
+    }
+
     pub fn account(&self, namespace: &str) -> &Account {
         static EMPTY: LazyLock<Account> = LazyLock::new(Account::default);
         self.accounts.get(namespace).unwrap_or(&EMPTY)
@@ -164,6 +182,7 @@ impl Shares {
     }
 
     pub fn set_quota(&mut self, namespace: &str, quota: Quota) {
+        self.spare.get_or_insert_default().accounts.entry(namespace.into()).or_default().quota.weight = quota.weight;
         let account = self.accounts.entry(namespace.into()).or_default();
         self.guaranteed.sub(&account.quota.guaranteed);
         self.committed.sub(&account.committed());
@@ -209,12 +228,21 @@ impl Shares {
     }
 
     fn post(&mut self, claim: &Claim, adds: bool) {
+        self.post_to(claim, adds, false);
+    }
+
+    /// A spare claim counts for the limit here, and for the share only in the accounts of its tier.
+    fn post_to(&mut self, claim: &Claim, adds: bool, is_spare_tier: bool) {
         let namespace = &claim.task.app.namespace;
         let mut amounts = quota_amounts(&claim.need);
         amounts.0.values_mut().for_each(|amount| *amount = AMOUNT_MAX.min(*amount));
         let apply = if adds { Resources::add } else { Resources::sub };
         let account = self.accounts.entry(namespace.clone()).or_default();
         apply(&mut account.held, &amounts);
+        if claim.need.is_spare() && !is_spare_tier {
+            self.spare.get_or_insert_default().post_to(claim, adds, true);
+            return self.check_limit(namespace);
+        }
         if claim.state == ClaimState::Stopping {
             return;
         }
@@ -235,7 +263,8 @@ impl Shares {
 
     fn check_limit(&mut self, namespace: &str) {
         let Account { quota, active, .. } = self.account(namespace);
-        if quota.limit.0.iter().any(|(name, limit)| active.get(name) > *limit) {
+        let spare = &self.spare().account(namespace).active;
+        if quota.limit.0.iter().any(|(name, limit)| active.get(name).saturating_add(spare.get(name)) > *limit) {
             self.over_limit.insert(namespace.into());
         } else {
             self.over_limit.remove(namespace);
@@ -328,13 +357,13 @@ pub(crate) fn eviction_order(claim: &Claim) -> impl Ord + '_ {
 }
 
 /// Fills `left` with the claims that give way last, and returns the others. A claim that cannot be preempted is never
-/// returned, and any other claim that `qualifies` rejects always is.
+/// returned, and any other claim that `qualifies` rejects always is. Spare claims give way first.
 pub(crate) fn beyond<'a>(
     mut claims: Vec<&'a Claim>,
     left: &mut Headroom,
     qualifies: impl Fn(&Resources) -> bool,
 ) -> Vec<&'a Claim> {
-    claims.sort_by_key(|claim| Reverse((claim.pinned, eviction_order(claim))));
+    claims.sort_by_key(|claim| Reverse((claim.pinned, !claim.need.is_spare(), eviction_order(claim))));
     claims.retain(|claim| {
         let amounts = quota_amounts(&claim.need);
         let stays = claim.pinned || qualifies(&amounts) && left.copies(&amounts) > 0;
@@ -385,6 +414,18 @@ pub(super) mod tests {
         assert!(shares.over_limit().is_empty());
         shares.update(Some(&stopping), Some(&Claim { state: ClaimState::Stopped, ..running }));
         assert_eq!(shares.account("a").held, Resources::default());
+    }
+
+    #[test]
+    fn a_spare_claim_counts_for_the_limit_and_gives_way_first_but_uses_no_guarantee() {
+        let claims = [claim(1, "a", Resources::of(3, 1).into_spare()), claim(2, "a", cpu(2))];
+        let shares = cluster(cpu(10), &[("a", Quota { limit: cpu(4), ..guarantee(4) })], &claims);
+        let account = shares.account("a");
+        assert!(shares.over_limit().contains("a"));
+        assert_eq!(account.guaranteed_copies(&account.active, &cpu(1)), 2);
+        assert_eq!(shares.spare().account("a").active, Resources::of(3, 1));
+        let mut limit = Headroom::under(&cpu(4), &Resources::default());
+        assert_eq!(beyond(claims.iter().collect(), &mut limit, |_| true), [&claims[0]]);
     }
 
     #[test]

@@ -157,7 +157,9 @@ impl<S: ClusterState> SlotContext<'_, S> {
         if let Some(last) = ended.first().filter(failed) {
             // Either the task never ran, or its machine went down during the run and has returned.
             let interrupted = last.claim.started_at.is_some();
-            let times = ended.iter().filter(|entry| entry.claim.started_at.is_some()).count() as u32;
+            let is_evicted = |claim: &Claim| claim.state == ClaimState::Preempted && claim.need.is_spare();
+            let times =
+                ended.iter().filter(|one| one.claim.started_at.is_some() && !is_evicted(&one.claim)).count() as u32;
             let again = match spec.on_lost {
                 OnLost::Replace => true,
                 OnLost::Retry(most) => times <= most,

@@ -70,7 +70,7 @@ impl View<'_> {
     pub fn own_machine(&self) -> Option<OwnMachine> {
         let (index, me) = (self.brain.index(), self.brain.me());
         let machine = Machine::clone(index.machines.get(&me)?);
-        let (capacity, allocated) = (quota_amounts(&machine.capacity), quota_amounts(index.used(&me)));
+        let (capacity, allocated) = (quota_amounts(&machine.capacity), quota_amounts(&index.used(&me).without_spare()));
         Some(OwnMachine { machine, capacity, allocated })
     }
 

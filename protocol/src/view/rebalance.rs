@@ -46,6 +46,7 @@ impl View<'_> {
             if claim.state == ClaimState::Running
                 && !claim.task.app.is_framework()
                 && service.may_overlap()
+                && !service.is_spare()
                 && service.mode != Mode::Global
                 && service.sidecar_of().is_none()
                 && !self.is_outdated(entry)

@@ -43,7 +43,8 @@ impl View<'_> {
 
     fn share_in(&self, shares: &Shares, namespace: &Namespace) -> NamespaceShare {
         let account = shares.account(&namespace.name);
-        let (allocated, of_claims) = (&account.held, account.held_by_claims());
+        let (allocated, mut of_claims) = (&account.held, account.held_by_claims());
+        of_claims.sub(&shares.spare().account(&namespace.name).held);
         let dominant = shares.dominant(&of_claims, 1);
         let mut share = NamespaceShare {
             namespace: namespace.name.clone(),

@@ -61,6 +61,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_POOL, Flag("a backup task", |one| one.container.options().backup.is_some()), None),
         (PROTOCOL_POOL, Flag("the task of a provider", |one| one.is_provider_task()), None),
         (PROTOCOL_POOL, Flag("x-rialto.restart_together", ServiceSpec::restarts_together), None),
+        (PROTOCOL_POOL, Flag("the spare tier", ServiceSpec::is_spare), None),
         (PROTOCOL_POOL, Flag("a cache", |one| one.container.options().cache.is_some()), None),
         (PROTOCOL_POOL, Flag("a comma in an SMB password", has_comma_in_password), None),
         (PROTOCOL_POOL, FirstOf(volume_option), None),

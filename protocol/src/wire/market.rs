@@ -164,6 +164,10 @@ pub(crate) mod full {
     pub const ADDRESSES: &str = "addresses";
     /// The machine has accepted too many tasks recently.
     pub(crate) const START_RATE: &str = "start rate";
+    /// Ordinary tasks or the host use the memory that is not reserved.
+    pub(crate) const MEMORY_IN_USE: &str = "memory in use";
+    /// The machine has just evicted spare tasks for lack of memory.
+    pub(crate) const AFTER_EVICTION: &str = "after an eviction";
     /// Open bids have reserved the free capacity.
     pub const RESERVED: &str = "reserved for others";
 }

@@ -254,6 +254,10 @@ pub enum StopReason {
 pub(crate) mod preempted {
     pub const RECLAIMED: &str = "its resources went to another namespace";
     pub const OVER_LIMIT: &str = "its namespace exceeded its limit";
+    pub const MEMORY_NEEDED: &str = "evicted because its machine was short of memory";
+    pub const STARVED: &str = "evicted because ordinary tasks left it too little CPU";
+    pub const LIMIT_NEEDED: &str = "evicted because ordinary tasks need its namespace's limit";
+    pub const ADDRESS_NEEDED: &str = "evicted because its machine was short of task addresses";
 }
 
 /// A further text of [`StopReason::Overdue`], the reason that makes a task count as failed. It is stored in claims, so
@@ -303,6 +307,8 @@ impl StopReason {
             "the machine is being drained" => Some(Self::Draining),
             "its room went to work of a higher priority" => Some(Self::Preempted),
             preempted::RECLAIMED | preempted::OVER_LIMIT => Some(Self::Preempted),
+            preempted::MEMORY_NEEDED | preempted::STARVED => Some(Self::Preempted),
+            preempted::LIMIT_NEEDED | preempted::ADDRESS_NEEDED => Some(Self::Preempted),
             "it ran for longer than its deadline" | OVER_DISK_LIMIT => Some(Self::Overdue),
             GANG_BROKEN => Some(Self::Ungathered),
             "replaced because it was unhealthy" => Some(Self::Unhealthy),

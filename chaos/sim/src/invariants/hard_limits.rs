@@ -28,7 +28,7 @@ impl HardLimits {
     /// Notes a durable claim, which precedes its container.
     pub fn durable(&mut self, claim: &Claim) {
         if self.bounds.contains_key(&claim.task.app.namespace) {
-            self.needs.entry(claim.id).or_insert_with(|| claim.need.clone());
+            self.needs.entry(claim.id).or_insert_with(|| claim.need.as_ordinary());
         }
     }
 

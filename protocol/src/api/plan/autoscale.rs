@@ -18,7 +18,8 @@ fn port_note(name: &str, service: &ServiceSpec) -> Option<String> {
 fn note(name: &str, service: &ServiceSpec) -> Option<String> {
     let is_sleep_only = service.scales_to_zero() && service.most_replicas() == 1;
     let target = service.autoscale.filter(|policy| policy.cpu_percent > 0 && !is_sleep_only)?.cpu_percent;
-    let (reserved, limit) = (service.own_cpu_millis(service.need().get(CPU_MILLIS)), service.limits.get(CPU_MILLIS));
+    let (reserved, limit) =
+        (service.own_cpu_millis(service.need().as_ordinary().get(CPU_MILLIS)), service.limits.get(CPU_MILLIS));
     let grows_above = reserved.saturating_mul(u64::from(target) * (100 + TOLERANCE_PERCENT)) / 10_000;
     if limit == 0 && service.reservations.get(CPU_MILLIS) == 0 {
         (!service.scales_to_zero()).then(|| {

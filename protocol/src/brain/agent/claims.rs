@@ -103,6 +103,7 @@ impl Agent {
         let unfit = unfit.or_else(|| decline_shared_network(env, &solicit.app, &solicit.service));
         let unfit = unfit.or_else(|| decline_for_disk(env, &solicit.app, &solicit.service));
         let unfit = unfit.or_else(|| decline_for_copies(env, solicit));
+        let unfit = unfit.or_else(|| self.decline_spare(solicit));
         let stranded = || rules::stranded_image(env, &solicit.app, &solicit.service);
         let unfit = unfit.or_else(|| stranded().map(|(image, _)| DeclineReason::NoImage(image)));
         let astray = unfit.or_else(|| volumes::unavailable(env, &solicit.volumes));
@@ -350,7 +351,7 @@ impl Agent {
             // has no reservation.
             reserved_cpu_millis: match award.container.network.sidecar || award.container.options().provider.is_some() {
                 true => DEFAULT_CPU_MILLIS,
-                false => claim.need.get(CPU_MILLIS),
+                false => claim.need.as_ordinary().get(CPU_MILLIS),
             },
             container: self.permitted_container(env, &claim.task.app, &award.container),
             grace_ms: award.grace_ms,
@@ -360,7 +361,7 @@ impl Agent {
             network_of: claim.network_of,
             drain_ms: award.drain_ms,
             volumes: BTreeMap::new(),
-            takes: counted(&claim.need),
+            takes: counted(&claim.need.as_ordinary()),
             listens: tcp.map(listens).filter(|port| *port > 0).collect(),
             deadline_ms: award.deadline_ms,
             guard: award.guard,

@@ -95,6 +95,7 @@ pub(crate) struct Agent {
     quotas: quota::Quotas,
     disk: disk::DiskLimits,
     turns: turns::Turns,
+    evictions: spare::Evictions,
     /// The replacements that stewards have asked this machine to prepare.
     preparations: prepare::LocalPreparations,
     rights: rights::Rights,
@@ -222,6 +223,7 @@ impl Agent {
         self.expire_preparations(env);
         self.follow_apps(env);
         self.quota_tick(env);
+        self.spare_tick(env);
         self.isolation_tick(env);
         self.permits_tick(env);
         self.stop_deferred(env);

@@ -53,7 +53,14 @@ impl Agent {
         let now = env.cx.now().ms;
         self.offered.retain(|_, until_ms| *until_ms > now);
         if env.shares().is_some() {
-            return self.offer_in_turn(env, before);
+            if let Some(solicit) = before {
+                return self.offer_in_turn(env, before, solicit.need.is_spare());
+            }
+            self.offer_in_turn(env, None, false);
+            if super::spare::is_spare_queued(env) {
+                self.offer_in_turn(env, None, true);
+            }
+            return None;
         }
         let mut waits = first_in_queue(env, before);
         if env.cx.has(InjectedBug::JumpTheQueue) {

@@ -82,7 +82,8 @@ impl Agent {
         let (account, amounts) = (shares.account(namespace), quota_amounts(&solicit.need));
         let mut bounds = Vec::new();
         // A plan checks the limit itself, and a prepared replacement uses the room of the task that it replaces.
-        if !account.quota.limit.0.is_empty() && solicit.victims.is_empty() && !self.is_prepared(solicit) {
+        let is_planned = !solicit.victims.is_empty() && !solicit.need.is_spare();
+        if !account.quota.limit.0.is_empty() && !is_planned && !self.is_prepared(solicit) {
             let mut limit = Headroom::under(&account.quota.limit, &account.held);
             limit.take(&bidder.earmarked_for(namespace), 1);
             bounds.push((Hold::Limit, limit));

@@ -48,6 +48,8 @@ enum Reserve {
     None,
     Half,
     Whole,
+    /// Spare tasks leave that part a second time, for large ordinary requests.
+    Twice,
 }
 
 /// A token bucket, represented by the monotonic time in µs at which it is full again.
@@ -62,6 +64,7 @@ impl Bucket {
             Reserve::None => 0,
             Reserve::Half => size / RESERVE_SHARE / 2,
             Reserve::Whole => size / RESERVE_SHARE,
+            Reserve::Twice => 2 * size / RESERVE_SHARE,
         };
         size.saturating_sub(missing).saturating_sub(reserved)
     }
@@ -132,6 +135,7 @@ impl Agent {
             revision_of(app, service).is_some_and(|revision| rate.is_crashing(now_ms, app, service, revision))
         };
         let reserve = rate.reserve(now_ms, env.shares().map(|_| solicit.app.namespace.as_str()), count);
+        let reserve = if solicit.need.is_spare() { Reserve::Twice } else { reserve };
         // Open bids may all be awarded. This auction's own bid is repeated, and does not count.
         let bids = || self.bidder.reservations().filter(|bid| bid.auction != solicit.auction);
         let sustained = rate.sustained.available(SUSTAINED, now_ms, reserve) * tasks_per_record(&solicit.app) as u64;

@@ -56,9 +56,10 @@ impl Agent {
     }
 
     /// Applies the executor's report about a task.
-    pub(in crate::brain) fn reported(&mut self, env: &mut Env, id: ClaimId, report: TaskReport) {
+    pub(in crate::brain) fn reported(&mut self, env: &mut Env, id: ClaimId, mut report: TaskReport) {
         let ended = report.is_end();
         self.rebuild_spec(env, &id);
+        self.attribute_kill(env, id, &mut report);
         if self.claim(&id).is_some_and(|claim| claim.state.has_ended()) {
             if !ended {
                 env.cx.emit(Effect::Stop { claim: id, grace_ms: 0 });

@@ -2,6 +2,7 @@
 //! share, and within a namespace in queue order.
 //!
 //! Only services that could use the capacity take part, so a namespace that cannot use it keeps it from no other.
+//! Each tier is divided separately.
 
 use super::Agent;
 use super::offers::{CANDIDATES_MAX, OFFERS_MAX};
@@ -12,6 +13,7 @@ use crate::ledger::index::{Pending, Queued};
 use crate::membership::State;
 use crate::model::Resources;
 use crate::model::namespace::quota_amounts;
+use crate::model::resources::{SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES};
 use crate::placement::shares::{Contender, Headroom, Shares, Turn};
 use crate::wire::market::Solicit;
 
@@ -28,6 +30,7 @@ const RELEASED_MS: u64 = 100;
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     order: Vec<String>,
+    spare_order: Vec<String>,
     sorted_ms: u64,
     /// The monotonic time at which free capacity is offered again, in ms.
     pub(super) again_ms: Option<u64>,
@@ -36,7 +39,7 @@ pub(super) struct Turns {
 impl Agent {
     /// Offers free capacity to the pending services whose turn it is. Returns the number of tasks that are left for the
     /// solicitation, if one is given and others compete with it.
-    pub(super) fn offer_in_turn(&mut self, env: &mut Env, before: Option<&Solicit>) -> Option<u32> {
+    pub(super) fn offer_in_turn(&mut self, env: &mut Env, before: Option<&Solicit>, is_spare: bool) -> Option<u32> {
         if before.is_some_and(|solicit| !solicit.victims.is_empty() || self.is_prepared(solicit)) {
             return None;
         }
@@ -48,12 +51,21 @@ impl Agent {
         }
         self.sort_namespaces(env);
         let shares = env.shares()?;
-        let (mut entries, mut contenders): (Vec<Option<&Queued>>, Vec<Contender<'_>>) =
-            self.contenders(env, shares, &taken, before).into_iter().map(|(entry, one)| (Some(entry), one)).unzip();
+        let (mut entries, mut contenders): (Vec<Option<&Queued>>, Vec<Contender<'_>>) = self
+            .contenders(env, shares, &taken, before, is_spare)
+            .into_iter()
+            .map(|(entry, one)| (Some(entry), one))
+            .unzip();
         if contenders.is_empty() {
             return None;
         }
-        let free = Headroom::under(&quota_amounts(&self.bidder.capacity), &quota_amounts(&taken));
+        let (capacity, left) = (&self.bidder.capacity, |name| self.bidder.capacity.free(&taken, name));
+        let free = match is_spare {
+            true => {
+                Headroom::under(&Resources::of(left(SPARE_CPU_MILLIS), left(SPARE_MEMORY_BYTES)), &Resources::default())
+            }
+            false => Headroom::under(&quota_amounts(capacity), &quota_amounts(&taken.without_spare())),
+        };
         if let (Some(solicit), Some(count)) = (before, wanted) {
             let namespace = solicit.app.namespace.as_str();
             let is_behind = |(rank, app, ..): &Queued| app.namespace == namespace && *rank >= solicit.rank;
@@ -61,7 +73,7 @@ impl Agent {
             entries.insert(at, None);
             contenders.insert(at, Contender { namespace, amounts: quota_amounts(&solicit.need), count });
         }
-        let counts = shares.divide(free, &contenders);
+        let counts = shares.tier(is_spare).divide(free, &contenders);
         let left = entries.iter().position(Option::is_none).map(|at| counts[at]);
         if left.is_some() && left == wanted {
             return None;
@@ -99,13 +111,21 @@ impl Agent {
         let entries = order.iter().flat_map(|namespace| env.state.index().queues.of(namespace).take(ENTRIES_MIN));
         let is_left_behind = |(.., steward): &&Queued| env.peers.members().state(steward) > State::Suspect;
         let left_behind: Vec<Queued> = entries.filter(is_left_behind).cloned().collect();
+        let has_spare =
+            |name: &&String| env.state.index().queues.last_of(name).is_some_and(|(rank, ..)| rank.is_spare());
+        let mut spare_order: Vec<String> = order.iter().filter(has_spare).cloned().collect();
+        spare_order.sort_by_cached_key(|namespace| {
+            let account = shares.spare().account(namespace);
+            shares.spare().level(account, &account.active)
+        });
+        order.retain(|name| env.state.index().queues.of(name).next().is_some_and(|(rank, ..)| !rank.is_spare()));
         order.sort_by_cached_key(|namespace| {
             let first = env.pending_in(namespace, ENTRIES_MIN).next();
             let amounts = first.map(|(_, pending)| quota_amounts(&pending.need)).unwrap_or_default();
             let account = shares.account(namespace);
             shares.turn(account, &account.active, &amounts)
         });
-        (self.turns.order, self.turns.sorted_ms) = (order, now);
+        (self.turns.order, self.turns.spare_order, self.turns.sorted_ms) = (order, spare_order, now);
         env.state.park_pending(left_behind);
     }
 
@@ -116,8 +136,9 @@ impl Agent {
         shares: &Shares,
         taken: &Resources,
         before: Option<&Solicit>,
+        is_spare: bool,
     ) -> Vec<(&'a Queued, Contender<'a>)> {
-        let order = &self.turns.order;
+        let order = if is_spare { &self.turns.spare_order } else { &self.turns.order };
         let each = ENTRIES_MIN.max(CANDIDATES_MAX / order.len().max(1));
         let per_namespace = (OFFERS_MAX / order.len().max(1)).max(1);
         let contender = |(entry, pending): (&'a Queued, &'a Pending)| {
@@ -128,7 +149,12 @@ impl Agent {
                 .then(|| (entry, Contender { namespace: &app.namespace, amounts: quota_amounts(&pending.need), count }))
         };
         let namespaces = order.iter().take(CANDIDATES_MAX / ENTRIES_MIN);
-        let all = namespaces.flat_map(|name| env.pending_in(name, each).filter_map(&contender).take(per_namespace));
+        let pending = |name: &String| {
+            // Spare tasks are at the end of the queue.
+            let entries = env.pending_in(name, if is_spare { CANDIDATES_MAX } else { each });
+            entries.filter(move |(_, pending)| pending.need.is_spare() == is_spare).take(each)
+        };
+        let all = namespaces.flat_map(|name| pending(name).filter_map(&contender).take(per_namespace));
         all.take(OFFERS_MAX).collect()
     }
 
@@ -160,7 +186,7 @@ impl Agent {
 
 /// The turn of a solicitation's namespace.
 pub(super) fn turn_of(env: &Env, solicit: &Solicit) -> Option<Turn> {
-    let shares = env.shares()?;
+    let shares = env.shares()?.tier(solicit.need.is_spare());
     let account = shares.account(&solicit.app.namespace);
     Some(shares.turn(account, &account.active, &quota_amounts(&solicit.need)))
 }

@@ -66,6 +66,7 @@ impl Accounts {
                 }
             }
         }
+        self.shares.capacity_changed();
     }
 
     /// Accounts for changed claims, machines and quotas.

@@ -11,6 +11,7 @@
 //! - `restarts`: which attempts of a task count as restarts.
 //! - `budgets`: which tasks a disruption budget protects.
 //! - `preemption`: which tasks must give way under quotas, and why a quota holds a task back.
+//! - `spare`: the part of a limit that spare tasks may use.
 
 mod architecture;
 mod budgets;
@@ -22,6 +23,7 @@ mod policy;
 mod preemption;
 mod restarts;
 mod slots;
+mod spare;
 pub(super) mod stop_order;
 mod terms;
 
@@ -38,5 +40,6 @@ pub(super) use policy::unfit_for_namespace;
 pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption};
 pub(crate) use restarts::{encode_claim, restarts};
 pub(super) use slots::{NO_SLOTS, machine_slots, may_host_replica, replica_home, task_of, volumes_of, wanted_slots};
+pub(super) use spare::spare_limit;
 pub(super) use terms::{HOST_IMAGE, award, digest_to_run, held_digest, revision_of_any, solicit_for};
 pub(crate) use terms::{apart_from, revision_of};

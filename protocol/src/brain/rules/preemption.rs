@@ -30,17 +30,23 @@ pub(in crate::brain) fn active_claims<'a>(env: &'a Env, namespace: &str) -> Vec<
     active.map(|entry| &*entry.claim).collect()
 }
 
-/// Applies [`reclaim::plan`] to the accounts and the ledger.
+/// Applies [`reclaim::plan`] to the accounts and the ledger. Tasks give way only to those of their own tier.
 pub(in crate::brain) fn plan_preemption<'a>(
     env: &'a Env,
     request: &Request<'_>,
     hosts: impl FnOnce() -> Vec<Host<'a>>,
     preference: impl Fn(&Claim) -> Option<u8>,
 ) -> Vec<Step<'a>> {
-    let Some(shares) = env.shares() else { return Vec::new() };
+    let is_spare = request.need.is_spare();
+    let Some(shares) = env.shares().map(|shares| shares.tier(is_spare)) else { return Vec::new() };
     let has_waited = request.has_waited && !env.cx.has(InjectedBug::IgnoreShares);
-    let claims_in = |namespace: &str| active_claims(env, namespace);
-    let preference = |claim: &Claim| preference(claim).filter(|_| !is_protected(env, claim));
+    let claims_in = |namespace: &str| {
+        let mut claims = active_claims(env, namespace);
+        claims.retain(|claim| claim.need.is_spare() == is_spare);
+        claims
+    };
+    let preference =
+        |claim: &Claim| preference(claim).filter(|_| claim.need.is_spare() == is_spare && !is_protected(env, claim));
     reclaim::plan(shares, &Request { has_waited, ..request.clone() }, claims_in, hosts, preference)
 }
 

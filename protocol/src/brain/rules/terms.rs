@@ -36,7 +36,7 @@ pub(in crate::brain) fn solicit_for(
         count,
         need: spec.need(),
         priority: spec.priority,
-        rank: Rank::of(spec.priority, wall, wall),
+        rank: Rank::of(spec.priority, wall, wall).in_tier(spec.is_spare()),
         image: spec.image.clone(),
         asks: spec.container.asks(),
         constraints: spec.constraints.clone(),

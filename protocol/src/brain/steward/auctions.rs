@@ -8,7 +8,7 @@ use super::frameworks::{awaits_preferred, framework_slots};
 use super::pacing::{UNPACED_SIZE_MAX, app_size};
 use super::penalties::{awaits_data_holder, data_holders};
 use super::plan::former_of;
-use super::quota::backoff_cap_ms;
+use super::quota::{backoff_cap_ms, service_spec};
 use super::replicas::{awaits_every_bid, with_homes};
 use super::sidecars::fixed_machines;
 use super::sites::machines_of_best_site;
@@ -281,7 +281,8 @@ impl Steward {
         let ran = preempted.filter_map(|last| Some(last.claim.ended_at?.saturating_sub(last.claim.accepted_at)));
         // The preempted claim may have been dropped by now.
         let ran = ran.chain(waiting.map(|rank| rank.ran_ms));
-        Rank { ran_ms: ran.max().unwrap_or(0), ..Rank::of(priority, since, now.wall) }
+        let is_spare = service_spec(env, app, service).is_some_and(ServiceSpec::is_spare);
+        Rank { ran_ms: ran.max().unwrap_or(0), ..Rank::of(priority, since, now.wall).in_tier(is_spare) }
     }
 
     /// The number of a service's tasks that each machine holds or has been awarded. Lost machines are excluded.

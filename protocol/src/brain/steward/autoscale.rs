@@ -162,7 +162,7 @@ impl Steward {
         let spec = env.state.documents().get(app).and_then(|document| document.spec.services.get(service));
         let used = |entry: &ClaimEntry| {
             let (millis, at_ms) = autoscaler?.reports.get(&entry.claim.id)?;
-            let reserved = spec?.own_cpu_millis(entry.claim.need.get(CPU_MILLIS));
+            let reserved = spec?.own_cpu_millis(entry.claim.need.as_ordinary().get(CPU_MILLIS));
             (env.cx.now().ms <= at_ms + FRESH_MS).then(|| millis.saturating_mul(1_000) / reserved)
         };
         // An unhealthy task counts, because overload may be the cause.

@@ -16,6 +16,7 @@ use crate::ledger::index::ClaimEntry;
 use crate::market::auction::{ASKED_MAX, Auction, Candidate};
 use crate::model::namespace::quota_amounts;
 use crate::model::rank::Rank;
+use crate::model::resources::{SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES};
 use crate::model::{Claim, Machine, Resources, ServiceSpec};
 use crate::placement::reclaim::{Host, Request};
 use crate::placement::shares::{Headroom, times};
@@ -79,7 +80,12 @@ impl Steward {
     ) -> Vec<(Hold, Headroom)> {
         let Some(shares) = env.shares() else { return Vec::new() };
         let account = shares.account(&app.namespace);
-        let mut bounds = vec![(Hold::Limit, Headroom::under(&account.quota.limit, &account.held))];
+        let mut limit = Headroom::under(&account.quota.limit, &account.held);
+        if spec.is_spare() {
+            limit = rules::spare_limit(env, &app.namespace).0;
+            limit.take(&shares.spare().account(&app.namespace).held, 1);
+        }
+        let mut bounds = vec![(Hold::Limit, limit)];
         bounds.extend(spec.runs_once().then(|| (Hold::Guarantees, shares.pinned_headroom(account))));
         bounds.retain(|(_, bound)| !bound.is_unlimited());
         for (hold, bound) in &mut bounds {
@@ -88,7 +94,9 @@ impl Steward {
             let ahead = env.pending_in(&app.namespace, AHEAD_MAX);
             let ahead =
                 ahead.take_while(|((other, of, service, _), _)| (*other, of, service.as_str()) < (rank, app, name));
-            for ((_, of, service, _), pending) in ahead.filter(|(_, pending)| pending.at_limit) {
+            for ((_, of, service, _), pending) in
+                ahead.filter(|(_, one)| one.at_limit && one.need.is_spare() == spec.is_spare())
+            {
                 let amounts = quota_amounts(&pending.need);
                 let fits = bound.copies(&amounts).min(pending.count);
                 let is_gang = service_spec(env, of, service).is_some_and(|spec| spec.gang);
@@ -167,6 +175,10 @@ impl Steward {
             let mut growth = quota_amounts(&spec.need());
             let returned = old.filter(|old| hold == Hold::Limit || old.claim.pinned);
             returned.into_iter().for_each(|old| growth.sub(&quota_amounts(&old.claim.need)));
+            if let Some(shares) = env.shares().filter(|_| hold == Hold::Limit && !spec.is_spare()) {
+                // Spare tasks give way once the replacement is pending.
+                bound.give(&shares.spare().account(&app.namespace).held);
+            }
             bound.take(&growth, others);
             rules::describe_hold(env, hold, &app.namespace, &bound, &growth, "the growth of the task")
         })
@@ -203,8 +215,8 @@ impl Steward {
             let for_ms = match auction.declines.get(peer) {
                 Some(DeclineReason::Quota(_) | DeclineReason::Rights(_)) => continue,
                 Some(DeclineReason::Full(_) | DeclineReason::Queued) | None => {
-                    let was_expected =
-                        !auction.solicit.victims.is_empty() || index.machines.get(peer).is_some_and(fits);
+                    let was_expected = !auction.solicit.victims.is_empty()
+                        || !need.is_spare() && index.machines.get(peer).is_some_and(fits);
                     if !is_repeated || !was_expected {
                         continue;
                     }
@@ -245,7 +257,11 @@ impl Steward {
             pinned.give(&loses);
             pinned.take(&self.in_flight(env, &app.namespace, true), 1);
         }
-        let most = pinned.copies(&quota_amounts(&need));
+        let mut most = pinned.copies(&quota_amounts(&need));
+        if spec.is_spare() {
+            // The accounts of the spare tier have no limit that the plan could check.
+            most = self.allowance(env, app, name, spec, None).map_or(most, |allowance| allowance.copies);
+        }
         if most == 0 || gang && most < count {
             return preemptions;
         }
@@ -272,6 +288,12 @@ impl Steward {
                     capacity.lacks(&Resources::default(), &need).is_none() && !index.claims_of(peer).any(is_apart);
                 let claims = is_fit.then(|| index.claims_of(peer).map(Arc::as_ref))?;
                 let mut host = Host::new(*peer, capacity, claims, *most);
+                if spec.is_spare() {
+                    // The machines have declined, so they have no more spare capacity than their tasks hold.
+                    let free = |name| capacity.free(index.used(peer), name);
+                    let unlent = Resources::of(free(SPARE_CPU_MILLIS), free(SPARE_MEMORY_BYTES)).into_spare();
+                    host.reserve(&unlent, std::iter::empty());
+                }
                 replaced.into_iter().for_each(|old| host.release(&old.id));
                 Some(host)
             };
@@ -330,7 +352,11 @@ impl Steward {
         let least = if gang { slots.len() as u32 } else { 1 };
         let hold = self.quota_hold(env, service, Some(rank), least);
         let usable = || candidates.iter().filter(|candidate| !self.avoids(env, app, name, &candidate.peer));
-        if hold.is_none() && usable().map(|candidate| u64::from(candidate.fits)).sum::<u64>() >= u64::from(least) {
+        // The ledger does not show spare capacity. Every second attempt after a failed one assumes that there is none.
+        let waiting = self.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(name));
+        let is_full = spec.is_spare() && waiting.is_some_and(|waiting| waiting.tries % 2 == 1);
+        let fits = || usable().map(|candidate| u64::from(candidate.fits)).sum::<u64>() >= u64::from(least);
+        if hold.is_none() && !is_full && fits() {
             return false;
         }
         // Until the claims of an award arrive, its victims still appear to be available.
@@ -367,7 +393,7 @@ impl Steward {
     }
 }
 
-fn service_spec<'a>(env: &'a Env, app: &AppId, name: &str) -> Option<&'a ServiceSpec> {
+pub(super) fn service_spec<'a>(env: &'a Env, app: &AppId, name: &str) -> Option<&'a ServiceSpec> {
     env.state.documents().get(app)?.spec.services.get(name)
 }
 
@@ -375,7 +401,7 @@ fn service_spec<'a>(env: &'a Env, app: &AppId, name: &str) -> Option<&'a Service
 /// attempt.
 pub(super) fn backoff_cap_ms(env: &Env, app: &AppId, name: &str, tries: u32) -> u64 {
     let (Some(shares), Some(spec)) = (env.shares(), service_spec(env, app, name)) else { return u64::MAX };
-    let account = shares.account(&app.namespace);
+    let account = shares.tier(spec.is_spare()).account(&app.namespace);
     let is_next = || env.pending_in(&app.namespace, NEXT_MAX).any(|((_, of, ..), one)| of == app && one.at_limit);
     if tries < EAGER_TRIES {
         EAGER_MS

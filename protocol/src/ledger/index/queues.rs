@@ -25,6 +25,11 @@ impl NamespaceQueues {
         self.0.keys()
     }
 
+    /// The last pending service of a namespace.
+    pub fn last_of(&self, namespace: &str) -> Option<&Queued> {
+        self.0.get(namespace)?.last()
+    }
+
     /// The pending services of a namespace, in queue order.
     pub fn of(&self, namespace: &str) -> impl Iterator<Item = &Queued> + use<'_> {
         self.0.get(namespace).into_iter().flatten()

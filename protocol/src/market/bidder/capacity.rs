@@ -8,7 +8,7 @@ use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::model::container::unallowed;
 use crate::model::resources::CPU_MILLIS;
-use crate::model::{Claim, ClaimState, Resources, ServiceRef, constraint};
+use crate::model::{Claim, ClaimState, Resources, ServiceRef, Subnet, constraint};
 use crate::placement::preemption::{self, outranks, victims};
 use crate::placement::score::{Demand, FreeResources, place};
 use crate::wire::market::{DeclineReason, Solicit, full};
@@ -42,7 +42,9 @@ impl Bidder {
                 count.min(most.saturating_sub(self.tasks_of(&solicit.app.namespace, &own)))
             }
         };
-        let addresses = self.addresses_free();
+        // Spare tasks leave half of the addresses to ordinary ones.
+        let kept = if solicit.need.is_spare() { Subnet::tasks() as u32 / 2 } else { 0 };
+        let addresses = self.addresses_free().saturating_sub(kept);
         if addresses == 0 {
             return Err(DeclineReason::Full(full::ADDRESSES.into()));
         }
@@ -96,7 +98,9 @@ impl Bidder {
             score: bonus,
             expires_ms: now.ms + life_ms,
         };
-        if !self.capacity.has_gpus() {
+        if solicit.need.is_spare() {
+            reservation.score += self.spare_score(&solicit.need, taken);
+        } else if !self.capacity.has_gpus() {
             reservation.score += self.score(&solicit.need);
         } else if solicit.need.has_gpus() {
             reservation.score += self.score_selected_gpus(&solicit.need, taken);
@@ -195,7 +199,8 @@ impl Bidder {
     /// The score of a machine without GPUs: the share of its scarcest dimension that stays free after one more task, in
     /// thousandths.
     fn score(&self, need: &Resources) -> i64 {
-        let used = self.used();
+        let mut used = self.withheld();
+        used.add(&self.used());
         let share = |name: &String| {
             let capacity = self.capacity.get(name).max(1);
             // Use the measured load too: tasks can exceed their reservations, and not every process is a task.

@@ -117,6 +117,7 @@ impl Bidder {
         self.holds.remove(claim);
         self.timed.remove(claim);
         self.live.remove(claim);
+        self.measured.remove(claim);
         if let Some(mine) = self.claims.get_mut(claim) {
             self.used.sub(&mine.claim.need);
             if let Some(address) = &mine.claim.address {

@@ -152,7 +152,7 @@ impl Bidder {
                 && outranks(&solicit.app.namespace, solicit.priority, &mine.claim)
         };
         self.claims.values().filter(is_victim).for_each(|victim| taken.sub(&victim.claim.need));
-        bind(&taken).ok_or_else(|| DeclineReason::Full(self.capacity.lacks(&taken, &solicit.need).unwrap_or_default()))
+        bind(&taken).ok_or_else(|| DeclineReason::Full(self.shortage(&taken, &solicit.need)))
     }
 }
 

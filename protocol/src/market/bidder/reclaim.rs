@@ -37,6 +37,7 @@ impl Bidder {
     ) -> Host<'a> {
         let mut set_aside = self.earmarked(|task| task.app != solicit.app || task.service != solicit.service);
         set_aside.add(&self.reserved);
+        set_aside.add(&self.withheld());
         let mut host = Host::new(me, &self.capacity, claims, most);
         host.reserve(&set_aside, self.reservations.values().flat_map(|one| one.victims.iter().flatten()).copied());
         host

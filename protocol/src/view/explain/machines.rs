@@ -9,7 +9,7 @@ use crate::base::ids::{AppId, PeerId};
 use crate::brain::{PlacementAttempts, rules};
 use crate::market::reasons::FilterReason;
 use crate::membership::State;
-use crate::model::resources::{GPU_PREFIX, PORT_PREFIX};
+use crate::model::resources::{GPU_PREFIX, PORT_PREFIX, SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES};
 use crate::model::{Machine, Mode, Resources, ServiceSpec};
 use crate::view::View;
 use crate::wire::market::{DeclineReason, full};
@@ -116,6 +116,9 @@ impl View<'_> {
                 (Some(dimension), _) => Why::TooSmall(dimension),
                 (None, Some(dimension)) => Why::Full(dimension),
                 (None, None) if attempts.answers.is_some_and(|answers| answers.bids.contains_key(peer)) => Why::Bid,
+                (None, None) if need.is_spare() => {
+                    Why::Declined { code: "fits", text: "not contacted yet; only it knows its spare capacity".into() }
+                }
                 (None, None) => Why::Fits,
             },
         };
@@ -183,6 +186,15 @@ fn declined(reason: DeclineReason) -> Why {
         }
         DeclineReason::Full(dimension) if dimension == full::START_RATE => {
             say("start-rate", "it limits the rate at which tasks start".into())
+        }
+        DeclineReason::Full(dimension) if dimension == full::MEMORY_IN_USE => {
+            say("full", "its unreserved memory is in use, by tasks beyond their reservations or by the host".into())
+        }
+        DeclineReason::Full(dimension) if dimension == full::AFTER_EVICTION => {
+            say("full", "it has just evicted spare tasks for lack of memory".into())
+        }
+        DeclineReason::Full(name) if [SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES].contains(&name.as_str()) => {
+            say("full", format!("not enough {}: other tasks use it, or have not been measured yet", dimension(&name)))
         }
         DeclineReason::Full(dimension) => match dimension.strip_prefix(GPU_PREFIX) {
             Some(number) => say("full", format!("its GPU {number} is in use")),

@@ -11,6 +11,7 @@ impl View<'_> {
     /// Describes the guarantee and the share of a service's namespace, if the cluster is shared.
     pub(super) fn explain_share(&self, namespace: &str, spec: &ServiceSpec) -> Vec<String> {
         let Some(shares) = self.brain.env.shares() else { return Vec::new() };
+        let (shares, tier) = (shares.tier(spec.is_spare()), if spec.is_spare() { " in spare tasks" } else { "" });
         let (account, amounts) = (shares.account(namespace), quota_amounts(&spec.need()));
         let is_guaranteed = account.guaranteed_copies(&account.active, &amounts) > 0;
         let mut lines = Vec::new();
@@ -31,7 +32,7 @@ impl View<'_> {
                 format!("{:.1}% of the cluster's {}", part as f64 * 100.0 / WHOLE as f64, dimension(name))
             });
             lines.push(format!(
-                "fair share: namespace {namespace} holds {holds} and its quota has weight {}; only a namespace with a \
+                "fair share: namespace {namespace} holds {holds}{tier} and its quota has weight {}; only a namespace with a \
                  larger share per weight gives way to it",
                 account.quota.weight
             ));
