@@ -18,6 +18,7 @@
 //! | The phase of routes, also as a run of its own | [`routes`] |
 //! | Proxies, and the phase of sleeping services, also as a run of its own | [`sleep`] |
 //! | The phase of a floating address, also as a run of its own | [`floating`] |
+//! | The phase of spare tasks, also as a run of its own | [`spare`] |
 //! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
@@ -73,6 +74,7 @@ pub mod signing;
 mod sites;
 pub mod size;
 pub mod sleep;
+pub mod spare;
 mod steps;
 pub mod stop_order;
 mod tenants;

@@ -137,6 +137,8 @@ pub const UNHEALTHY_REPLACED: &str = "unhealthy-replaced";
 pub const AUTOSCALE: &str = "autoscale-steady";
 /// A request wakes a sleeping service, a busy one does not sleep, and a stopped one never wakes.
 pub const SLEEP: &str = "sleeps-when-idle";
+/// Spare tasks delay no ordinary task, are evicted when memory is short, and use no retries for that.
+pub const SPARE: &str = "spare-gives-way";
 /// Pending tasks are placed in priority order.
 pub const PRIORITY: &str = "priority-order";
 /// Namespaces that compete for capacity reach their weighted shares and keep them.

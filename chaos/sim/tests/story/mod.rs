@@ -58,6 +58,7 @@ mod sites;
 mod size;
 mod sleep;
 mod slow_links;
+mod spare;
 mod stored_data;
 mod strict;
 mod subnets;
