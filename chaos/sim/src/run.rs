@@ -236,6 +236,7 @@ pub fn run(settings: &Settings) -> Outcome {
                 run.world.exercise_floating(*seed, None);
             }
             run.world.exercise_gangs(*seed);
+            run.world.exercise_spare(*seed);
         }
     }
     Outcome {

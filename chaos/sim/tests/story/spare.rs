@@ -28,7 +28,10 @@ fn spare_tasks_give_way_and_finish_under_random_faults() {
     }
     for (bug, text) in [(SpareBug::IgnoreShortage, "short of memory"), (SpareBug::FailEvicted, "failed")] {
         let violations = run(3, Some(bug));
-        assert!(violations.iter().any(|one| one.promise == SPARE && one.text.contains(text)), "{bug:?}: {violations:?}");
+        assert!(
+            violations.iter().any(|one| one.promise == SPARE && one.text.contains(text)),
+            "{bug:?}: {violations:?}"
+        );
     }
 }
 
@@ -53,7 +56,8 @@ fn reasons(cluster: &TestCluster, app: &str) -> String {
 
 /// The reasons for which an app's tasks were preempted.
 fn evictions(cluster: &TestCluster, app: &str) -> Vec<String> {
-    let rows = cluster.view(cluster.at).tasks(&TaskFilter { app: Some(app.into()), all: true, ..TaskFilter::default() });
+    let rows =
+        cluster.view(cluster.at).tasks(&TaskFilter { app: Some(app.into()), all: true, ..TaskFilter::default() });
     rows.into_iter().filter(|row| row.state == "preempted" && !row.oom_killed).filter_map(|row| row.reason).collect()
 }
 
@@ -78,7 +82,8 @@ fn spare_tasks_that_run_or_wait_delay_no_ordinary_task() {
     let urgent = ServiceSpec { priority: 1_000, ..spare(1, 1_000, GIB) };
     cluster.deploy("batch", names.iter().map(|name| (name.as_str(), urgent.clone())).collect());
     cluster.wait("the machines are full", 20_000, |cluster| cluster.running("batch") == 8);
-    cluster.deploy("shop", vec![("main", ServiceSpec { reservations: Resources::of(4_000, 8 * GIB), ..service(2, 0) })]);
+    cluster
+        .deploy("shop", vec![("main", ServiceSpec { reservations: Resources::of(4_000, 8 * GIB), ..service(2, 0) })]);
     cluster.wait("the service runs", 500, |cluster| cluster.running("shop") == 2);
     assert_eq!(cluster.running("batch"), 8, "a reservation alone evicts nothing");
 }
@@ -86,8 +91,8 @@ fn spare_tasks_that_run_or_wait_delay_no_ordinary_task() {
 #[test]
 fn a_shortage_of_memory_evicts_the_youngest_task_and_uses_no_retry() {
     let mut cluster = reserved(1);
-    for app in ["old", "young"] {
-        uses(&mut cluster, app, 100, 2 * GIB);
+    for (app, bytes) in [("old", 2 * GIB), ("young", 2 * GIB + MIB)] {
+        uses(&mut cluster, app, 100, bytes);
         let job = ServiceSpec { on_lost: OnLost::Retry(1), ..working(spare(1, 100, 2 * GIB), 1_000_000) };
         cluster.deploy(app, vec![("main", job)]);
         cluster.wait("the job runs", 30_000, |cluster| cluster.running(app) == 1);
@@ -102,7 +107,6 @@ fn a_shortage_of_memory_evicts_the_youngest_task_and_uses_no_retry() {
         assert_eq!(evictions(&cluster, "young"), vec!["evicted because its machine was short of memory"; round + 1]);
         uses(&mut cluster, "shop", 800, GIB);
         cluster.wait("the job runs again", 120_000, |cluster| cluster.running("young") == 1);
-        cluster.world.set_usage("young", "main", |_, _| Usage::new(100, 2 * GIB + 1));
     }
     cluster.world.crash(0, true);
     cluster.world.start(0);
@@ -140,10 +144,12 @@ fn only_lasting_starvation_evicts() {
 #[test]
 fn a_framework_sees_an_eviction_as_a_preemption_and_gets_another_worker() {
     let mut cluster = reserved(1);
-    let call = |cluster: &mut TestCluster, call| match cluster.world.call(0, Request::Framework { name: "jobs".into(), call }) {
-        Some(Ok(Reply::Framework(Outcome::Accepted { epoch, .. }))) => epoch,
-        other => panic!("{other:?}"),
-    };
+    let call =
+        |cluster: &mut TestCluster, call| match cluster.world.call(0, Request::Framework { name: "jobs".into(), call })
+        {
+            Some(Ok(Reply::Framework(Outcome::Accepted { epoch, .. }))) => epoch,
+            other => panic!("{other:?}"),
+        };
     let epoch = call(&mut cluster, Call::Open { failover_ms: 600_000, priority: None, epoch: None, driver: None });
     let mut request = GroupRequest::default();
     (request.epoch, request.want, request.template) = (epoch, 1, Some(Arc::new(spare(0, 100, GIB))));
@@ -222,7 +228,9 @@ fn a_machine_does_not_bid_while_its_memory_is_in_use() {
     assert!(reasons(&cluster, "late").contains("memory is in use"), "{}", reasons(&cluster, "late"));
     let revised = ServiceSpec { command: vec!["newer".into()], ..plain(4) };
     cluster.deploy("web", vec![("main", revised)]);
-    let newer = |cluster: &TestCluster| cluster.containers(1 - full, "web").iter().filter(|one| one.spec.command == ["newer"]).count();
+    let newer = |cluster: &TestCluster| {
+        cluster.containers(1 - full, "web").iter().filter(|one| one.spec.command == ["newer"]).count()
+    };
     cluster.wait("a rollout goes on in place", 120_000, |cluster| newer(cluster) == 4);
     assert_eq!(cluster.running("late"), 0);
     uses(&mut cluster, "hog", 100, GIB);

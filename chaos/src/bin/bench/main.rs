@@ -19,6 +19,7 @@ mod propagation;
 mod proxy;
 mod python;
 mod reclaim;
+mod replay;
 mod results;
 mod revisions;
 mod revocation;
@@ -42,7 +43,7 @@ use rialto_chaos::netns::{Binaries, Lab, can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 28] = [
+const PARTS: [&str; 29] = [
     "run",
     "start",
     "place",
@@ -66,6 +67,7 @@ const PARTS: [&str; 28] = [
     "reclaim",
     "spare",
     "surges",
+    "replay",
     "python",
     "framework",
     "framework-memory",
@@ -80,7 +82,7 @@ struct Arguments {
     #[arg(long)]
     quick: bool,
     /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
-    /// crowd, death, exit, revoke, names, tenants, namespaces, reclaim, spare, surges, python, framework,
+    /// crowd, death, exit, revoke, names, tenants, namespaces, reclaim, spare, surges, replay, python, framework,
     /// framework-memory, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
@@ -103,6 +105,10 @@ struct Arguments {
     /// this program].
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
+    /// The trace of the part replay, which is skipped without it. Each row has a job's ID, `cpu` or `memory`, and its use
+    /// in percent for each five minutes.
+    #[arg(long, value_name = "FILE")]
+    trace: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -221,6 +227,11 @@ fn main() -> Result<()> {
     }
     if arguments.wants("surges") {
         spare::measure_surges(&mut results, arguments.equip(Lab::new(1)?)?, arguments.samples(10, 50))?;
+    }
+    match &arguments.trace {
+        _ if !arguments.wants("replay") => {}
+        Some(trace) => replay::measure(&mut results, trace, arguments.samples(4, 24) as u64)?,
+        None => println!("replay: skipped, because it needs --trace FILE"),
     }
     if arguments.wants("python") {
         python::measure(&mut results, arguments.samples(2_000, 10_000), arguments.samples(2, 10))?;
