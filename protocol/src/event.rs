@@ -81,6 +81,8 @@ pub enum Input {
     #[doc(hidden)]
     InjectSleepBug(SleepBug),
     #[doc(hidden)]
+    InjectHoldBug(crate::base::injected_bug::HoldBug),
+    #[doc(hidden)]
     InjectSummaryBug(crate::base::injected_bug::SummaryBug),
     #[doc(hidden)]
     InjectGangBug(GangBug),

@@ -19,6 +19,7 @@
 //! | Proxies, and the phase of sleeping services, also as a run of its own | [`sleep`] |
 //! | The phase of a floating address, also as a run of its own | [`floating`] |
 //! | The phase of spare tasks, also as a run of its own | [`spare`] |
+//! | The phase of holds for starving gangs, also as a run of its own | [`holds`] |
 //! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
@@ -46,6 +47,7 @@ pub mod foresee;
 pub mod frameworks;
 pub mod gangs;
 pub mod hard_limits;
+pub mod holds;
 mod hostile;
 pub mod injected_bug;
 pub mod invariants;

@@ -257,8 +257,8 @@ pub struct WaitingTask {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MachineReason {
     /// `full`, `too-small`, `port`, `reserved`, `constraint`, `forbidden`, `draining`, `down`, `suspect`, `restarting`,
-    /// `no-executor`, `no-image`, `start-rate`, `quota`, `queued`, `hard-limit`, `no-quorum`, `silent`, `bid`, `fits`
-    /// or `declined`.
+    /// `no-executor`, `no-image`, `start-rate`, `quota`, `queued`, `held`, `hard-limit`, `no-quorum`, `silent`, `bid`,
+    /// `fits` or `declined`.
     pub code: String,
     pub text: String,
     pub count: u32,

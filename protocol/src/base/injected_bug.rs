@@ -154,6 +154,16 @@ pub enum SpareBug {
     FailEvicted,
 }
 
+/// A bug in the holds for starving tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HoldBug {
+    /// A machine gives held capacity to any task.
+    Ignore,
+    /// A hold stays in force after its steward has died.
+    OutliveSteward,
+}
+
 /// A bug in the [keeper](crate::steward::floating::Keeper) of a floating address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -340,6 +340,10 @@ impl Brain {
                 self.env.cx.summary_bug = Some(bug);
                 Event::Woke
             }
+            Input::InjectHoldBug(bug) => {
+                self.env.cx.hold_bug = Some(bug);
+                Event::Woke
+            }
             Input::InjectSleepBug(bug) => {
                 self.env.cx.sleep_bug = Some(bug);
                 Event::Woke

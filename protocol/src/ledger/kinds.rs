@@ -78,6 +78,7 @@ kinds! {
     pub EVICTION = 92, "eviction";
     pub(crate) RECEIPT = 95, "receipt";
     pub(crate) SLEEP = 117, "sleep", describes_machine;
+    pub(crate) HOLD = 127, "hold", describes_machine;
     pub(crate) SUMMARY = 124, "summary", describes_machine;
     pub(crate) SNAPSHOTS = 100, "snapshots", describes_machine;
     pub COPY = 96, "copy", describes_machine;

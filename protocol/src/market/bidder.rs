@@ -6,11 +6,13 @@
 //! The submodule `capacity` checks and reserves resources, `claims` tracks this machine's claims, `earmarks` sets
 //! capacity aside for replacements, `reclaim` reserves what other namespaces hold, and `ports` allocates addresses
 //! and ports. `measured` keeps bids out of the capacity that is in use without a reservation.
+//! `hold` keeps capacity for a starving service.
 
 mod capacity;
 mod claims;
 mod earmarks;
 mod gpus;
+mod hold;
 mod measured;
 mod ports;
 mod reclaim;
@@ -24,6 +26,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 pub use self::claims::LocalClaim;
+pub(crate) use self::hold::LocalHold;
 pub use self::ports::{NetworkAllocation, PORTS};
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
 use crate::base::time::Now;
@@ -136,6 +139,10 @@ pub struct Bidder {
     timed: BTreeSet<ClaimId>,
     reservations: BTreeMap<BidId, Reservation>,
     earmarks: BTreeMap<TaskId, earmarks::Earmark>,
+    /// The capacity that this machine keeps for a starving service.
+    pub(crate) hold: Option<LocalHold>,
+    /// The resources of that hold, while the current solicitation must not use them.
+    pub(crate) held_back: Resources,
     /// The reservations for unsolicited offers.
     offered: BTreeSet<BidId>,
     /// The subnet for task addresses. `None` if tasks use the host network.
@@ -173,6 +180,7 @@ impl Bidder {
         let mut taken = self.withheld();
         taken.add(&self.used());
         taken.add(&self.reserved);
+        taken.add(&self.held_back);
         taken
     }
 

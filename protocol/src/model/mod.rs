@@ -52,6 +52,7 @@ pub(crate) mod gang;
 pub mod gpus;
 pub mod hardware;
 pub mod health;
+pub(crate) mod hold;
 pub mod host_namespace;
 pub mod images;
 pub mod kind;

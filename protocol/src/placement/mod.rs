@@ -8,8 +8,10 @@
 //! - `shares` accounts for quotas, and orders namespaces by guarantee and fair share.
 //! - `reclaim` chooses the tasks that give way to another namespace.
 //! - `eviction` chooses the spare tasks that a machine evicts.
+//! - `holds` estimates when a machine comes free for a starving task, and what fair share lets it hold.
 
 pub(crate) mod eviction;
+pub(crate) mod holds;
 pub mod mix;
 pub mod preemption;
 pub mod rebalance;

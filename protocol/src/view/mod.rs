@@ -28,6 +28,7 @@ mod gateways;
 mod hardware;
 mod health;
 pub mod history;
+pub mod holds;
 mod image_builds;
 mod image_uses;
 mod images;

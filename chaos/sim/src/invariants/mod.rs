@@ -141,6 +141,8 @@ pub const SLEEP: &str = "sleeps-when-idle";
 pub const SPARE: &str = "spare-gives-way";
 /// Pending tasks are placed in priority order.
 pub const PRIORITY: &str = "priority-order";
+/// A starving gang gets a hold and starts, and no hold outlives its steward.
+pub const HOLDS: &str = "no-starvation";
 /// Namespaces that compete for capacity reach their weighted shares and keep them.
 pub const FAIR_SHARE: &str = "fair-share";
 /// A guarantee is returned in time, and no other namespace preempts within it.

@@ -22,6 +22,7 @@ mod gpus;
 mod handover;
 mod hard_limits;
 mod history;
+mod holds;
 mod images;
 mod invitations;
 mod kinds;

@@ -10,6 +10,7 @@ mod failover;
 mod frameworks;
 mod graph;
 mod history;
+mod holds;
 mod idle;
 mod mirror;
 mod namespaces;
@@ -43,7 +44,7 @@ use rialto_chaos::netns::{Binaries, Lab, can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 29] = [
+const PARTS: [&str; 30] = [
     "run",
     "start",
     "place",
@@ -65,6 +66,7 @@ const PARTS: [&str; 29] = [
     "tenants",
     "namespaces",
     "reclaim",
+    "holds",
     "spare",
     "surges",
     "replay",
@@ -82,7 +84,7 @@ struct Arguments {
     #[arg(long)]
     quick: bool,
     /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
-    /// crowd, death, exit, revoke, names, tenants, namespaces, reclaim, spare, surges, replay, python, framework,
+    /// crowd, death, exit, revoke, names, tenants, namespaces, reclaim, holds, spare, surges, replay, python, framework,
     /// framework-memory, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
@@ -232,6 +234,9 @@ fn main() -> Result<()> {
         _ if !arguments.wants("replay") => {}
         Some(trace) => replay::measure(&mut results, trace, arguments.samples(4, 24) as u64)?,
         None => println!("replay: skipped, because it needs --trace FILE"),
+    }
+    if arguments.wants("holds") {
+        holds::measure(&mut results, arguments.samples(1, 5))?;
     }
     if arguments.wants("python") {
         python::measure(&mut results, arguments.samples(2_000, 10_000), arguments.samples(2, 10))?;

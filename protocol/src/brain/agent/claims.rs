@@ -127,7 +127,12 @@ impl Agent {
             self.bidder.mix = env.state.refresh_mix();
         }
         let images = Images { known, present, name: &solicit.image };
+        if !self.withhold(env, solicit) {
+            let queued = BidResponse::Decline(Decline { auction: solicit.auction, reason: DeclineReason::Queued });
+            return self.bidder.repeated_bid(steward, solicit, images).unwrap_or(queued);
+        }
         let response = self.bid_within_quota(env, steward, solicit, until_ms, images, bid);
+        self.bidder.held_back.0.clear();
         if let BidResponse::Bid(bid) = &response {
             // This peer may not have measured the steward yet.
             let least_ms = env.wait_for_ms(&steward, 0, RESERVATION_ROUND_TRIPS / 2);

@@ -5,6 +5,7 @@
 //! - `replicas`: gives each task its own volumes, variables and names, and each volume one writer per slot.
 //! - `start_rate`: limits the rate at which tasks are accepted.
 //! - `offers`: offers freed capacity to pending services in priority order.
+//! - `holds`: keeps freed capacity for a large task or a gang that starves.
 //! - `turns`: divides free capacity among namespaces.
 //! - `quota`: enforces limits and verifies plans to preempt other namespaces.
 //! - `disk`: kills the tasks that write beyond the disk limit of their namespace.
@@ -43,6 +44,7 @@ mod finished;
 mod frameworks;
 mod gangs;
 mod global;
+mod holds;
 mod isolation;
 mod leases;
 mod live_changes;
@@ -207,6 +209,7 @@ impl Agent {
     }
 
     pub(super) fn tick(&mut self, env: &mut Env) {
+        self.follow_holds(env);
         let (late, freed) = self.bidder.expire(env.cx.now().ms);
         for (steward, decline) in late {
             env.cx.send(steward, Message::Decline(decline));

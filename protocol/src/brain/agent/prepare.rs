@@ -75,10 +75,12 @@ impl Agent {
             return;
         }
         let request = solicit.auction;
+        self.withhold_from_replacement(env, &task, prepare);
         let earmarked = self.bidder.bind_selected_gpus(solicit).and_then(|bound| match bound {
             Some(solicit) => self.earmark_for(env, &task, &Prepare { solicit, ..prepare.clone() }),
             None => self.earmark_for(env, &task, prepare),
         });
+        self.bidder.held_back.0.clear();
         let (status, after) = match earmarked {
             Ok((in_place, after)) => {
                 let (revision, until_ms) = (award.revision, env.cx.now().ms + LIFETIME_MS);
@@ -110,6 +112,11 @@ impl Agent {
             }
         };
         env.cx.send(steward, Message::Prepared(Prepared { task, request, status, after }));
+    }
+
+    /// Whether this machine is preparing a task.
+    pub(super) fn prepares(&self, task: &TaskId) -> bool {
+        self.preparations.tasks.contains_key(task)
     }
 
     /// Starts or renews the preparation of a task whose volumes are moving to this machine. Returns whether it is done.

@@ -11,6 +11,7 @@ use crate::base::codec::encode;
 use crate::base::ids::{BidId, ClaimId, PeerId, TaskId};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
+use crate::brain::rules::holds::Holds;
 use crate::brain::rules::{self, Hold};
 use crate::ledger::store_op::Local;
 use crate::market::bidder::{BidResponse, Bidder, Images, LocalClaim};
@@ -86,6 +87,7 @@ impl Agent {
         if !account.quota.limit.0.is_empty() && !is_planned && !self.is_prepared(solicit) {
             let mut limit = Headroom::under(&account.quota.limit, &account.held);
             limit.take(&bidder.earmarked_for(namespace), 1);
+            limit.take(&Holds::of(env).amounts_before(env, &solicit.app, &solicit.service), 1);
             bounds.push((Hold::Limit, limit));
         }
         bounds.extend(solicit.pinned.then(|| (Hold::Guarantees, shares.pinned_headroom(account))));

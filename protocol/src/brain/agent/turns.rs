@@ -163,7 +163,11 @@ impl Agent {
         let (_, app, service, _) = entry;
         let (account, amounts) = (shares.account(&app.namespace), quota_amounts(&pending.need));
         let limit = Headroom::under(&account.quota.limit, &account.held).copies(&amounts);
-        let count = self.bidder.capacity.copies(taken, &pending.need, pending.count.min(limit));
+        let mut count = self.bidder.capacity.copies(taken, &pending.need, pending.count.min(limit));
+        if let Some(mut held) = self.withheld_from(env, app, service, pending.rank) {
+            held.add(taken);
+            count = self.bidder.capacity.copies(&held, &pending.need, count);
+        }
         if count == 0 || self.offered.contains_key(&(app.clone(), service.clone())) && !self.has_open_bid(entry) {
             return 0;
         }

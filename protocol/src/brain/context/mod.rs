@@ -49,6 +49,7 @@ pub(super) struct Context {
     pub(super) gang_bug: Option<GangBug>,
     copy_bug: Option<CopyBug>,
     pub(super) sleep_bug: Option<SleepBug>,
+    pub(super) hold_bug: Option<crate::base::injected_bug::HoldBug>,
     pub(super) summary_bug: Option<crate::base::injected_bug::SummaryBug>,
     /// The user whose request is being handled.
     user: Option<String>,
@@ -76,6 +77,7 @@ impl Context {
             gang_bug: None,
             copy_bug: None,
             sleep_bug: None,
+            hold_bug: None,
             summary_bug: None,
             config,
         }

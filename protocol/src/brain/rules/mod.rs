@@ -8,6 +8,7 @@
 //! - `terms`: the contents of solicitations and awards.
 //! - `stop_order`: which services must end before which.
 //! - `images`: the images that a service needs, and whether a machine can provide them.
+//! - `holds`: the capacity that is held for starving tasks, and which other tasks may use it.
 //! - `restarts`: which attempts of a task count as restarts.
 //! - `budgets`: which tasks a disruption budget protects.
 //! - `preemption`: which tasks must give way under quotas, and why a quota holds a task back.
@@ -18,6 +19,7 @@ mod budgets;
 mod copies;
 mod disk;
 mod filter;
+pub(crate) mod holds;
 mod images;
 mod policy;
 mod preemption;

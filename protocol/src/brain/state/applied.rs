@@ -69,7 +69,7 @@ pub(in crate::brain) enum Applied {
     Evicted {
         runs: Vec<AppId>,
     },
-    /// An app's event log, or its steward's report.
+    /// An app's event log, or its steward's report or hold.
     Status {
         app: AppId,
     },

@@ -107,6 +107,7 @@ impl State {
             Kind::EVICTION => self.read_eviction(cx, owner, id, bytes),
             Kind::STEWARDSHIP => self.read_stewardship(cx, owner, id, bytes),
             Kind::SLEEP => self.read_sleep(cx, owner, id, bytes),
+            Kind::HOLD => self.read_hold(cx, owner, id, bytes),
             Kind::SUMMARY => self.read_summary(cx, owner, id, bytes),
             Kind::ADMISSION => self.read_admission(cx, owner, bytes),
             Kind::DEPARTURE => self.read_departure(cx, owner, bytes),

@@ -34,6 +34,7 @@ mod documents;
 mod evictions;
 mod floating;
 mod frameworks;
+mod holds;
 mod invitations;
 mod machine_pools;
 mod machines;

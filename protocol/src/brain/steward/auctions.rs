@@ -18,6 +18,7 @@ use crate::brain::context::Context;
 use crate::brain::env::Env;
 use crate::brain::gossip::every_ms;
 use crate::brain::journals::Journals;
+use crate::brain::rules::holds::Holds;
 use crate::brain::rules::{self, HOST_IMAGE};
 use crate::brain::volumes;
 use crate::market::auction::{
@@ -155,6 +156,7 @@ impl Steward {
         let fails_on = |peer: &PeerId| {
             penalties.len() == slots.len() && penalties.values().all(|of| of.get(peer).is_some_and(|count| *count > 0))
         };
+        let holds = Holds::of(env);
         let mut candidates = Vec::new();
         let mut unmet: Option<String> = None;
         for peer in env.peers.members().live() {
@@ -184,12 +186,15 @@ impl Steward {
                 0 => slots.len() as u32,
                 most => most.saturating_sub(has).min(slots.len() as u32),
             };
+            let used = env.state.index().used(&peer);
+            let mut with_hold = holds.withheld(env, &peer, used, (app, name, service), Some(rank));
+            with_hold.iter_mut().for_each(|held| held.add(used));
             candidates.push(Candidate {
                 crowd: crowd.at(&peer, &machine.labels),
                 image: has_image(&peer),
                 stale: fails_on(&peer)
                     || vitals.is_none_or(|heard| env.cx.now().ms.saturating_sub(heard.read_ms) > stale_ms),
-                ..Candidate::of(peer, &machine.capacity, env.state.index().used(&peer), &need, most)
+                ..Candidate::of(peer, &machine.capacity, with_hold.as_ref().unwrap_or(used), &need, most)
             });
         }
         let together = service.gang && together;

@@ -37,6 +37,7 @@ impl Steward {
         gang: bool,
         slots: Vec<Slot>,
     ) {
+        self.note_placement(env, app, service, &machine);
         let mut award = Award { gang, ..rules::award(env, auction, bid, app, service, spec, slots) };
         if app.is_framework() {
             return self.award_framework_tasks(env, journals, machine, award);

@@ -78,6 +78,7 @@ impl Steward {
                 _ => {}
             }
         }
+        self.review_hold(env, app, &spec);
         // Only pending tasks are worth a record.
         self.write_stewardship(env, app, &AppSpec { single_run: true, services: self.waiting_services(app, &spec) });
     }

@@ -7,6 +7,7 @@
 //! - `far_bids`: waits for the bids of far machines.
 //! - `awards`: sends awards and tracks them until their claims arrive.
 //! - `quota`: keeps a namespace within its limit, and plans preemptions for its guarantee and fair share.
+//! - `holds`: has machines keep freed capacity for a large task or a gang that starves.
 //! - `disk`: holds back the tasks that a disk quota forbids.
 //! - `prepare`: has a machine prepare a replacement before the old task is stopped.
 //! - `replicas`: places the replicas that have their own volumes.
@@ -41,6 +42,7 @@ mod failovers;
 mod far_bids;
 mod frameworks;
 mod gangs;
+mod holds;
 mod migration;
 mod pacing;
 mod penalties;
@@ -89,6 +91,7 @@ pub(crate) use autoscale::Hold as AutoscaleHold;
 pub(crate) use autoscale::autoscaling;
 pub(crate) use explain::PlacementAttempts;
 pub(super) use frameworks::is_new_steward;
+pub(crate) use holds::NoHold;
 pub(super) use migration::relocate;
 pub(super) use plan::{begin_schedule, service_for_rollback};
 pub(crate) use plan::{blocking_dependency, shown_slots};
@@ -143,6 +146,7 @@ struct StewardedApp {
     waited: BTreeMap<String, u64>,
     /// The tasks that did not fit, by service.
     waiting: BTreeMap<String, Waiting>,
+    holding: holds::Holding,
     /// By service, the responses in the last auction that left tasks pending.
     answers: BTreeMap<String, AuctionResponses>,
     /// By service and machine, the monotonic time until which plans to preempt avoid the machine, in ms.
@@ -324,6 +328,7 @@ impl Steward {
             self.remove_old_runs(env, retention);
             retention.expire_evictions(env);
             env.expire_events();
+            self.drop_former_holds(env);
             summaries::delete_obsolete(env);
         } else if self.runs.deadline().is_some_and(|ms| ms <= env.cx.now().ms) {
             self.remove_old_runs(env, retention);
@@ -393,6 +398,7 @@ impl Steward {
     /// Releases an app that was removed or has a new steward. Cancels its auctions and releases their reservations.
     fn release_app(&mut self, env: &mut Env, app: &AppId, stewarded: StewardedApp) {
         self.timers.cancel(app);
+        self.drop_former_holds(env);
         if env.state.documents().get(app).is_none_or(|document| document.deleted) {
             retention::delete_stewardship(env, app);
         } else if let Some(record) = stewarded.record.filter(|record| !record.pending.is_empty()) {

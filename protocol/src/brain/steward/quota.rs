@@ -11,6 +11,7 @@ use super::auctions::new_auction;
 use super::plan::former_of;
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::brain::env::Env;
+use crate::brain::rules::holds::Holds;
 use crate::brain::rules::{self, Hold};
 use crate::ledger::index::ClaimEntry;
 use crate::market::auction::{ASKED_MAX, Auction, Candidate};
@@ -90,7 +91,13 @@ impl Steward {
         bounds.retain(|(_, bound)| !bound.is_unlimited());
         for (hold, bound) in &mut bounds {
             bound.take(&self.in_flight(env, &app.namespace, *hold == Hold::Guarantees), 1);
-            let Some(rank) = rank.filter(|_| *hold == Hold::Limit) else { continue };
+            if *hold != Hold::Limit {
+                continue;
+            }
+            let holds = Holds::of(env);
+            bound.take(&holds.amounts_before(env, app, name), 1);
+            // A service with a hold has its room already.
+            let Some(rank) = rank.filter(|_| holds.of_service(app, name).is_none()) else { continue };
             let ahead = env.pending_in(&app.namespace, AHEAD_MAX);
             let ahead =
                 ahead.take_while(|((other, of, service, _), _)| (*other, of, service.as_str()) < (rank, app, name));
@@ -265,6 +272,9 @@ impl Steward {
         if most == 0 || gang && most < count {
             return preemptions;
         }
+        let holds = Holds::of(env);
+        let mut gains = self.in_flight(env, &app.namespace, false);
+        gains.add(&holds.amounts_before(env, app, name));
         let request = Request {
             namespace: &app.namespace,
             need: &need,
@@ -272,7 +282,7 @@ impl Steward {
             count: if gang { count } else { count.min(most).min(PLANNED_MAX) },
             gang,
             has_waited: replaces.is_some() || waited_ms >= SHARE_AFTER_MS,
-            gains: self.in_flight(env, &app.namespace, false),
+            gains,
             loses,
         };
         let hosts = || {
@@ -295,6 +305,8 @@ impl Steward {
                     host.reserve(&unlent, std::iter::empty());
                 }
                 replaced.into_iter().for_each(|old| host.release(&old.id));
+                let held = holds.withheld(env, peer, index.used(peer), (app, name, spec), waiting.map(|one| one.rank));
+                held.iter().for_each(|held| host.reserve(held, std::iter::empty()));
                 Some(host)
             };
             machines.iter().filter_map(host).collect()

@@ -106,6 +106,7 @@ impl Steward {
             }
             stewarded.drop_old_responses();
         }
+        self.review_hold(env, app, &spec);
         self.write_stewardship(env, app, &spec);
     }
 

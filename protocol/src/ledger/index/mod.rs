@@ -284,6 +284,8 @@ pub struct LedgerIndex {
     pub queue: BTreeSet<Queued>,
     /// The same entries by namespace.
     pub(crate) queues: queues::NamespaceQueues,
+    /// The capacity that stewards hold for starving tasks.
+    pub(crate) holds: BTreeMap<(PeerId, AppId), Arc<crate::model::hold::HoldRecord>>,
     /// Queue entries whose steward is gone: see [`LedgerIndex::pass_over`].
     passed_over: BTreeSet<Queued>,
     /// The [`crate::membership::Membership::epoch`] at the last check for returned stewards.

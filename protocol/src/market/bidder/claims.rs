@@ -60,6 +60,7 @@ impl Bidder {
         self.reservations.remove(&award.bid);
         self.offered.remove(&award.bid);
         self.recount_reserved();
+        self.fill_hold(&award.app, &award.service, claims.len());
         let once = award.on_lost == OnLost::Retry(0);
         for (claim, spec) in claims {
             let of_bid = self.by_bid.entry(claim.bid).or_insert_with(|| Vec::with_capacity(award.slots.len()));

@@ -38,6 +38,7 @@ impl Bidder {
         let mut set_aside = self.earmarked(|task| task.app != solicit.app || task.service != solicit.service);
         set_aside.add(&self.reserved);
         set_aside.add(&self.withheld());
+        set_aside.add(&self.held_back);
         let mut host = Host::new(me, &self.capacity, claims, most);
         host.reserve(&set_aside, self.reservations.values().flat_map(|one| one.victims.iter().flatten()).copied());
         host

@@ -6,12 +6,14 @@ use super::NAMES_MAX;
 use super::format::{amount, dimension, of, time};
 use crate::api::MachineReason;
 use crate::base::ids::{AppId, PeerId};
+use crate::brain::rules::holds::Holds;
 use crate::brain::{PlacementAttempts, rules};
 use crate::market::reasons::FilterReason;
 use crate::membership::State;
 use crate::model::resources::{GPU_PREFIX, PORT_PREFIX, SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES};
 use crate::model::{Machine, Mode, Resources, ServiceSpec};
 use crate::view::View;
+use crate::view::holds::describe_hold;
 use crate::wire::market::{DeclineReason, full};
 
 /// The machines that share one reason.
@@ -41,10 +43,12 @@ impl View<'_> {
     pub(super) fn explain_machines(
         &self,
         app: &AppId,
+        service: &str,
         spec: &ServiceSpec,
         attempts: &PlacementAttempts<'_>,
     ) -> Vec<MachineReason> {
         let need = spec.need();
+        let (holds, rank) = (Holds::of(&self.brain.env), attempts.waiting.map(|waiting| waiting.rank));
         let mut groups: BTreeMap<Why, Group> = BTreeMap::new();
         for (peer, machine) in self.brain.index().machines.iter() {
             if self.brain.members().state(peer) == State::Left {
@@ -63,6 +67,14 @@ impl View<'_> {
                 },
             };
             let free_of = |dimension: &str| machine.capacity.free(self.brain.index().used(peer), dimension);
+            let is_contended =
+                matches!(why, Why::Full(_) | Why::Fits | Why::Declined { code: "queued" | "reserved", .. });
+            let why = match holds.against(&self.brain.env, peer, (app, service, spec), rank) {
+                Some(held) if is_contended && !spec.is_spare() => {
+                    Why::Declined { code: "held", text: describe_hold(held, &app.namespace) }
+                }
+                _ => why,
+            };
             let why = match why {
                 Why::Full(dimension) if free_of(&dimension) >= need.get(&dimension) => Why::Reserved(dimension),
                 Why::Bid if attempts.plan.together => {
@@ -172,7 +184,7 @@ impl View<'_> {
 
 /// Whether these machines could run the task if others gave way.
 pub(super) fn is_contended(reason: &MachineReason) -> bool {
-    matches!(reason.code.as_str(), "full" | "reserved" | "queued")
+    matches!(reason.code.as_str(), "full" | "reserved" | "queued" | "held")
 }
 
 /// Converts a machine's decline reason. Resource shortages get their amounts later.

@@ -133,8 +133,9 @@ impl View<'_> {
         told.steward.extend(self.explain_autoscale(app, name).filter(|_| slot.is_none()));
         told.steward.extend(self.explain_site(app, name, spec).filter(|_| slot.is_none()));
         if placeless > 0 {
-            told.machines = self.explain_machines(app, spec, &attempts);
             told.steward.extend(self.explain_pools(app, spec));
+            told.steward.extend(self.explain_hold(app, name));
+            told.machines = self.explain_machines(app, name, spec, &attempts);
             let has_own_wait = |task: &WaitingTask| {
                 let slot = Subject::of(&task.task).slot.unwrap_or_default();
                 self.waits_for_own_volume(app, name, spec, &slot).is_some()

@@ -10,9 +10,10 @@ use crate::base::ids::{ClaimId, PeerId, TaskId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::agent::Agent;
 use crate::brain::env::Env;
-use crate::market::bidder::{BidResponse, Bidder, Reservation};
+use crate::market::bidder::{BidResponse, Bidder, LocalHold, Reservation};
 use crate::model::namespace::quota_amounts;
 use crate::model::{Claim, Resources};
+use crate::placement::reclaim::inherit;
 use crate::rights::limited;
 use crate::wire::Message;
 use crate::wire::market::{Award, AwardResult, Bid, Decline, DeclineReason, NackReason, Release, Solicit};
@@ -25,12 +26,16 @@ pub(super) struct Usage<'a> {
     pub total: Resources,
     /// For each preempted claim, the amounts that no successor has taken over.
     unclaimed: BTreeMap<ClaimId, Resources>,
+    /// The amounts of this machine's hold that no task has taken over.
+    on_hold: Resources,
 }
 
 impl<'a> Usage<'a> {
-    /// Counts the claims that have not ended.
+    /// Counts the claims that have not ended, and the capacity that is held for the namespace.
     pub fn of(bidder: &'a Bidder, namespace: &'a str) -> Self {
-        let mut usage = Self { bidder, namespace, total: Resources::default(), unclaimed: BTreeMap::new() };
+        let hold = bidder.hold.as_ref().filter(|hold| hold.app.namespace == namespace);
+        let on_hold = hold.map(LocalHold::amounts).unwrap_or_default();
+        let mut usage = Self { bidder, namespace, total: on_hold.clone(), unclaimed: BTreeMap::new(), on_hold };
         for claim in bidder.claims.values().map(|mine| &mine.claim) {
             if !claim.state.has_ended() && claim.task.app.namespace == namespace {
                 usage.add(&claim.need, &claim.takes_over);
@@ -63,7 +68,12 @@ impl<'a> Usage<'a> {
 
     /// Adds one copy of a reservation.
     fn add_copy(&mut self, reservation: &Reservation, copy: usize) {
-        self.add(&reservation.need_of(copy), reservation.victims.get(copy).map_or(&[][..], Vec::as_slice));
+        let mut need = reservation.need_of(copy);
+        if self.bidder.hold.as_ref().is_some_and(|hold| hold.is_for(&reservation.app, &reservation.service)) {
+            need = quota_amounts(&need);
+            inherit(&mut self.on_hold, &mut need);
+        }
+        self.add(&need, reservation.victims.get(copy).map_or(&[][..], Vec::as_slice));
     }
 
     /// The total with the first `copies` copies of a reservation.

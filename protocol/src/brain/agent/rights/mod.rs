@@ -8,8 +8,10 @@
 //! switched off, therefore starts without any.
 //!
 //! - `gate`: checks bids, awards and preparations.
+//! - `hold`: draws the rights for held capacity.
 
 mod gate;
+mod hold;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -68,6 +70,7 @@ pub(in crate::brain) struct Rights {
     withheld: BTreeSet<ClaimId>,
     /// By namespace, the machines that have a `shortage` record.
     shortages: BTreeMap<String, BTreeSet<PeerId>>,
+    wanted_hold: Option<hold::WantedHold>,
     /// No namespace has work before this monotonic time, in ms.
     due_ms: Option<u64>,
 }
@@ -307,13 +310,14 @@ impl Agent {
             self.save_rights(env, namespace);
         }
         let (at, token, bidder) = (situation.unwrap_or_default(), env.cx.draw(), &self.bidder);
+        let with_hold = self.rights.with_wanted_hold(namespace, &at.used);
         let state = self.rights.of(namespace, now);
         let operation = if state.removed.is_empty() {
             let award = state.awards.iter().find_map(|(_, award)| {
                 Some((award.bid, Usage::of(bidder, namespace).with(bidder.reservation(&award.bid)?, award.slots.len())))
             });
             let settlement =
-                state.holder.settlement(me, token, &at, award.as_ref().map_or(&at.used, |(_, after)| after));
+                state.holder.settlement(me, token, &at, award.as_ref().map_or(&with_hold, |(_, after)| after));
             state.in_flight = Some(InFlight::Settle { award, closes });
             Operation::Settle(Box::new(settlement))
         } else {
@@ -352,6 +356,7 @@ impl Agent {
         let (awards, is_changed) = (std::mem::take(&mut state.awards), state.holder.rights != before);
         if is_changed {
             self.save_rights(env, namespace);
+            self.follow_holds(env);
         }
         let at = self.situation(env, namespace);
         let state = self.rights.of(namespace, now);
