@@ -56,7 +56,7 @@ pub use namespaces::{Namespace, NamespaceSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use routes::{Acme, Route, RouteConfig};
 pub use run::{Gpus, Run};
-pub use scheduling::{Explain, Foresee, Rebalance, Usage};
+pub use scheduling::{Advise, Explain, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use top::{Top, TopOrder};
 pub use ui::Ui;
@@ -135,6 +135,7 @@ pub enum CliCommand {
     Framework(Framework),
     Status(Status),
     Usage(Usage),
+    Advise(Advise),
     Explain(Explain),
     Foresee(Foresee),
     Rebalance(Rebalance),

@@ -393,6 +393,21 @@ fn version_works_without_a_peer() {
 }
 
 #[test]
+fn advise_scores_a_trace_without_a_peer() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("good"), format!("7,memory{}", ",20".repeat(600))).unwrap();
+    std::fs::write(dir.path().join("bad"), "7,memory,x").unwrap();
+    let score = |flags: &str| {
+        rialto(&dir.path().join("none"), &format!("advise {flags}")).current_dir(dir.path()).output().unwrap()
+    };
+    let scores: Value = serde_json::from_slice(&score("--trace good -o json").stdout).unwrap();
+    assert!(scores["memory"]["slack"].as_f64().unwrap() > 0.0 && scores["memory"]["overrun"] == 0.0, "{scores}");
+    for (flags, code) in [("--trace bad", 4), ("--trace missing", 3), ("--trace good --patch", 2)] {
+        assert_eq!(score(flags).status.code(), Some(code), "{flags}");
+    }
+}
+
+#[test]
 fn explain_foresee_and_rebalance_map_errors_to_exit_codes() {
     let (_dir, peer) = peer(|request, response| match request.path.as_str() {
         "/v1/explain/shop.web" => response.json(json!({

@@ -70,6 +70,14 @@ export const routes = [
     load: async () => (await import("./views/routes.js")).routes,
   },
   {
+    path: "/sizing",
+    title: "Sizing",
+    icon: "sizing",
+    group: "Workloads",
+    key: "z",
+    load: async () => (await import("./views/sizing.js")).sizing,
+  },
+  {
     path: "/deploy",
     title: "Deploy",
     icon: "upload",

@@ -17,6 +17,7 @@
 //! | The phase of a gang that restarts together, also as a run of its own | [`gangs`] |
 //! | The phase of routes, also as a run of its own | [`routes`] |
 //! | Proxies, and the phase of sleeping services, also as a run of its own | [`sleep`] |
+//! | The phase of the summaries of use, also as a run of its own | [`summaries`] |
 //! | The phase of a floating address, also as a run of its own | [`floating`] |
 //! | The phase of spare tasks, also as a run of its own | [`spare`] |
 //! | The phase of holds for starving gangs, also as a run of its own | [`holds`] |
@@ -79,6 +80,7 @@ pub mod sleep;
 pub mod spare;
 mod steps;
 pub mod stop_order;
+pub mod summaries;
 mod tenants;
 pub mod test_cluster;
 mod tokens;

@@ -2,6 +2,8 @@
 //!
 //! The order of random draws determines what a seed does, so a change here invalidates recorded seeds.
 
+use std::collections::BTreeSet;
+
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::{AppSpec, ServiceSpec};
@@ -52,6 +54,15 @@ impl<'a, S> Phase<'a, S> {
     /// Begins a phase in which all honest machines take part.
     pub(crate) fn new(world: &'a mut World, rng: SimRng, state: S) -> Self {
         Self { machines: settles::honest(world).collect(), world, rng, state }
+    }
+
+    /// Whether the machines that take part are exactly the cluster's members.
+    pub(crate) fn has_all_members(&self) -> bool {
+        let view = self.machines.first().and_then(|at| settles::look(self.world, *at));
+        let rows = view.map(|view| view.machines()).unwrap_or_default();
+        let members: BTreeSet<String> = rows.into_iter().filter(|row| row.state != "left").map(|row| row.id).collect();
+        let answering: BTreeSet<String> = self.machines.iter().map(|at| self.world.machines[*at].id.hex()).collect();
+        members.len() == self.machines.len() && members == answering
     }
 
     /// Performs `count` steps, each followed by a pause with a mean of `pause_ms`.

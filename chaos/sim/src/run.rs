@@ -238,6 +238,7 @@ pub fn run(settings: &Settings) -> Outcome {
             run.world.exercise_gangs(*seed);
             run.world.exercise_spare(*seed);
             run.world.exercise_holds(*seed);
+            run.world.maybe_exercise_summaries(*seed);
         }
     }
     Outcome {

@@ -3,8 +3,6 @@
 //!
 //! Some seeds of the random workload end with this phase. [`run`] performs it alone on a new cluster.
 
-use std::collections::BTreeSet;
-
 use rialto_protocol::base::codec::encode;
 use rialto_protocol::base::ids::{AppId, ChangeId, PeerId};
 use rialto_protocol::base::injected_bug::SleepBug;
@@ -105,10 +103,7 @@ impl World {
         let state = Proxies { app: AppId::default(), busy: None, bug };
         let mut phase = Phase::new(self, SimRng::new(seed, "sleep"), state);
         let Some(&at) = phase.machines.first() else { return false };
-        let rows = look(phase.world, at).map(|view| view.machines()).unwrap_or_default();
-        let members: BTreeSet<String> = rows.into_iter().filter(|row| row.state != "left").map(|row| row.id).collect();
-        let answering: Vec<String> = phase.machines.iter().map(|at| phase.world.machines[*at].id.hex()).collect();
-        if members.len() != answering.len() || members != BTreeSet::from_iter(answering) || !phase.deploy(at) {
+        if !phase.has_all_members() || !phase.deploy(at) {
             return false;
         }
         phase.disturb(15, |phase| phase.machines.iter().any(|at| phase.sleeps(*at)), "slept with an open stream");

@@ -96,6 +96,7 @@ mod lab_routes;
 mod lab_run;
 mod lab_singleton;
 mod lab_sites;
+mod lab_sizing;
 mod lab_snapshots;
 mod lab_soak;
 mod lab_start;

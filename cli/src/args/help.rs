@@ -15,7 +15,10 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
     ("Apps", &["deploy", "plan", "app", "inspect", "scale", "restart", "stop", "start", "rm", "down", "wait"]),
     ("Revisions", &["history", "rollback", "rollout"]),
     ("Web traffic", &["route", "address"]),
-    ("Tasks", &["run", "job", "framework", "ps", "logs", "exec", "attach", "cp", "port", "stats", "top", "usage"]),
+    (
+        "Tasks",
+        &["run", "job", "framework", "ps", "logs", "exec", "attach", "cp", "port", "stats", "top", "usage", "advise"],
+    ),
     ("Images and data", &["image", "login", "logout", "volume", "secret"]),
     (
         "Cluster",

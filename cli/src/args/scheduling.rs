@@ -1,4 +1,4 @@
-//! Arguments of the commands that show usage, and that explain, simulate and rebalance placement.
+//! Arguments of the commands that show usage and recommend reservations, and that explain, simulate and rebalance placement.
 
 use std::path::PathBuf;
 
@@ -16,6 +16,30 @@ ALLOCATED is what the tasks have reserved, and USED is what their machines measu
 allocation as a part of the cluster; * marks the dominant share. Machines that give no measurement
 are named on stderr.")]
 pub struct Usage {}
+
+/// Recommend reservations from measured use.
+#[derive(Debug, Group)]
+#[command(after_help = "\
+Examples:
+  rialto advise                              # every service of the namespace
+  rialto advise shop --patch > sizes.yaml    # then deploy with -f compose.yaml -f sizes.yaml
+  rialto advise --trace usage.csv -o json    # needs no cluster
+
+Amounts are those of one task. USED is the week's peak for memory, and the use at busy times for
+CPU. A recommendation is provisional, with wider margins, until the service has run for a day.")]
+pub struct Advise {
+    /// App to advise on [default: all apps of the namespace].
+    pub app: Option<String>,
+    /// Print a Compose override file that applies the recommendations.
+    #[arg(long)]
+    pub patch: bool,
+    /// Score the recommendation on recorded use.
+    ///
+    /// Each row of the file has a job's ID, `cpu` or `memory`, and the mean use in each five minutes as a percentage
+    /// of the job's reservation, separated by commas.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["app", "patch"])]
+    pub trace: Option<PathBuf>,
+}
 
 /// Explain why tasks are pending.
 #[derive(Debug, Group)]

@@ -9,6 +9,7 @@
 //! `resume` continues a followed stream at another peer. `project` completes service names from the local Compose file.
 
 mod address;
+mod advise;
 mod app;
 mod backup;
 mod backups;
@@ -100,6 +101,11 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
     {
         return plan::offline(out, plan).map(|()| Exit::Done);
     }
+    if let CliCommand::Advise(advise) = &args.subcommand
+        && let Some(trace) = &advise.trace
+    {
+        return advise::score(out, trace).map(|()| Exit::Done);
+    }
     if let CliCommand::Context(context) = args.subcommand {
         return context::context(&args.endpoint, out, context).await.map(|()| Exit::Done);
     }
@@ -153,6 +159,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Rm(rm) => rm::rm(&client, out, rm).await?,
         CliCommand::Scale(scale) => scale::scale(&client, out, scale).await?,
         CliCommand::Usage(_) => usage::usage(&client, out).await?,
+        CliCommand::Advise(advise) => advise::advise(&client, out, advise).await?,
         CliCommand::Explain(explain) => explain::explain(&client, out, explain).await?,
         CliCommand::Foresee(foresee) => foresee::foresee(&client, out, foresee).await?,
         CliCommand::Rebalance(rebalance) => rebalance::rebalance(&client, out, rebalance).await?,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use rialto_protocol::api::{
-    ClusterUsage, DISK_FAULT, Dependents, Doctor, DrainReport, Envelope, InviteBody, Invited, MachineLabels,
+    Advice, ClusterUsage, DISK_FAULT, Dependents, Doctor, DrainReport, Envelope, InviteBody, Invited, MachineLabels,
     MachineRow, Machines, ObjectKind, ProbeReport, Rebalance, Status, TypedStatus,
 };
 use rialto_protocol::view::snapshot::Snapshot;
@@ -19,6 +19,13 @@ impl Client {
     pub async fn usage(&self) -> Result<Envelope<ClusterUsage>, Error> {
         // The peer waits this long for the measurements of other machines.
         self.call_json(Call::get("/v1/usage").waiting(Duration::from_secs(12))).await
+    }
+
+    /// Returns the recommended reservations of one app, or of all in the namespace (`GET /v1/advice`).
+    pub async fn advice(&self, app: Option<&str>) -> Result<Envelope<Advice>, Error> {
+        let mut query = Query::new("/v1/advice");
+        query.add("app", app);
+        self.call_json(Call::get(query.0)).await
     }
 
     /// Returns a summary of the cluster (`GET /v1/status`).

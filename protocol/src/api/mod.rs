@@ -3,6 +3,7 @@
 //! [`plan`] compares two app specs, and [`credentials`] masks passwords in the result. [`session`] defines the frames of
 //! `exec`, `attach` and `cp`.
 
+mod advice;
 mod apps;
 mod backup;
 mod certificates;
@@ -44,6 +45,7 @@ use std::borrow::Cow;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
+pub use advice::*;
 pub use apps::*;
 pub use backup::*;
 pub use certificates::*;

@@ -2,6 +2,7 @@
 //!
 //! Each submodule adds methods to [`View`] for one subject. [`cursor`] tracks a reader's position in an event log.
 
+mod advice;
 mod app_claims;
 mod apps;
 mod autoscale;
@@ -93,6 +94,7 @@ use crate::ledger::Document;
 use crate::model::ClaimState;
 use crate::model::app::NAMESPACE;
 
+pub use advice::AdviceDraft;
 pub use app_claims::AppClaims;
 pub use certificate_work::{CertificateNeeds, CertificateWork};
 pub use certificates::CertificateSource;

@@ -139,6 +139,8 @@ pub const AUTOSCALE: &str = "autoscale-steady";
 pub const SLEEP: &str = "sleeps-when-idle";
 /// Spare tasks delay no ordinary task, are evicted when memory is short, and use no retries for that.
 pub const SPARE: &str = "spare-gives-way";
+/// Every peer learns the peak use of a service, and no restart or new steward loses it.
+pub const SUMMARIES: &str = "peaks-are-kept";
 /// Pending tasks are placed in priority order.
 pub const PRIORITY: &str = "priority-order";
 /// A starving gang gets a hold and starts, and no hold outlives its steward.

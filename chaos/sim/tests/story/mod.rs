@@ -57,6 +57,7 @@ mod sidecars;
 mod sim;
 mod sites;
 mod size;
+mod sizing;
 mod sleep;
 mod slow_links;
 mod spare;

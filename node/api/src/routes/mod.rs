@@ -3,6 +3,7 @@
 mod route;
 mod routing;
 mod table;
+mod usage;
 
 use axum::Router;
 use axum::http::Method;

@@ -38,6 +38,7 @@ pub(super) type Reply<T> = Json<Envelope<T>>;
 pub fn sections() -> Vec<Section> {
     vec![
         cluster_routes(),
+        super::usage::section(),
         monitoring_routes(),
         machine_routes(),
         token_routes(),
@@ -98,14 +99,6 @@ fn cluster_routes() -> Section {
             .about("End the scheduled backups. The cluster forgets the passphrase, and the repository stays."),
         post("/v1/backup/run", CLUSTER, scheduled_backups::request)
             .about("Request a scheduled backup now. It has ended once `requested` is false."),
-        get("/v1/usage", ANY_USER, usage::read).about(
-            "Get each namespace's allocation and measured use. Without `namespace`, it lists all of the \
-             caller's.",
-        ),
-        get("/v1/usage/history", ANY_USER, usage::history::read).about(
-            "Get the capacity, allocation and use of the last hour. Without `namespace`, it sums all of the caller's. \
-             See [The last hour](start/dashboard.md#the-last-hour).",
-        ),
         get("/v1/overview", ANY_USER, dashboard::overview::read)
             .returns::<(Reply<Overview>, Ndjson<Overview>)>()
             .about(

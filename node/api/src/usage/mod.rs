@@ -1,8 +1,10 @@
 //! `GET /v1/usage`: each namespace's allocation, quota, share and measured use.
 //!
 //! `meter` measures this machine's tasks and `disk` their data, and `tree` sums the measurements of many machines.
-//! `history` keeps the samples of the last hour, and `machine` reports those of one machine.
+//! `history` keeps the samples of the last hour, and `machine` reports those of one machine. `advice` recommends
+//! reservations.
 
+pub mod advice;
 mod disk;
 pub mod history;
 pub mod machine;

@@ -24,6 +24,7 @@ const EXPECTED: &str = "
     GET    /v1/addresses                      cluster
     PUT    /v1/addresses/{address}            cluster
     DELETE /v1/addresses/{address}            cluster
+    GET    /v1/advice                         viewer
     GET    /v1/apps                           viewer
     GET    /v1/apps/{app}                     viewer
     PUT    /v1/apps/{app}                     deployer
