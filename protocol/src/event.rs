@@ -88,6 +88,8 @@ pub enum Input {
     InjectGangBug(GangBug),
     #[doc(hidden)]
     InjectSpareBug(crate::base::injected_bug::SpareBug),
+    #[doc(hidden)]
+    InjectResizeBug(crate::base::injected_bug::ResizeBug),
     /// What this machine's proxy has seen since the previous sample. The driver takes one every
     /// [`SAMPLE_MS`](crate::model::traffic::SAMPLE_MS) while [a service needs it](crate::view::View::sampled_services). It is
     /// empty if the machine has no proxy.

@@ -21,6 +21,7 @@
 //! | The phase of a floating address, also as a run of its own | [`floating`] |
 //! | The phase of spare tasks, also as a run of its own | [`spare`] |
 //! | The phase of holds for starving gangs, also as a run of its own | [`holds`] |
+//! | The phase of automatic resources, also as a run of its own | [`resizes`] |
 //! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
@@ -67,6 +68,7 @@ pub mod places;
 pub mod preparation;
 mod queue;
 mod ranges;
+pub mod resizes;
 mod restore;
 pub mod rng;
 mod rollouts;

@@ -239,6 +239,7 @@ pub fn run(settings: &Settings) -> Outcome {
             run.world.exercise_spare(*seed);
             run.world.exercise_holds(*seed);
             run.world.maybe_exercise_summaries(*seed);
+            run.world.exercise_resizes(*seed);
         }
     }
     Outcome {

@@ -2,6 +2,7 @@
 //! restart or stop.
 
 mod anonymous;
+mod auto_resources;
 mod autoscale;
 mod networks;
 mod port_variable;
@@ -110,6 +111,7 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
         .chain(anonymous::notes(then))
         .chain(written_files::notes(now, then))
         .chain(autoscale::notes(then))
+        .chain(auto_resources::notes(now, then))
         .chain(port_variable::notes(then))
         .chain(networks::notes(app, now, then))
         .collect();

@@ -76,6 +76,10 @@ pub fn check(spec: &AppSpec) -> Result<(), SpecFault> {
             let message = "a single run cannot set the options of a volume; deploy an app instead";
             return Err(SpecFault::new(at(".metadata.options.volumes"), message));
         }
+        if spec.single_run && service.auto_resources().is_some() {
+            let message = "a single run has no earlier use from which to size it; deploy an app instead";
+            return Err(SpecFault::new(at(".metadata.options.resources"), message));
+        }
         if spec.single_run && !service.options().routes.is_empty() {
             let message = "a single run cannot have a route; deploy an app instead";
             return Err(SpecFault::new(at(".metadata.options.routes"), message));

@@ -164,6 +164,18 @@ pub enum HoldBug {
     OutliveSteward,
 }
 
+/// A bug in the resizing of tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ResizeBug {
+    /// A machine lets a task grow without regard to its capacity or to quotas.
+    GrowUnchecked,
+    /// A task that was killed for memory gets no more.
+    IgnoreKills,
+    /// A steward stops a task that is too small, although its replacement fits nowhere.
+    StopWithoutRoom,
+}
+
 /// A bug in the [keeper](crate::steward::floating::Keeper) of a floating address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -344,6 +344,10 @@ impl Brain {
                 self.env.cx.hold_bug = Some(bug);
                 Event::Woke
             }
+            Input::InjectResizeBug(bug) => {
+                self.env.cx.resize_bug = Some(bug);
+                Event::Woke
+            }
             Input::InjectSleepBug(bug) => {
                 self.env.cx.sleep_bug = Some(bug);
                 Event::Woke

@@ -3,7 +3,7 @@
 use super::parse::{Reader, join};
 use super::quantity::{self, shown};
 use super::tree::Node;
-use super::{autoscale, container, keys, routes, schedule, service, workload};
+use super::{auto_resources, autoscale, container, keys, routes, schedule, service, workload};
 use crate::model::health::{HealthCheck, OnUnhealthy};
 use crate::model::placement::{ENTRIES_MAX, OnHeal, PRIORITY_MAX, ServiceRef, TIME_MS_MAX};
 use crate::model::resources::DISK_BYTES;
@@ -94,6 +94,9 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     workload::batch(reader, &mut level, path, service, has_restart);
     if let Some(entry) = level.remove("autoscale") {
         autoscale::read(reader, entry.value, &join(path, "autoscale"), service);
+    }
+    if let Some(entry) = level.remove("resources") {
+        auto_resources::read(reader, entry.value, &join(path, "resources"), service);
     }
     if let Some(entry) = level.remove("canary") {
         let read = |text: &str| text.parse::<u32>().map_err(|_| format!("invalid number of tasks '{}'", shown(text)));

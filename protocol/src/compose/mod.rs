@@ -12,6 +12,7 @@
 //! parser reports all errors at once, up to [`PROBLEMS_MAX`]. It performs no I/O: the caller supplies files and
 //! variables through [`Inputs`].
 
+mod auto_resources;
 mod autoscale;
 pub mod build;
 mod container;

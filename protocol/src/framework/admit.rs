@@ -112,6 +112,7 @@ fn normalize(template: &ServiceSpec, gang: bool) -> Result<Arc<ServiceSpec>, Ref
     let unsupported = [
         ("schedule", template.schedule.is_some()),
         ("autoscale", template.autoscale.is_some()),
+        ("automatic resources", template.auto_resources().is_some()),
         ("depends_on", !template.depends_on.is_empty()),
         ("global mode", template.mode == Mode::Global),
         ("a strict singleton", template.guard().is_some()),

@@ -9,7 +9,7 @@
 //! without loading the document, and `operations` encodes a first specification for it. `decode` updates the decoded
 //! fields from a loaded document. `outcomes` and `change_bytes` keep a finished single run small.
 //! `removed` remembers the services that were removed last, and `history` reads earlier specifications.
-//! `emptied` finds the changes that stopped services.
+//! `emptied` finds the changes that stopped services. `task_sizes` stores the sizes of tasks under `resources: auto`.
 //! `summary` stands in for a long history. Like `direct`, it continues from a `frontier`.
 
 mod change_bytes;
@@ -27,12 +27,13 @@ mod outcomes;
 mod removed;
 mod sizes;
 mod summary;
+mod task_sizes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use automerge::transaction::CommitOptions;
+use automerge::transaction::{CommitOptions, Transaction};
 use automerge::{
     ActorId, Automerge, AutomergeError, Change, ChangeHash, ExpandedChange, ObjType, PatchLog, ROOT, ReadDoc, legacy,
 };
@@ -263,34 +264,46 @@ impl Document {
         if let Some(bytes) = self.edit_directly(editor, edit) {
             return Some(bytes);
         }
-        let mut summary = self.summary.take_if(|_| !matches!(edit, Edit::Delete));
+        self.transact(editor, matches!(edit, Edit::Delete), |this, is_torn, transaction| {
+            let is_part = matches!(edit, Edit::Replicas { .. } | Edit::Restart { .. } | Edit::Back { .. });
+            // A partial edit refers to the specification that users see, so write that one first. If the last change is
+            // invalid on its own, a later version wrote it, and this version must not undo it.
+            let shown = (is_part && is_torn).then(|| Edit::Spec(AppSpec::clone(&this.spec)));
+            let mut result = shown.iter().chain([edit]).try_for_each(|edit| {
+                write(transaction, edit)?;
+                conflicts::mark(transaction, edit, &this.spec)
+            });
+            // A rollout command does not carry over to the next rollout, even one to the same revision.
+            let starts_rollout = |name: &&String| match edit {
+                Edit::Spec(spec) | Edit::Again(spec) => {
+                    spec.services.get(*name).map(ServiceSpec::revision) != this.revisions.get(*name).copied()
+                }
+                Edit::Restart { service } => service.as_ref().is_none_or(|only| only == *name),
+                _ => false,
+            };
+            for service in this.orders.keys().filter(starts_rollout) {
+                result = result.and_then(|()| edit::forget_order(transaction, service));
+            }
+            result.and_then(|()| task_sizes::forget(transaction, edit, &this.spec))
+        })
+    }
+
+    /// Commits what `operate` writes as one change. Its flag says that the services are invalid only as a merge.
+    fn transact(
+        &mut self,
+        editor: EditorId,
+        is_end: bool,
+        operate: impl FnOnce(&Self, bool, &mut Transaction<'_>) -> Result<(), AutomergeError>,
+    ) -> Option<Vec<u8>> {
+        let mut summary = self.summary.take_if(|_| !is_end);
         let mut doc = self.take_open();
         let is_torn = self.is_unsound && self.heads(&doc).next().is_some_and(|last| read_at(&doc, &last).is_some());
         doc.set_actor(ActorId::from(editor.0));
         let before = doc.get_heads();
         let mut transaction =
             doc.transaction_log_patches(PatchLog::active()).expect("a new patch log is valid for any document");
-        let is_part = matches!(edit, Edit::Replicas { .. } | Edit::Restart { .. } | Edit::Back { .. });
-        // A partial edit refers to the specification that users see, so write that one first. If the last change is
-        // invalid on its own, a later version wrote it, and this version must not undo it.
-        let shown = (is_part && is_torn).then(|| Edit::Spec(AppSpec::clone(&self.spec)));
-        let mut result = shown.iter().chain([edit]).try_for_each(|edit| {
-            write(&mut transaction, edit)?;
-            conflicts::mark(&mut transaction, edit, &self.spec)
-        });
-        // A rollout command does not carry over to the next rollout, even one to the same revision.
-        let starts_rollout = |name: &&String| match edit {
-            Edit::Spec(spec) | Edit::Again(spec) => {
-                spec.services.get(*name).map(ServiceSpec::revision) != self.revisions.get(*name).copied()
-            }
-            Edit::Restart { service } => service.as_ref().is_none_or(|only| only == *name),
-            _ => false,
-        };
-        for service in self.orders.keys().filter(starts_rollout) {
-            result = result.and_then(|()| edit::forget_order(&mut transaction, service));
-        }
+        let result = operate(self, is_torn, &mut transaction);
         let options = CommitOptions::default().with_time(0);
-        let is_end = matches!(edit, Edit::Delete);
         let (hash, mut log) = transaction.commit_with(if is_end { options.with_message(END) } else { options });
         let change = hash.and_then(|hash| doc.get_change_by_hash(&hash));
         let mut change = change.map(|own| summary.as_mut().map(|summary| summary.publish(&own)).unwrap_or(own));

@@ -16,6 +16,7 @@ mod hold;
 mod measured;
 mod ports;
 mod reclaim;
+mod resize;
 mod resting;
 #[cfg(test)]
 mod tests;

@@ -217,16 +217,14 @@ pub enum OnLost {
 impl ServiceSpec {
     /// The resources that a machine reserves for one task, including fixed host ports. CPU and memory come from the
     /// reservations, else from the limits, else from the defaults. A spare task needs them in the spare dimensions.
+    /// With `resources: auto`, the steward sets them.
     pub fn need(&self) -> Resources {
         if self.is_provider_task() {
             return Resources::default();
         }
-        let amount = |name: &str, default: u64| {
-            [&self.reservations, &self.limits].into_iter().map(|r| r.get(name)).find(|a| *a > 0).unwrap_or(default)
-        };
         let mut need = self.reservations.clone();
-        need.set(CPU_MILLIS, amount(CPU_MILLIS, DEFAULT_CPU_MILLIS));
-        need.set(MEMORY_BYTES, amount(MEMORY_BYTES, DEFAULT_MEMORY_BYTES));
+        need.set(CPU_MILLIS, self.reserved(CPU_MILLIS));
+        need.set(MEMORY_BYTES, self.reserved(MEMORY_BYTES));
         for host in reserved(self.ports.iter().filter(|port| self.takes(port)).filter_map(PortSpec::host_ports)) {
             need.set(Resources::port(host), 1);
         }
@@ -383,6 +381,7 @@ impl ServiceSpec {
             ("schedule", self.schedule.as_ref().and_then(Schedule::fault)),
             ("rollout", self.rollout.fault()),
             ("autoscale", self.autoscale_fault()),
+            ("resources", self.auto_resources_fault()),
             ("max_unavailable", self.budget_fault()),
         ];
         if let Some((field, Some(message))) = faults.into_iter().find(|(_, fault)| fault.is_some()) {

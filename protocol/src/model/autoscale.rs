@@ -118,8 +118,11 @@ impl ServiceSpec {
     }
 
     /// Gives an autoscaled service the size of its `deployed` version, within the new bounds. A new or stopped service
-    /// starts from its own replica count, and a count of 0 stops it.
+    /// starts from its own replica count, and a count of 0 stops it. The size of the tasks under `resources: auto` is
+    /// kept too.
     pub(crate) fn keep_size(&mut self, deployed: Option<&ServiceSpec>) {
+        let applied = deployed.and_then(ServiceSpec::auto_resources).map(|auto| auto.applied.clone());
+        self.set_applied_size(applied.unwrap_or_default());
         let Some(policy) = self.autoscale.filter(|_| self.replicas > 0) else { return };
         let running = deployed.filter(|old| old.replicas > 0 && old.mode == Mode::Replicated && !old.is_batch());
         self.replicas = policy.bound(running.map_or(self.replicas, |old| old.replicas));

@@ -30,6 +30,8 @@ pub enum ChangeKind {
     RolloutControl,
     /// The steward recorded finished tasks or the progress of a schedule.
     Progress,
+    /// The steward changed the CPU or memory of a service with automatic resources.
+    Resize,
     /// A kind that this version does not know.
     #[serde(other)]
     Unknown,
@@ -40,7 +42,9 @@ impl ChangeKind {
     pub fn alters_spec(self) -> bool {
         match self {
             Self::Deploy | Self::Rollback | Self::ServiceRollback | Self::Scale | Self::Remove | Self::Unknown => true,
-            Self::Restart | Self::Dispatch | Self::RolloutControl | Self::Progress | Self::Autoscale => false,
+            Self::Restart | Self::Dispatch | Self::RolloutControl | Self::Progress | Self::Autoscale | Self::Resize => {
+                false
+            }
         }
     }
 }

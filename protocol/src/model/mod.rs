@@ -9,6 +9,7 @@
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
 //! - Networks of a service: [`attachment`]. The rules for names: [`names`].
 //! - The volumes, names and addresses of single replicas: `replica` and `template`.
+//! - Reservations that follow the measured use: [`auto_resources`].
 //! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
 //! - Options that the closed types cannot hold: [`options`].
 //! - The volumes on a machine's disks: [`volume_scan`].
@@ -29,6 +30,7 @@
 pub mod access;
 pub mod app;
 pub mod attachment;
+pub mod auto_resources;
 pub mod autoscale;
 mod backup_policy;
 pub mod backup_record;

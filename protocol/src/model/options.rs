@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::app::ServiceSpec;
+use super::auto_resources::AutoResources;
 use super::backup_task::BackupTask;
 use super::container::{Container, path_fault};
 use super::copies::COPIES_MAX;
@@ -49,6 +50,9 @@ pub struct ServiceOptions {
     pub error_limit: Option<ErrorLimit>,
     #[serde(skip_serializing_if = "is_default")]
     pub routing: Routing,
+    /// Lets the steward set the CPU and memory that each task reserves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resources: Option<AutoResources>,
 }
 
 /// Which tasks get the traffic to a service's address, published ports and routes.

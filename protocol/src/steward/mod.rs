@@ -5,7 +5,7 @@
 //! - [`reconcile`]: plans one service. `slot` evaluates each of its slots, and `surplus` the other claims.
 //! - [`rollout`]: rolling updates and drains. `readiness` tells which replacements can start.
 //! - `failures` and `unhealthy`: tasks that keep failing or are unhealthy.
-//! - `autoscale`: the size of a service, from its CPU use.
+//! - `autoscale`: the size of a service, from its CPU use. `resize`: the size of its tasks.
 //! - [`cron`] and [`mod@array`]: schedules and job arrays. `overlap`: requested runs of a schedule.
 //!   `last_run`: the result of a schedule's latest run.
 //! - `backups`: when the backup of a volume is due, retried or overdue.
@@ -32,6 +32,7 @@ pub(crate) mod ordered;
 pub(crate) mod overlap;
 pub(crate) mod readiness;
 pub mod reconcile;
+pub(crate) mod resize;
 pub mod rollout;
 mod rounds;
 pub(crate) mod slot;

@@ -12,7 +12,7 @@ use crate::model::AppSpec;
 use crate::model::change::{ChangeClass, ChangeKind};
 use crate::view::View;
 
-/// The number of recent autoscaling steps in a history without `all`.
+/// The number of recent autoscaling and resizing steps in a history without `all`.
 const AUTOSCALE_STEPS_MAX: usize = 20;
 
 /// One change to an app, with the document that it belongs to. Another thread can read it.
@@ -66,7 +66,7 @@ impl View<'_> {
                 let ClassifiedChange { value: change, class: ChangeClass { kind, by_steward } } = stored;
                 // Losing a steward's own change is not a conflict.
                 is_lost |= !by_steward && document.lost.contains(&change.bytes[..]);
-                if by_steward && !all && !matches!(kind, ChangeKind::ServiceRollback | ChangeKind::Autoscale) {
+                if by_steward && !all && kind != ChangeKind::ServiceRollback && !is_step(kind) {
                     continue;
                 }
                 let row = RevisionRow {
@@ -89,11 +89,10 @@ impl View<'_> {
             (one.0, one.1, one.2, &one.3.row.revision).cmp(&(other.0, other.1, other.2, &other.3.row.revision))
         });
         if !all {
-            let is_step = |revision: &TypedRevision| revision.kind == ChangeKind::Autoscale;
-            let mut left = rows.iter().filter(|(.., revision)| is_step(revision)).count();
+            let mut left = rows.iter().filter(|(.., revision)| is_step(revision.kind)).count();
             rows.retain(|(.., revision)| {
-                left -= usize::from(is_step(revision));
-                !is_step(revision) || left < AUTOSCALE_STEPS_MAX
+                left -= usize::from(is_step(revision.kind));
+                !is_step(revision.kind) || left < AUTOSCALE_STEPS_MAX
             });
         }
         let mut conflicts = document.conflicts.clone();
@@ -106,6 +105,11 @@ impl View<'_> {
             conflicts,
         })
     }
+}
+
+/// Whether a change is one of a steward's many adjustments of a service.
+fn is_step(kind: ChangeKind) -> bool {
+    matches!(kind, ChangeKind::Autoscale | ChangeKind::Resize)
 }
 
 // Names of release 0a461c7.

@@ -5,6 +5,7 @@
 mod advice;
 mod app_claims;
 mod apps;
+mod auto_resources;
 mod autoscale;
 mod awaited;
 mod budgets;

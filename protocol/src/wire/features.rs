@@ -65,6 +65,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_POOL, Flag("a cache", |one| one.container.options().cache.is_some()), None),
         (PROTOCOL_POOL, Flag("a comma in an SMB password", has_comma_in_password), None),
         (PROTOCOL_POOL, FirstOf(volume_option), None),
+        (PROTOCOL_POOL, Flag("x-rialto.resources", |one| one.auto_resources().is_some()), None),
         (PROTOCOL_POOL, FirstOf(traffic_option), None),
         (PROTOCOL_POOL, Flag("x-rialto.routing: any", |one| one.options().routing == Routing::Any), None),
         (PROTOCOL_POOL, Flag(route::FEATURE, |one| !one.options().routes.is_empty()), None),

@@ -15,7 +15,7 @@ use crate::machine::Machine;
 #[derive(Debug, Default)]
 pub(crate) struct HardLimits {
     bounds: BTreeMap<String, Resources>,
-    /// The reservation of every claim that was ever durable in those namespaces.
+    /// The latest reservation of every claim that was ever durable in those namespaces.
     needs: BTreeMap<ClaimId, Resources>,
 }
 
@@ -28,7 +28,7 @@ impl HardLimits {
     /// Notes a durable claim, which precedes its container.
     pub fn durable(&mut self, claim: &Claim) {
         if self.bounds.contains_key(&claim.task.app.namespace) {
-            self.needs.entry(claim.id).or_insert_with(|| claim.need.as_ordinary());
+            self.needs.insert(claim.id, claim.need.as_ordinary());
         }
     }
 
@@ -39,7 +39,7 @@ impl HardLimits {
         }
     }
 
-    /// Checks a namespace after it got a new container. No other step can raise its use.
+    /// Checks a namespace after it got a new container. Only that and a resize can raise its use.
     pub fn check(&self, namespace: &str, machines: &[Machine]) -> Result<(), String> {
         let Some(bounds) = self.bounds.get(namespace) else { return Ok(()) };
         let used = self.used_by(namespace, machines);

@@ -135,6 +135,8 @@ pub const FAILURES_MOVE: &str = "failures-move";
 pub const UNHEALTHY_REPLACED: &str = "unhealthy-replaced";
 /// An autoscaled service follows its load within its bounds, and does not shrink within its scale-down delay.
 pub const AUTOSCALE: &str = "autoscale-steady";
+/// With `resources: auto`, a task that is killed for memory gets enough, and none is stopped for a size that fits nowhere.
+pub const RESIZES: &str = "sizes-follow-use";
 /// A request wakes a sleeping service, a busy one does not sleep, and a stopped one never wakes.
 pub const SLEEP: &str = "sleeps-when-idle";
 /// Spare tasks delay no ordinary task, are evicted when memory is short, and use no retries for that.

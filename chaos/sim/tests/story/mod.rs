@@ -43,6 +43,7 @@ mod rebalance;
 mod replacements;
 mod replicas;
 mod reports;
+mod resizes;
 mod restores;
 mod retirement;
 mod rollouts;

@@ -20,6 +20,7 @@ impl Agent {
             return;
         }
         self.permits.review_by(env.cx.now().ms);
+        self.resizes.due_ms = Some(env.cx.now().ms);
         let (mut claims, mut specs, mut once) = (Vec::new(), Vec::new(), Vec::new());
         for LocalClaim { claim, spec, .. } in self.bidder.live() {
             let Some(service) = service_run_by(env, claim) else { continue };
@@ -54,7 +55,7 @@ impl Agent {
 }
 
 /// Returns the current spec of a live claim's service, if the claim runs that revision.
-fn service_run_by<'a>(env: &'a Env, claim: &Claim) -> Option<&'a ServiceSpec> {
+pub(super) fn service_run_by<'a>(env: &'a Env, claim: &Claim) -> Option<&'a ServiceSpec> {
     if claim.state >= ClaimState::Stopping {
         return None;
     }

@@ -2,6 +2,7 @@
 //!
 //! - `claims`: bids, and turns awards into durable claims.
 //! - `live_changes`: applies the changes to a service that need no restart.
+//! - `resize`: changes the size of running tasks in place.
 //! - `replicas`: gives each task its own volumes, variables and names, and each volume one writer per slot.
 //! - `start_rate`: limits the rate at which tasks are accepted.
 //! - `offers`: offers freed capacity to pending services in priority order.
@@ -58,6 +59,7 @@ mod prepare;
 mod quota;
 mod repair;
 mod replicas;
+mod resize;
 mod rights;
 mod samples;
 mod shared_network;
@@ -105,6 +107,7 @@ pub(crate) struct Agent {
     order: order::StopOrder,
     proxy: traffic::ProxyUse,
     peaks: peaks::Peaks,
+    resizes: resize::Resizes,
     /// Images that are present on this machine.
     images: BTreeSet<String>,
     /// The volumes that users have created or restored since this peer started, and that no task has used.
@@ -153,6 +156,7 @@ impl Agent {
             .chain(self.quotas.deadline())
             .chain(self.bundles.deadline())
             .chain(self.turns.again_ms)
+            .chain(self.resizes.due_ms)
             .chain(self.preparations.deadline())
             .chain(self.rights.deadline())
             .chain(self.permits.deadline())
@@ -225,6 +229,7 @@ impl Agent {
         }
         self.expire_preparations(env);
         self.follow_apps(env);
+        self.resize_tick(env);
         self.quota_tick(env);
         self.spare_tick(env);
         self.isolation_tick(env);

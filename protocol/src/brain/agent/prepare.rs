@@ -68,7 +68,9 @@ impl Agent {
         let [slot] = &award.slots[..] else { return env.cx.report(Some(steward), BadInput::Malformed) };
         let task = TaskId { app: solicit.app.clone(), service: solicit.service.clone(), slot: slot.slot.clone() };
         let is_replacement = |mine: &LocalClaim| {
-            !mine.claim.state.has_ended() && mine.claim.revision == award.revision && mine.claim.task == task
+            // A task that is too small is replaced at its own revision.
+            let is_new = mine.claim.revision == award.revision && mine.claim.id != prepare.replaces;
+            !mine.claim.state.has_ended() && is_new && mine.claim.task == task
         };
         if self.bidder.claims.values().any(is_replacement) {
             // The request was overtaken by the award.

@@ -57,7 +57,8 @@ impl Agent {
 
     /// Stops a claim, after the tasks that must end before it.
     pub(in crate::brain) fn stop_claim(&mut self, env: &mut Env, id: ClaimId, why: StopReason) {
-        self.stop_claim_because(env, id, why, why.words());
+        let is_outgrown = why == StopReason::Outdated && self.is_undersized(env, &id);
+        self.stop_claim_because(env, id, why, if is_outgrown { "replaced by a larger task" } else { why.words() });
     }
 
     /// Like [`Agent::stop_claim`], with a more specific `reason` for users.

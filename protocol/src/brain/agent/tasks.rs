@@ -140,6 +140,7 @@ impl Agent {
         self.count_start(env, before.state, &claim);
         if claim.state == ClaimState::Running && before.state != ClaimState::Running {
             self.invite_guests(env, &claim);
+            self.check_size(env, &claim);
         }
         if claim.health != before.health {
             note_health(env, &claim, before.health);
@@ -226,6 +227,7 @@ impl Agent {
         self.found = true;
         self.resume_rights(env);
         self.resume_permits(env);
+        self.resizes.due_ms = Some(env.cx.now().ms);
         self.inject_revival(env);
         self.update_availability(drains(env));
         let open: Vec<ClaimId> =

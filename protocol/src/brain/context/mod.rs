@@ -51,6 +51,7 @@ pub(super) struct Context {
     pub(super) sleep_bug: Option<SleepBug>,
     pub(super) hold_bug: Option<crate::base::injected_bug::HoldBug>,
     pub(super) summary_bug: Option<crate::base::injected_bug::SummaryBug>,
+    pub(super) resize_bug: Option<crate::base::injected_bug::ResizeBug>,
     /// The user whose request is being handled.
     user: Option<String>,
     /// The namespace of that request, which pays for its writes.
@@ -79,6 +80,7 @@ impl Context {
             sleep_bug: None,
             hold_bug: None,
             summary_bug: None,
+            resize_bug: None,
             config,
         }
     }

@@ -19,6 +19,7 @@ use crate::ledger::document::EditorId;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::ledger::{ChangeValue, Edit};
 use crate::model::app::STEWARD;
+use crate::model::auto_resources::AppliedSize;
 use crate::model::change::{ChangeClass, ChangeKind};
 pub(crate) use incarnation::is_inherited;
 pub(crate) use secret_versions::changed_secrets;
@@ -54,6 +55,20 @@ pub(super) fn edit(env: &mut Env, app: &AppId, edit: &Edit, author: &str, change
 /// Like [`edit_for`], for a change that the steward makes without a request from a user.
 pub(super) fn edit_as_steward(env: &mut Env, app: &AppId, edit: &Edit, change: ChangeId, urgency: Urgency) {
     write_edit(env, app, (edit, Purpose::Plain), None, change, urgency);
+}
+
+/// Writes the size of a service's tasks as a steward's change. Returns `false` if that changes nothing.
+pub(super) fn resize_tasks(env: &mut Env, app: &AppId, service: &str, applied: &AppliedSize, summary: String) -> bool {
+    let editor = EditorId::new(&env.cx.me(), env.cx.config().seed);
+    let Some(bytes) = env.state.resize_tasks(app, editor, service, applied) else { return false };
+    let value = ChangeValue { app: app.clone(), bytes, author: STEWARD.into(), summary };
+    let class = ChangeClass { kind: ChangeKind::Resize, by_steward: true };
+    let key = RecordKey { kind: Kind::CHANGE, id: ChangeId(env.cx.draw16()).hex().into() };
+    env.state.record_change(app, env.cx.me(), key.clone());
+    let value = with_incarnation(env, app, ClassifiedChange { value, class }.encode());
+    env.cx.write(Kind::CHANGE, &key.id, Some(value), Urgency::Now);
+    env.announce_change(env.state.document_change(app.clone(), false));
+    true
 }
 
 fn write_edit(

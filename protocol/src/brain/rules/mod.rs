@@ -38,7 +38,7 @@ pub(crate) use disk::{disk_excess, disk_hold, disk_used, has_sizes};
 pub(super) use filter::{home_app, running_on, unfit_for_shared_network};
 pub(crate) use filter::{passed_over, unfit};
 pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable, stranded_image};
-pub(super) use policy::unfit_for_namespace;
+pub(super) use policy::{limits_of, unfit_for_namespace};
 pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption};
 pub(crate) use restarts::{encode_claim, restarts};
 pub(super) use slots::{NO_SLOTS, machine_slots, may_host_replica, replica_home, task_of, volumes_of, wanted_slots};

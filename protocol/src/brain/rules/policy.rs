@@ -27,7 +27,8 @@ pub(super) fn forbidden_by_policy(env: &Env, app: &AppId, service: &ServiceSpec)
 }
 
 /// The limits that the kernel enforces on a service's tasks.
-pub(super) fn limits_of(env: &Env, app: &AppId, service: &ServiceSpec) -> Resources {
+pub(in crate::brain) fn limits_of(env: &Env, app: &AppId, service: &ServiceSpec) -> Resources {
     let namespace = env.state.index().namespaces.get(&app.namespace);
-    namespace.map_or_else(|| service.limits.clone(), |namespace| namespace.policy.limits_of(service))
+    let limits = namespace.map_or_else(|| service.limits.clone(), |namespace| namespace.policy.limits_of(service));
+    service.with_raised_limit(limits)
 }

@@ -12,6 +12,7 @@ use crate::ledger::document::{DocumentError, EditorId, Emptied};
 use crate::ledger::record::{Edition, Kind, Stored};
 use crate::ledger::{ChangeValue, Document, Edit};
 use crate::model::AppSpec;
+use crate::model::auto_resources::AppliedSize;
 
 /// How many documents stay open in memory.
 const OPEN_DOCUMENTS_MAX: usize = 64;
@@ -77,6 +78,17 @@ impl State {
     /// Edits a document. Returns the change, or `None` if the edit changes nothing.
     pub(in crate::brain) fn edit_document(&mut self, app: &AppId, editor: EditorId, edit: &Edit) -> Option<Vec<u8>> {
         self.modify(app, |document| document.edit(editor, edit))
+    }
+
+    /// See [`Document::resize_tasks`].
+    pub(in crate::brain) fn resize_tasks(
+        &mut self,
+        app: &AppId,
+        editor: EditorId,
+        service: &str,
+        applied: &AppliedSize,
+    ) -> Option<Vec<u8>> {
+        self.modify(app, |document| document.resize_tasks(editor, service, applied))
     }
 
     /// See [`Document::emptied_services`].

@@ -15,6 +15,7 @@
 //! - `sites`: the site that an app's tasks prefer.
 //! - `unhealthy`: replaces unhealthy tasks.
 //! - `autoscale`: resizes services by their CPU use or their requests.
+//! - `resize`, `undersized`: set the size of tasks, and replace those that cannot grow in place.
 //! - `sleep`: puts idle services to sleep, and wakes them.
 //! - `summaries`: records the peak use of services.
 //! - `traffic`: handles the reports of proxies, and judges the responses of a new revision.
@@ -51,6 +52,7 @@ mod prepare;
 mod quota;
 mod reconcile;
 mod replicas;
+mod resize;
 mod runs;
 mod sidecars;
 mod sites;
@@ -60,6 +62,7 @@ mod successors;
 mod summaries;
 mod timings;
 mod traffic;
+mod undersized;
 mod unhealthy;
 mod volumes;
 
@@ -95,6 +98,8 @@ pub(crate) use holds::NoHold;
 pub(super) use migration::relocate;
 pub(super) use plan::{begin_schedule, service_for_rollback};
 pub(crate) use plan::{blocking_dependency, shown_slots};
+pub(crate) use resize::recommended_size;
+pub(crate) use undersized::{reason_to_stay, undersized_tasks};
 pub(crate) use unhealthy::next_unhealthy;
 
 /// Interval at which every app is reconciled regardless of changes, in ms.
@@ -159,6 +164,7 @@ struct StewardedApp {
     autoscalers: BTreeMap<String, autoscale::Autoscaler>,
     sleepers: BTreeMap<String, sleep::Sleeper>,
     peaks: summaries::Unwritten,
+    sizers: BTreeMap<String, resize::Sizer>,
     /// By service, the responses of the revision that is being rolled out.
     responses: BTreeMap<String, traffic::Responses>,
     /// Queued migrations, in order.

@@ -228,7 +228,8 @@ impl Steward {
             {
                 one.reject("no response", false);
             }
-            all.planned_ms < one.used_ms + UNUSED_MS && !live().any(|entry| entry.claim.revision == revision)
+            let is_replaced = live().any(|entry| entry.claim.revision == revision && entry.claim.id != one.replaces);
+            all.planned_ms < one.used_ms + UNUSED_MS && !is_replaced
         });
         if let Some(stewarded) = self.stewarded.get_mut(app)
             && (!all.slots.is_empty() || all.crowded_since.is_some())

@@ -61,6 +61,7 @@ impl Steward {
         let spec = if document.deleted { Arc::default() } else { document.spec.clone() };
         self.drop_settled_awards(env, app);
         self.write_summaries(env, app);
+        let spec = self.review_sizes(env, app, spec);
         self.review_sleep(env, app, &spec);
         self.evaluate_conditions(env, app, &spec, size > UNPACED_SIZE_MAX);
         let mut services: BTreeSet<String> = spec.services.keys().cloned().collect();
@@ -80,6 +81,7 @@ impl Steward {
                 plan.missing.clear();
                 self.timers.schedule(app, env.cx.now().ms);
             } else {
+                self.replace_undersized(env, app, &spec, &name, &mut plan);
                 self.advance_preparations(env, app, &spec, &name, &plan);
                 self.place_prepared(env, app, &spec, &name, &mut plan);
                 self.replace_unhealthy(env, app, &spec, &name, &mut plan);

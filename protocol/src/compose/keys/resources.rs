@@ -37,6 +37,30 @@ pub const RESERVATIONS: Level = Level {
     ],
 };
 
+pub const AUTO_RESOURCES: Level = Level {
+    name: "x-rialto.resources",
+    path: "services.NAME.x-rialto.resources",
+    keys: &[
+        supported("min", Map(&AUTO_MIN), "the least that a task reserves"),
+        supported("max", Map(&AUTO_MAX), "the most that a task reserves"),
+    ],
+};
+
+pub const AUTO_MIN: Level = Level {
+    name: "resources.min",
+    path: "services.NAME.x-rialto.resources.min",
+    keys: &[supported("cpus", Text, "cores, such as `0.1`"), supported("memory", Text, "such as `128m`")],
+};
+
+pub const AUTO_MAX: Level = Level {
+    name: "resources.max",
+    path: "services.NAME.x-rialto.resources.max",
+    keys: &[
+        supported("cpus", Text, "cores, such as `2`"),
+        supported("memory", Text, "such as `4g`; a raised memory limit does not exceed it either"),
+    ],
+};
+
 pub const DEVICE: Level = Level {
     name: "a device",
     path: "services.NAME.deploy.resources.reservations.devices",

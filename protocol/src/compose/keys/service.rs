@@ -7,7 +7,7 @@ use super::Shape::{
 use super::build::{BLKIO, BUILD_SHAPE, DEVELOP, LOGGING};
 use super::deploy::DEPLOY;
 use super::mounts::{FILE, MOUNT, SECRET_FILE};
-use super::resources::DEVICE;
+use super::resources::{AUTO_RESOURCES, DEVICE};
 use super::routes::ROUTE;
 use super::top::NETWORKS_OF_SERVICE;
 use super::{Level, ignored, only, rejected, supported};
@@ -350,6 +350,11 @@ pub const EXTENSION: Level = Level {
             "autoscale",
             Needs(&AUTOSCALE, &["max"]),
             "set the number of replicas from the CPU use or the requests",
+        ),
+        supported(
+            "resources",
+            Either(&[OneOf(&["auto"]), Map(&AUTO_RESOURCES)]),
+            "`auto`, or its bounds: set the reserved CPU and memory from the measured use",
         ),
         supported("schedule", Either(&[Text, Map(&SCHEDULE)]), "run on a cron schedule"),
         supported(

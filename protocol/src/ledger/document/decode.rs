@@ -80,7 +80,7 @@ impl Document {
         each(doc, "outcomes", |service, _, value| add_batch(&mut outcomes, &service, value.as_str()));
         // Every steward's cursor is valid, so take the maximum.
         each(doc, "cursors", |service, rest, value| {
-            if rest == sizes::KEY {
+            if sizes::is_key(rest) {
                 return;
             }
             let cursor = cursors.entry(service).or_insert(0u64);

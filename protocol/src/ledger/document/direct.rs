@@ -67,7 +67,7 @@ fn service_of(key: &str) -> &str {
 }
 
 fn is_size(key: &str) -> bool {
-    key.split_once('/').is_some_and(|(_, rest)| rest == sizes::KEY)
+    key.split_once('/').is_some_and(|(_, rest)| sizes::is_key(rest))
 }
 
 impl Tip {

@@ -178,6 +178,9 @@ fn put_service<T: Transactable>(
 pub(super) fn fields(service: &ServiceSpec) -> Json {
     let mut fields = serde_json::to_value(service).unwrap_or_default();
     strip_nulls(&mut fields);
+    if let Some(Json::Object(policy)) = fields.pointer_mut("/metadata/options/resources") {
+        policy.remove("applied");
+    }
     for (within, map) in MAPS {
         if let Some(Json::Object(within)) = fields.pointer_mut(within) {
             within.entry(map).or_insert_with(|| Json::Object(serde_json::Map::new()));

@@ -54,7 +54,8 @@ pub(super) fn read_spec(change: &ExpandedChange, services: &OpId) -> Option<AppS
     let services = serde_json::from_value(reader.map(services, 0).filter(|_| reader.rest.is_empty())?).ok()?;
     let mut spec = AppSpec { services, single_run };
     spec.size_sidecars();
-    (is_bounded(&spec) && spec.services.values().all(|service| service.autoscale.is_none())).then_some(spec)
+    let has_notes = spec.services.values().any(|one| one.autoscale.is_some() || one.auto_resources().is_some());
+    (is_bounded(&spec) && !has_notes).then_some(spec)
 }
 
 /// The operations that have not been read yet.

@@ -7,12 +7,13 @@
 use automerge::transaction::Transactable;
 use automerge::{AutomergeError, ObjId, Patch, PatchAction, ROOT, ReadDoc, Value};
 
+use super::task_sizes;
 use crate::model::AppSpec;
 
 /// The map of the notes. It is shared with the schedule cursors, because every document has the same fixed maps.
-const MAP: &str = "cursors";
+pub(super) const MAP: &str = "cursors";
 /// The key of a size is the service's name, a slash and this word. A cursor has a steward's ID in its place.
-pub(super) const KEY: &str = "size";
+const KEY: &str = "size";
 
 fn read<R: ReadDoc>(doc: &R, service: &str) -> Option<u32> {
     let (_, map) = doc.get(ROOT, MAP).ok()??;
@@ -53,14 +54,20 @@ pub(super) fn apply<R: ReadDoc>(doc: &R, mut spec: AppSpec) -> AppSpec {
             service.replicas = policy.bound(read(doc, name).unwrap_or(service.replicas));
         }
     }
+    task_sizes::apply(doc, &mut spec);
     spec.size_sidecars();
     spec
+}
+
+/// Whether a note with this word after the service's name holds a size, of the service or of its tasks.
+pub(super) fn is_key(word: &str) -> bool {
+    word == KEY || word == task_sizes::KEY
 }
 
 /// Whether a patch of the notes sets a size.
 pub(super) fn is_set_by(patch: &Patch) -> bool {
     let PatchAction::PutMap { key, .. } = &patch.action else { return false };
-    key.split_once('/').is_some_and(|(_, rest)| rest == KEY)
+    key.split_once('/').is_some_and(|(_, rest)| is_key(rest))
 }
 
 #[cfg(test)]

@@ -131,6 +131,7 @@ impl View<'_> {
         told.steward.extend(self.explain_health(app, name, spec, slot));
         told.steward.extend(self.explain_sleep(app, &document.spec, name));
         told.steward.extend(self.explain_autoscale(app, name).filter(|_| slot.is_none()));
+        told.steward.extend(self.explain_size(app, &document.spec, name, slot));
         told.steward.extend(self.explain_site(app, name, spec).filter(|_| slot.is_none()));
         if placeless > 0 {
             told.steward.extend(self.explain_pools(app, spec));

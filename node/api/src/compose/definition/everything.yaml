@@ -89,7 +89,7 @@ services:
     x-rialto: { count: 4, parallelism: 2, retries: 3, deadline: 10m, tier: spare }
   train:
     image: host
-    x-rialto: { count: 3, gang: true, restart_together: true }
+    x-rialto: { count: 3, gang: true, restart_together: true, resources: auto }
   report:
     image: host
     network_mode: host
@@ -106,6 +106,7 @@ services:
       canary: 1
       canary_share: 10%
       routing: any
+      resources: { min: { cpus: 0.05, memory: 32m }, max: { memory: 2g } }
       error_limit: { rate: 0.5%, min_requests: 50 }
   proxy:
     image: proxy

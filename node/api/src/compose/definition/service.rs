@@ -81,6 +81,10 @@ const KEYS: &[(&str, &str)] = &[
     ("x-rialto.autoscale.scale_down_delay", "autoscale.scale_down_delay_ms"),
     ("x-rialto.autoscale.requests", "autoscale.requests"),
     ("x-rialto.autoscale.idle", "autoscale.idle_ms"),
+    ("x-rialto.resources.min.cpus", "metadata.options.resources.min.cpu_millis"),
+    ("x-rialto.resources.min.memory", "metadata.options.resources.min.memory_bytes"),
+    ("x-rialto.resources.max.cpus", "metadata.options.resources.max.cpu_millis"),
+    ("x-rialto.resources.max.memory", "metadata.options.resources.max.memory_bytes"),
     ("x-rialto.routing", "metadata.options.routing"),
     ("x-rialto.canary_share", "metadata.options.canary_share"),
     ("x-rialto.error_limit.rate", "metadata.options.error_limit.rate_ppm"),
@@ -131,6 +135,9 @@ pub fn keys(file: &mut File, app: &AppSpec, service: &ServiceSpec) -> Value {
     }
     if service.options().error_limit.is_some_and(|limit| limit.pause) {
         put(&mut keys, "deploy.update_config.failure_action", "pause");
+    }
+    if service.options().resources.is_some() && keys["x-rialto"]["resources"].is_null() {
+        put(&mut keys, "x-rialto.resources", "auto");
     }
     // An owner sets the size of its sidecars, and an autoscaler that of a service that is not stopped.
     let is_autoscaled = service.autoscale.is_some() && service.replicas > 0;

@@ -82,6 +82,14 @@ fn resources(all: &mut Settings, service: &ServiceSpec, has_sidecars: bool) {
         let (key, text) = amount(name, *number);
         all.set(format!("deploy.resources.limits.{key}"), text);
     }
+    if let Some(auto) = service.auto_resources() {
+        all.set("x-rialto.resources", word(&auto.mode));
+        for (bound, amounts) in [("min", &auto.min), ("max", &auto.max)] {
+            for (key, text) in amounts.0.iter().map(|(name, number)| amount(name, *number)) {
+                all.set(format!("x-rialto.resources.{bound}.{key}"), text);
+            }
+        }
+    }
     let devices = format!("{RESERVATIONS}.devices");
     for (name, number) in service.reservations.0.iter().filter(|(_, number)| **number > 0) {
         match name.as_str() {

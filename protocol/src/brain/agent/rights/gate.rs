@@ -1,7 +1,7 @@
 //! Checks bids, awards and preparations against this machine's rights.
 //!
-//! Only the check of an award keeps the limit, because every claim comes from an award. The other checks avoid awards
-//! that would be rejected.
+//! Only the checks of an award and of a task's growth keep the limit, because nothing else raises a machine's use. The
+//! other checks avoid awards that would be rejected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -178,6 +178,25 @@ impl Agent {
         let wanted = shortfall.is_some().then_some(usage.total);
         self.note_demand(env, namespace, &at, &prepare.solicit.need, wanted);
         shortfall.map(DeclineReason::Rights)
+    }
+
+    /// Whether this machine's rights cover the growth of a running task. If not, it asks for more.
+    pub(in crate::brain::agent) fn has_rights_to_grow(
+        &mut self,
+        env: &Env,
+        namespace: &str,
+        growth: &Resources,
+    ) -> bool {
+        let Some(at) = self.situation(env, namespace) else { return true };
+        let mut after = at.used.clone();
+        after.add(growth);
+        let holder = &self.rights.of(namespace, env.cx.now().ms).holder;
+        if holder.deficit(&at, &after).0.is_empty() {
+            return true;
+        }
+        let wanted = holder.shortfall(&at, &after).map(|_| after);
+        self.note_demand(env, namespace, &at, growth, wanted);
+        false
     }
 
     /// Whether a claim from before a restart may start. It may not if its rights ended with a reboot or a repair.
