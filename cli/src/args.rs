@@ -18,6 +18,7 @@ mod logins;
 mod machines;
 mod man;
 mod namespaces;
+mod pools;
 #[cfg(test)]
 mod reference;
 mod rollouts;
@@ -53,6 +54,7 @@ pub use logins::{Login, Logout};
 pub use machines::{AddMachine, Invite, InviteAction, Machine};
 pub use man::write_man_pages;
 pub use namespaces::{Namespace, NamespaceSettings};
+pub use pools::{Pool, PoolSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use routes::{Acme, Route, RouteConfig};
 pub use run::{Gpus, Run};
@@ -145,6 +147,8 @@ pub enum CliCommand {
     Locks(Locks),
     #[command(subcommand)]
     Machine(Machine),
+    #[command(subcommand)]
+    Pool(Box<Pool>),
     #[command(subcommand)]
     Address(Address),
     Invite(Invite),

@@ -28,6 +28,7 @@ mod invitations;
 mod lines;
 mod namespace;
 mod namespaces;
+mod pools;
 mod repeat;
 mod session;
 mod tls;

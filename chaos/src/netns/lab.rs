@@ -133,6 +133,11 @@ impl Lab {
         self.allocation.folder()
     }
 
+    /// The name of one of the lab's network namespaces; `net` has the bridge. The lab removes all with such a name.
+    pub fn netns(&self, who: &str) -> String {
+        self.allocation.netns(who)
+    }
+
     /// Makes the lab remove the top-level cgroup `name`, which a program on its machines is about to create. Fails if
     /// that cgroup exists.
     pub fn reserve_cgroup(&self, name: &str) -> Result<()> {

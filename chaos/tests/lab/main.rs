@@ -82,6 +82,7 @@ mod lab_overload;
 mod lab_partition;
 mod lab_phases;
 mod lab_policies;
+mod lab_pools;
 mod lab_programs;
 mod lab_python;
 mod lab_quorum;

@@ -25,6 +25,7 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
         &[
             "status",
             "machine",
+            "pool",
             "invite",
             "events",
             "explain",

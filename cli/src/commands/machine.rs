@@ -23,12 +23,13 @@ const CLOCK_OFF_MS: u64 = 1_000;
 /// The number of digits shown of a machine's ID.
 const ID_DIGITS: usize = 12;
 
-const HEADER: [&str; 14] = [
+const HEADER: [&str; 15] = [
     "NAME",
     "ID",
     "STATE",
     "ADDRESS",
     "SITE",
+    "POOL",
     "CPU FREE",
     "MEMORY FREE",
     "DISK FREE",
@@ -45,7 +46,9 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
         Machine::Add(add) => add::add(client, out, &add).await,
         Machine::Ls => {
             let machines = client.machines().await?.data.machines;
-            out.data(&machines.iter().map(with_site).collect::<Vec<_>>(), || rows(&machines))
+            let pools = super::pool::of_machines(client, &machines).await;
+            let shown = machines.iter().map(|row| WithSite { pool: pools.get(&row.id), ..with_site(row) });
+            out.data(&shown.collect::<Vec<_>>(), || rows(&machines, &pools))
         }
         Machine::Label { machine, labels, rm } => {
             let mut changes = MachineLabels::default();
@@ -98,14 +101,16 @@ pub(super) struct WithSite<'a> {
     #[serde(flatten)]
     row: &'a MachineRow,
     site: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pool: Option<&'a String>,
 }
 
 pub(super) fn with_site(row: &MachineRow) -> WithSite<'_> {
-    WithSite { row, site: row.site() }
+    WithSite { row, site: row.site(), pool: None }
 }
 
 /// Formats the table. Removed machines appear only with `-o json`.
-fn rows(machines: &[MachineRow]) -> String {
+fn rows(machines: &[MachineRow], pools: &BTreeMap<String, String>) -> String {
     let members: Vec<&MachineRow> = machines.iter().filter(|row| row.state != "left").collect();
     // Show the ID of machines that share a name.
     let mut named: BTreeMap<&str, u32> = BTreeMap::new();
@@ -122,6 +127,7 @@ fn rows(machines: &[MachineRow]) -> String {
             row.state.clone(),
             row.address.clone().unwrap_or_else(|| "-".into()),
             if has_sites { row.site().into() } else { String::new() },
+            pools.get(&row.id).cloned().unwrap_or_default(),
             format!("{} of {}", human::cores(row.cpu_millis_free), human::cores(row.cpu_millis)),
             format!("{} of {}", human::bytes(row.memory_bytes_free), human::bytes(row.memory_bytes)),
             match row.disk_bytes {
@@ -138,7 +144,7 @@ fn rows(machines: &[MachineRow]) -> String {
     };
     table::table(
         &HEADER,
-        &["ID", "SITE", "DISK FREE", "ALSO FREE", "CLOCK", "LABELS", "REASON"],
+        &["ID", "SITE", "POOL", "DISK FREE", "ALSO FREE", "CLOCK", "LABELS", "REASON"],
         &members.iter().copied().map(cells).collect::<Vec<_>>(),
     )
 }
@@ -203,14 +209,14 @@ mod tests {
             this: false,
             ..row.clone()
         };
-        insta::assert_snapshot!(rows(&[row.clone(), bare.clone()]));
+        insta::assert_snapshot!(rows(&[row.clone(), bare.clone()], &BTreeMap::new()));
         let away = MachineRow { labels: BTreeMap::from([("site".into(), "home".into())]), ..bare.clone() };
-        let shown = rows(&[row.clone(), away]);
+        let shown = rows(&[row.clone(), away], &BTreeMap::new());
         let sites: Vec<&str> = shown.lines().filter_map(|line| line.split_whitespace().nth(3)).collect();
         assert_eq!(sites, ["SITE", "default", "home"], "{shown}");
         let again = MachineRow { id: "cd".repeat(32), ..row.clone() };
         let removed = MachineRow { state: "left".into(), ..bare.clone() };
-        let shown = rows(&[row, again, bare, removed]);
+        let shown = rows(&[row, again, bare, removed], &BTreeMap::new());
         let ids: Vec<&str> = shown.lines().map(|line| line[4..18].trim()).collect();
         assert_eq!(ids, ["ID", "abababababab", "cdcdcdcdcdcd", ""], "{shown}");
     }

@@ -40,6 +40,7 @@ mod logs;
 mod machine;
 mod namespace;
 mod plan;
+mod pool;
 mod port;
 mod project;
 mod ps;
@@ -170,6 +171,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Locks(locks) => locks::locks(&client, out, locks).await?,
         CliCommand::Status(status) => status::status(&client, out, &status).await?,
         CliCommand::Machine(machine) => machine::machine(&client, out, machine).await?,
+        CliCommand::Pool(action) => pool::pool(&client, out, *action).await?,
         CliCommand::Address(action) => address::address(&client, out, action).await?,
         CliCommand::Invite(invite) => invite::invite(&client, out, invite).await?,
         CliCommand::Token(token) => token::token(&client, out, token).await?,

@@ -10,7 +10,7 @@ mod local_paths;
 mod outcome;
 mod service;
 mod signals;
-mod spec;
+pub(super) mod spec;
 mod stopping;
 
 use std::collections::BTreeMap;

@@ -38,6 +38,7 @@ fn shown(answer: &Envelope<TypedStatus>) -> String {
     if let count @ 1.. = answer.data.services_sleeping {
         pairs.push(("services", format!("{count} sleeping")));
     }
+    pairs.extend(answer.data.pools.iter().map(|pool| ("pool", super::pool::summary(pool))));
     pairs.extend(paths::lines(&answer.data));
     pairs.extend(backup.iter().map(|backup| ("backup", format!("cluster: {}", super::backups::summary(backup)))));
     let backups = &answer.data.volume_backups;

@@ -31,6 +31,7 @@
 //! | `files` | Copies of shipped content, and the placement of volumes before a deploy |
 //! | `locks` | The lock group, its sessions and its queues |
 //! | `cluster` | Machines, invitations, status, backups, rebalancing, local events and doctor |
+//! | `machine_pools` | Machine pools, the tasks of their providers, and their registers |
 //! | `backup` | The format and encryption of backup files |
 //! | `certificates` | The cluster's TLS roots and the listener's certificates |
 //! | `metrics` | Metrics and service discovery for Prometheus |
@@ -59,6 +60,7 @@ mod hard_limits;
 mod http;
 mod images;
 mod locks;
+mod machine_pools;
 mod metrics;
 mod mirrors;
 mod namespaces;
@@ -176,12 +178,13 @@ pub struct Setup {
     token_key: Option<PeerKey>,
     snapshots: Option<Snapshots>,
     backs_up_cluster: bool,
+    controls_pools: bool,
     proxy: Option<Proxy>,
 }
 
 impl From<State> for Setup {
     fn from(state: State) -> Self {
-        Self { state, token_key: None, snapshots: None, backs_up_cluster: false, proxy: None }
+        Self { state, token_key: None, snapshots: None, backs_up_cluster: false, controls_pools: false, proxy: None }
     }
 }
 
@@ -206,6 +209,12 @@ impl Setup {
     /// Lets the peer take the cluster's scheduled backups and recover volumes, until [`State::closing`] is cancelled.
     pub fn backing_up_cluster(self) -> Self {
         Self { backs_up_cluster: true, ..self }
+    }
+
+    /// Lets the peer control the machine pools, until [`State::closing`] is cancelled.
+    #[doc(hidden)]
+    pub fn controlling_pools(self) -> Self {
+        Self { controls_pools: true, ..self }
     }
 }
 
@@ -303,7 +312,7 @@ pub fn router(state: State) -> Router {
 }
 
 /// Like [`router`], with the dependencies that [`State`] lacks.
-pub fn router_with(Setup { state, token_key, snapshots, backs_up_cluster, proxy }: Setup) -> Router {
+pub fn router_with(Setup { state, token_key, snapshots, backs_up_cluster, controls_pools, proxy }: Setup) -> Router {
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
@@ -335,6 +344,9 @@ pub fn router_with(Setup { state, token_key, snapshots, backs_up_cluster, proxy 
     }
     if backs_up_cluster {
         tokio::spawn(cluster::scheduled_backups::serve(api.clone()));
+    }
+    if controls_pools {
+        tokio::spawn(machine_pools::serve(api.clone()));
     }
     let requests = api.requests.clone();
     let api = Shared::new(api, Arc::new(Caller::anonymous()));

@@ -440,6 +440,7 @@ impl Peer {
                 .signing_tokens(token_key)
                 .with_proxy(proxy.clone())
                 .with_snapshots(snapshots)
+                .controlling_pools()
                 .backing_up_cluster(),
         );
         let traffic = services::traffic::run(proxy.clone(), proxy_events.needs, handle.clone(), brain_inputs.clone());

@@ -31,6 +31,28 @@ pub struct PoolRow {
     pub problems: Vec<String>,
 }
 
+/// The size of a pool, as `GET /v1/status` reports it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PoolSummary {
+    pub name: String,
+    /// `active`, `paused` or `removing`.
+    pub state: String,
+    /// The number of machines that have joined.
+    pub machines: u32,
+    /// The number of machines that were requested and have not joined.
+    pub starting: u32,
+    pub min: u32,
+    pub max: u32,
+}
+
+impl PoolRow {
+    pub(crate) fn summary(self) -> PoolSummary {
+        let PoolRow { spec, state, machines, starting, .. } = self;
+        PoolSummary { name: spec.name, state, machines: machines.len() as u32, starting, min: spec.min, max: spec.max }
+    }
+}
+
 /// A member of the cluster that a pool has created.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]

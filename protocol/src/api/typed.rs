@@ -84,6 +84,9 @@ pub struct TypedStatus {
     /// The scheduled backup of the cluster, if there is one and the caller is a cluster administrator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<ClusterBackupStatus>,
+    /// The machine pools, if the caller is a cluster administrator.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pools: Vec<super::PoolSummary>,
     /// The number of services that sleep. Their replicas are neither running nor pending.
     #[serde(default, skip_serializing_if = "crate::base::codec::is_default")]
     pub services_sleeping: u32,
@@ -125,6 +128,8 @@ struct ReceivedStatus {
     #[serde(default)]
     backup: Option<ClusterBackupStatus>,
     #[serde(default)]
+    pools: Vec<super::PoolSummary>,
+    #[serde(default)]
     services_sleeping: u32,
     #[serde(default)]
     spare: Option<super::SpareStatus>,
@@ -145,6 +150,7 @@ impl From<ReceivedStatus> for TypedStatus {
             hold,
             volume_backups,
             backup,
+            pools,
             services_sleeping,
             spare,
             site,
@@ -153,7 +159,7 @@ impl From<ReceivedStatus> for TypedStatus {
             relays,
         } = received;
         let hold = hold.or_else(|| find_legacy_hold(&status));
-        Self { status, hold, volume_backups, backup, services_sleeping, spare, site, sites, paths, relays }
+        Self { status, hold, volume_backups, backup, pools, services_sleeping, spare, site, sites, paths, relays }
     }
 }
 

@@ -19,15 +19,15 @@ impl ProviderTask {
     /// The name of the app's only service.
     pub const SERVICE: &str = "provider";
 
-    /// The app that runs `provider` once, for at most `timeout_ms` from `now`. Its machine enforces that deadline too,
-    /// because the peer that waits may fail.
+    /// The app that runs `provider` once. The task has `timeout_ms` to start and as long to run. Its machine enforces the
+    /// second deadline too, because the peer that waits may fail.
     pub fn app(mut provider: ServiceSpec, now: u64, timeout_ms: u64) -> AppSpec {
         (provider.replicas, provider.restart, provider.on_lost) = (1, Restart::No, OnLost::Retry(0));
         (provider.batch.deadline_ms, provider.stop_grace_ms) = (Some(timeout_ms), Some(1_000));
         let container = &mut provider.container;
         (container.stdin_open, container.stdin_once, container.tty) = (true, true, false);
         let mut options = container.options().clone();
-        options.provider = Some(Self { expires_at: now.saturating_add(timeout_ms) });
+        options.provider = Some(Self { expires_at: now.saturating_add(timeout_ms.saturating_mul(2)) });
         container.set_options(options);
         AppSpec { services: [(Self::SERVICE.into(), provider)].into(), single_run: true }
     }

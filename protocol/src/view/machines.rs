@@ -215,7 +215,8 @@ impl View<'_> {
 
     /// Like [`View::status`], and also identifies the warning about held replacements.
     pub fn typed_status(&self) -> TypedStatus {
-        TypedStatus { backup: self.cluster_backup(), ..self.typed(Reach::Cluster) }
+        let pools = self.pool_list().pools.into_iter().map(crate::api::PoolRow::summary).collect();
+        TypedStatus { backup: self.cluster_backup(), pools, ..self.typed(Reach::Cluster) }
     }
 
     /// Like [`View::typed_status`], but counts and names only the tasks of the view's namespace.
@@ -235,7 +236,19 @@ impl View<'_> {
         let site = self.brain.index().machines.get(&self.brain.me()).map(|own| own.site().to_string());
         // The driver knows the paths.
         let (sites, paths, relays) = (self.site_rows(), Vec::new(), Vec::new());
-        TypedStatus { status, hold, volume_backups, backup: None, services_sleeping, spare, site, sites, paths, relays }
+        TypedStatus {
+            status,
+            hold,
+            volume_backups,
+            backup: None,
+            pools: Vec::new(),
+            services_sleeping,
+            spare,
+            site,
+            sites,
+            paths,
+            relays,
+        }
     }
 
     /// Warnings about peers that exceed their write budget.

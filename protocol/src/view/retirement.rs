@@ -1,5 +1,7 @@
 //! Finds what the cluster would lose with a pool's machine, and the tasks of providers.
 
+use std::collections::BTreeSet;
+
 use super::{Reach, Retention, View};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::brain::rules;
@@ -24,6 +26,11 @@ impl View<'_> {
     pub fn has_open_invitation(&self, peer: &PeerId) -> bool {
         let open = self.brain.state().open_invitations(self.cluster_time());
         open.values().any(|(inviter, record)| inviter == peer && !record.is_reusable())
+    }
+
+    /// The machines that pools have created, including those that have been removed since.
+    pub fn pooled_machines(&self) -> BTreeSet<PeerId> {
+        self.brain.index().pools.iter().flat_map(|pool| self.pool_members(pool)).map(|member| member.peer).collect()
     }
 
     /// Whether `other` can keep what `peer` has.

@@ -125,7 +125,7 @@ fn a_provider_starts_in_a_full_cluster_and_is_abandoned_after_its_deadline() {
     let whole = ServiceSpec { reservations: Resources::of(1_000, 1 << 30), ..service(3, 1_000) };
     cluster.deploy("shop", vec![("web", whole)]);
     cluster.wait("the machines are full", 10_000, |cluster| cluster.running("shop") == 2);
-    let spec = ProviderTask::app(service(1, 100), cluster.view(0).cluster_time(), 20_000);
+    let spec = ProviderTask::app(service(1, 100), cluster.view(0).cluster_time(), 10_000);
     call(&mut cluster, 0, Request::Deploy { change: ChangeId([77; 16]), author: "pool".into(), app: "p".into(), spec });
     let has_run = |cluster: &TestCluster| cluster.view(0).claims("p").iter().any(|one| one.row.started_at.is_some());
     cluster.wait("the provider runs", 5_000, has_run);

@@ -83,7 +83,7 @@ pub fn spec(run: Run, base: Option<ServiceSpec>) -> Result<AppSpec, Failure> {
 
 /// Parses the values of `--volume` as the `volumes` of a service in an app file. As in Docker, a volume's name is not
 /// private to the run.
-fn with_mounts(mounts: &[String]) -> Result<Container, Failure> {
+pub fn with_mounts(mounts: &[String]) -> Result<Container, Failure> {
     if mounts.is_empty() {
         return Ok(Container::default());
     }

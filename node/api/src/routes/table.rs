@@ -10,12 +10,11 @@ use rialto_protocol::model::access::Role;
 
 use super::route::{Section, delete, get, patch, post, put};
 use crate::cluster::scheduled_backups;
-use crate::compose;
 use crate::http::authorize::Access;
 use crate::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, PrometheusText, ServerSentEvents, Session};
 use crate::{
-    apps, cluster, dashboard, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi, secrets,
-    tasks, tokens, usage, volume_moves, volume_snapshots, volumes,
+    apps, cluster, compose, dashboard, dependents, files, frameworks, hard_limits, images, locks, namespaces, openapi,
+    secrets, tasks, tokens, usage, volume_moves, volume_snapshots, volumes,
 };
 
 /// Needs no credentials.
@@ -41,6 +40,7 @@ pub fn sections() -> Vec<Section> {
         super::usage::section(),
         monitoring_routes(),
         machine_routes(),
+        super::machine_pools::section(),
         token_routes(),
         namespace_routes(),
         app_routes(),

@@ -254,11 +254,13 @@ pub fn require_role(api: &Shared, subject: &str, role: Option<Role>) -> Result<(
 
 async fn here(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
     let id = claim.claim;
-    let (role, is_backup) = api.read(move |view| (view.task_role(&id), view.is_backup_task(&id))).await?;
+    let found = api.read(move |view| (view.task_role(&id), view.is_backup_task(&id), view.is_provider_task(&id)));
+    let (role, is_backup, is_provider) = found.await?;
     require_role(api, &claim.row.task, role)?;
-    // Such a task has the machine's programs, whatever its namespace allows.
-    if is_backup && !api.caller.is_cluster_admin {
-        let message = format!("{} runs a backup, so only a cluster administrator can enter it", claim.row.task);
+    // Such a task has the machine's programs, whatever its namespace allows, or an invitation.
+    if (is_backup || is_provider) && !api.caller.is_cluster_admin {
+        let what = if is_backup { "a backup" } else { "a pool's provider" };
+        let message = format!("{} runs {what}, so only a cluster administrator can enter it", claim.row.task);
         return Err(Problem::new(ErrorCode::Denied, message));
     }
     let opened = match kind {

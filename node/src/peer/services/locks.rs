@@ -365,8 +365,11 @@ impl Locks {
                 () = self.closing.cancelled() => return,
             }
             let machines_changed = self.handle.cluster_change();
-            let read = self.handle.watch(|brain, now| (brain.view(now).machines(), now.wall));
-            let Some((rows, wall)) = read.await else { return };
+            let read = self.handle.watch(|brain, now| {
+                let view = brain.view(now);
+                (view.machines(), view.pooled_machines(), now.wall)
+            });
+            let Some((rows, pooled, wall)) = read.await else { return };
             let now = Instant::now();
             let removed: BTreeSet<PeerId> =
                 rows.iter().filter(|row| row.state == "left").filter_map(|row| PeerId::from_hex(&row.id)).collect();
@@ -388,7 +391,8 @@ impl Locks {
                     _ if is_up => PeerStatus::Alive(for_ms),
                     _ => PeerStatus::Down(for_ms),
                 };
-                let since_ms = wall.saturating_sub(row.age_seconds * 1000);
+                // The oldest peers vote. A pool's machine is short-lived, so it counts as newer than all others.
+                let since_ms = wall.saturating_sub(row.age_seconds * 1000) + wall * u64::from(pooled.contains(&peer));
                 let site = row.labels.get(Machine::SITE_LABEL).map_or(Machine::DEFAULT_SITE, String::as_str);
                 let rack = row.labels.get("rack").cloned();
                 candidates.push(Candidate { node, standing, since_ms, rack }.in_site(site));

@@ -121,6 +121,12 @@ const EXPECTED: &str = "
     GET    /v1/namespaces/{name}/rights       cluster
     GET    /v1/openapi.json                   user
     GET    /v1/overview                       user
+    GET    /v1/pools                          cluster
+    POST   /v1/pools                          cluster
+    GET    /v1/pools/{name}                   cluster
+    PUT    /v1/pools/{name}                   cluster
+    DELETE /v1/pools/{name}                   cluster
+    POST   /v1/pools/{name}/register          cluster  peer
     GET    /v1/prometheus/metrics             viewer
     GET    /v1/prometheus/peers               user
     GET    /v1/prometheus/tasks               viewer
