@@ -167,7 +167,7 @@ impl View<'_> {
         rows.into_values().collect()
     }
 
-    /// A message about the first service of this app that no known machine could ever run.
+    /// A message about the first service of this app that neither a known machine nor a pool could ever run.
     pub fn unplaceable(&self, spec: &AppSpec) -> Option<String> {
         let machines = || {
             let known = self.brain.index().machines.iter();
@@ -177,7 +177,7 @@ impl View<'_> {
             let need = service.need();
             let lacking: Vec<Option<String>> =
                 machines().map(|machine| machine.capacity.lacks(&Default::default(), &need)).collect();
-            if lacking.iter().any(Option::is_none) {
+            if lacking.iter().any(Option::is_none) || self.fits_a_pool(service) {
                 continue;
             }
             return Some(match lacking.into_iter().flatten().next() {

@@ -1,13 +1,15 @@
-//! Finds what the cluster would lose with a pool's machine, and the tasks of providers.
+//! The daemon's queries about pools: what the cluster would lose with a machine, and the tasks of providers.
 
 use std::collections::BTreeSet;
 
+use super::machine_pools::needs_capacity;
 use super::{Reach, Retention, View};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::brain::rules;
 use crate::ledger::index::images::ImageCopy;
 use crate::model::namespace::unqualify;
 use crate::model::shipped::is_shipped;
+use crate::model::{Resources, ServiceSpec};
 
 impl View<'_> {
     /// Why a pool must not delete a live machine yet, apart from its tasks and volumes. A drain removes all these
@@ -31,6 +33,18 @@ impl View<'_> {
     /// The machines that pools have created, including those that have been removed since.
     pub fn pooled_machines(&self) -> BTreeSet<PeerId> {
         self.brain.index().pools.iter().flat_map(|pool| self.pool_members(pool)).map(|member| member.peer).collect()
+    }
+
+    /// Whether a pool could create a machine that is large enough for a task of this namespace.
+    pub(super) fn fits_a_pool(&self, service: &ServiceSpec) -> bool {
+        let index = self.brain.index();
+        let Some(namespace) = index.namespaces.get(self.namespace).filter(|_| needs_capacity(service)) else {
+            return false;
+        };
+        index.pools.iter().any(|pool| {
+            let fits = pool.spec.shape.capacity().lacks(&Resources::default(), &service.need()).is_none();
+            fits && pool.bounds().1 > 0 && namespace.policy.allows_pool(&pool.spec.name)
+        })
     }
 
     /// Whether `other` can keep what `peer` has.
