@@ -228,7 +228,7 @@ fn main() -> Result<()> {
         )?;
     }
     if arguments.wants("surges") {
-        spare::measure_surges(&mut results, arguments.equip(Lab::new(1)?)?, arguments.samples(10, 50))?;
+        spare::measure_surges(&mut results, || arguments.equip(Lab::new(1)?), arguments.samples(10, 50))?;
     }
     match &arguments.trace {
         _ if !arguments.wants("replay") => {}

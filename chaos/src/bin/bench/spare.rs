@@ -17,6 +17,9 @@ const TIMEOUT: Duration = Duration::from_secs(660);
 /// The name of each load, and the milliseconds that each of wrk's connections waits between requests.
 const LOADS: [(&str, u32); 2] = [("paced wrk", 5), ("unpaced wrk", 0)];
 
+/// A machine takes no spare task for a while after a surge, so several take turns.
+const SURGING_MACHINES: usize = 5;
+
 const WEB: &str = "name: web
 services:
   nginx:
@@ -74,7 +77,6 @@ pub fn measure_latency(results: &mut Results, mut lab: Lab, rounds: usize, secon
     machine.ps_until("nginx", TIMEOUT, runs("web", 1))?;
     let (mut alone, mut beside) = (LOADS.map(|_| Vec::new()), LOADS.map(|_| Vec::new()));
     for _ in 0..rounds {
-        // The machine lends nothing that nginx has recently used, so the heavy load comes last.
         deploy(BATCH)?;
         machine.ps_until("the spare tasks", TIMEOUT, runs("batch", 2 * cores))?;
         for ((_, delay_ms), done) in LOADS.iter().zip(&mut beside) {
@@ -130,9 +132,14 @@ fn cpu_ticks() -> Result<(u64, u64)> {
 }
 
 /// Lets an ordinary task take three quarters of a full machine's memory, `count` times.
-pub fn measure_surges(results: &mut Results, mut lab: Lab, count: usize) -> Result<()> {
-    let surges = Surges::prepare(&mut lab)?;
-    let all: Vec<Surge> = (0..count).map(|_| surges.run(lab.machine(0))).collect::<Result<_, _>>()?;
+pub fn measure_surges(results: &mut Results, lab: impl Fn() -> Result<Lab>, count: usize) -> Result<()> {
+    let mut machines = Vec::new();
+    for _ in 0..SURGING_MACHINES {
+        let mut lab = lab()?;
+        machines.push((Surges::prepare(&mut lab)?, lab));
+    }
+    let turns = machines.iter().cycle().take(count);
+    let all: Vec<Surge> = turns.map(|(surges, lab)| surges.run(lab.machine(0))).collect::<Result<_, _>>()?;
     let those = |is: fn(&Surge) -> bool| vec![all.iter().filter(|surge| is(surge)).count() as f64];
     let filled = all.iter().map(|surge| 100.0 * surge.filled).collect();
     results.add("memory that spare tasks hold before a surge", "%", filled, Target::None);
