@@ -83,6 +83,16 @@ fn a_gang_starts_together_and_a_preempted_task_returns() {
     let (rows, _) = lab.machine(1).ps_until("one that had to leave", TIMEOUT, preempted).unwrap();
     assert_eq!(live(&rows, "usual").iter().filter(|row| row.state == "running").count(), 2, "{rows:?}");
     assert_eq!(waiting(&rows, "nearly"), 1, "nine more are not enough to end what runs: {rows:?}");
+
+    // The commands tell a spare task from the others.
+    let spare = "run -d --name idle --tier spare --retries 1 --cpus 0.2 host sleep 1000";
+    lab.machine(0).done(&spare.split(' ').collect::<Vec<_>>()).unwrap();
+    let is_placed = |rows: &[TaskRow]| live(rows, "idle").iter().any(|row| row.machine.is_some());
+    lab.machine(0).ps_until("a spare task", TIMEOUT, is_placed).unwrap();
+    for (command, text) in [("ps", " spare "), ("top", " spare "), ("usage", " SPARE ")] {
+        let printed = lab.machine(0).done(&[command]).unwrap().stdout;
+        assert!(printed.contains(text), "{printed}");
+    }
     when(&lab, "usual", "preempted");
 
     // Freed capacity goes to the higher priority first, and then to the preempted task.

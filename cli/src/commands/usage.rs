@@ -10,8 +10,8 @@ use crate::exit::Failure;
 use crate::output::{Output, one_line, report};
 use crate::{amounts, table};
 
-const HEADER: [&str; 9] =
-    ["NAMESPACE", "RESOURCE", "ALLOCATED", "USED", "GUARANTEED", "LIMIT", "SHARE", "WEIGHT", "PENDING"];
+const HEADER: [&str; 10] =
+    ["NAMESPACE", "RESOURCE", "ALLOCATED", "SPARE", "USED", "GUARANTEED", "LIMIT", "SHARE", "WEIGHT", "PENDING"];
 /// The resources that are shown for every namespace. They and disk space are measured.
 const MEASURED: [&str; 2] = [CPU_MILLIS, MEMORY_BYTES];
 
@@ -26,7 +26,7 @@ pub async fn usage(client: &Client, out: Output) -> Result<(), Failure> {
 
 fn format(usage: &ClusterUsage) -> String {
     let rows: Vec<Vec<String>> = usage.namespaces.iter().flat_map(|row| lines(usage, row)).collect();
-    table::table(&HEADER, &[], &rows)
+    table::table(&HEADER, &["SPARE"], &rows)
 }
 
 /// One line for each resource of a namespace.
@@ -38,13 +38,15 @@ fn lines(usage: &ClusterUsage, row: &UsageRow) -> Vec<Vec<String>> {
         let cell = |amount: Option<u64>| amount.map_or("-".into(), |amount| amounts::show_one(name, amount).1);
         let (allocated, capacity) = (row.allocated.get(name), usage.capacity.get(name));
         let limit = row.limit.0.get(name).copied();
-        let share = if capacity == 0 { 0.0 } else { 100.0 * allocated as f64 / capacity as f64 };
+        let spare = row.spare.get(name);
+        let share = if capacity == 0 { 0.0 } else { 100.0 * allocated.saturating_sub(spare) as f64 / capacity as f64 };
         let is_dominant = row.dominant_resource.as_deref() == Some(name);
         let once = |text: String| if name == CPU_MILLIS { text } else { String::new() };
         vec![
             row.namespace.clone(),
             amounts::show_one(name, 0).0.into(),
             cell(Some(allocated)),
+            if spare > 0 { cell(Some(spare)) } else { String::new() },
             cell((MEASURED.contains(&name) || name == DISK_BYTES).then(|| row.used.get(name))),
             cell(row.guaranteed.0.get(name).copied()),
             cell(limit) + if row.hard && limit.is_some() { " (hard)" } else { "" },

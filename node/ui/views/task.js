@@ -27,7 +27,11 @@ function runTime({ started_at, ended_at }) {
 function restart(task) {
   return formDialog({
     title: `Restart ${task}?`,
-    body: h("p", null, "The task stops, and a new attempt starts. The other tasks of its service keep running, except in a gang that restarts together."),
+    body: h(
+      "p",
+      null,
+      "The task stops, and a new attempt starts. The other tasks of its service keep running, except in a gang that restarts together.",
+    ),
     confirm: "Restart",
     submit: async () => {
       await api.post(path`/v1/tasks/${task}/restart`);

@@ -202,7 +202,11 @@ export function taskTable(empty) {
       {
         title: "State",
         sort: (row) => stateOf(row)[0],
-        cell: (row) => [taskBadge(row), tier(row) && detail(tier(row)), row.outdated && isLive(row) && detail("old revision")],
+        cell: (row) => [
+          taskBadge(row),
+          tier(row) && detail(tier(row)),
+          row.outdated && isLive(row) && detail("old revision"),
+        ],
       },
       { title: "Machine", sort: (row) => row.machine ?? "", cell: (row) => machineLink(row.machine) },
       { title: "Address", class: "wide", cell: (row) => h("span", { class: "mono" }, row.address) },

@@ -24,6 +24,9 @@ pub struct UsageRow {
     pub namespace: String,
     /// The reservations of its tasks. Disk space includes the sizes of its volumes and, under a disk limit, its images.
     pub allocated: Resources,
+    /// The part of `allocated` that spare tasks reserve. It counts against the limit, but not against the guarantee.
+    #[serde(default, skip_serializing_if = "crate::base::codec::is_default")]
+    pub spare: Resources,
     /// The CPU and the memory that its tasks were measured to use, and the disk space of its volumes, writable layers
     /// and images.
     pub used: Resources,

@@ -10,6 +10,7 @@ use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::health::Health;
 use crate::model::namespace::quota_amounts;
+use crate::model::resources::{SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES};
 use crate::model::{Claim, ClaimState, Machine, Resources};
 use crate::view::{Reach, View};
 
@@ -24,7 +25,14 @@ const SCHEME_LABEL: &str = "prometheus.io/scheme";
 pub struct OwnMachine {
     pub machine: Machine,
     pub capacity: Resources,
+    /// The reservations of its ordinary tasks.
     pub allocated: Resources,
+    /// The CPU and the memory that its spare tasks reserve.
+    pub spare_allocated: Resources,
+    /// Its estimate of the CPU and the memory that further spare tasks can get.
+    pub spare_free: Resources,
+    /// The spare tasks that it has evicted since its peer started.
+    pub evictions: u64,
 }
 
 /// The numbers of a service's tasks in the cluster. Each task counts once, and stopping tasks do not count.
@@ -71,7 +79,10 @@ impl View<'_> {
         let (index, me) = (self.brain.index(), self.brain.me());
         let machine = Machine::clone(index.machines.get(&me)?);
         let (capacity, allocated) = (quota_amounts(&machine.capacity), quota_amounts(&index.used(&me).without_spare()));
-        Some(OwnMachine { machine, capacity, allocated })
+        let (used, agent) = (index.used(&me), &self.brain.agent);
+        let spare_allocated = Resources::of(used.get(SPARE_CPU_MILLIS), used.get(SPARE_MEMORY_BYTES));
+        let (spare_free, evictions) = (agent.bidder().spare_free(), agent.evicted());
+        Some(OwnMachine { machine, capacity, allocated, spare_allocated, spare_free, evictions })
     }
 
     /// The members that are not down.

@@ -14,6 +14,8 @@ pub struct NamespaceShare {
     /// The reservations of its tasks, including those that are stopping. Machines that are down do not count. Disk
     /// space includes the sizes of its volumes and, under a disk limit, its images.
     pub allocated: Resources,
+    /// The part of `allocated` that spare tasks reserve.
+    pub spare: Resources,
     /// The resource of which its tasks hold the largest part.
     pub dominant_resource: Option<String>,
     /// That part of [`View::shared_capacity`], from 0 to 1. It is not divided by the weight.
@@ -50,6 +52,7 @@ impl View<'_> {
             namespace: namespace.name.clone(),
             quota: namespace.quota.clone(),
             allocated: allocated.clone(),
+            spare: shares.spare().account(&namespace.name).held.clone(),
             dominant_resource: dominant.map(|(name, _)| name.into()),
             dominant_share: dominant.map_or(0.0, |(_, level)| level as f64 / WHOLE as f64),
             pending_tasks: 0,

@@ -13,6 +13,7 @@ impl View<'_> {
         let rows = shares.map(|share| UsageRow {
             namespace: share.namespace,
             allocated: share.allocated,
+            spare: share.spare,
             used: Resources::default(),
             guaranteed: share.quota.guaranteed,
             limit: share.quota.limit,

@@ -83,6 +83,8 @@ catalog! {
             "Processes and threads in the task's container";
         TASK_RUNNING: GAUGE "rialto_task_running" [namespace, app, service, task]
             "1 if the task runs, and 0 while it starts, waits for a restart or stops";
+        TASK_SPARE: GAUGE "rialto_task_spare" [namespace, app, service, task]
+            "1 for a [spare](../apps/spare.md) task; absent for an ordinary one";
         TASK_HEALTHY: GAUGE "rialto_task_healthy" [namespace, app, service, task]
             "1 if the task is healthy and 0 if it is unhealthy; absent until a health check has decided";
         TASK_RESTARTS: COUNTER "rialto_task_restarts" [namespace, app, service, task]
@@ -139,6 +141,8 @@ catalog! {
      `disk_bytes`, `gpu_milli` or the name of a countable resource." {
         NAMESPACE_ALLOCATED: GAUGE "rialto_namespace_allocated" [resource, namespace]
             "Resources that a namespace's tasks and volumes have reserved, and its images if it has a disk limit";
+        NAMESPACE_SPARE: GAUGE "rialto_namespace_spare_allocated" [resource, namespace]
+            "The part of those resources that spare tasks have reserved";
         NAMESPACE_USED: GAUGE "rialto_namespace_used" [resource, namespace]
             "Memory and disk space that a namespace's tasks and volumes use on this machine, and their average CPU use \
              since the last scrape";
@@ -155,7 +159,12 @@ catalog! {
             "Always 1; the labels give the machine's name, its peer ID and the peer's version";
         MACHINE_CAPACITY: GAUGE "rialto_machine_capacity" [machine, resource] "Resources that the machine offers";
         MACHINE_ALLOCATED: GAUGE "rialto_machine_allocated" [machine, resource]
-            "Resources that the machine's tasks have reserved";
+            "Resources that the machine's ordinary tasks have reserved";
+        MACHINE_SPARE_ALLOCATED: GAUGE "rialto_machine_spare_allocated" [machine, resource]
+            "CPU and memory that the machine's spare tasks have reserved";
+        MACHINE_SPARE_FREE: GAUGE "rialto_machine_spare_free" [machine, resource]
+            "The machine's estimate of the CPU and memory that further spare tasks can get";
+        MACHINE_EVICTIONS: COUNTER "rialto_machine_evictions" [machine] "Spare tasks that the machine has evicted";
         MACHINE_DRAINING: GAUGE "rialto_machine_draining" [machine] "1 while the machine is being drained";
         MACHINE_FLOATING_ADDRESS: GAUGE "rialto_machine_floating_address" [machine, address]
             "1 while the machine holds the floating address; the sum over all machines should be 1";

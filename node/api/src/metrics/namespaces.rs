@@ -62,6 +62,7 @@ fn collect_quota(scrape: &mut Scrape, row: &UsageRow) {
     let namespace = row.namespace.as_str();
     for (metric, amounts) in [
         (&metric::NAMESPACE_ALLOCATED, &row.allocated),
+        (&metric::NAMESPACE_SPARE, &row.spare),
         (&metric::NAMESPACE_GUARANTEED, &row.guaranteed),
         (&metric::NAMESPACE_LIMIT, &row.limit),
     ] {

@@ -5,6 +5,7 @@ use std::sync::PoisonError;
 use rialto_locks::node_id;
 use rialto_node_base::instruments;
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use rialto_protocol::view::monitoring::OwnMachine;
 use rialto_protocol::{Brain, Now};
 
@@ -70,6 +71,11 @@ async fn collect_machine(scrape: &mut Scrape, api: &Api, own: &OwnMachine) {
         scrape.add(&metric::MACHINE_CAPACITY, &[name, resource], *amount as f64);
         scrape.add(&metric::MACHINE_ALLOCATED, &[name, resource], own.allocated.get(resource) as f64);
     }
+    for resource in [CPU_MILLIS, MEMORY_BYTES] {
+        scrape.add(&metric::MACHINE_SPARE_ALLOCATED, &[name, resource], own.spare_allocated.get(resource) as f64);
+        scrape.add(&metric::MACHINE_SPARE_FREE, &[name, resource], own.spare_free.get(resource) as f64);
+    }
+    scrape.add(&metric::MACHINE_EVICTIONS, &[name], own.evictions as f64);
     scrape.add_flag(&metric::MACHINE_DRAINING, &[name], own.machine.draining);
     let is_full = disk::fault(api).await.is_some();
     scrape.add_flag(&metric::MACHINE_DISK_FULL, &[name], is_full);

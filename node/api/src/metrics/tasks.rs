@@ -95,8 +95,12 @@ fn collect_task(scrape: &mut Scrape, claim: &Claim, restarts: u32, usage: Option
     if claim.state.has_ended() {
         return;
     }
-    scrape.add(&metric::TASK_CPU_RESERVED, &labels, claim.need.get(CPU_MILLIS) as f64 / 1e3);
-    scrape.add(&metric::TASK_MEMORY_RESERVED, &labels, claim.need.get(MEMORY_BYTES) as f64);
+    if claim.need.is_spare() {
+        scrape.add_flag(&metric::TASK_SPARE, &labels, true);
+    }
+    let need = claim.need.as_ordinary();
+    scrape.add(&metric::TASK_CPU_RESERVED, &labels, need.get(CPU_MILLIS) as f64 / 1e3);
+    scrape.add(&metric::TASK_MEMORY_RESERVED, &labels, need.get(MEMORY_BYTES) as f64);
     let Some(usage) = usage else { return };
     // Each value is divided by the last column.
     let values = [

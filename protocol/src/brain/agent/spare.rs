@@ -37,6 +37,8 @@ pub(super) struct Evictions {
     starved_since_ms: Option<u64>,
     paused_until_ms: Option<u64>,
     review_ms: u64,
+    /// The spare tasks that have ended by an eviction since the peer started.
+    pub count: u64,
     bug: Option<SpareBug>,
 }
 
@@ -79,6 +81,10 @@ impl Agent {
             self.free_limits(env);
             self.free_addresses(env);
         }
+    }
+
+    pub(crate) fn evicted(&self) -> u64 {
+        self.evictions.count
     }
 
     fn spare_claims(&self) -> impl Iterator<Item = &LocalClaim> {

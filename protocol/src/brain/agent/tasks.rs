@@ -170,6 +170,7 @@ impl Agent {
         let freed = self.bidder.ended(&claim.id);
         self.order.held.remove(&claim.id);
         self.awaited.remove(&claim.id);
+        self.evictions.count += u64::from(claim.state == ClaimState::Preempted && claim.need.is_spare());
         self.rest_address(env, claim);
         self.stop_guests(env, claim);
 

@@ -176,6 +176,12 @@ impl Bidder {
         )
     }
 
+    /// The CPU and the memory that are left for further spare tasks.
+    pub(crate) fn spare_free(&self) -> Resources {
+        let taken = self.taken();
+        Resources::of(self.capacity.free(&taken, SPARE_CPU_MILLIS), self.capacity.free(&taken, SPARE_MEMORY_BYTES))
+    }
+
     /// The reason why `need` does not fit next to `taken`, for [`crate::wire::market::DeclineReason::Full`].
     pub(super) fn shortage(&self, taken: &Resources, need: &Resources) -> String {
         let name = self.capacity.lacks(taken, need).unwrap_or_default();
