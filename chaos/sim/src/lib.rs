@@ -22,6 +22,7 @@
 //! | The phase of spare tasks, also as a run of its own | [`spare`] |
 //! | The phase of holds for starving gangs, also as a run of its own | [`holds`] |
 //! | The phase of automatic resources, also as a run of its own | [`resizes`] |
+//! | Machine pools: their provider, their phase and their benchmark | [`pools`] |
 //! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
@@ -65,6 +66,7 @@ pub mod parallel;
 mod perform;
 mod phase;
 pub mod places;
+pub mod pools;
 pub mod preparation;
 mod queue;
 mod ranges;

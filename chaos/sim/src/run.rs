@@ -240,6 +240,7 @@ pub fn run(settings: &Settings) -> Outcome {
             run.world.exercise_holds(*seed);
             run.world.maybe_exercise_summaries(*seed);
             run.world.exercise_resizes(*seed);
+            run.world.exercise_pools(*seed);
         }
     }
     Outcome {

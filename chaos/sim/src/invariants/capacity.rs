@@ -44,6 +44,13 @@ impl Capacity {
         }
     }
 
+    /// Makes room for a machine that is added to the world.
+    pub(crate) fn add_machine(&mut self) {
+        self.accounts.push(BTreeMap::new());
+        self.strays.push(Vec::new());
+        self.conceded.push(Resources::default());
+    }
+
     /// Exempts a machine's current claims, even if they exceed its present capacity.
     pub fn concede(&mut self, machine: usize) {
         self.conceded[machine] = self.used(machine);

@@ -15,6 +15,7 @@
 //!
 //! The module `clones` checks [`ONE_IDENTITY`], `frameworks` checks [`FRAMEWORKS`], and `stop_order` checks
 //! [`STOP_ORDER`]. `copies` checks [`PRIMARY_ONLY`] and [`COPIES_KEPT`]. `floating` checks [`ONE_HOLDER`].
+//! `pools` checks [`POOL_MAX`], [`POOL_LEAKS`], [`POOL_OWN`] and [`POOL_VOLUMES`].
 //! [`history`] records the container runs on which several checks rely.
 
 pub mod acknowledged;
@@ -101,6 +102,14 @@ pub const ADMISSIONS: &str = "admissions-valid";
 pub const TOKENS: &str = "tokens-valid";
 /// After the faults end, exactly one healthy machine has a floating address, and gets its traffic.
 pub const ONE_HOLDER: &str = "one-holder";
+/// A pool never has more machines than its maximum.
+pub const POOL_MAX: &str = "pool-max";
+/// A pool that has ended leaves no machine and no member.
+pub const POOL_LEAKS: &str = "pool-leaks";
+/// A pool drains, removes and deletes only its own machines.
+pub const POOL_OWN: &str = "pool-own";
+/// A pool never gives up a machine that has a volume.
+pub const POOL_VOLUMES: &str = "pool-volumes";
 /// No task of a gang starts before all are claimed.
 pub const GANGS: &str = "gang-atomic";
 /// The members of a gang that restarts together belong to one attempt, and know each other's addresses.

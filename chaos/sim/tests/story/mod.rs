@@ -38,6 +38,7 @@ mod order;
 mod overload;
 mod packed_frames;
 mod places;
+mod pools;
 mod quotas;
 mod rebalance;
 mod replacements;

@@ -16,6 +16,7 @@ mod mirror;
 mod namespaces;
 mod nomad;
 mod placement;
+mod pool;
 mod propagation;
 mod proxy;
 mod python;
@@ -44,7 +45,7 @@ use rialto_chaos::netns::{Binaries, Lab, can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 30] = [
+const PARTS: [&str; 31] = [
     "run",
     "start",
     "place",
@@ -70,6 +71,7 @@ const PARTS: [&str; 30] = [
     "spare",
     "surges",
     "replay",
+    "pool",
     "python",
     "framework",
     "framework-memory",
@@ -85,7 +87,7 @@ struct Arguments {
     quick: bool,
     /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
     /// crowd, death, exit, revoke, names, tenants, namespaces, reclaim, holds, spare, surges, replay, python, framework,
-    /// framework-memory, nomad, nomad-death.
+    /// framework-memory, pool, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -237,6 +239,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("holds") {
         holds::measure(&mut results, arguments.samples(1, 5))?;
+    }
+    if arguments.wants("pool") {
+        pool::measure(&mut results, arguments.samples(12, 1) as u64)?;
     }
     if arguments.wants("python") {
         python::measure(&mut results, arguments.samples(2_000, 10_000), arguments.samples(2, 10))?;
