@@ -81,10 +81,10 @@ fn patch(advice: &Advice) -> Result<String, Failure> {
         return Err(Failure::usage("an override file belongs to one app, but the namespace has several")
             .hint("name the app: rialto advise APP --patch"));
     }
-    let services: String = advice.services.iter().filter_map(service_patch).collect();
+    let services: String = advice.services.iter().filter(|row| !row.automatic).filter_map(service_patch).collect();
     if services.is_empty() {
         return Err(Failure::new(Exit::Failed, "no service has a recommendation to apply")
-            .hint("a service gets one about a minute after its first task starts"));
+            .hint("a service gets one about a minute after it starts; one with resources: auto needs no patch"));
     }
     Ok(format!(
         "# Reservations recommended by rialto advise. Memory has two keys, which must agree.\nservices:\n{services}"
@@ -137,7 +137,7 @@ mod tests {
             json!({
                 "app": "shop", "service": service, "tasks": 4, "reserved": Resources::of(2_000, 4_096 * MIB), "used": used,
                 "recommended": recommended, "observed_ms": if provisional { 600_000 } else { 259_200_000 },
-                "provisional": provisional, "remarks": [],
+                "provisional": provisional, "automatic": false, "remarks": [],
             })
         };
         let services = [
@@ -198,7 +198,8 @@ services:
         let mut advice = advice();
         advice.services[2].app = "other".into();
         assert!(patch(&advice).is_err());
-        advice.services.drain(..2);
+        advice.services[2].app = "shop".into();
+        advice.services[..2].iter_mut().for_each(|row| row.automatic = true);
         assert!(patch(&advice).is_err());
     }
 }

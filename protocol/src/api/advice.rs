@@ -30,12 +30,15 @@ pub struct ServiceAdvice {
     pub reserved: Resources,
     /// The week's peak for memory, and the use at busy times for CPU. It is empty until a task has been measured.
     pub used: Resources,
-    /// It never exceeds the service's limits. It lacks CPU if the service autoscales by CPU.
+    /// It stays within the service's limits, or its bounds if it is sized automatically.
+    /// It lacks CPU if the service autoscales by CPU.
     pub recommended: Resources,
     /// How long the service has been measured, in ms. It stops growing after a week.
     pub observed_ms: u64,
     /// Whether the service has been measured for less than a day. The recommendation then has wider margins.
     pub provisional: bool,
+    /// Whether the service has `resources: auto`, and so follows the recommendation without a deploy.
+    pub automatic: bool,
     /// What else a reader should know about the amounts.
     pub remarks: Vec<String>,
 }

@@ -78,6 +78,8 @@ impl View<'_> {
             let need = service.need().as_ordinary();
             row.reserved = Resources::of(need.get(CPU_MILLIS), need.get(MEMORY_BYTES));
         }
+        row.automatic = service.auto_resources().is_some();
+        row.remarks.extend(row.automatic.then(|| "sized automatically".into()));
         let Some(advised) = self.brain.state().recommendation(app, name, wall_ms) else { return row };
         (row.observed_ms, row.provisional) = (advised.observed_ms, advised.is_provisional());
         row.used = Resources::of(advised.used.cpu_millis, advised.used.memory_bytes);
@@ -85,8 +87,12 @@ impl View<'_> {
             [(CPU_MILLIS, "CPU", advised.cpu_millis), (MEMORY_BYTES, "memory", advised.memory_bytes)]
         {
             let limit = service.limits.get(resource);
-            if resource == CPU_MILLIS && service.autoscale.is_some_and(|policy| policy.cpu_percent > 0) {
+            if resource == CPU_MILLIS
+                && service.autoscale.is_some_and(|policy| policy.cpu_percent > 0 && policy.max > 1)
+            {
                 row.remarks.push("the CPU reservation sets the autoscaling target".into());
+            } else if row.automatic {
+                row.recommended.set(resource, service.bounded(resource, amount));
             } else if (1..amount).contains(&limit) {
                 row.remarks.push(format!("the use is near the {word} limit"));
                 row.recommended.set(resource, limit);
