@@ -10,11 +10,12 @@ use super::Agent;
 use super::live_changes::service_run_by;
 use super::tasks::spec_key;
 use crate::base::codec::encode;
-use crate::base::ids::ClaimId;
+use crate::base::ids::{AppId, ClaimId};
 use crate::base::injected_bug::ResizeBug;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::rules;
+use crate::brain::rules::holds::Holds;
 use crate::effect::Output;
 use crate::ledger::store_op::Local;
 use crate::model::auto_resources::SIZED;
@@ -121,15 +122,15 @@ impl Agent {
         if self.bidder.closed.is_some() || !self.bidder.has_room_to_grow(&growth) {
             return false;
         }
-        let allowed = allowed.entry(namespace.clone()).or_insert_with(|| self.allowed_growth(env, namespace));
+        let allowed = allowed.entry(namespace.clone()).or_insert_with(|| self.allowed_growth(env, &claim.task.app));
         allowed.as_ref().is_none_or(|allowed| allowed.contains(&(claim.id, name)))
             && self.has_rights_to_grow(env, namespace, &growth)
     }
 
-    /// Divides the room under a namespace's quota among its tasks that are too small. All machines learn of a new size
-    /// at once, so each goes through the same tasks in the same order. Together they then stay within the limit.
-    fn allowed_growth(&self, env: &Env, namespace: &str) -> Allowed {
-        let shares = env.shares()?;
+    /// Divides the room under the quota of an app's namespace among its tasks that are too small. All machines learn of
+    /// a new size at once, so each goes through the same tasks in the same order. Together they stay within the limit.
+    fn allowed_growth(&self, env: &Env, app: &AppId) -> Allowed {
+        let (shares, namespace) = (env.shares()?, &app.namespace);
         let account = shares.account(namespace);
         let (mut limit, mut pinned) =
             (Headroom::under(&account.quota.limit, &account.held), shares.pinned_headroom(account));
@@ -138,6 +139,8 @@ impl Agent {
         }
         limit.take(&self.bidder.bid_for(namespace), 1);
         limit.take(&self.bidder.earmarked_for(namespace), 1);
+        // No service has an empty name, so all holds come first.
+        limit.take(&Holds::of(env).amounts_before(env, app, ""), 1);
         let (mut claims, mut allowed) = (rules::active_claims(env, namespace), BTreeSet::new());
         claims.sort_by_key(|claim| claim.id);
         for (claim, service) in claims.into_iter().filter_map(|claim| Some((claim, resizable(env, claim)?))) {

@@ -5,11 +5,12 @@ use crate::base::ids::ClaimId;
 use crate::model::Resources;
 
 impl Bidder {
-    /// Whether a running task can have this much more, beside everything that is claimed or promised. Memory
-    /// that tasks use beyond their reservations does not count, because a larger reservation adds no use.
+    /// Whether a running task can have this much more, beside everything that is claimed, promised or held.
+    /// Memory that tasks use beyond their reservations does not count, because a larger reservation adds no use.
     pub(crate) fn has_room_to_grow(&self, growth: &Resources) -> bool {
         let mut taken = self.unavailable();
         taken.sub(&self.withheld());
+        self.held().iter().for_each(|held| taken.add(held));
         self.capacity.lacks(&taken, growth).is_none()
     }
 
