@@ -29,7 +29,7 @@ const PAUSE_MS: u64 = 10_000;
 /// The minimum interval between the checks of limits and addresses, in ms.
 const REVIEW_MS: u64 = 1_000;
 /// How long a machine without tasks, which is not measured, keeps its last measurement, in ms.
-const KEPT_MS: u64 = 60_000;
+const KEPT_MS: u64 = 15_000;
 
 /// The state of this machine's evictions. Times are monotonic, in ms.
 #[derive(Debug, Default)]

@@ -155,7 +155,9 @@ impl Bidder {
         let Measured { totals, available_bytes, .. } = &self.measured;
         let capacity = self.capacity.get(MEMORY_BYTES);
         let floor = EXHAUSTED_BYTES.min(capacity / EXHAUSTED_SHARE);
-        let excess = totals.memory_bytes.saturating_sub(totals.reserved_bytes);
+        // A working set includes active pages of the cache, which are available all the same.
+        let unavailable = available_bytes.map_or(u64::MAX, |bytes| capacity.saturating_sub(bytes));
+        let excess = totals.memory_bytes.min(unavailable).saturating_sub(totals.reserved_bytes);
         let is_exhausted = available_bytes.is_some_and(|bytes| bytes + totals.spare_bytes < floor);
         match if is_exhausted { capacity } else { excess + excess.min(floor) } {
             0 => 0,
@@ -256,6 +258,7 @@ mod tests {
         for (need, memory, available, left) in [
             (ordinary.clone(), 100, 500, 900),
             (ordinary.clone(), 600, 400, 350),
+            (ordinary.clone(), 600, 950, 900),
             (ordinary.clone(), 100, 40, 0),
             (ordinary.into_spare(), 990, 10, 1_000),
         ] {
