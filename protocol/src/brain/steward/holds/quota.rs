@@ -72,12 +72,14 @@ pub(super) fn allowed_tasks(
     if !on_hold.0.is_empty() {
         return Err(NoHold::Older);
     }
-    let mut held = account.held.clone();
+    // Spare tasks give way at the limit.
+    let (mut held, spare) = (account.held.clone(), &shares.spare().account(&app.namespace).held);
+    held.sub(spare);
     jobs.iter().for_each(|job| held.sub(&quota_amounts(&job.need)));
     if Headroom::under(&account.quota.limit, &held).copies(&amounts) < least {
         return Err(NoHold::Quota);
     }
-    let is_large = least > 1 || jobs.iter().any(|job| is_smaller(&job.need, &need));
+    let is_large = least > 1 || !spare.0.is_empty() || jobs.iter().any(|job| is_smaller(&job.need, &need));
     if is_large { Ok(Allowed::Later) } else { Err(NoHold::NotLarge) }
 }
 
