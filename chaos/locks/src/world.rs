@@ -77,7 +77,7 @@ struct Machine {
     slow_until: u64,
     since: u64,
     departed: bool,
-    /// The applied index at which the state was last compared.
+    /// The applied index at the last check.
     compared: u64,
     /// The replica's number of repairs when it was last checked, and whether it had diverged then.
     repairs: u64,
@@ -494,8 +494,9 @@ impl World {
         (self.machines[node].repairs, self.machines[node].diverged) = (integrity.repairs, integrity.diverged);
         self.outcome.terms = self.outcome.terms.max(group.term);
         self.outcome.voters = self.outcome.voters.max(group.voters.len());
-        let Some(state) = state else { return };
+        // A snapshot replaces the store before the applied index moves, so only the first store at an index counts.
         self.machines[node].compared = group.applied;
+        let Some(state) = state else { return };
         let (other, known) = self.states.entry(group.applied).or_insert_with(|| (node, state.clone()));
         if *known != state {
             let told = format!("after {} entries machines {other} and {node} hold different states", group.applied);
