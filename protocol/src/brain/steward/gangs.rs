@@ -59,7 +59,7 @@ impl Steward {
     }
 
     /// Reconciles the gangs that waited for this machine's claims to become durable.
-    pub(super) fn wake_gangs(&mut self, cx: &Context) {
+    pub(in crate::brain) fn wake_gangs(&mut self, cx: &Context) {
         for app in std::mem::take(&mut self.undurable_gangs) {
             self.timers.schedule(&app, cx.now().ms);
         }
