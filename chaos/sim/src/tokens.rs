@@ -44,7 +44,7 @@ impl World {
     }
 
     /// Lets the machine `at` retire `peer`, and runs until it responds. Returns `None` if it does not within ten seconds.
-    pub fn retire(&mut self, at: usize, peer: PeerId) -> Option<Result<Reply, RequestError>> {
+    pub fn retire_machine(&mut self, at: usize, peer: PeerId) -> Option<Result<Reply, RequestError>> {
         const TICKET: u64 = u64::MAX - 7;
         self.submit(at, TICKET, ClientRequest::Retire { peer });
         for _ in 0..self.stretched(2_000) {
@@ -118,7 +118,7 @@ impl Phase<'_> {
         };
         let retires = self.retires && last.is_none() && has_records(self.world);
         let reply = match retires {
-            true => self.world.retire(staying, peer),
+            true => self.world.retire_machine(staying, peer),
             false => self.world.call(staying, Request::Depart { peer, force: true, last }),
         };
         if let Some(Ok(_)) = reply {

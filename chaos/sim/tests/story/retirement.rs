@@ -33,7 +33,7 @@ fn id(cluster: &TestCluster, machine: usize) -> PeerId {
 
 fn retire(cluster: &mut TestCluster, at: usize, machine: usize) {
     let peer = id(cluster, machine);
-    cluster.world.retire(at, peer).expect("the peer responds").unwrap();
+    cluster.world.retire_machine(at, peer).expect("the peer responds").unwrap();
     cluster.world.crash(machine, true);
     cluster.run(3_000);
 }
