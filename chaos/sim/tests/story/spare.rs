@@ -142,7 +142,7 @@ fn only_lasting_starvation_evicts() {
 }
 
 #[test]
-fn a_framework_sees_an_eviction_as_a_preemption_and_gets_another_worker() {
+fn a_framework_sees_an_eviction_as_a_preemption_and_can_replace_the_worker() {
     let mut cluster = reserved(1);
     let call =
         |cluster: &mut TestCluster, call| match cluster.world.call(0, Request::Framework { name: "jobs".into(), call })
@@ -153,11 +153,13 @@ fn a_framework_sees_an_eviction_as_a_preemption_and_gets_another_worker() {
     let epoch = call(&mut cluster, Call::Open { failover_ms: 600_000, priority: None, epoch: None, driver: None });
     let mut request = GroupRequest::default();
     (request.epoch, request.want, request.template) = (epoch, 1, Some(Arc::new(spare(0, 100, GIB))));
-    call(&mut cluster, Call::Group { name: "w".into(), request });
+    call(&mut cluster, Call::Group { name: "w".into(), request: request.clone() });
     cluster.wait("the worker runs", 30_000, |cluster| cluster.running("jobs") == 1);
     uses(&mut cluster, "shop", 800, 7_800 * MIB);
     cluster.wait("it is evicted", 4_000, |cluster| cluster.running("jobs") == 0);
     uses(&mut cluster, "shop", 800, GIB);
+    cluster.run(1_000);
+    call(&mut cluster, Call::Group { name: "w".into(), request });
     cluster.wait("a worker runs again", 60_000, |cluster| cluster.running("jobs") == 1);
     let events = cluster.view(0).framework_events("jobs", None, usize::MAX).unwrap().events;
     assert!(events.iter().any(|event| event.state == TaskState::Preempted), "{events:?}");
