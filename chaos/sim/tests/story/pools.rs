@@ -6,7 +6,7 @@ use rialto_protocol::model::namespace::Namespace;
 use rialto_protocol::model::options::Tier;
 use rialto_protocol::model::resources::{CPU_MILLIS, GPU_SHARE, GPUS};
 use rialto_protocol::model::volume::{Named, VolumeMount};
-use rialto_protocol::model::{Mode, Resources, ServiceSpec, Singleton};
+use rialto_protocol::model::{Mode, OnLost, Resources, Restart, ServiceSpec, Singleton};
 use rialto_protocol::view::explain::Subject;
 use rialto_sim::World;
 use rialto_sim::invariants::{POOL_LEAKS, POOL_MAX, POOL_OWN, POOL_VOLUMES};
@@ -222,20 +222,17 @@ fn a_strict_singleton_keeps_its_machine() {
 }
 
 #[test]
-fn a_drain_that_a_budget_holds_up_is_undone() {
-    let mut story = Story::new(9, 3, 3);
-    let mut web = service(2, 1_000);
-    (web.placement.max_per_machine, web.rollout.max_unavailable) = (1, Some(1));
-    story.start("web", web.clone());
-    // The tasks now fit on one machine, but no replacement can start.
-    web.placement.max_per_machine = 0;
-    story.cluster.deploy("web", vec![("main", web)]);
-    story.cluster.world.machines.iter_mut().for_each(|machine| machine.executor.failing = 1.0);
-    story.wait(700_000, |story| story.problems().contains("was undone"));
-    story.cluster.world.machines.iter_mut().for_each(|machine| machine.executor.failing = 0.0);
-    story.run(20_000);
-    let row = story.cluster.view(0).pool_row(POOL).unwrap();
-    assert_eq!(row.machines.iter().map(|machine| machine.state.as_str()).collect::<Vec<_>>(), ["alive"; 2]);
+fn a_drain_that_waits_for_a_job_is_undone_and_not_repeated() {
+    let mut story = Story::new(9, 1, 3);
+    story.cluster.world.call(0, Request::Drain { on: true }).unwrap().unwrap();
+    story.start("job", ServiceSpec { restart: Restart::No, on_lost: OnLost::Retry(0), ..service(1, 50) });
+    story.cluster.world.call(0, Request::Drain { on: false }).unwrap().unwrap();
+    let member = |story: &Story| story.cluster.view(0).pool_row(POOL).unwrap().machines.remove(0);
+    story.wait(30_000, |story| member(story).state == "draining");
+    story.wait(700_000, |story| story.problems().contains("was undone, because it still has tasks"));
+    story.run(700_000);
+    assert_eq!((member(&story).state.as_str(), story.cluster.running("job")), ("alive", 1));
+    assert_eq!(member(&story).kept_because.as_deref(), Some("its task job.main.1 is a long job"));
 }
 
 #[test]
