@@ -157,7 +157,7 @@ impl<S: ClusterState> SlotContext<'_, S> {
         if let Some(last) = ended.first().filter(failed) {
             // Either the task never ran, or its machine went down during the run and has returned.
             let interrupted = last.claim.started_at.is_some();
-            let is_evicted = |claim: &Claim| claim.state == ClaimState::Preempted && claim.need.is_spare();
+            let is_evicted = |claim: &Claim| claim.state >= ClaimState::Stopped && claim.need.is_spare();
             let times =
                 ended.iter().filter(|one| one.claim.started_at.is_some() && !is_evicted(&one.claim)).count() as u32;
             let again = match spec.on_lost {
@@ -191,7 +191,9 @@ impl<S: ClusterState> SlotContext<'_, S> {
         let is_drained = StopReason::of_claim(claim) == Some(StopReason::Draining);
         match claim.state {
             ClaimState::Failed => true,
-            ClaimState::Stopped => self.is_counted() && is_drained && claim.started_at.is_some(),
+            ClaimState::Stopped => {
+                self.is_counted() && is_drained && claim.started_at.is_some() && !claim.need.is_spare()
+            }
             _ => false,
         }
     }

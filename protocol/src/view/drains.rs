@@ -135,7 +135,8 @@ impl View<'_> {
         let task = &claim.task;
         let spec = self.service_wanting(task).filter(|spec| spec.mode == Mode::Replicated && !task.app.is_framework());
         let Some((spec, document)) = spec.zip(self.brain.documents().get(&task.app)) else { return Fate::Ends };
-        if claim.state < ClaimState::Stopping && (is_apart(&task.slot) || matches!(spec.on_lost, OnLost::Retry(_))) {
+        let finishes = is_apart(&task.slot) || matches!(spec.on_lost, OnLost::Retry(_));
+        if claim.state < ClaimState::Stopping && finishes && !claim.need.is_spare() {
             return Fate::Finishes;
         }
         let names = moves::family(&document.spec, spec).flat_map(|(name, member)| {
@@ -145,6 +146,10 @@ impl View<'_> {
         let names: Vec<(String, bool)> = names.collect();
         if let Some(volume) = self.first_volume_on(peer, names.iter().cloned()) {
             return Fate::Pinned(volume);
+        }
+        // It is evicted, and the drain does not wait for its next attempt.
+        if claim.need.is_spare() {
+            return Fate::Ends;
         }
         if names.iter().any(|(name, _)| self.switches_away(name, peer)) {
             return Fate::Moves;

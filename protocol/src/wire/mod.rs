@@ -258,6 +258,7 @@ pub(crate) mod preempted {
     pub const STARVED: &str = "evicted because ordinary tasks left it too little CPU";
     pub const LIMIT_NEEDED: &str = "evicted because ordinary tasks need its namespace's limit";
     pub const ADDRESS_NEEDED: &str = "evicted because its machine was short of task addresses";
+    pub const DRAINED: &str = "evicted because its machine is being drained";
 }
 
 /// A further text of [`StopReason::Overdue`], the reason that makes a task count as failed. It is stored in claims, so
@@ -307,7 +308,7 @@ impl StopReason {
             "the machine is being drained" => Some(Self::Draining),
             "its room went to work of a higher priority" => Some(Self::Preempted),
             preempted::RECLAIMED | preempted::OVER_LIMIT => Some(Self::Preempted),
-            preempted::MEMORY_NEEDED | preempted::STARVED => Some(Self::Preempted),
+            preempted::MEMORY_NEEDED | preempted::STARVED | preempted::DRAINED => Some(Self::Preempted),
             preempted::LIMIT_NEEDED | preempted::ADDRESS_NEEDED => Some(Self::Preempted),
             "it ran for longer than its deadline" | OVER_DISK_LIMIT => Some(Self::Overdue),
             GANG_BROKEN => Some(Self::Ungathered),

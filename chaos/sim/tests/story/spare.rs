@@ -114,6 +114,22 @@ fn a_shortage_of_memory_evicts_the_youngest_task_and_uses_no_retry() {
 }
 
 #[test]
+fn a_drain_does_not_wait_for_a_spare_run() {
+    let mut cluster = TestCluster::new(1, 2);
+    let job = ServiceSpec { on_lost: OnLost::Retry(1), ..working(spare(1, 100, GIB), 1_000_000) };
+    cluster.deploy("batch", vec![("main", job)]);
+    cluster.wait("the job runs", 5_000, |cluster| cluster.running("batch") == 1);
+    for _ in 0..3 {
+        let machine = cluster.by_machine("batch").iter().position(|count| *count == 1).unwrap();
+        cluster.world.call(machine, Request::Drain { on: true }).unwrap().unwrap();
+        cluster.wait("the job moves", 15_000, |cluster| cluster.by_machine("batch")[1 - machine] == 1);
+        assert!(cluster.view(machine).drain_report(&cluster.world.machines[machine].id).remaining.is_empty());
+        cluster.world.call(machine, Request::Drain { on: false }).unwrap().unwrap();
+        cluster.run(1_000);
+    }
+}
+
+#[test]
 fn a_spare_task_that_exceeds_its_own_limit_fails() {
     let mut cluster = TestCluster::new(1, 1);
     uses(&mut cluster, "leak", 100, 2 * GIB);

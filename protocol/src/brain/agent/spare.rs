@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::Agent;
+use super::machine::drains;
 use crate::base::ids::ClaimId;
 use crate::base::injected_bug::SpareBug;
 use crate::brain::env::Env;
@@ -26,7 +27,7 @@ const STARVED_SHARE: u64 = 4;
 const STARVED_MS: u64 = 60_000;
 /// How long a machine takes no spare task after it was short of memory, in ms.
 const PAUSE_MS: u64 = 10_000;
-/// The minimum interval between the checks of limits and addresses, in ms.
+/// The minimum interval between the checks of limits, addresses and drains, in ms.
 const REVIEW_MS: u64 = 1_000;
 /// How long a machine without tasks, which is not measured, keeps its last measurement, in ms.
 const KEPT_MS: u64 = 15_000;
@@ -80,6 +81,7 @@ impl Agent {
         if self.bidder.used().is_spare() {
             self.free_limits(env);
             self.free_addresses(env);
+            self.leave_draining_machine(env);
         }
     }
 
@@ -156,6 +158,15 @@ impl Agent {
             let holders = self.spare_claims().filter(|mine| mine.claim.address.is_some());
             let tasks = holders.map(|mine| evictable(env, &mine.claim, 1)).collect();
             choose(tasks, wanted).into_iter().for_each(|id| self.evict(env, id, preempted::ADDRESS_NEEDED));
+        }
+    }
+
+    /// A drain waits for no spare task, not even for a job that an ordinary drain would let finish.
+    fn leave_draining_machine(&mut self, env: &mut Env) {
+        if drains(env) {
+            let active = self.spare_claims().filter(|mine| mine.claim.state < ClaimState::Stopping);
+            let victims: Vec<ClaimId> = active.map(|mine| mine.claim.id).collect();
+            victims.into_iter().for_each(|id| self.evict(env, id, preempted::DRAINED));
         }
     }
 
