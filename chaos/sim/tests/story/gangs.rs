@@ -134,7 +134,7 @@ fn a_member_that_returns_from_a_partition_does_not_join_the_next_round() {
     await_round(&mut cluster, 1, 3);
     let away = members(&cluster)[&3].0;
     cluster.cut_off(away);
-    await_round(&mut cluster, 2, 3);
+    cluster.wait("the next round beside the lost member", 60_000, |cluster| cluster.running(APP) == 4);
     cluster.world.network.mend_all();
     cluster.run(30_000);
     assert_eq!(cluster.running(APP), 3);
