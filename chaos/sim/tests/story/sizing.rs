@@ -103,6 +103,7 @@ fn a_new_steward_merges_the_summary_and_removal_deletes_it() {
     let mut cluster = measured(4, 3, service(3, 500));
     let first = cluster.steward(APP);
     cluster.at = (first + 1) % 3;
+    await_peak(&mut cluster, 100);
     cluster.world.set_usage(APP, "web", |_, _| Usage::new(800, 10 * MIB));
     cluster.world.crash(first, true);
     cluster.wait("a second steward writes", 120_000, |cluster| records(cluster).len() == 2);
