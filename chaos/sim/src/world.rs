@@ -536,8 +536,10 @@ impl World {
             self.feed(machine, Event::Woke);
         }
         let waiting = std::mem::take(&mut self.machines[machine].waiting);
-        // Task reports arrive later, because the daemon must first inspect its containers.
-        let (tasks, said): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|one| matches!(one, Event::Task { .. }));
+        // Task reports arrive later, because the daemon must first inspect its containers. None passes `TasksFound`.
+        let is_starting = waiting.iter().any(|one| matches!(one, Event::TasksFound));
+        let (tasks, said): (Vec<_>, Vec<_>) =
+            waiting.into_iter().partition(|one| !is_starting && matches!(one, Event::Task { .. }));
         let mut at_us = self.now_us;
         for event in tasks {
             at_us += self.rng.between(0, 10_000);
