@@ -120,9 +120,10 @@ fn a_pool_keeps_its_bounds_and_its_removal_deletes_its_machines() {
     assert!(story.explain("default", "web").contains("pool cloud is at its maximum of 3"));
 
     story.update(|spec| spec.max = 2);
-    story.wait(60_000, |story| story.machines().len() == 2);
+    // A drain first waits for a replacement.
+    story.wait(300_000, |story| story.machines().len() == 2);
     story.remove();
-    story.wait(90_000, |story| story.cluster.view(0).pool(POOL).is_none());
+    story.wait(300_000, |story| story.cluster.view(0).pool(POOL).is_none());
     assert_eq!((story.machines().len(), story.pools.cloud.created), (0, 3));
     story.update(|_| {});
     story.wait(60_000, |story| story.cluster.running("web") == 2);
@@ -169,6 +170,7 @@ fn the_plan_follows_gpus_and_placement_rules() {
     story.update(|spec| spec.shape.resources.set(GPUS, 2));
     let mut shares = service(4, 200);
     shares.reservations.set(GPU_SHARE, 600);
+    shares.placement.apart_from = vec!["apart/main".into()];
     story.start("shares", shares);
     assert_eq!(story.pools.cloud.created, 2, "a GPU has room for one such share");
 
