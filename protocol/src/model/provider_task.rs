@@ -39,16 +39,3 @@ impl ServiceSpec {
         self.container.options().provider.is_some()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::spec_check;
-
-    #[test]
-    fn a_provider_task_reserves_nothing_and_users_cannot_define_one() {
-        let app = ProviderTask::app(ServiceSpec { image: "host".into(), ..ServiceSpec::default() }, 5, 1_000);
-        assert!(app.services[ProviderTask::SERVICE].need().0.is_empty());
-        assert!(spec_check::check(&app).unwrap_err().message.contains("only a peer"));
-    }
-}

@@ -1,7 +1,7 @@
 //! Tests that the removal of a pool's machine loses no token, invitation, image or secret, and that a provider runs in a
 //! full cluster.
 
-use rialto_protocol::api::TokenBody;
+use rialto_protocol::api::{TokenBody, spec_check};
 use rialto_protocol::base::ids::{ChangeId, InvitationId, KeyId, PeerId, TokenId};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::images::IMPORT_MARK;
@@ -126,6 +126,7 @@ fn a_provider_starts_in_a_full_cluster_and_is_abandoned_after_its_deadline() {
     cluster.deploy("shop", vec![("web", whole)]);
     cluster.wait("the machines are full", 10_000, |cluster| cluster.running("shop") == 2);
     let spec = ProviderTask::app(service(1, 100), cluster.view(0).cluster_time(), 10_000);
+    assert!(spec_check::check(&spec).unwrap_err().message.contains("only a peer"), "users must reserve");
     call(&mut cluster, 0, Request::Deploy { change: ChangeId([77; 16]), author: "pool".into(), app: "p".into(), spec });
     let has_run = |cluster: &TestCluster| cluster.view(0).claims("p").iter().any(|one| one.row.started_at.is_some());
     cluster.wait("the provider runs", 5_000, has_run);

@@ -7,7 +7,7 @@ use super::*;
 use crate::model::TaskOptions;
 
 /// The fields that no file sets: the peer assigns them, or they follow from other fields.
-const IMPLIED: [&str; 10] = [
+const IMPLIED: [&str; 11] = [
     "address",
     "restarts",
     "schedule.since",
@@ -17,6 +17,7 @@ const IMPLIED: [&str; 10] = [
     "container.mounts.docker_api",
     "container.mounts.shipped.app",
     "container.network.task.backup.created_at",
+    "container.network.task.provider.expires_at",
     "container.seccomp.profile.open",
 ];
 
