@@ -113,6 +113,9 @@ struct Arguments {
     /// in percent for each five minutes.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
+    /// The number of the trace's samples that the part replay uses [default: 20].
+    #[arg(long, value_name = "N")]
+    trace_samples: Option<NonZeroUsize>,
 }
 
 impl Arguments {
@@ -234,7 +237,11 @@ fn main() -> Result<()> {
     }
     match &arguments.trace {
         _ if !arguments.wants("replay") => {}
-        Some(trace) => replay::measure(&mut results, trace, arguments.samples(4, 24) as u64)?,
+        Some(trace) => replay::measure(
+            &mut results,
+            trace,
+            arguments.trace_samples.map_or(arguments.samples(4, 20), NonZeroUsize::get) as u64,
+        )?,
         None => println!("replay: skipped, because it needs --trace FILE"),
     }
     if arguments.wants("holds") {

@@ -9,8 +9,9 @@ use anyhow::{Context, Result};
 use crate::results::{Results, Target};
 use cluster::Replay;
 
-/// The simulated time for which one sample of the trace lasts, in ms.
-const SAMPLE_MS: u64 = 300_000;
+/// The simulated time for which one sample of the trace lasts, in ms. The trace runs ten times too fast, because each
+/// simulated minute costs about eight CPU-seconds. The spare jobs and the machines' estimates run at normal speed.
+const SAMPLE_MS: u64 = 30_000;
 
 /// Replays the first `samples` samples of a trace.
 pub fn measure(results: &mut Results, trace: &Path, samples: u64) -> Result<()> {
