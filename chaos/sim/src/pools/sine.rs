@@ -43,7 +43,7 @@ pub struct Day {
 }
 
 /// Simulates one day. With a `speed` above 1, the day and the delays of the pool and the provider are that many times
-/// shorter. The cluster's own delays are not, so the result gets worse.
+/// shorter. The cluster's own delays stay as they are.
 ///
 /// # Errors
 ///

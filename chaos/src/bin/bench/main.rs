@@ -248,7 +248,7 @@ fn main() -> Result<()> {
         holds::measure(&mut results, arguments.samples(1, 5))?;
     }
     if arguments.wants("pool") {
-        pool::measure(&mut results, arguments.samples(12, 1) as u64)?;
+        pool::measure(&mut results, arguments.samples(30, 1) as u64)?;
     }
     if arguments.wants("python") {
         python::measure(&mut results, arguments.samples(2_000, 10_000), arguments.samples(2, 10))?;
