@@ -7,6 +7,7 @@ use rialto_protocol::model::resources::{CPU_MILLIS, GPU_PREFIX, GPUS};
 use rialto_protocol::model::{Resources, ServiceSpec};
 use rialto_protocol::rights::{Operation, RightsRequest};
 use rialto_protocol::view::explain::Subject;
+use rialto_sim::World;
 use rialto_sim::holds::{job, run};
 use rialto_sim::invariants::HOLDS;
 use rialto_sim::oracle::AppEdit;
@@ -101,8 +102,7 @@ fn a_whole_machine_task_gets_the_machine_that_no_service_occupies() {
 fn nothing_is_held_for_a_task_that_cannot_fit_or_only_waits_its_turn() {
     let mut cluster = TestCluster::new(2, 2);
     deploy(&mut cluster, "web", service(2, 1_000));
-    let small = stream(&cluster);
-    deploy(&mut cluster, "small", small);
+    deploy(&mut cluster, "small", job(20, 1_000, 10 * MINUTE_MS));
     deploy(&mut cluster, "large", service(1, 4_000));
     deploy(&mut cluster, "later", job(1, 1_000, MINUTE_MS));
     cluster.run(4 * MINUTE_MS);
@@ -257,11 +257,10 @@ fn a_hold_counts_against_a_limit_and_needs_rights_under_a_hard_one() {
 
 #[test]
 fn a_machine_of_an_older_version_is_not_held() {
-    let mut cluster = TestCluster::new(11, 2);
-    cluster.world.crash(1, false);
-    cluster.world.earlier.insert(1);
-    cluster.world.start(1);
-    cluster.run(10_000);
+    let mut world = World::new(11, 2);
+    world.earlier.insert(1);
+    world.gather();
+    let mut cluster = TestCluster::of(world);
     deploy(&mut cluster, "long", job(2, 1_000, 60 * MINUTE_MS));
     deploy(&mut cluster, "large", ServiceSpec { gang: true, ..service(2, 4_000) });
     cluster.run(4 * MINUTE_MS);
