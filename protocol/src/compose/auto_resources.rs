@@ -41,11 +41,7 @@ fn amounts(reader: &mut Reader, node: Node, path: &str, table: &keys::Level) -> 
     let (level, mut amounts) = (reader.level(node, path, table).unwrap_or_default(), Resources::default());
     let quantities: [(&str, &str, Quantity); 2] =
         [("cpus", CPU_MILLIS, quantity::cpus), ("memory", MEMORY_BYTES, quantity::memory)];
-    for (key, name, quantity) in quantities {
-        let read = |text: &str| match quantity(text)? {
-            0 => Err("a bound must be more than 0; leave it out to set none".to_string()),
-            amount => Ok(amount),
-        };
+    for (key, name, read) in quantities {
         if let Some(amount) = level.get(key).and_then(|entry| reader.value(&entry.value, &join(path, key), read)) {
             amounts.set(name, amount);
         }
@@ -80,7 +76,7 @@ mod tests {
             ("resources: true", "expected auto"),
             ("resources: [auto]", "expected a mapping"),
             ("resources: {max: 1g}", "expected a mapping"),
-            ("resources: {max: {memory: 0}}", "more than 0"),
+            ("resources: {max: {memory: 0}}", "must be above 0"),
             ("resources: {min: {cpus: 2}, max: {cpus: 1}}", "(1 core) must not be less than its min (2 cores)"),
             ("resources: {max: {cpus: 1}}, autoscale: {max: 3}", "autoscales by CPU"),
             ("resources: auto, tier: spare", "a spare task"),
