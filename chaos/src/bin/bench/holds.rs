@@ -3,6 +3,7 @@
 
 use anyhow::{Result, ensure};
 use rialto_protocol::model::resources::CPU_MILLIS;
+use rialto_sim::SimRng;
 use rialto_sim::holds::job;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -12,8 +13,6 @@ const MACHINES: usize = 20;
 const MACHINE_MILLIS: u64 = 4_000;
 const SMALL_MILLIS: u64 = 1_000;
 const SMALL_MS: u64 = 60_000;
-/// The small tasks end at this many different times of each minute.
-const WAVES: u64 = 20;
 /// The large task must start within this time. The stream lasts longer.
 const LIMIT_MS: u64 = 480_000;
 const STEP_MS: u64 = 250;
@@ -39,15 +38,14 @@ fn run(seed: u64) -> Result<[f64; 4]> {
     let all_millis = MACHINES as u64 * MACHINE_MILLIS;
     let places = all_millis / SMALL_MILLIS;
     // Jobs of different lengths come first, so that the tasks of the stream do not end together.
-    let names: Vec<String> = (1..=WAVES).map(|wave| format!("wave{wave}")).collect();
-    let waves = names.iter().zip(1..=WAVES);
-    let waves =
-        waves.map(|(name, wave)| (name.as_str(), job((places / WAVES) as u32, SMALL_MILLIS, wave * SMALL_MS / WAVES)));
-    cluster.deploy("first", waves.collect());
+    let mut rng = SimRng::new(seed, "first jobs");
+    let names: Vec<String> = (0..places).map(|place| format!("job{place}")).collect();
+    let first = names.iter().map(|name| (name.as_str(), job(1, SMALL_MILLIS, rng.between(3_000, SMALL_MS + 3_000))));
+    cluster.deploy("first", first.collect());
     cluster.run(2_000);
     let tasks = places * (LIMIT_MS / SMALL_MS + 3);
     cluster.deploy("small", vec![("main", job(tasks as u32, SMALL_MILLIS, SMALL_MS))]);
-    cluster.run(SMALL_MS + seed * 7_000 % SMALL_MS);
+    cluster.run(SMALL_MS + rng.between(3_000, SMALL_MS));
 
     cluster.deploy("large", vec![("main", service(1, MACHINE_MILLIS))]);
     let (mut idle, mut held_at) = (Vec::new(), None);

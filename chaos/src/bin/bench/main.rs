@@ -245,7 +245,7 @@ fn main() -> Result<()> {
         None => println!("replay: skipped, because it needs --trace FILE"),
     }
     if arguments.wants("holds") {
-        holds::measure(&mut results, arguments.samples(1, 5))?;
+        holds::measure(&mut results, arguments.samples(1, 3))?;
     }
     if arguments.wants("pool") {
         pool::measure(&mut results, arguments.samples(30, 1) as u64)?;
