@@ -108,6 +108,8 @@ fn a_shortage_of_memory_evicts_the_youngest_task_and_uses_no_retry() {
         uses(&mut cluster, "shop", 800, GIB);
         cluster.wait("the job runs again", 120_000, |cluster| cluster.running("young") == 1);
     }
+    let lost_cpu_ms = cluster.world.usage_totals().lost_cpu_ms;
+    assert!((6_000..8_000).contains(&lost_cpu_ms), "a minute at 0.1 cores is lost, not {lost_cpu_ms} ms");
     cluster.world.crash(0, true);
     cluster.world.start(0);
     cluster.wait("the job still has its retry", 60_000, |cluster| cluster.running("young") == 1);
