@@ -175,5 +175,7 @@ fn a_pool_reports_its_providers_errors_and_its_removal_leaves_a_quorum() {
     wait_for_pool("the end of the pool", machine, &cloud, |pool| pool.is_none());
     assert_eq!(cloud.machines(), [""; 0]);
     wait_for_voters(machine, 1);
-    wait_for_output("no provider is left", machine, &["ps"], |output| !output.stdout.contains("pool-"));
+    wait_for_output("no provider is left", machine, &["app", "ls", "--all"], |output| {
+        output.code == 0 && !output.stdout.contains("pool-")
+    });
 }

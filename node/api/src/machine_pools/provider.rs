@@ -92,7 +92,9 @@ impl<'a> Task<'a> {
             remove(&api, app).await;
         }
         let mut service = pool.provider.service.clone();
-        if service.constraints.is_empty() {
+        let takes_tasks = api
+            .read(|view| view.machines().iter().any(|row| row.this && row.state != "draining" && row.reason.is_none()));
+        if takes_tasks.await? && service.constraints.is_empty() {
             // The pool never deletes its controller.
             service.constraints = vec![Constraint { label: None, equal: true, values: vec![api.machine.clone()] }];
         }
