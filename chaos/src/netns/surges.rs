@@ -24,7 +24,7 @@ services:
     image: host
     command: [sh, -c, 'dd if=/dev/zero bs=44M count=1 | sleep 9999']
     stop_grace_period: 0s
-    deploy: {replicas: 12, resources: {reservations: {cpus: '0.01', memory: 48m}}}
+    deploy: {replicas: 12, resources: {reservations: {cpus: '0.01', memory: 46m}}}
     x-rialto: {tier: spare}
 ";
 /// Takes three quarters of the memory as fast as the kernel provides it. It reserves less, so the peer cannot foresee that.

@@ -33,11 +33,16 @@ pub fn is_marked(dir: &TaskDir) -> bool {
 /// the cause. Call it before the task's cgroup is removed.
 pub fn note_oom_kill(dir: &TaskDir, plan: &Plan, hierarchies: &Hierarchies) -> bool {
     let was_killed = hierarchies.oom_kills(&plan.cgroup) > 0;
-    let is_shortage = || MemoryMeter::of(hierarchies).is_some_and(|meter| !meter.has_reached_limit(&plan.cgroup));
-    if was_killed && plan.is_spare() && is_shortage() {
+    if was_killed && plan.is_spare() && has_lost_process(hierarchies, &plan.cgroup) {
         mark(dir);
     }
     was_killed
+}
+
+/// Whether the kernel has killed a process in `cgroup` for the machine's memory, and not at the cgroup's own limit.
+pub fn has_lost_process(hierarchies: &Hierarchies, cgroup: &str) -> bool {
+    hierarchies.oom_kills(cgroup) > 0
+        && MemoryMeter::of(hierarchies).is_some_and(|meter| !meter.has_reached_limit(cgroup))
 }
 
 /// Kills a task's processes and frees their memory on the calling thread. On a busy machine, an idle process would wait

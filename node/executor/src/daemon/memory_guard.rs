@@ -28,6 +28,8 @@ const PAUSE_MS_MIN: u64 = 5;
 const PAUSE_MS_MAX: u64 = 250;
 /// How long the memory of a killed task counts as free. A tmpfs is freed only after the task's exit.
 const RELEASE_TIME: Duration = Duration::from_millis(250);
+/// The interval at which the guard looks for tasks of which the kernel has killed only a part.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The `nice` value of the guard's thread.
 const NICE: libc::c_int = -20;
 
@@ -95,6 +97,17 @@ impl Supervisor {
         meter.headroom(&self.cgroup_parents, self.memory_guard.capacity.get().copied().unwrap_or(u64::MAX))
     }
 
+    /// Completes the kernel's evictions. Under cgroup v1 it kills one process, and the rest of the task would run on.
+    fn finish_kernel_kills(&self) {
+        let tasks = self.memory_guard.state().tasks.clone();
+        for (claim, task) in tasks {
+            if task.killed_at.is_none() && eviction::has_lost_process(&self.hierarchies, &task.cgroup) {
+                eviction::mark(&self.dir(claim));
+                self.kill_spare(claim);
+            }
+        }
+    }
+
     /// Kills spare tasks that together hold `missing` bytes.
     fn free(&self, meter: &MemoryMeter, mut missing: u64) {
         let (tasks, now, mut candidates) = (self.memory_guard.state().tasks.clone(), wall_ms(), Vec::new());
@@ -140,7 +153,7 @@ fn run(supervisor: &Weak<Supervisor>, meter: &MemoryMeter) {
     // SAFETY: the call takes only integers. On Linux it affects only this thread, and a refusal is harmless.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    let mut highest = 0;
+    let (mut highest, mut reviewed_at) = (0, Instant::now());
     while let Some(supervisor) = supervisor.upgrade().filter(|supervisor| !supervisor.quit.is_cancelled()) {
         let mut state = supervisor.memory_guard.state();
         if state.tasks.is_empty() {
@@ -148,6 +161,10 @@ fn run(supervisor: &Weak<Supervisor>, meter: &MemoryMeter) {
             return;
         }
         drop(state);
+        if !supervisor.hierarchies.is_unified() && reviewed_at.elapsed() >= REVIEW_INTERVAL {
+            supervisor.finish_kernel_kills();
+            reviewed_at = Instant::now();
+        }
         let mut pause_ms = PAUSE_MS_MAX;
         if let Some(Headroom { total, available }) = supervisor.headroom(meter) {
             let floor = total / FLOOR_PARTS;

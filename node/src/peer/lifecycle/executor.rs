@@ -175,10 +175,10 @@ pub async fn carry(
     inputs: mpsc::Sender<Input>,
 ) {
     while let Some(report) = reports.recv().await {
-        // A task that has succeeded just before its eviction needs no second run.
+        // A task that has succeeded just before its eviction needs no second run, unless it has lost a process.
         if let ExecutorEvent::Task { claim, report } = &report
             && report.is_end()
-            && !matches!(report, TaskReport::Exited { exit_code: 0, .. })
+            && !matches!(report, TaskReport::Exited { exit_code: 0, oom_killed: false, .. })
             && sessions.as_ref().is_some_and(|sessions| sessions.was_evicted(*claim))
         {
             // The queue holds one input. Once it has room again, the brain has this one before the exit.

@@ -19,7 +19,7 @@ fn spare(mut spec: TaskSpec) -> TaskSpec {
     spec
 }
 
-/// A task that takes memory, prints `full`, and exits with success if its child is killed.
+/// A task that takes memory in a child process, and then prints `full`.
 fn holding(mib: u64) -> TaskSpec {
     script(&format!("dd if=/dev/zero bs={mib}M count=1 | (head -c 1 >/dev/null; echo full; exec sleep 600)"))
 }
@@ -85,10 +85,8 @@ async fn without_a_daemon_the_kernel_evicts_the_spare_task() {
     let glutton = peer.start(spare(TaskSpec { limits: Resources::of(0, 16 * MIB), ..glutton }));
     assert!(matches!(peer.ended(glutton).await, TaskReport::Exited { oom_killed: true, .. }));
 
-    // The first process holds the memory, and is smaller than the ordinary task.
-    let hold = "mkfifo /tmp/pipe; (head -c 1 >/dev/null; echo full; exec sleep 600) </tmp/pipe & \
-                exec dd if=/dev/zero of=/tmp/pipe bs=50M count=1";
-    let victim = fill(&mut peer, spare(TaskSpec { limits: Resources::of(0, 100 * MIB), ..script(hold) })).await;
+    // It is smaller than the ordinary task, and its first process outlives the one that holds the memory.
+    let victim = fill(&mut peer, spare(TaskSpec { limits: Resources::of(0, 100 * MIB), ..holding(50) })).await;
     let surge = "trap 'exec dd if=/dev/zero of=/dev/null bs=90M count=1' USR1; echo full; sleep 600 & wait";
     let ordinary = fill(&mut peer, script(surge)).await;
     let top = hierarchy("memory").join(peer.top());
@@ -100,10 +98,12 @@ async fn without_a_daemon_the_kernel_evicts_the_spare_task() {
     peer.die();
 
     peer.signal(ordinary, nix::sys::signal::Signal::SIGUSR1);
-    peer.shim_gone(victim).await;
     peer.shim_gone(ordinary).await;
     let found = peer.restart().await;
     assert!(found.iter().any(|(claim, report)| *claim == ordinary && exited(0)(report)), "{found:?}");
+    if !found.iter().any(|(claim, report)| *claim == victim && report.is_end()) {
+        peer.until(victim, exited(137)).await;
+    }
     let sessions = peer.executor().sessions().unwrap();
     assert_eq!([glutton, victim].map(|claim| sessions.was_evicted(claim)), [false, true]);
     drop(sessions);
