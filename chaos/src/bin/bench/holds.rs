@@ -13,6 +13,8 @@ const MACHINES: usize = 20;
 const MACHINE_MILLIS: u64 = 4_000;
 const SMALL_MILLIS: u64 = 1_000;
 const SMALL_MS: u64 = 60_000;
+/// The time in which the first jobs are placed.
+const FILL_MS: u64 = 20_000;
 /// The large task must start within this time. The stream lasts longer.
 const LIMIT_MS: u64 = 480_000;
 const STEP_MS: u64 = 250;
@@ -40,12 +42,12 @@ fn run(seed: u64) -> Result<[f64; 4]> {
     // Jobs of different lengths come first, so that the tasks of the stream do not end together.
     let mut rng = SimRng::new(seed, "first jobs");
     let names: Vec<String> = (0..places).map(|place| format!("job{place}")).collect();
-    let first = names.iter().map(|name| (name.as_str(), job(1, SMALL_MILLIS, rng.between(3_000, SMALL_MS + 3_000))));
+    let first = names.iter().map(|name| (name.as_str(), job(1, SMALL_MILLIS, FILL_MS + rng.below(SMALL_MS))));
     cluster.deploy("first", first.collect());
-    cluster.run(2_000);
+    cluster.wait("the first jobs fill the cluster", FILL_MS, |cluster| cluster.running("first") as u64 == places);
     let tasks = places * (LIMIT_MS / SMALL_MS + 3);
     cluster.deploy("small", vec![("main", job(tasks as u32, SMALL_MILLIS, SMALL_MS))]);
-    cluster.run(SMALL_MS + rng.between(3_000, SMALL_MS));
+    cluster.run(FILL_MS + SMALL_MS);
 
     cluster.deploy("large", vec![("main", service(1, MACHINE_MILLIS))]);
     let (mut idle, mut held_at) = (Vec::new(), None);
