@@ -30,7 +30,7 @@ const PAUSE_MS_MAX: u64 = 250;
 const RELEASE_TIME: Duration = Duration::from_millis(250);
 /// The interval at which the guard looks for tasks of which the kernel has killed only a part.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// The `nice` value of the guard's thread.
+/// The `nice` value of the guard's thread, where it cannot have real-time priority.
 const NICE: libc::c_int = -20;
 
 #[derive(Default)]
@@ -150,8 +150,7 @@ fn victims(mut candidates: Vec<Candidate>, mut missing: u64) -> Vec<Candidate> {
 
 /// The guard's thread. It ends with the last spare task.
 fn run(supervisor: &Weak<Supervisor>, meter: &MemoryMeter) {
-    // SAFETY: the call takes only integers. On Linux it affects only this thread, and a refusal is harmless.
-    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
+    raise_priority();
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let (mut highest, mut reviewed_at) = (0, Instant::now());
     while let Some(supervisor) = supervisor.upgrade().filter(|supervisor| !supervisor.quit.is_cancelled()) {
@@ -180,6 +179,17 @@ fn run(supervisor: &Weak<Supervisor>, meter: &MemoryMeter) {
         }
         drop(supervisor);
         std::thread::sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX)));
+    }
+}
+
+/// Lets the calling thread run as soon as it wakes. On a busy machine, a surge would otherwise outrun it.
+fn raise_priority() {
+    let lowest: libc::c_int = 1;
+    // SAFETY: the kernel's `sched_param` is one integer. Both calls affect only this thread, and a refusal is harmless.
+    unsafe {
+        if libc::syscall(libc::SYS_sched_setscheduler, 0, libc::SCHED_FIFO, &raw const lowest) != 0 {
+            libc::setpriority(libc::PRIO_PROCESS, 0, NICE);
+        }
     }
 }
 
