@@ -83,7 +83,7 @@ pub fn measure_latency(results: &mut Results, mut lab: Lab, rounds: usize, secon
             done.push(load(&lab, *delay_ms, seconds)?);
         }
         machine.done(&["rm", "batch", "--yes"])?;
-        machine.ps_until("the end of the spare tasks", TIMEOUT, |rows| rows.iter().all(|row| row.app == "web"))?;
+        machine.ps_until("the end of the spare tasks", TIMEOUT, runs("batch", 0))?;
         for ((_, delay_ms), done) in LOADS.iter().zip(&mut alone) {
             done.push(load(&lab, *delay_ms, seconds)?);
         }
