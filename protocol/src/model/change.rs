@@ -31,10 +31,11 @@ pub enum ChangeKind {
     /// The steward recorded finished tasks or the progress of a schedule.
     Progress,
     /// The steward changed the CPU or memory of a service with automatic resources.
-    Resize,
+    Resize = 11,
     /// A kind that this version does not know.
+    // Serde needs this variant last, and it keeps its released discriminant.
     #[serde(other)]
-    Unknown,
+    Unknown = 10,
 }
 
 impl ChangeKind {
