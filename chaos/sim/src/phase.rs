@@ -141,3 +141,15 @@ impl<'a, S> Phase<'a, S> {
         self.world.end_faults(&self.machines);
     }
 }
+
+impl World {
+    /// Runs those of the phases about the use of capacity that the seed draws.
+    pub(crate) fn exercise_capacity(&mut self, seed: u64) {
+        self.exercise_gangs(seed);
+        self.exercise_spare(seed);
+        self.exercise_holds(seed);
+        self.maybe_exercise_summaries(seed);
+        self.exercise_resizes(seed);
+        self.exercise_pools(seed);
+    }
+}

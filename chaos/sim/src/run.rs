@@ -235,12 +235,7 @@ pub fn run(settings: &Settings) -> Outcome {
             if has_floating && run.world.promises.is_kept() {
                 run.world.exercise_floating(*seed, None);
             }
-            run.world.exercise_gangs(*seed);
-            run.world.exercise_spare(*seed);
-            run.world.exercise_holds(*seed);
-            run.world.maybe_exercise_summaries(*seed);
-            run.world.exercise_resizes(*seed);
-            run.world.exercise_pools(*seed);
+            run.world.exercise_capacity(*seed);
         }
     }
     Outcome {
