@@ -113,7 +113,8 @@ impl Phase<'_, Surges> {
     fn place_latecomer(&mut self, at: usize) {
         let room = |at: &usize| {
             let (machine, used) = (&self.world.machines[*at], self.world.promises.capacity.used(*at));
-            let fits = machine.executor.of_app(FILLER) > 0 && machine.capacity.lacks(&used, &Resources::of(1, 1)).is_none();
+            let fits =
+                machine.executor.of_app(FILLER) > 0 && machine.capacity.lacks(&used, &Resources::of(1, 1)).is_none();
             fits.then(|| machine.capacity.free(&used, MEMORY_BYTES))
         };
         let Some(bytes) = self.machines.iter().filter_map(room).max() else { return };
@@ -140,7 +141,11 @@ impl Phase<'_, Surges> {
         let mut bytes = BTreeMap::new();
         for at in self.machines.clone() {
             let (used, capacity) = self.memory(at);
-            let size = if gentle { (capacity / 20 * 19).saturating_sub(used) } else { capacity / 100 * self.rng.between(30, 95) };
+            let size = if gentle {
+                (capacity / 20 * 19).saturating_sub(used)
+            } else {
+                capacity / 100 * self.rng.between(30, 95)
+            };
             bytes.insert(self.world.machines[at].name.clone(), size);
             self.state.bug.into_iter().for_each(|bug| self.world.tell(at, Input::InjectSpareBug(bug)));
         }

@@ -213,7 +213,8 @@ impl World {
             let work = one.spec.command.get(1).filter(|_| one.spec.command[0] == WORK);
             let work_ms = work.and_then(|ms| ms.parse::<u64>().ok());
             let done_ms = before.remove(&one.claim).map_or(0, |(ms, _)| ms) + one.usage.cpu_millis * step_ms / 1000;
-            let runs = self.machines[machine].executor.live.get(&one.claim).is_some_and(|it| it.phase == Phase::Running);
+            let runs =
+                self.machines[machine].executor.live.get(&one.claim).is_some_and(|it| it.phase == Phase::Running);
             if runs && work_ms.is_some_and(|ms| ms <= done_ms) {
                 // The task ends within this step, and leaves the rest of it unused.
                 let unused_ms = (done_ms - work_ms.unwrap_or(0)).min(one.usage.cpu_millis * step_ms / 1000);

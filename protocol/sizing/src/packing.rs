@@ -43,7 +43,8 @@ impl Packing {
                 }
                 let (free, is_used) = &mut machines[at];
                 let fit = |free: u64, need: u64| free.checked_div(need).unwrap_or(u64::MAX);
-                let taken = count.min(fit(free.cpu_millis, need.cpu_millis)).min(fit(free.memory_bytes, need.memory_bytes));
+                let taken =
+                    count.min(fit(free.cpu_millis, need.cpu_millis)).min(fit(free.memory_bytes, need.memory_bytes));
                 free.cpu_millis -= taken * need.cpu_millis;
                 free.memory_bytes -= taken * need.memory_bytes;
                 *is_used |= taken > 0;

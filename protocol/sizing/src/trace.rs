@@ -114,7 +114,8 @@ impl Tally {
 pub fn score(text: &str) -> Result<Scores, TraceError> {
     let (mut cpu, mut memory, mut jobs) = (Tally::default(), Tally::default(), BTreeSet::new());
     for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
-        let (job, is_cpu, percents) = parse(line).map_err(|fault| TraceError(format!("line {}: {fault}", index + 1)))?;
+        let (job, is_cpu, percents) =
+            parse(line).map_err(|fault| TraceError(format!("line {}: {fault}", index + 1)))?;
         jobs.insert(job);
         if is_cpu { &mut cpu } else { &mut memory }.replay(is_cpu, &percents);
     }
@@ -137,7 +138,9 @@ fn parse(line: &str) -> Result<(&str, bool, Vec<f64>), String> {
     let percents = fields.enumerate().map(sample).collect::<Result<Vec<f64>, _>>()?;
     if percents.len() <= UNSCORED {
         let count = percents.len();
-        return Err(format!("scoring starts on the third day, so a row needs over {UNSCORED} samples, but has {count}"));
+        return Err(format!(
+            "scoring starts on the third day, so a row needs over {UNSCORED} samples, but has {count}"
+        ));
     }
     Ok((job, resource == "cpu", percents))
 }

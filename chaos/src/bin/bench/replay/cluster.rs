@@ -64,7 +64,8 @@ impl Replay {
             let spec = ServiceSpec { reservations: Resources::of(millis, bytes), ..service(replicas as u32, 0) };
             deploy(&mut cluster.world, &mut rng, &format!("service{number}"), spec);
         }
-        cluster.wait("the services run", 2 * MINUTE_MS, |cluster| cluster.all().values().sum::<usize>() as u64 == tasks);
+        cluster
+            .wait("the services run", 2 * MINUTE_MS, |cluster| cluster.all().values().sum::<usize>() as u64 == tasks);
 
         let world = &mut cluster.world;
         let (began_ms, sample_ms, started) = (world.now_ms(), self.sample_ms, world.counts.containers);
