@@ -144,7 +144,8 @@ fn metrics_match_their_reference_and_pass_promtool(lab: &Lab) {
     let rows = reference.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
     let listed: BTreeSet<String> =
         rows.map(|(name, rest)| format!("{name} {}", rest.split(' ').next().unwrap())).collect();
-    // This cluster has no block volumes, backups, routes, floating addresses or tunnel. A round trip needs a recent probe.
+    // This cluster has no block volumes, backups, routes, floating addresses, tunnel or spare tasks. A round trip needs
+    // a recent probe.
     let optional = [
         "rialto_volume_",
         "rialto_cluster_backup_",
@@ -153,6 +154,8 @@ fn metrics_match_their_reference_and_pass_promtool(lab: &Lab) {
         "rialto_machine_floating_",
         "rialto_tunnel_",
         "rialto_path_",
+        "rialto_task_spare",
+        "rialto_namespace_spare_",
     ];
     let is_optional = |name: &str| optional.iter().any(|prefix| name.starts_with(prefix));
     let missing = listed.difference(&served).filter(|name| !is_optional(name.as_str()));
