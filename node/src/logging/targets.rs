@@ -4,7 +4,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 /// Each module and its released target. A module comes before the crate that contains it.
-const TARGETS: [(&str, &str); 25] = [
+const TARGETS: [(&str, &str); 32] = [
     ("rialto_node_api::backup", "rialto_node::backup"),
     ("rialto_node_api::certificates", "rialto_node::certificates"),
     ("rialto_node_api", "rialto_node::api"),
@@ -26,6 +26,13 @@ const TARGETS: [(&str, &str); 25] = [
     ("rialto_node_acme", "rialto_node::acme"),
     ("rialto_node_floating", "rialto_node::floating"),
     ("rialto_node_pools", "rialto_node::pools"),
+    ("rialto_node_outbound", "rialto_node::outbound"),
+    ("rialto_node_notify", "rialto_node::notify"),
+    ("rialto_node_audit", "rialto_node::audit"),
+    ("rialto_node_logs", "rialto_node::logs"),
+    ("rialto_node_otlp", "rialto_node::otlp"),
+    ("rialto_node_oidc", "rialto_node::oidc"),
+    ("rialto_node_upgrade", "rialto_node::upgrade"),
     ("rialto_node_proxy", "rialto_node::proxy"),
     ("rialto_node_tunnel", "rialto_node::tunnel"),
     ("rialto_node_task::transfer", "rialto_node::executor::transfer"),

@@ -1,0 +1,1 @@
+//! One machine's files of the audit log.

@@ -1,0 +1,1 @@
+//! The compressed logs of ended tasks, and the search of logs.

@@ -1,0 +1,1 @@
+//! The delivery of messages to webhooks, chat services and mail servers.

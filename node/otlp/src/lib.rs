@@ -1,0 +1,1 @@
+//! The forwarding of tasks' logs by OTLP over HTTP.

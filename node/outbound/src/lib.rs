@@ -1,0 +1,1 @@
+//! Connections to the addresses that users name.

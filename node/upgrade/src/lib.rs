@@ -1,0 +1,1 @@
+//! The verification and installation of a package on this machine.

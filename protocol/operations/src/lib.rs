@@ -1,0 +1,21 @@
+//! The API types and the decisions of the features that keep a cluster running unattended. This crate has no I/O.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`audit`] | The entries of the audit log |
+//! | [`forecast`] | The standing forecast |
+//! | [`forwarding`] | The receivers of logs |
+//! | [`logs`] | The retention and search of logs |
+//! | [`notify`] | Targets, incidents and their messages |
+//! | [`sign_in`] | Identity providers and their rules |
+//! | [`sources`] | Apps that follow a Git repository |
+//! | [`upgrade`] | The upgrade of one machine at a time |
+
+pub mod audit;
+pub mod forecast;
+pub mod forwarding;
+pub mod logs;
+pub mod notify;
+pub mod sign_in;
+pub mod sources;
+pub mod upgrade;

@@ -1,0 +1,1 @@
+//! The retention and search of logs.

@@ -1,0 +1,1 @@
+//! Targets, incidents and their messages.

@@ -1,0 +1,1 @@
+//! Apps that follow a Git repository.

@@ -1,0 +1,1 @@
+//! The upgrade of one machine at a time.
