@@ -161,6 +161,8 @@ pub enum ClientRequest {
         name: String,
         change: crate::model::machine_pool::PoolChange,
     },
+    /// Changes a setting, or a report of this machine. The reply is [`crate::effect::Reply::Done`].
+    Setting(crate::model::setting::SettingChange),
     /// Starts a scrub of all copies of a block volume. This machine must have one. The reply is
     /// [`crate::effect::Reply::Done`].
     ScrubVolume {

@@ -179,12 +179,21 @@ pub struct Setup {
     snapshots: Option<Snapshots>,
     backs_up_cluster: bool,
     controls_pools: bool,
+    runs_operations: bool,
     proxy: Option<Proxy>,
 }
 
 impl From<State> for Setup {
     fn from(state: State) -> Self {
-        Self { state, token_key: None, snapshots: None, backs_up_cluster: false, controls_pools: false, proxy: None }
+        Self {
+            state,
+            token_key: None,
+            snapshots: None,
+            backs_up_cluster: false,
+            controls_pools: false,
+            runs_operations: false,
+            proxy: None,
+        }
     }
 }
 
@@ -215,6 +224,12 @@ impl Setup {
     #[doc(hidden)]
     pub fn controlling_pools(self) -> Self {
         Self { controls_pools: true, ..self }
+    }
+
+    /// Lets the peer do the background work of unattended operation, until [`State::closing`] is cancelled.
+    #[doc(hidden)]
+    pub fn running_operations(self) -> Self {
+        Self { runs_operations: true, ..self }
     }
 }
 
@@ -312,7 +327,8 @@ pub fn router(state: State) -> Router {
 }
 
 /// Like [`router`], with the dependencies that [`State`] lacks.
-pub fn router_with(Setup { state, token_key, snapshots, backs_up_cluster, controls_pools, proxy }: Setup) -> Router {
+pub fn router_with(setup: Setup) -> Router {
+    let Setup { state, token_key, snapshots, backs_up_cluster, controls_pools, runs_operations, proxy, .. } = setup;
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
@@ -347,6 +363,9 @@ pub fn router_with(Setup { state, token_key, snapshots, backs_up_cluster, contro
     }
     if controls_pools {
         tokio::spawn(machine_pools::serve(api.clone()));
+    }
+    if runs_operations {
+        tracing::debug!("the background work of unattended operation starts");
     }
     let requests = api.requests.clone();
     let api = Shared::new(api, Arc::new(Caller::anonymous()));

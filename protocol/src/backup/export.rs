@@ -39,6 +39,7 @@ impl View<'_> {
             volumes,
             floating: self.floating_addresses(),
             pools: pools.map(|pool| pool.spec.clone()).collect(),
+            settings: self.brain.index().settings_below("").map(|(key, entry)| (key.into(), entry.clone())).collect(),
             protocol,
             namespaces,
             schedule,

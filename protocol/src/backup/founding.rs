@@ -109,6 +109,10 @@ impl Founding {
             let pool = Pool { spec: PoolSpec { paused: true, ..spec.clone() }, version: 1, ..Pool::default() };
             self.write(Kind::POOL, &spec.name, encode(&pool));
         }
+        for (key, entry) in &backup.settings {
+            check(Kind::SETTING, key, (!entry.is_valid()).then(|| "the value is too large".to_string()))?;
+            self.write(Kind::SETTING, key, encode(entry));
+        }
         for record in &backup.repositories {
             check(Kind::BACKUP, &record.name, record.fault())?;
             self.write(Kind::BACKUP, &record.name, encode(record));
@@ -255,6 +259,7 @@ mod tests {
             volumes: vec![AwaitedVolume { name: "data".into(), ..AwaitedVolume::default() }],
             floating: vec![[192, 0, 2, 10].into()],
             pools: vec![pool],
+            settings: [("source/default/shop".to_string(), Default::default())].into(),
             protocol: 0,
             repositories: vec![BackupRecord { name: "data".into(), ..BackupRecord::default() }],
             namespaces: vec![NamespaceRecord { namespace: Namespace::new("team"), version: 1, removed: false }],

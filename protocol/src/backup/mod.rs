@@ -47,6 +47,9 @@ pub struct LedgerBackup {
     /// The definitions of the machine pools.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pools: Vec<crate::model::machine_pool::PoolSpec>,
+    /// The settings of the features outside the brain, by key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    settings: BTreeMap<String, crate::model::setting::Entry>,
     /// Where the backups of the volumes are.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     repositories: Vec<BackupRecord>,

@@ -69,7 +69,7 @@ impl Dirty {
             }
             Applied::Hardware { .. } | Applied::Listeners | Applied::Snapshots => self.machines_changed = true,
             Applied::Place => self.machines_changed = true,
-            Applied::Floating | Applied::Pool => self.machines_changed = true,
+            Applied::Floating | Applied::Pool | Applied::Setting => self.machines_changed = true,
             Applied::Overflow => (self.machines_changed, self.subnets) = (true, true),
             Applied::Admission { is_new, .. } => {
                 self.members |= is_new;

@@ -292,6 +292,10 @@ impl Brain {
                 resources::change_pool(&mut self.env, id, &name, change);
                 Event::Woke
             }
+            Input::Request { id, request: ClientRequest::Setting(change) } => {
+                resources::change_setting(&mut self.env, id, &change);
+                Event::Woke
+            }
             Input::Snapshots { volume, record } => {
                 volumes::publish_snapshots(&mut self.env, volume, &record);
                 Event::Woke

@@ -95,6 +95,8 @@ kinds! {
     pub(crate) POOL = 129, "pool", is_backed_up;
     pub(crate) POOL_REPORT = 130, "pool report", describes_machine;
     pub(crate) ROUTE_SETTINGS = 107, "route settings", is_backed_up;
+    pub(crate) SETTING = 136, "setting", is_backed_up;
+    pub(crate) REPORT = 137, "report", describes_machine;
     pub(crate) PLACE = 119, "place", describes_machine;
 }
 

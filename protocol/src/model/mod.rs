@@ -19,6 +19,7 @@
 //! - The certificates of routes: [`certificate`].
 //! - Services that sleep: `sleep`. Other decisions from the requests of routes: [`traffic`].
 //! - Routes through the proxy: [`route`], and the syntax of their parts in `route_names`.
+//! - The replicated state of the features outside the brain: [`setting`].
 //! - Addresses that move between machines: [`floating`].
 //! - Pools of machines that grow and shrink: [`machine_pool`].
 //! - The network segments of a machine, and which pairs encrypt: [`place`].
@@ -89,6 +90,7 @@ mod scaling;
 pub mod schedule;
 pub mod secret;
 mod selection;
+pub mod setting;
 pub mod shipped;
 pub mod sidecar;
 pub mod singleton;

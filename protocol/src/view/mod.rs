@@ -67,6 +67,7 @@ mod route_list;
 mod routes;
 mod samples;
 mod schedules;
+mod settings;
 mod shares;
 mod shipped;
 pub mod snapshot;

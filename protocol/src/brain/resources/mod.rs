@@ -7,6 +7,7 @@
 //! - `restores`: records a volume whose data a restore has written.
 //! - `cluster_backups`: records the scheduled backup of the cluster, and the recoveries of volumes.
 //! - `certificates`: records the ACME setting, and this machine's orders.
+//! - `settings`: records the settings of the features outside the brain, and this machine's reports.
 //! - `floating`: records floating addresses, and this machine's reports about them.
 //! - `listeners`: publishes the addresses and ports of this machine.
 //! - `machine_pools`: records the definitions of pools, and the reports of their controller.
@@ -27,6 +28,7 @@ mod presence;
 mod restores;
 mod routes;
 mod secrets;
+mod settings;
 mod subnets;
 mod volumes;
 
@@ -44,6 +46,7 @@ pub(super) use restores::volume_restored;
 pub(super) use routes::{change_route_settings, check_routes, set_route_histories, with_route_histories};
 pub(crate) use secrets::duty;
 pub(super) use secrets::{check_secret_room, seal_put, secret_put, secrets_tick};
+pub(super) use settings::change_setting;
 pub(crate) use subnets::shared_ports;
 pub(super) use subnets::{own_port_clash, port_clash, with_addresses};
 pub(super) use volumes::{volume_make, volume_release, volume_remove, volumes_tick};

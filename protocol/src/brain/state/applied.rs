@@ -131,6 +131,8 @@ pub(in crate::brain) enum Applied {
     CopySupport,
     /// A floating address, or a machine's report about one.
     Floating,
+    /// A setting or a report of a feature outside the brain.
+    Setting,
     /// A machine pool, or its controller's report.
     Pool,
     /// Whether a restored cluster awaits the data of a volume.

@@ -122,6 +122,7 @@ impl State {
                 None
             }
             Kind::FLOATING_ADDRESS | Kind::FLOATING_REPORT => self.read_floating(cx, owner, key, bytes),
+            Kind::SETTING | Kind::REPORT => self.read_setting(cx, owner, key, bytes),
             Kind::POOL | Kind::POOL_REPORT => self.read_pool(cx, owner, key, bytes),
             Kind::VOLUME => self.read_volume(cx, owner, id, bytes),
             Kind::VOLUME_SIZE => self.read_volume_size(cx, owner, id, bytes),

@@ -10,6 +10,7 @@
 //! - `cluster_backups`: applies the records of the cluster's scheduled backup.
 //! - `documents`: changes the documents, and limits the memory that they take.
 //! - `evictions`: applies the records that remove finished single runs.
+//! - `settings`: applies the records of settings and reports.
 //! - `floating`: applies the records of floating addresses.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
@@ -41,6 +42,7 @@ mod machines;
 mod queries;
 mod restore;
 mod routes;
+mod settings;
 mod sleep;
 mod subnets;
 mod summaries;

@@ -22,6 +22,7 @@ pub(crate) mod places;
 mod proxies;
 mod queues;
 pub mod secrets;
+pub(crate) mod settings;
 mod sites;
 mod sleep;
 pub mod subnets;
@@ -263,6 +264,8 @@ pub struct LedgerIndex {
     /// The ACME setting, and the orders for the certificates of routes.
     pub(crate) certificates: Arc<certificates::Certificates>,
     pub(crate) floating: Arc<floating::Floating>,
+    pub(crate) settings: Arc<settings::Entries>,
+    pub(crate) reports: Arc<settings::Entries>,
     pub(crate) pools: Arc<machine_pools::MachinePools>,
     /// The measured use of the namespaces that have a disk limit.
     pub(crate) disk_uses: disk_use::DiskUses,

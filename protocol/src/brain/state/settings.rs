@@ -1,0 +1,26 @@
+//! Applies the records of settings and reports.
+
+use std::sync::Arc;
+
+use super::State;
+use super::applied::Applied;
+use super::apply::checked;
+use crate::base::ids::PeerId;
+use crate::brain::context::Context;
+use crate::ledger::record::{Kind, RecordKey};
+use crate::model::setting::Entry;
+
+impl State {
+    pub(super) fn read_setting(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        key: &RecordKey,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let entry = checked(cx, owner, value, Entry::is_valid)?;
+        let all = if key.kind == Kind::SETTING { &mut self.index.settings } else { &mut self.index.reports };
+        Arc::make_mut(all).apply(owner, &key.id, entry);
+        Some(Applied::Setting)
+    }
+}
