@@ -38,6 +38,7 @@
 //! | `usage` | Each namespace's allocation and measured use |
 //! | `dashboard` | The dashboard's files, its overview and its forecasts |
 //! | `foresee` | The request and the result of a forecast, and the child process that computes it |
+//! | `outbound` | The guard for connections to the addresses that users name |
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `volume_restores` | Restores of volumes, also of those whose machine is down |
 //! | `volume_backups` | Backups of volumes to restic repositories, and their schedules |
@@ -65,6 +66,7 @@ mod metrics;
 mod mirrors;
 mod namespaces;
 mod openapi;
+mod outbound;
 mod pools;
 mod routes;
 mod routing;

@@ -7,6 +7,7 @@
 //! | [`forwarding`] | The receivers of logs |
 //! | [`logs`] | The retention and search of logs |
 //! | [`notify`] | Targets, incidents and their messages |
+//! | [`outbound`] | The addresses that a peer may connect to on behalf of a namespace |
 //! | [`sign_in`] | Identity providers and their rules |
 //! | [`sources`] | Apps that follow a Git repository |
 //! | [`upgrade`] | The upgrade of one machine at a time |
@@ -16,6 +17,7 @@ pub mod forecast;
 pub mod forwarding;
 pub mod logs;
 pub mod notify;
+pub mod outbound;
 pub mod sign_in;
 pub mod sources;
 pub mod upgrade;
