@@ -93,6 +93,8 @@ impl KeyMaintenance {
 
 /// The name prefix of registry credentials. No app secret can have it.
 const LOGIN: &str = "@registry/";
+/// The name prefix of the client secret of an identity provider, whose name follows. No app can name such a secret.
+pub const SIGN_ON_PREFIX: &str = "@sso/";
 /// The maximum length of a registry name, in bytes.
 const REGISTRY_BYTES_MAX: usize = 255;
 
@@ -140,7 +142,7 @@ pub fn name_fault(name: &str) -> Option<String> {
     }
     match registry_of(name) {
         Some(registry) => registry_fault(registry),
-        None => whole_name_fault(name),
+        None => whole_name_fault(name.strip_prefix(SIGN_ON_PREFIX).unwrap_or(name)),
     }
 }
 

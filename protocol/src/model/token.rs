@@ -18,6 +18,9 @@ use crate::base::ids::{ClusterId, PeerId, TokenId};
 
 /// The start of every signed token. The digit is the version of the format.
 pub const TOKEN_PREFIX: &str = "rialto-token1.";
+/// The start of the creator of a token from single sign-on, which continues with the provider's name. No user's name
+/// has it.
+pub const SIGN_ON_CREATOR: &str = "sso ";
 /// Keeps a token's signature from being valid for any other data that a peer signs.
 const SIGNING_CONTEXT: &str = "rialto api token 1";
 /// The maximum length of a token's text, in bytes.

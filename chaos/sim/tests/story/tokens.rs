@@ -6,7 +6,7 @@ use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::namespace::Quota;
-use rialto_protocol::model::token::{Authority, Grant};
+use rialto_protocol::model::token::{Authority, Grant, SIGN_ON_CREATOR};
 use rialto_protocol::view::TokenFault;
 use rialto_sim::World;
 use rialto_sim::invariants::TOKENS;
@@ -104,6 +104,37 @@ fn a_revocation_survives_clocks_that_are_wrong_in_either_direction() {
     for at in 0..3 {
         assert_eq!([&kept, &revoked].map(|grant| check(&cluster, at, grant)), [Ok(()), Err(TokenFault::Revoked)]);
     }
+}
+
+#[test]
+fn the_records_of_sign_ins_leave_the_ledger_and_their_revocations_stay() {
+    const HOURS_2: i64 = 2 * 3_600_000;
+    let mut cluster = TestCluster::new(8, 3);
+    let provider = || Authority::Operator { user: format!("{SIGN_ON_CREATOR}corp") };
+    let [created, expired, revoked, valid] =
+        [(operator(), 600), (provider(), 600), (provider(), 600), (provider(), 86_400)]
+            .map(|(by, ttl)| create(&mut cluster, 0, by, body(Role::Viewer, &["default"], ttl)).unwrap());
+    revoke(&mut cluster, 1, operator(), &revoked).unwrap();
+    cluster.world.machines.iter_mut().for_each(|machine| machine.wall_offset_ms += HOURS_2);
+    let holds = |cluster: &TestCluster, grant: &Grant| (0..3).any(|at| cluster.view(at).token(&grant.id).is_some());
+    cluster.wait("the records are gone", 600_000, |cluster| !holds(cluster, &expired) && !holds(cluster, &revoked));
+    assert!(holds(&cluster, &created) && holds(&cluster, &valid));
+
+    cluster.world.machines.iter_mut().for_each(|machine| machine.wall_offset_ms -= HOURS_2);
+    cluster.run(30_000);
+    assert_eq!(check(&cluster, 2, &revoked), Err(TokenFault::Revoked));
+}
+
+#[test]
+fn a_user_at_its_limit_of_sign_ins_blocks_no_other() {
+    let mut cluster = TestCluster::new(9, 1);
+    let mut sign_in = |creator: &str, user: &str| {
+        let body = TokenBody::new(user, Role::Viewer, vec!["default".into()]);
+        create(&mut cluster, 0, Authority::Operator { user: creator.into() }, body).map(drop)
+    };
+    (0..1_000).try_for_each(|_| sign_in("sso ci", "shop@ci")).unwrap();
+    assert!(sign_in("sso ci", "shop@ci").unwrap_err().contains("limit of 1000 sign-ins"));
+    assert_eq!([sign_in("sso ci", "blog@ci"), sign_in("root", "shop@ci")], [Ok(()), Ok(())]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Chooses the records about expired tokens and invitations that a peer deletes.
 //!
 //! A clock can be wrong in either direction, on all machines at once. If it is ahead, it shows a valid token as expired.
-//! If it is behind, an expired token is valid again. So no record is deleted because of its age alone.
+//! If it is behind, an expired token is valid again. So this module selects no record by its age alone.
 
 /// The number of records of each kind that a peer keeps whatever its clock shows.
 const KEPT: usize = 5_000;

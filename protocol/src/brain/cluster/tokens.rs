@@ -30,8 +30,11 @@ const NAMESPACES_MAX: usize = 32;
 const ANCESTORS_MAX: usize = 8;
 /// Maximum number of retained tokens that the admins of one namespace have created, including revoked ones.
 const DELEGATED_MAX: usize = 1_000;
-/// Maximum number of retained tokens that one peer has signed for cluster administrators, including revoked ones.
+/// Maximum number of retained tokens that one peer has signed for cluster administrators, including revoked ones. The
+/// tokens from single sign-on have a separate limit of the same size.
 const SIGNED_MAX: usize = 10_000;
+/// Maximum number of retained tokens from single sign-on that one peer has signed for one user.
+const SIGN_ONS_MAX: usize = 1_000;
 
 /// Revocations whose record has just disappeared, each with the expiry of its token.
 pub(super) type LostRevocations = BTreeMap<TokenId, u64>;
@@ -156,7 +159,17 @@ fn require_token_capacity(env: &Env, new: &TokenRecord) -> Result<(), RequestErr
         all.filter(|record| record.delegated == new.delegated && horizon < record.grant.expires)
     };
     if !new.delegated {
-        return match held().filter(|record| record.grant.issuer == new.grant.issuer).count() < SIGNED_MAX {
+        let is_sign_on = new.is_from_sign_on();
+        let signed =
+            || held().filter(|one| one.grant.issuer == new.grant.issuer && one.is_from_sign_on() == is_sign_on);
+        let user = &new.grant.user;
+        if is_sign_on && signed().filter(|record| record.grant.user == *user).count() >= SIGN_ONS_MAX {
+            return denied(format!(
+                "{user} has reached the limit of {SIGN_ONS_MAX} sign-ins at this peer; a token counts until an hour \
+                 after it expires; wait, or use another machine"
+            ));
+        }
+        return match signed().count() < SIGNED_MAX {
             true => Ok(()),
             false => denied(format!("this peer has signed its limit of {SIGNED_MAX} tokens; use another machine")),
         };
@@ -217,10 +230,12 @@ fn write_token_revocation(env: &mut Env, id: TokenId, expires: u64) {
 pub(super) fn collect_tokens(env: &mut Env) {
     let (me, tokens) = (env.cx.me(), &env.state.index().tokens);
     let horizon = env.majority_now().wall.saturating_sub(RETENTION_MS);
-    let issued = surplus(
-        tokens.issued.of(me).chain(tokens.adopted.of(me)).map(|(id, record)| (record.grant.expires, id)),
-        horizon,
-    );
+    let own = || tokens.issued.of(me).chain(tokens.adopted.of(me));
+    let created = own().filter(|(_, record)| !record.is_from_sign_on());
+    let mut issued = surplus(created.map(|(id, record)| (record.grant.expires, id)), horizon);
+    // Every sign-in writes a record, so these go by their age alone. A wrong clock can only hide a short-lived token.
+    let signed_on = own().filter(|(_, record)| record.is_from_sign_on() && record.grant.expires < horizon);
+    issued.extend(signed_on.map(|(id, _)| id));
     let revoked = surplus(tokens.revoked.of(me).map(|(id, record)| (record.expires, id)), horizon);
     for (kind, ids) in [(Kind::TOKEN, issued), (Kind::TOKEN_REVOCATION, revoked)] {
         for id in ids {

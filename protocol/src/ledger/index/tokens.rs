@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::invitations::ByOwner;
 use crate::base::ids::TokenId;
-use crate::model::token::Grant;
+use crate::model::token::{Grant, SIGN_ON_CREATOR};
 
 /// How long after its expiry a token is listed and counts against the limits, in ms. Its records stay at least as long.
 pub(crate) const RETENTION_MS: u64 = 3_600_000;
@@ -26,6 +26,12 @@ pub(crate) struct TokenRecord {
     pub delegated: bool,
     /// In ms since the Unix epoch.
     pub created: u64,
+}
+
+impl TokenRecord {
+    pub fn is_from_sign_on(&self) -> bool {
+        self.creator.starts_with(SIGN_ON_CREATOR)
+    }
 }
 
 /// The value of a `token revocation` record. Its key is the token's ID in hexadecimal.
