@@ -34,6 +34,7 @@ mod isolation;
 mod keys;
 mod load;
 pub mod local_paths;
+mod logging;
 mod merge;
 mod metadata;
 mod mount_options;

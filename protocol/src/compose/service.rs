@@ -113,6 +113,9 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
         let architecture = reader.value(&entry.value, &join(path, "platform"), placement::platform);
         service.placement.architecture = architecture.flatten();
     }
+    if let Some(entry) = level.remove("logging") {
+        super::logging::read(reader, entry.value, &join(path, "logging"), &mut service);
+    }
     container::read(reader, &mut level, path, &mut service);
     super::sidecar::read(reader, &mut level, path, &mut service);
     networks::read(reader, &mut level, at, path, &mut service);

@@ -53,6 +53,35 @@ pub struct ServiceOptions {
     /// Lets the steward set the CPU and memory that each task reserves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<AutoResources>,
+    /// A change applies to the tasks that start afterwards.
+    #[serde(skip_serializing_if = "is_default")]
+    pub logging: Logging,
+}
+
+/// Limits the output that a machine keeps of each task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Logging {
+    /// Keeps no output.
+    #[serde(skip_serializing_if = "is_default")]
+    pub disabled: bool,
+    /// Keeps this much output, times `max_files`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_size_bytes: Option<u64>,
+    /// The default is 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_files: Option<u32>,
+}
+
+impl Logging {
+    /// The most output that is kept of one task, in bytes. With `None`, only the machine's budget limits it.
+    pub fn bytes_max(&self) -> Option<u64> {
+        if self.disabled {
+            return Some(0);
+        }
+        Some(self.max_size_bytes?.saturating_mul(self.max_files.unwrap_or(1).into()))
+    }
 }
 
 /// Which tasks get the traffic to a service's address, published ports and routes.
@@ -127,6 +156,14 @@ pub struct TaskOptions {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(skip)]
     pub eager_checks: bool,
+    /// The service's [`Logging::bytes_max`]. An award sets it, so it is not part of a revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub log_bytes_max: Option<u64>,
+    /// The incarnation of the namespace that owns the task's log. The task's machine sets it.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub namespace_incarnation: u32,
     /// Lets tests give the options another value than the default.
     #[cfg(test)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -4,7 +4,7 @@ use super::{PROTOCOL_POOL, PROTOCOL_SAFETY};
 use crate::model::app::is_dns_label;
 use crate::model::attachment::{Membership, NetworkOptions};
 use crate::model::health::{HealthTest, OnUnhealthy};
-use crate::model::options::Routing;
+use crate::model::options::{Logging, Routing};
 use crate::model::{AppSpec, ServiceSpec, route, shipped};
 
 /// A feature that an app uses, and the first protocol version that has it.
@@ -69,6 +69,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_POOL, FirstOf(traffic_option), None),
         (PROTOCOL_POOL, Flag("x-rialto.routing: any", |one| one.options().routing == Routing::Any), None),
         (PROTOCOL_POOL, Flag(route::FEATURE, |one| !one.options().routes.is_empty()), None),
+        (PROTOCOL_POOL, Flag("logging", |one| one.options().logging != Logging::default()), Some(USUAL_LOGS)),
     ]
 };
 
@@ -83,6 +84,14 @@ const ONE_NETWORK: Fallback = Fallback {
         (service.membership, service.container.network) = (Membership::default(), NetworkOptions::default());
     },
     warning: Some("all services share one network and keep their default host names"),
+};
+const USUAL_LOGS: Fallback = Fallback {
+    remove: |service| {
+        let mut options = service.options().clone();
+        options.logging = Logging::default();
+        service.set_options(options);
+    },
+    warning: Some("machines keep the usual amount of each task's output"),
 };
 
 /// The feature of the app `name` that needs the highest protocol version, or `None` if every version can run the app.
@@ -237,6 +246,7 @@ mod tests {
         service.container.mounts.binds.push(socket);
         service.container.mounts.add_docker_fallback();
         service.container.templates = true;
+        service.set_options(serde_json::from_str(r#"{"logging":{"disabled":true}}"#).unwrap());
         service.container.network.hostname = Some("www".into());
         let mut spec = app(service);
         for _ in FEATURES.iter().filter(|(.., fallback)| fallback.is_some()) {

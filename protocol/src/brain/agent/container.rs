@@ -8,7 +8,7 @@ use crate::model::container::unallowed;
 
 impl Agent {
     /// A container as it runs on this machine. It keeps the real Docker socket only if both the machine and the
-    /// namespace allow it. Its cache is not that of a removed namespace with the same name.
+    /// namespace allow it. Its cache and its log are not those of a removed namespace with the same name.
     pub(in crate::brain) fn permitted_container(&self, env: &Env, app: &AppId, container: &Container) -> Container {
         let namespace = env.state.index().namespaces.get(&app.namespace);
         let mut container = container.clone();
@@ -19,8 +19,9 @@ impl Agent {
         let mut options = container.options().clone();
         if let Some((cache, namespace)) = options.cache.as_mut().zip(namespace) {
             cache.key = format!("{}/{}", namespace.incarnation, cache.key);
-            container.set_options(options);
         }
+        options.namespace_incarnation = env.state.incarnation(&app.namespace);
+        container.set_options(options);
         container
     }
 }

@@ -11,7 +11,7 @@ use crate::market::auction::BIDS_MS;
 use crate::membership::State;
 use crate::model::namespace::{qualify, unqualify};
 use crate::model::rank::Rank;
-use crate::model::{AppSpec, ServiceRef, ServiceSpec};
+use crate::model::{AppSpec, ServiceRef, ServiceSpec, TaskOptions};
 use crate::wire::market::{Award, Slot, Solicit};
 
 /// The image name that stands for the host's own file system.
@@ -87,6 +87,9 @@ pub(in crate::brain) fn award(
     let (sure, perhaps): (Vec<_>, Vec<_>) = alive.partition(|copy| is_it(&copy.image.digest));
     let (holders, mut seen) = (sure.into_iter().chain(perhaps.into_iter().filter(ImageCopy::has_tag)), BTreeSet::new());
     let image_at = holders.map(|copy| copy.peer).filter(|peer| seen.insert(*peer)).take(16).collect();
+    let mut container = spec.container.clone();
+    let log_bytes_max = spec.options().logging.bytes_max();
+    container.set_options(TaskOptions { log_bytes_max, ..container.options().clone() });
     Award {
         auction,
         bid,
@@ -103,7 +106,7 @@ pub(in crate::brain) fn award(
         environment: spec.environment.clone(),
         ports: spec.ports.clone(),
         limits: limits_of(env, app, spec),
-        container: spec.container.clone(),
+        container,
         grace_ms: spec.grace_ms(),
         priority: spec.priority,
         on_lost: spec.on_lost,

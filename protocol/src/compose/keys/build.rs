@@ -73,12 +73,6 @@ const WATCH: Level = Level {
     ],
 };
 
-pub const LOGGING: Level = Level {
-    name: "logging",
-    path: "services.NAME.logging",
-    keys: &[ignored("driver", Text, ""), ignored("options", Named(&Shape::OrNothing(&Text)), "")],
-};
-
 pub const BLKIO: Level = Level {
     name: "blkio_config",
     path: "services.NAME.blkio_config",

@@ -4,7 +4,7 @@ use super::Shape::{
     Any, Command, Dict, Duration, Either, Integer, List, Map, Named, Needs, OneOf, OneOrMore, OrNothing, Switch, Text,
     Words,
 };
-use super::build::{BLKIO, BUILD_SHAPE, DEVELOP, LOGGING};
+use super::build::{BLKIO, BUILD_SHAPE, DEVELOP};
 use super::deploy::DEPLOY;
 use super::mounts::{FILE, MOUNT, SECRET_FILE};
 use super::resources::{AUTO_RESOURCES, DEVICE};
@@ -143,6 +143,7 @@ pub const SERVICE: Level = Level {
             "`linux/ARCHITECTURE` selects machines; nothing is emulated, and a variant is ignored",
         ),
         supported("volumes_from", Words, "the mounts that the file gives another service, but not those of its image"),
+        supported("logging", Map(&LOGGING), "limits [the output that is kept](../apps/logs.md#limiting-a-service)"),
         only("isolation", &["default"], ""),
         supported(
             "runtime",
@@ -159,7 +160,6 @@ pub const SERVICE: Level = Level {
         ignored("cpuset", Text, "tasks are not pinned to cores"),
         ignored("develop", OrNothing(&Map(&DEVELOP)), "development mode is not supported"),
         ignored("dns", OneOrMore, "tasks use their machine's DNS server, which forwards to the host's resolvers"),
-        ignored("logging", Map(&LOGGING), "each machine stores its tasks' output; use `rialto logs`"),
         ignored("mac_address", Text, "the machine derives the MAC address from the task's IP address"),
         ignored("mem_swappiness", Text, "swap cannot be configured per task"),
         ignored("memswap_limit", Text, "use deploy.resources.limits.memory"),
@@ -203,6 +203,15 @@ pub const HEALTHCHECK: Level = Level {
         supported("start_period", Text, "0"),
         supported("start_interval", Text, "5 s"),
         supported("disable", Switch, ""),
+    ],
+};
+
+pub const LOGGING: Level = Level {
+    name: "logging",
+    path: "services.NAME.logging",
+    keys: &[
+        supported("driver", Text, "`json-file`, `local` or `none`; any other driver is ignored with a warning"),
+        supported("options", Named(&OrNothing(&Text)), "`max-size` and `max-file`; others are ignored with a warning"),
     ],
 };
 

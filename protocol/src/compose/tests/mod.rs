@@ -579,7 +579,7 @@ secrets:
 fn ignored_keys_warn_and_strict_mode_rejects_them() {
     for (body, key, expected) in [
         ("build: {tags: [a]}", "build.tags", "tags the image with its ID"),
-        ("logging: {driver: x}", "logging", "rialto logs"),
+        ("logging: {driver: x}", "logging.driver", "rialto logs"),
         (
             "deploy: {restart_policy: {condition: any, max_attempts: 3}}",
             "deploy.restart_policy.max_attempts",

@@ -46,6 +46,8 @@ const KEYS: &[(&str, &str)] = &[
     ("healthcheck.retries", "container.health.retries"),
     ("healthcheck.start_period", "container.health.start_period_ms"),
     ("healthcheck.start_interval", "container.health.start_interval_ms"),
+    ("logging.options.max-size", "metadata.options.logging.max_size_bytes"),
+    ("logging.options.max-file", "metadata.options.logging.max_files"),
     ("deploy.mode", "mode"),
     ("deploy.labels", "metadata.deploy_labels"),
     ("deploy.placement.max_replicas_per_node", "placement.max_per_machine"),
@@ -136,6 +138,7 @@ pub fn keys(file: &mut File, app: &AppSpec, service: &ServiceSpec) -> Value {
     if service.options().error_limit.is_some_and(|limit| limit.pause) {
         put(&mut keys, "deploy.update_config.failure_action", "pause");
     }
+    put(&mut keys, "logging.driver", service.options().logging.disabled.then_some("none"));
     if service.options().resources.is_some() && keys["x-rialto"]["resources"].is_null() {
         put(&mut keys, "x-rialto.resources", "auto");
     }

@@ -22,6 +22,10 @@ pub(super) fn list(all: &mut Settings, service: &ServiceSpec, has_sidecars: bool
     }
     all.optional("stop_grace_period", service.stop_grace_ms.map(duration));
     all.optional("x-rialto.api", service.api);
+    let logging = service.options().logging;
+    all.optional("logging.driver", logging.disabled.then_some("none"));
+    all.optional("logging.options.max-size", logging.max_size_bytes.map(size));
+    all.optional("logging.options.max-file", logging.max_files);
     workload(all, service);
     resources(all, service, has_sidecars);
     placement(all, service);
