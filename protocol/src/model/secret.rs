@@ -95,6 +95,9 @@ impl KeyMaintenance {
 const LOGIN: &str = "@registry/";
 /// The name prefix of the client secret of an identity provider, whose name follows. No app can name such a secret.
 pub const SIGN_ON_PREFIX: &str = "@sso/";
+/// The name prefix of the credentials of a setting. Up to four names follow, separated by slashes. No app can name such a
+/// secret, and it does not keep a namespace from being removed.
+pub const SETTING_PREFIX: &str = "@setting/";
 /// The maximum length of a registry name, in bytes.
 const REGISTRY_BYTES_MAX: usize = 255;
 
@@ -139,6 +142,9 @@ pub fn registry_of(name: &str) -> Option<&str> {
 pub fn name_fault(name: &str) -> Option<String> {
     if RootName::parse(name).is_some() || name == cluster_backup::SECRET || certificate::is_secret_name(name) {
         return None;
+    }
+    if let Some(path) = name.strip_prefix(SETTING_PREFIX) {
+        return path.splitn(4, '/').find_map(super::volume::name_fault);
     }
     match registry_of(name) {
         Some(registry) => registry_fault(registry),

@@ -28,7 +28,7 @@ pub(crate) fn by_machine(entries: &[ClaimEntry], revision: u64) -> BTreeMap<Peer
 }
 
 /// Whether an attempt could not start, or crashed or became unhealthy before it was stable.
-fn has_failed(entry: &ClaimEntry) -> bool {
+pub(crate) fn has_failed(entry: &ClaimEntry) -> bool {
     let claim = &entry.claim;
     let crashed = claim.state == ClaimState::Exited && claim.exit_code != Some(0);
     let was_unhealthy = StopReason::of_claim(claim) == Some(StopReason::Unhealthy);

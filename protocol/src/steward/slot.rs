@@ -301,7 +301,7 @@ pub(super) fn back_off(ended: &[&ClaimEntry]) -> (u32, u64) {
 
 /// Sorts ended claims with the latest attempt first. End times break ties, because a faulty member may have exhausted
 /// the attempt numbers.
-pub(super) fn last_first(entry: &&ClaimEntry) -> Reverse<(u32, u64)> {
+pub(crate) fn last_first(entry: &&ClaimEntry) -> Reverse<(u32, u64)> {
     Reverse((entry.claim.attempt, entry.ended_ms))
 }
 
@@ -369,7 +369,7 @@ pub(crate) fn ended_soon(entry: &ClaimEntry) -> bool {
 }
 
 /// The run time of a task that has ended.
-pub(super) fn ran_ms(claim: &Claim) -> u64 {
+pub(crate) fn ran_ms(claim: &Claim) -> u64 {
     claim.ended_at.unwrap_or(0).saturating_sub(claim.started_at.unwrap_or(u64::MAX))
 }
 

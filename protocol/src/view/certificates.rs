@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{FOR_ADMINS, Reach, View};
+use super::{FOR_ADMINS, Reach, Trouble, View};
 use crate::api::{AcmeStatus, RouteCertificate, listed};
 use crate::base::ids::AppId;
 use crate::base::time::rfc3339;
@@ -159,6 +159,18 @@ impl<'a> View<'a> {
         }
         groups.extend((!others.is_empty()).then(|| ("see `rialto route ls`".into(), others)));
         groups.into_iter().map(|(problem, hosts)| format!("the certificate for {}: {problem}", listed(hosts))).collect()
+    }
+
+    /// The certificates that are missing, wrong or about to expire, in all namespaces.
+    pub(super) fn certificate_troubles(&self) -> Vec<Trouble> {
+        let trouble = |Report { host, app, expires, problem, .. }| {
+            let Some(Problem::Warning(problem)) = problem else { return None };
+            let text = format!("the certificate for {host}: {problem}");
+            let mut trouble = Trouble::new(Trouble::CERTIFICATE_EXPIRING, Some(&app.namespace), host, text);
+            trouble.stage = expires.is_some_and(|at| at <= self.cluster_time()).into();
+            Some(trouble)
+        };
+        self.certificate_reports(None).into_iter().filter_map(trouble).collect()
     }
 
     fn certificate_reports(&self, only: Option<&str>) -> Vec<Report<'a>> {

@@ -78,6 +78,7 @@ mod tasks;
 mod tls;
 mod tokens;
 mod traffic;
+mod troubles;
 mod usage;
 mod versions;
 mod volume_backups;
@@ -123,6 +124,7 @@ pub use subnets::SubnetUsage;
 pub use task_service::TaskService;
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
+pub use troubles::Trouble;
 pub use volume_backups::{BackupJob, BackupSource};
 pub use volume_snapshots::{SnapshotAt, SnapshotDuty};
 

@@ -77,7 +77,7 @@ impl View<'_> {
         })
     }
 
-    fn token_records(&self) -> impl Iterator<Item = &TokenRecord> {
+    pub(super) fn token_records(&self) -> impl Iterator<Item = &TokenRecord> {
         let horizon = self.token_time().saturating_sub(RETENTION_MS);
         let all = self.brain.index().tokens.issued.iter().map(|(_, _, record)| record);
         all.filter(move |record| record.grant.expires >= horizon)
