@@ -1,1 +1,25 @@
 //! Apps that follow a Git repository.
+//!
+//! A source is a setting with the name of its app. One peer, the worker, follows all sources of a namespace. It
+//! reports each source's [`Status`], from which its successor continues.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `spec` | The definition of a source, and its validation |
+//! | `status` | The worker's report, and each peer's duties |
+//! | `changes` | What an app's history says about its source |
+//! | `verdict` | Whether a commit has rolled out |
+//! | `follower` | The state machine that polls, deploys and restores |
+//! | `row` | A source as the API shows it, with its drift |
+
+mod changes;
+mod follower;
+mod row;
+mod spec;
+mod status;
+mod verdict;
+
+pub use follower::{Action, Follower, Outcome, Refusal};
+pub use row::{RowDraft, SourcePoll, SourceRow, SourceState, Sources};
+pub use spec::{Source, SourceSpec, Transport};
+pub use status::{Commit, Duties, Status, failures, worker_key};
