@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::Index;
+use super::LedgerIndex;
 use crate::base::ids::PeerId;
 use crate::model::setting::{CLUSTER, Entry, scope_and_name};
 
@@ -45,7 +45,7 @@ pub(crate) fn winner(owners: &Owners) -> Option<(PeerId, &Entry)> {
     all.max_by_key(|(owner, entry)| (entry.incarnation, entry.version, entry.at, *owner))
 }
 
-impl Index {
+impl LedgerIndex {
     /// The incarnation of a scope that exists.
     pub(crate) fn incarnation_of(&self, scope: &str) -> Option<u32> {
         if scope == CLUSTER { Some(0) } else { self.namespaces.get(scope).map(|namespace| namespace.incarnation) }
