@@ -5,6 +5,8 @@
 use std::fs::File;
 
 use nix::libc;
+use nix::sched::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
+use nix::unistd::Pid;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::memory::MemoryMeter;
 use rialto_node_base::sys::process::Pidfd;
@@ -49,8 +51,9 @@ pub fn has_lost_process(hierarchies: &Hierarchies, cgroup: &str) -> bool {
 /// long for the CPU time to free it itself.
 pub fn kill(dir: &TaskDir, hierarchies: &Hierarchies, cgroup: &str) {
     let pids = hierarchies.processes(cgroup);
-    // The first process dies first. It could otherwise outlive its children and exit with success.
     let init = dir.read_shim_info().ok().and_then(|shim_info| shim_info.init?.open());
+    let _held: Vec<HeldBack> = pids.iter().filter_map(|pid| HeldBack::new(*pid)).collect();
+    // The first process dies first. It could otherwise outlive its children and exit with success.
     if let Some(init) = &init {
         let _ = init.signal(libc::SIGKILL);
     }
@@ -58,5 +61,27 @@ pub fn kill(dir: &TaskDir, hierarchies: &Hierarchies, cgroup: &str) {
         if process.signal(libc::SIGKILL).is_ok() {
             process.release_memory();
         }
+    }
+}
+
+/// Confines a process to the caller's CPU, where an idle process cannot run until the caller waits. On another CPU it
+/// could begin its exit and then lose that CPU. From then on, no other process can free its memory.
+struct HeldBack {
+    pid: Pid,
+    allowed: CpuSet,
+}
+
+impl HeldBack {
+    fn new(pid: i32) -> Option<Self> {
+        let (pid, mut here) = (Pid::from_raw(pid), CpuSet::new());
+        here.set(sched_getcpu().ok()?).ok()?;
+        let allowed = sched_getaffinity(pid).ok()?;
+        sched_setaffinity(pid, &here).ok().map(|()| Self { pid, allowed })
+    }
+}
+
+impl Drop for HeldBack {
+    fn drop(&mut self) {
+        let _ = sched_setaffinity(self.pid, &self.allowed);
     }
 }

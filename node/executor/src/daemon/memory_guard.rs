@@ -20,13 +20,16 @@ use super::supervisor::Supervisor;
 
 /// The guard kills spare tasks while less than one in this many bytes is available.
 const FLOOR_PARTS: u64 = 20;
+/// While the headroom falls, the guard also keeps what this time would take, up to one in `LEAD_PARTS` bytes.
+const LEAD: Duration = Duration::from_millis(50);
+const LEAD_PARTS: u64 = 10;
 /// A fall of the headroom by one in this many bytes causes a sample.
 const STEP_PARTS: u64 = 50;
 /// How fast one core can fill memory. The guard looks again before all cores together could reach the floor.
 const CORE_BYTES_PER_MS: u64 = 2 << 20;
 const PAUSE_MS_MIN: u64 = 5;
 const PAUSE_MS_MAX: u64 = 250;
-/// How long the memory of a killed task counts as free. A tmpfs is freed only after the task's exit.
+/// How long the memory of a killed task counts as free, unless a surge goes on. A tmpfs is freed only after the exit.
 const RELEASE_TIME: Duration = Duration::from_millis(250);
 /// The interval at which the guard looks for tasks of which the kernel has killed only a part.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,12 +87,11 @@ impl Supervisor {
 
     /// Kills a spare task and frees its memory. Does nothing for another task. Blocks.
     pub fn kill_spare(&self, claim: ClaimId) {
-        let killed = self.memory_guard.state().tasks.get_mut(&claim).map(|task| {
+        let Some(cgroup) = self.memory_guard.state().tasks.get(&claim).map(|task| task.cgroup.clone()) else { return };
+        eviction::kill(&self.dir(claim), &self.hierarchies, &cgroup);
+        // Until now the guard could choose this task too, in case the calling thread waited for a CPU.
+        if let Some(task) = self.memory_guard.state().tasks.get_mut(&claim) {
             task.killed_at = Some(Instant::now());
-            task.cgroup.clone()
-        });
-        if let Some(cgroup) = killed {
-            eviction::kill(&self.dir(claim), &self.hierarchies, &cgroup);
         }
     }
 
@@ -108,15 +110,15 @@ impl Supervisor {
         }
     }
 
-    /// Kills spare tasks that together hold `missing` bytes.
-    fn free(&self, meter: &MemoryMeter, mut missing: u64) {
+    /// Kills spare tasks that together hold `missing` bytes. If `can_wait`, those that were just killed count too.
+    fn free(&self, meter: &MemoryMeter, mut missing: u64, can_wait: bool) {
         let (tasks, now, mut candidates) = (self.memory_guard.state().tasks.clone(), wall_ms(), Vec::new());
         for (claim, task) in tasks {
             let bytes = meter.held(&task.cgroup);
             match task.killed_at {
-                Some(at) if at.elapsed() < RELEASE_TIME => missing = missing.saturating_sub(bytes),
+                Some(at) if can_wait && at.elapsed() < RELEASE_TIME => missing = missing.saturating_sub(bytes),
                 // It has not let go of its memory, so other tasks must.
-                Some(_) => eviction::kill(&self.dir(claim), &self.hierarchies, &task.cgroup),
+                Some(_) => {}
                 None => candidates.push(Candidate { claim, bytes, ran_ms: now.saturating_sub(task.started_at) }),
             }
         }
@@ -148,11 +150,17 @@ fn victims(mut candidates: Vec<Candidate>, mut missing: u64) -> Vec<Candidate> {
     candidates
 }
 
+/// The bytes that a surge would take within [`LEAD`], if it has taken `fall` bytes in `time`.
+fn lead(total: u64, fall: u64, time: Duration) -> u64 {
+    let bytes = u128::from(fall) * LEAD.as_micros() / time.as_micros().max(1);
+    u64::try_from(bytes).unwrap_or(u64::MAX).min(total / LEAD_PARTS)
+}
+
 /// The guard's thread. It ends with the last spare task.
 fn run(supervisor: &Weak<Supervisor>, meter: &MemoryMeter) {
     raise_priority();
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    let (mut highest, mut reviewed_at) = (0, Instant::now());
+    let (mut highest, mut reviewed_at, mut last) = (0, Instant::now(), (0_u64, Instant::now()));
     while let Some(supervisor) = supervisor.upgrade().filter(|supervisor| !supervisor.quit.is_cancelled()) {
         let mut state = supervisor.memory_guard.state();
         if state.tasks.is_empty() {
@@ -166,9 +174,13 @@ fn run(supervisor: &Weak<Supervisor>, meter: &MemoryMeter) {
         }
         let mut pause_ms = PAUSE_MS_MAX;
         if let Some(Headroom { total, available }) = supervisor.headroom(meter) {
-            let floor = total / FLOOR_PARTS;
+            let (least, lead) = (total / FLOOR_PARTS, lead(total, last.0.saturating_sub(available), last.1.elapsed()));
+            let floor = least + lead;
+            last = (available, Instant::now());
             if available < floor {
-                supervisor.free(meter, floor - available);
+                // At this pace, what is left must outlast the lead.
+                supervisor.free(meter, floor - available, available > lead + least / 2);
+                last = (supervisor.headroom(meter).map_or(available, |after| after.available), Instant::now());
             }
             highest = available.max(highest);
             if highest - available > total / STEP_PARTS {
@@ -224,6 +236,12 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_lead_follows_the_pace_of_a_surge_up_to_its_limit() {
+        let after_10_ms = |fall| lead(10_000, fall, Duration::from_millis(10));
+        assert_eq!([0, 20, 5_000].map(after_10_ms), [0, 100, 1_000]);
+    }
 
     #[test]
     fn victims_lose_the_least_time_for_each_byte() {
