@@ -15,6 +15,7 @@ use nix::libc;
 use nix::sys::signal::Signal;
 use rialto_node_base::sys::process::Process;
 use rialto_node_base::sys::remove_tree::remove_tree;
+use rialto_protocol::base::ids::TaskId;
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::access::Role;
 use rialto_protocol::model::health::HealthCheck;
@@ -53,6 +54,9 @@ pub struct Plan {
     pub version: u32,
     /// The claim ID in hexadecimal, which is also the container ID.
     pub claim: String,
+    /// `None` for a task that an earlier release has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskId>,
     /// The path in each cgroup hierarchy: `/PREFIX/CLAIM`.
     pub cgroup: String,
     pub hostname: String,

@@ -10,6 +10,7 @@
 //! | `fork_request` | The protocol of the fork server |
 //! | `start_gate` | Holds a shim back until the task's network is ready |
 //! | `log_file` | The log format |
+//! | `forwarding` | Keeps the log of a removed task until it is forwarded |
 //! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
 //! | `presence`, `anonymous` | Detects missing volumes; keeps the anonymous volumes of replicas |
 //! | `block` | Tells block volumes from plain ones |
@@ -33,6 +34,7 @@ pub mod dir;
 pub mod disk_use;
 pub mod eviction;
 pub mod fork_request;
+pub mod forwarding;
 pub mod freeze;
 pub mod host_image;
 pub mod limits;

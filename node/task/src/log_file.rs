@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"rialtol1";
 const HEAD: u64 = 16;
-const FRAME_HEAD: usize = 13;
+/// The size of a frame without its data.
+pub const FRAME_HEAD: usize = 13;
 /// The most data in one frame.
 pub const FRAME_BYTES_MAX: usize = 64 << 10;
 

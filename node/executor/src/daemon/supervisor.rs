@@ -481,6 +481,9 @@ impl Supervisor {
     }
 
     fn forget(&self, claim: ClaimId) {
+        if let Err(error) = rialto_node_task::forwarding::hand_over(&self.dir(claim)) {
+            warn!(%claim, %error, "cannot keep the task's log for forwarding");
+        }
         if let Err(error) = self.dir(claim).remove() {
             warn!(%claim, %error, "cannot remove the task's directory");
         }

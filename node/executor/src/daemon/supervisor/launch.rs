@@ -171,6 +171,7 @@ impl Supervisor {
         Plan {
             version: VERSION,
             claim: claim.hex(),
+            task: Some(spec.task.clone()),
             cgroup: self.cgroup(claim, spec),
             hostname: String::new(),
             image,
