@@ -58,7 +58,7 @@ pub use pools::{Pool, PoolSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use routes::{Acme, Route, RouteConfig};
 pub use run::{Gpus, Run};
-pub use scheduling::{Advise, Explain, Foresee, Rebalance, Usage};
+pub use scheduling::{Advise, Explain, Forecast, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use top::{Top, TopOrder};
 pub use ui::Ui;
@@ -140,6 +140,7 @@ pub enum CliCommand {
     Advise(Advise),
     Explain(Explain),
     Foresee(Foresee),
+    Forecast(Forecast),
     Rebalance(Rebalance),
     Lock(Lock),
     Elect(Elect),

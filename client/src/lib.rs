@@ -22,6 +22,7 @@ mod context;
 mod dashboard;
 mod endpoint;
 mod error;
+mod forecast;
 mod idle;
 mod image_download;
 mod invitations;

@@ -1,19 +1,31 @@
-//! The process `rialtod foresee`, which simulates one forecast for the API and limits its own time and memory.
+//! The process `rialtod foresee`, which simulates one forecast for the API, or one check of the standing forecast. It
+//! limits its own time and memory.
 
 use std::io::{self, BufRead, Read, Write};
+use std::os::fd::AsFd;
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use rialto_node_api::foresee::{Changes, Forecast, ForecastMove, MACHINES_MAX, MEMORY_BYTES_MAX, TIME_MAX, error};
+use nix::time::ClockId;
+use rialto_node_api::foresee::{
+    Changes, Checked, Forecast, ForecastMove, MACHINES_MAX, MEMORY_BYTES_MAX, STANDING, STANDING_CPU_MAX, TIME_MAX,
+    error,
+};
+use rialto_operations::forecast::{Budget, Job};
 use rialto_protocol::api::{ErrorBody, ErrorCode};
 use rialto_protocol::view::snapshot::Snapshot;
-use rialto_sim::foresee::{ForeseeError, Move, NewMachines, WhatIf, foresee};
+use rialto_sim::foresee::{ForeseeError, Move, NewMachines, WhatIf, check_losses, foresee};
 
 const _: () = assert!(MACHINES_MAX == rialto_sim::foresee::MACHINES_MAX, "the API must know the simulator's limit");
 
 /// The entry point of `rialtod foresee`.
 pub fn main() -> ExitCode {
-    match limit_resources().and_then(|()| serve()) {
+    let is_standing = std::env::args_os().nth(2).is_some_and(|argument| argument == STANDING);
+    // Otherwise `top` would call it `exe`.
+    let _ = nix::sys::prctl::set_name(c"rialto-foresee");
+    match limit_resources(if is_standing { STANDING_CPU_MAX } else { TIME_MAX }).and_then(|()| serve(is_standing)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("rialtod foresee: {error}");
@@ -23,10 +35,10 @@ pub fn main() -> ExitCode {
 }
 
 /// Bounds this process, and makes it give way to the peer and to the tasks.
-fn limit_resources() -> io::Result<()> {
+fn limit_resources(cpu_time: Duration) -> io::Result<()> {
     let limits = [
         (Resource::RLIMIT_DATA, MEMORY_BYTES_MAX),
-        (Resource::RLIMIT_CPU, TIME_MAX.as_secs()),
+        (Resource::RLIMIT_CPU, cpu_time.as_secs()),
         (Resource::RLIMIT_CORE, 0),
     ];
     for (resource, limit) in limits {
@@ -40,14 +52,46 @@ fn limit_resources() -> io::Result<()> {
     Ok(())
 }
 
-fn serve() -> io::Result<()> {
+fn serve(is_standing: bool) -> io::Result<()> {
     let (mut input, mut line, mut snapshot) = (io::stdin().lock(), String::new(), Vec::new());
     input.read_line(&mut line)?;
     input.read_to_end(&mut snapshot)?;
-    let result = forecast(serde_json::from_str(&line)?, &snapshot);
+    let result = if is_standing {
+        serde_json::to_vec(&check(serde_json::from_str(&line)?, snapshot))?
+    } else {
+        serde_json::to_vec(&forecast(serde_json::from_str(&line)?, &snapshot))?
+    };
     let mut output = io::stdout().lock();
-    output.write_all(&serde_json::to_vec(&result)?)?;
+    output.write_all(&result)?;
     output.flush()
+}
+
+/// Runs a check of the standing forecast. Between its simulations it rests as long as the budget requires.
+fn check((job, mut budget): (Job, Budget), bytes: Vec<u8>) -> Checked {
+    let (began, mut accounted) = (Instant::now(), (0, 0));
+    let mut account = || {
+        let cpu = ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from);
+        let (passed_ms, cpu_ms) = (began.elapsed().as_millis() as u64, cpu.as_millis() as u64);
+        budget.account(passed_ms - accounted.0, cpu_ms.saturating_sub(accounted.1));
+        accounted = (passed_ms, cpu_ms);
+        budget
+    };
+    let snapshot = Snapshot::from_bytes(&bytes).map_err(|cause| cause.to_string());
+    drop(bytes);
+    let found = snapshot.and_then(|snapshot| {
+        check_losses(&snapshot, &job, || rest(account().rest_ms())).map_err(|cause| cause.to_string())
+    });
+    (found, account())
+}
+
+/// Sleeps, and exits as soon as the daemon is gone.
+fn rest(ms: u64) {
+    let output = io::stdout();
+    // A pipe without a reader reports an error, whatever events are requested.
+    let mut watched = [PollFd::new(output.as_fd(), PollFlags::empty())];
+    if poll(&mut watched, PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX)) == Ok(1) {
+        std::process::exit(1);
+    }
 }
 
 fn forecast(Changes { lose, add }: Changes, snapshot: &[u8]) -> Result<Forecast, ErrorBody> {

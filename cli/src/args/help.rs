@@ -30,6 +30,7 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
             "events",
             "explain",
             "foresee",
+            "forecast",
             "rebalance",
             "backup",
             "backups",

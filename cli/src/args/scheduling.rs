@@ -99,6 +99,22 @@ pub struct Foresee {
     pub seed: u64,
 }
 
+/// Show what the loss of any one machine or rack would leave down.
+#[derive(Debug, Group)]
+#[command(after_help = "\
+Examples:
+  rialto forecast            # the answer that `rialto status` shows too
+  rialto forecast -o json
+  rialto forecast off        # stop the checks in the whole cluster
+
+One peer simulates each loss after the cluster has changed. A cluster administrator sees all
+namespaces, and other users see their own.")]
+pub struct Forecast {
+    /// Set when the checks run: at any size, never, or up to 50 machines, which is the default.
+    #[arg(value_name = "MODE", value_parser = ["on", "off", "auto"])]
+    pub mode: Option<String>,
+}
+
 /// Move tasks to even out load or to free whole GPUs.
 #[derive(Debug, Group)]
 #[command(after_help = "\

@@ -23,6 +23,7 @@ mod elect;
 mod events;
 mod exec;
 mod explain;
+mod forecast;
 mod foresee;
 mod framework;
 mod history;
@@ -163,6 +164,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Advise(advise) => advise::advise(&client, out, advise).await?,
         CliCommand::Explain(explain) => explain::explain(&client, out, explain).await?,
         CliCommand::Foresee(foresee) => foresee::foresee(&client, out, foresee).await?,
+        CliCommand::Forecast(forecast) => forecast::forecast(&client, out, forecast).await?,
         CliCommand::Rebalance(rebalance) => rebalance::rebalance(&client, out, rebalance).await?,
         CliCommand::Lock(lock) => return token::explain_closed(&client, lock::lock(&client, lock).await).await,
         CliCommand::Elect(elect) => {

@@ -3,8 +3,10 @@
 mod paths;
 
 use rialto_client::Client;
+use rialto_operations::forecast::StandingForecast;
 use rialto_protocol::api::{Envelope, SpareStatus, TypedStatus};
 use rialto_protocol::model::app::NAMESPACE;
+use serde::Serialize;
 
 use super::watch;
 use crate::args;
@@ -14,17 +16,32 @@ use crate::table;
 
 /// The most backups of volumes that are listed.
 const BACKUPS_MAX: usize = 20;
+/// The most risks of the standing forecast that are listed.
+const RISKS_MAX: usize = 10;
+
+/// The JSON output.
+#[derive(Serialize)]
+struct WithForecast<'a> {
+    #[serde(flatten)]
+    status: &'a TypedStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forecast: Option<&'a StandingForecast>,
+}
 
 pub async fn status(client: &Client, out: Output, status: &args::Status) -> Result<(), Failure> {
     let show = async || {
         let answer = client.typed_status().await?;
+        // An older peer has no forecast.
+        let forecast = client.forecast().await.ok().map(|forecast| forecast.data);
         watch::clear(out, status.watch)?;
-        out.data(&answer, || shown(&answer))
+        let data = WithForecast { status: &answer.data, forecast: forecast.as_ref() };
+        let json = Envelope { as_of: answer.as_of, members_seen: answer.members_seen, data };
+        out.data(&json, || shown(&answer, forecast.as_ref()))
     };
     watch::repeat(client, status.watch, show).await
 }
 
-fn shown(answer: &Envelope<TypedStatus>) -> String {
+fn shown(answer: &Envelope<TypedStatus>, forecast: Option<&StandingForecast>) -> String {
     let TypedStatus { status, hold, backup, .. } = &answer.data;
     let mut pairs = vec![
         ("cluster", status.cluster_id.clone()),
@@ -38,6 +55,7 @@ fn shown(answer: &Envelope<TypedStatus>) -> String {
     if let count @ 1.. = answer.data.services_sleeping {
         pairs.push(("services", format!("{count} sleeping")));
     }
+    pairs.extend(forecast.into_iter().flat_map(|forecast| super::forecast::lines(forecast, RISKS_MAX)));
     pairs.extend(answer.data.pools.iter().map(|pool| ("pool", super::pool::summary(pool))));
     pairs.extend(paths::lines(&answer.data));
     pairs.extend(backup.iter().map(|backup| ("backup", format!("cluster: {}", super::backups::summary(backup)))));
@@ -95,13 +113,13 @@ mod tests {
         };
         let parsed = |data| Envelope { as_of: 0, members_seen: 1, data: serde_json::from_value(data).unwrap() };
         let mut response = serde_json::to_value(status).unwrap();
-        let released = shown(&parsed(response.clone()));
+        let released = shown(&parsed(response.clone()), None);
         insta::assert_snapshot!(released);
 
         // With the typed field, the text of the warning does not matter.
         let detail = "4 replacements for 44 s: sees 1 of 3; `rialto machine unfreeze` goes now";
         response["hold"] = serde_json::json!({ "index": 0, "detail": detail });
         response["warnings"][0] = "reworded".into();
-        assert_eq!(shown(&parsed(response)), released);
+        assert_eq!(shown(&parsed(response), None), released);
     }
 }

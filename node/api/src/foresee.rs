@@ -1,11 +1,13 @@
 //! Forecasts in a child process, `rialtod foresee`, which has limits on its time and memory.
 //!
-//! The child reads one line of JSON with the changes and then a ledger snapshot. It prints one JSON result.
+//! The child reads one line of JSON with the changes and then a ledger snapshot. It prints one JSON result. With the
+//! argument [`STANDING`], the line is a job of the standing forecast with its budget, and the result is a [`Checked`].
 
 use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
+use rialto_operations::forecast::{Budget, Findings};
 use rialto_protocol::api::{ErrorBody, ErrorCode, Explanation};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,6 +20,14 @@ pub const TIME_MAX: Duration = Duration::from_secs(180);
 pub const MEMORY_BYTES_MAX: u64 = 2 << 30;
 /// The most machines that one forecast can lose or add.
 pub const MACHINES_MAX: usize = 1_000;
+
+/// The argument that makes the child run a check of the standing forecast.
+pub const STANDING: &str = "--standing";
+/// The limit on the CPU time of such a check.
+pub const STANDING_CPU_MAX: Duration = Duration::from_secs(600);
+
+/// The findings of a check or its error, and the budget that it has left.
+pub type Checked = (Result<Findings, String>, Budget);
 
 /// The body of `POST /v1/foresee`. Machines join first, and are lost afterwards.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -105,12 +115,18 @@ pub(crate) async fn in_child(changes: &Changes, snapshot: Vec<u8>) -> Result<For
     })
 }
 
+/// The child's command, with pipes for its input and output.
+pub(crate) fn command() -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("rialtod").arg("foresee").env_clear().kill_on_drop(true);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    command
+}
+
 async fn run_child(changes: &Changes, snapshot: Vec<u8>) -> io::Result<std::process::Output> {
     let mut line = serde_json::to_vec(changes)?;
     line.push(b'\n');
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0("rialtod").arg("foresee").env_clear().kill_on_drop(true);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let mut child = command().spawn()?;
     if let Some(mut input) = child.stdin.take() {
         // If the child ends early, its exit status gives the cause.
         let _ = input.write_all(&line).await;

@@ -39,6 +39,7 @@
 //! | `dashboard` | The dashboard's files, its overview and its forecasts |
 //! | `foresee` | The request and the result of a forecast, and the child process that computes it |
 //! | `outbound` | The guard for connections to the addresses that users name |
+//! | `forecast` | The standing forecast, and the worker that keeps it current |
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `volume_restores` | Restores of volumes, also of those whose machine is down |
 //! | `volume_backups` | Backups of volumes to restic repositories, and their schedules |
@@ -55,6 +56,7 @@ mod dashboard;
 mod dependents;
 mod docker;
 mod files;
+mod forecast;
 pub mod foresee;
 mod frameworks;
 mod hard_limits;
@@ -367,7 +369,7 @@ pub fn router_with(setup: Setup) -> Router {
         tokio::spawn(machine_pools::serve(api.clone()));
     }
     if runs_operations {
-        tracing::debug!("the background work of unattended operation starts");
+        tokio::spawn(forecast::serve(api.clone()));
     }
     let requests = api.requests.clone();
     let api = Shared::new(api, Arc::new(Caller::anonymous()));

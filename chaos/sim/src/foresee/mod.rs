@@ -7,7 +7,7 @@
 //! 3. `simulation` waits for the cluster to settle, applies the changes, and waits again.
 //! 4. `report` compares the placement before and after.
 //!
-//! `sites` resolves the loss of a whole site.
+//! `sites` resolves the loss of a whole site. `standing` runs the simulations of the standing forecast.
 //!
 //! The same snapshot, changes and seed always give the same forecast.
 
@@ -17,6 +17,7 @@ mod restore;
 mod schedules;
 mod simulation;
 mod sites;
+mod standing;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -27,6 +28,7 @@ use rialto_protocol::view::snapshot::Snapshot;
 pub use names::in_namespace;
 pub use report::{Forecast, Move};
 pub use sites::SITE_PREFIX;
+pub use standing::check_losses;
 
 /// The maximum number of machines. Each runs its own brain, which takes time.
 pub const MACHINES_MAX: usize = 1_000;
@@ -101,7 +103,7 @@ pub fn foresee_watched(
     what_if: &WhatIf,
     lived_ms: Arc<AtomicU64>,
 ) -> Result<Forecast, ForeseeError> {
-    simulation::Simulation::begin(snapshot, what_if, lived_ms)?.forecast_changes(what_if)
+    simulation::Simulation::begin(snapshot, what_if, None, lived_ms)?.forecast_changes(what_if)
 }
 
 // Names of release 0a461c7.

@@ -133,7 +133,7 @@ fn sleep_remarks(view: View<'_>) -> Vec<String> {
 }
 
 /// Returns the steward's explanation for an app's pending tasks.
-fn explanation(world: &World, app: &str) -> Option<Explanation> {
+pub(super) fn explanation(world: &World, app: &str) -> Option<Explanation> {
     let (namespace, name) = names::split(app);
     let steward = read_view(world, |view| view.in_namespace(namespace).steward(name)).flatten()?;
     let machine = &world.machines[world.machine_of(&steward)?];

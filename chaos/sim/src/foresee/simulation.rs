@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use rialto_operations::forecast::Job;
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::{ChangeId, ClaimId, TaskId};
 use rialto_protocol::effect::Reply;
@@ -16,7 +17,7 @@ use rialto_protocol::view::snapshot::Snapshot;
 
 use super::report::{Forecast, Placement, differences, forecast};
 use super::restore::{places, restore_world};
-use super::{ForeseeError, SITE_PREFIX, TASKS_MAX, WhatIf, names, schedules, sites};
+use super::{ForeseeError, SITE_PREFIX, TASKS_MAX, WhatIf, names, schedules, sites, standing};
 use crate::executor::Phase;
 use crate::machine::Machine;
 use crate::rng::SimRng;
@@ -35,6 +36,8 @@ const FIRST_REST_MS: u64 = 12_000;
 /// The time within which a steward asks for the stop of a task on a draining machine, in ms. It first waits 30 s for a
 /// replacement, and then 30 s for the replicas that are down.
 const DRAIN_MS: u64 = 65_000;
+/// The time after a loss by which a lease has ended and a mirror has blocked, if they do, in ms.
+const FIRST_EFFECTS_MS: u64 = 15_000;
 /// The longest wait for the mass-failure guard or another delayed effect of a loss, in ms.
 const HOLD_MS_MAX: u64 = 900_000;
 /// After this much more time, in ms, the forecast is reported even if the cluster has not settled.
@@ -46,7 +49,7 @@ type Containers = BTreeMap<(usize, ClaimId), Phase>;
 /// A restored cluster that is ready for the changes.
 #[derive(Debug)]
 pub struct Simulation {
-    world: World,
+    pub(super) world: World,
     rng: SimRng,
     lose: Vec<usize>,
     new_machines: Vec<usize>,
@@ -62,8 +65,14 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// Restores the snapshot and waits until all machines see each other and the cluster has settled.
-    pub fn begin(snapshot: &Snapshot, what_if: &WhatIf, lived_ms: Arc<AtomicU64>) -> Result<Self, ForeseeError> {
+    /// Restores the snapshot and waits until all machines see each other and the cluster has settled. `job` is that
+    /// of the standing forecast.
+    pub fn begin(
+        snapshot: &Snapshot,
+        what_if: &WhatIf,
+        job: Option<&Job>,
+        lived_ms: Arc<AtomicU64>,
+    ) -> Result<Self, ForeseeError> {
         let mut world = restore_world(snapshot, &what_if.add, what_if.seed)?;
         let lose = places(&world, snapshot, &what_if.lose)?;
         let members: Vec<usize> =
@@ -82,6 +91,7 @@ impl Simulation {
             sites::spread_votes(&mut world, &lose);
         }
         restore_hard_limits(&mut world);
+        job.into_iter().for_each(|job| standing::restore_facts(&mut world, snapshot, job));
         let initial = read_view(&world, Placement::of).unwrap_or_default();
         let deployed = what_if.deploy.iter().flat_map(|(_, spec)| spec.services.values());
         let tasks = initial.wanted + deployed.map(|service| service.replicas as usize).sum::<usize>();
@@ -102,7 +112,8 @@ impl Simulation {
         };
         story.gather(members.len())?;
         let specs = read_view(&story.world, names::all_apps).unwrap_or_default();
-        if specs.values().flat_map(|spec| spec.services.values()).any(|one| one.rollout.max_unavailable.is_some()) {
+        let mut services = specs.values().flat_map(|spec| spec.services.values());
+        if job.is_none() && services.any(|one| one.rollout.max_unavailable.is_some()) {
             // The restored machines learn which stops wait for a budget only when a steward asks for them again.
             story.delayed_until_ms = story.world.now_ms() + DRAIN_MS;
         }
@@ -128,14 +139,7 @@ impl Simulation {
             last_ms = self.rest(REST_MS)?;
         }
         let lost_ms = self.world.now_ms();
-        self.delayed_until_ms = lost_ms.saturating_add(self.delayed_effects_ms());
-        // Lost machines stay members, so the lock group misses their votes.
-        for at in self.lose.clone() {
-            self.world.crash(at, true);
-        }
-        if !self.world.grants_leases() {
-            self.end_leases();
-        }
+        self.power_off();
         if !self.lose.is_empty() {
             last_ms = self.rest(REST_MS)?.or(last_ms);
         } else if what_if.deploy.is_empty() {
@@ -167,6 +171,30 @@ impl Simulation {
             simulated_ms: self.world.now_ms() - 1_000,
             ..result
         })
+    }
+
+    /// Applies the loss, and waits until the cluster has settled. It returns earlier if `has_recovered`.
+    pub(super) fn lose_until(&mut self, has_recovered: impl Fn(&World) -> bool) -> Result<(), ForeseeError> {
+        self.power_off();
+        (0..FIRST_EFFECTS_MS / POLL_MS).try_for_each(|_| self.pass(POLL_MS))?;
+        let left = self.up().len();
+        let is_noticed = read_view(&self.world, |view| view.members_seen() as usize) == Some(left);
+        // A machine that is left alone may stop its tasks later.
+        if left == 1 || !is_noticed || !has_recovered(&self.world) {
+            self.rest(REST_MS)?;
+        }
+        Ok(())
+    }
+
+    fn power_off(&mut self) {
+        self.delayed_until_ms = self.world.now_ms().saturating_add(self.delayed_effects_ms());
+        // Lost machines stay members, so the lock group misses their votes.
+        for at in self.lose.clone() {
+            self.world.crash(at, true);
+        }
+        if !self.world.grants_leases() {
+            self.end_leases();
+        }
     }
 
     fn placement(&self) -> Placement {

@@ -10,6 +10,7 @@ use rialto_node_base::pool::Permit;
 use rialto_node_driver::events::{EVENTS_MAX, EventLog, LoggedEvent};
 use rialto_protocol::api::{EventRow, Events as EventRows};
 use rialto_protocol::base::time::rfc3339;
+use rialto_protocol::effect::Note;
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::namespace::unqualify;
 use schemars::JsonSchema;
@@ -33,6 +34,9 @@ pub trait Events: Send + Sync + 'static {
     fn after(&self, id: u64) -> Vec<EventRow>;
     /// Returns a channel whose value increases with each event.
     fn changes(&self) -> watch::Receiver<u64>;
+    /// Adds an event of the API's own background work. `at` is in ms since the Unix epoch.
+    #[doc(hidden)]
+    fn record(&self, _note: Note, _at: u64) {}
 }
 
 impl Events for EventLog {
@@ -49,6 +53,10 @@ impl Events for EventLog {
 
     fn changes(&self) -> watch::Receiver<u64> {
         self.changes()
+    }
+
+    fn record(&self, note: Note, at: u64) {
+        self.push(note, at);
     }
 }
 

@@ -117,6 +117,11 @@ catalog! {
         PROXY_UNROUTED: COUNTER "rialto_proxy_unrouted_requests" [] "Requests that matched no route";
     }
 
+    "Standing forecast", "Every peer reports the last [answer](../clusters/failures.md#the-standing-forecast)." {
+        FORECAST_RISKS: GAUGE "rialto_forecast_risks" []
+            "Outages that the loss of one machine or rack would cause; absent while there is no answer";
+    }
+
     "Backups of volumes",
     "A volume's machine reports its [backup](../apps/backups.md). While that machine is down, every peer does." {
         VOLUME_BACKUP_AGE: GAUGE "rialto_volume_backup_age_seconds" [namespace, volume]

@@ -7,11 +7,12 @@
 //! |---|---|
 //! | `catalog`, `reference` | The definition of each metric, and the page that lists them |
 //! | `sample`, `scrape` | Samples and their encoding |
-//! | `peer`, `paths`, `namespaces`, `tasks`, `routes`, `volume_backups`, `requests` | The collectors |
+//! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `volume_backups`, `requests` | The collectors |
 //! | `discovery` | The lists of targets |
 
 pub mod catalog;
 pub mod discovery;
+mod forecast;
 mod namespaces;
 mod paths;
 mod peer;
@@ -39,6 +40,7 @@ pub(super) use tasks::LastMeasurement;
 pub(super) async fn all(api: Shared, headers: HeaderMap) -> Result<Response, Problem> {
     let mut scrape = peer::collect(&api).await?;
     paths::collect(&mut scrape, &api).await?;
+    forecast::collect(&mut scrape, &api).await?;
     namespaces::collect(&mut scrape, &api, None).await?;
     Ok(scrape.respond(&headers))
 }

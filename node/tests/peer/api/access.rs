@@ -68,6 +68,8 @@ const EXPECTED: &str = "
     GET    /v1/explain/{name}                 viewer   peer
     POST   /v1/files/missing                  deployer
     POST   /v1/files/{name}/copies            deployer peer
+    GET    /v1/forecast                       user
+    PUT    /v1/forecast                       cluster
     POST   /v1/foresee                        cluster
     GET    /v1/frameworks                     viewer
     GET    /v1/frameworks/{framework}         viewer

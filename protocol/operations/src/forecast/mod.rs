@@ -1,1 +1,207 @@
-//! The standing forecast.
+//! The standing forecast: what would stay down after the loss of each machine and each rack.
+//!
+//! One peer simulates the losses after the cluster has changed, and publishes the [`Answer`] as a report. Every peer
+//! compares the answer's digest with its own ledger, so none shows an outdated answer as current.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `losses` | The losses to check, and the facts that the ledger lacks |
+//! | `outage` | The comparison of the services before and after one loss |
+//! | `risk` | The outages of all losses, grouped for users |
+//! | `pace` | The wait for a settled cluster, and the CPU budget |
+
+mod losses;
+mod outage;
+mod pace;
+mod risk;
+
+use rialto_protocol::base::time::rfc3339;
+use rialto_protocol::model::setting::{CLUSTER, Topic};
+use rialto_protocol::view::View;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use losses::{Facts, Job, Loss};
+pub use outage::{Cause, Outage, outages};
+pub use pace::{Budget, SETTLE_MS, Settling};
+pub use risk::{Findings, Risk};
+
+/// The name of the setting, of the report and of the work.
+pub const NAME: &str = "forecast";
+/// The most live machines for which [`Mode::Auto`] runs the forecast.
+pub const AUTO_MACHINES_MAX: u32 = 50;
+/// The length to which the error of a check is cut, in characters.
+const ERROR_MAX: usize = 500;
+
+/// When the standing forecast runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "ForecastMode")]
+#[non_exhaustive]
+pub enum Mode {
+    /// Up to 50 machines.
+    #[default]
+    Auto,
+    /// At any size.
+    On,
+    /// Never.
+    Off,
+}
+
+/// The body of `PUT /v1/forecast`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ForecastSetting {
+    pub mode: Mode,
+}
+
+impl ForecastSetting {
+    pub fn new(mode: Mode) -> Self {
+        Self { mode }
+    }
+}
+
+impl Topic for ForecastSetting {
+    const NAME: &'static str = NAME;
+    const MAX: usize = 1;
+}
+
+/// The result of one check, which its peer publishes as a report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Answer {
+    /// One more than that of the latest answer that its peer knew. An earlier worker's answer therefore never returns.
+    version: u64,
+    /// When its inputs were read, in ms since the Unix epoch.
+    as_of: u64,
+    /// The [`View::placement_digest`] of its inputs.
+    pub digest: u64,
+    /// The [`Facts::digest`] of its inputs. `None` after a failure that may not recur.
+    pub facts: Option<u64>,
+    findings: Findings,
+    error: Option<String>,
+}
+
+impl Topic for Answer {
+    const NAME: &'static str = NAME;
+    const MAX: usize = 1;
+}
+
+impl Answer {
+    /// The successor of the latest answer in `view`.
+    pub fn new(view: &View<'_>, as_of: u64, digest: u64, facts: Option<u64>, found: Result<Findings, String>) -> Self {
+        let version = latest(view).map_or(0, |answer| answer.version).saturating_add(1);
+        let error = found.as_ref().err().map(|error| error.chars().take(ERROR_MAX).collect());
+        Self { version, as_of, digest, facts, findings: found.unwrap_or_default().trimmed(), error }
+    }
+
+    /// The text of the event that reports this answer. `None` if it says the same as the one before it.
+    pub fn news(&self, view: &View<'_>) -> Option<String> {
+        let lines = |answer: &Self| answer.findings.risks(view, CLUSTER).into_iter().map(|risk| risk.text).collect();
+        let before: Vec<String> = latest(view).as_ref().map(lines).unwrap_or_default();
+        let now: Vec<String> = lines(self);
+        let text = || if now.is_empty() { self.findings.summary(&[]) } else { now.join("; ") };
+        (self.error.is_none() && now != before).then(text)
+    }
+}
+
+/// How far the standing forecast can be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "ForecastState")]
+#[non_exhaustive]
+pub enum State {
+    /// The answer describes the cluster as it is.
+    Current,
+    /// The cluster has changed since the answer, and a new check follows.
+    Outdated,
+    /// The first check has not finished.
+    Pending,
+    /// The last check gave no answer.
+    Failed,
+    /// It is switched off, or the cluster is too large for `auto`, or only one machine is up.
+    Off,
+    /// A state of a later version.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The response of `GET /v1/forecast`: what would stay down after the loss of one machine or one rack.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StandingForecast {
+    pub mode: Mode,
+    pub state: State,
+    /// Whether the loss of any one machine leaves nothing down. It is `null` unless the state is `current`.
+    pub survives: Option<bool>,
+    /// The state and the answer in one line.
+    pub summary: String,
+    /// When the last check read the cluster, in RFC 3339.
+    pub checked_at: Option<String>,
+    /// What that check found.
+    pub risks: Vec<Risk>,
+}
+
+fn mode(view: &View<'_>) -> Mode {
+    view.setting::<ForecastSetting>(CLUSTER, NAME).map(|setting| setting.value.mode).unwrap_or_default()
+}
+
+/// Why no peer runs the forecast. `None` if one does.
+fn why_off(view: &View<'_>) -> Option<&'static str> {
+    match (mode(view), view.members_seen()) {
+        (Mode::Off, _) => Some("switched off"),
+        (_, ..=1) => Some("only one machine is up, so its loss stops everything"),
+        (Mode::Auto, machines) if machines > AUTO_MACHINES_MAX => {
+            Some("off above 50 machines; `rialto forecast on` switches it on")
+        }
+        _ => None,
+    }
+}
+
+/// Whether some peer must keep the answer current.
+pub fn is_on(view: &View<'_>) -> bool {
+    why_off(view).is_none()
+}
+
+/// The latest answer of any peer.
+pub fn latest(view: &View<'_>) -> Option<Answer> {
+    let reports = view.reports_of::<Answer>(CLUSTER, NAME).into_iter();
+    reports.max_by_key(|report| (report.value.version, report.peer)).map(|report| report.value)
+}
+
+/// The forecast for a namespace, or with [`CLUSTER`] for all.
+pub fn standing(view: &View<'_>, scope: &str) -> StandingForecast {
+    let (mode, summary) = (mode(view), "the first check has not finished".to_string());
+    let none =
+        StandingForecast { mode, state: State::Pending, survives: None, summary, checked_at: None, risks: Vec::new() };
+    if let Some(reason) = why_off(view) {
+        return StandingForecast { state: State::Off, summary: reason.into(), ..none };
+    }
+    let Some(answer) = latest(view) else { return none };
+    let (checked_at, risks) = (Some(rfc3339(answer.as_of)), answer.findings.risks(view, scope));
+    let (state, summary) = match &answer.error {
+        // The error can name the tasks of any namespace.
+        Some(error) if scope == CLUSTER => (State::Failed, format!("the last check failed: {error}")),
+        Some(_) => (State::Failed, "the last check failed".into()),
+        None if !answer.findings.is_conclusive(&risks) => {
+            (State::Failed, "the last check found too many risks to list them all".into())
+        }
+        None if answer.digest == view.placement_digest() => (State::Current, answer.findings.summary(&risks)),
+        None => {
+            let found = if risks.is_empty() { "no risk" } else { "these risks" };
+            (State::Outdated, format!("checking again, because the cluster has changed; the last check found {found}"))
+        }
+    };
+    let survives = (state == State::Current).then(|| risks.iter().all(|risk| risk.machines.is_empty()));
+    StandingForecast { mode, state, survives, summary, checked_at, risks }
+}
+
+/// One sentence for each risk in a namespace, or with [`CLUSTER`] in all. `None` while there is no answer.
+///
+/// An answer counts until the next one replaces it, so the result does not change while a check is in progress.
+pub fn risks(view: &View<'_>, scope: &str) -> Option<Vec<String>> {
+    let answer = latest(view).filter(|answer| answer.error.is_none() && is_on(view))?;
+    let risks = answer.findings.risks(view, scope);
+    answer.findings.is_conclusive(&risks).then(|| risks.into_iter().map(|risk| risk.text).collect())
+}

@@ -1,0 +1,202 @@
+//! Keeps the standing forecast's answer current, while this peer is its worker.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rialto_operations::forecast::{self, Answer, Budget, Facts, Findings, Job, NAME, SETTLE_MS, Settling};
+use rialto_protocol::effect::Note;
+use rialto_protocol::event::ClientRequest;
+use rialto_protocol::model::setting::{CLUSTER, SettingChange};
+use rialto_protocol::rights::{Operation, RightsRequest};
+use rialto_protocol::view::View;
+use rialto_protocol::view::snapshot::Snapshot;
+use tokio::time::{sleep, timeout};
+
+use crate::Api;
+use crate::foresee::{Checked, STANDING, command};
+
+/// The interval at which the worker compares the voters, the rights and the disks, whose changes wake nobody.
+const FACTS_INTERVAL: Duration = Duration::from_secs(30);
+/// The CPU time that is charged for a child that ended without a result, in ms. It delays the next one by minutes.
+const FAILURE_CPU_MS: u64 = 15_000;
+
+/// Runs until the peer shuts down.
+pub async fn serve(api: Arc<Api>) {
+    let mut worker = Worker { api: &api, began: Instant::now(), budget: Budget::default(), accounted: Instant::now() };
+    api.closing.run_until_cancelled(worker.take_turns()).await;
+}
+
+struct Worker<'a> {
+    api: &'a Api,
+    began: Instant,
+    budget: Budget,
+    /// The time up to which `budget` is current.
+    accounted: Instant,
+}
+
+/// The inputs of one check.
+struct Inputs {
+    as_of: u64,
+    digest: u64,
+    /// `None` if there is nothing to simulate.
+    snapshot: Option<Snapshot>,
+    job: Job,
+}
+
+/// Waits until this peer has become the worker, or has ceased to be it. Like all functions here, it returns `None` if
+/// the brain has stopped.
+async fn turn(api: &Api, begins: bool) -> Option<()> {
+    loop {
+        let changed = api.handle.cluster_change();
+        let is_worker = api.handle.watch(|brain, now| {
+            let view = brain.view(now);
+            (forecast::is_on(&view) && view.is_worker_for(NAME), view.awaits_first_contact())
+        });
+        match is_worker.await? {
+            (is_worker, _) if is_worker == begins => return Some(()),
+            (_, true) => sleep(Duration::from_secs(1)).await,
+            (_, false) => changed.await.then_some(())?,
+        }
+    }
+}
+
+async fn read<T: Send + 'static>(api: &Api, read: impl FnOnce(&View<'_>) -> T + Send + 'static) -> Option<T> {
+    api.handle.read(move |brain, now| read(&brain.view(now))).await
+}
+
+impl Worker<'_> {
+    async fn take_turns(&mut self) -> Option<()> {
+        let api = self.api;
+        loop {
+            turn(api, true).await?;
+            // The end of the turn kills a child that is running.
+            tokio::select! {
+                ended = turn(api, false) => ended?,
+                stopped = self.keep_current() => stopped?,
+            }
+        }
+    }
+
+    async fn keep_current(&mut self) -> Option<()> {
+        let (mut changes, mut settling) = (self.api.handle.changes(), Settling::default());
+        loop {
+            self.account(0);
+            sleep(Duration::from_millis(SETTLE_MS.max(self.budget.rest_ms()))).await;
+            changes.mark_unchanged();
+            let (digest, last) = read(self.api, |view| (view.placement_digest(), forecast::latest(view))).await?;
+            let last = last.filter(|last| last.digest == digest);
+            if last.is_none() && !settling.is_due(self.began.elapsed().as_millis() as u64, digest) {
+                continue;
+            }
+            settling = Settling::default();
+            let facts = facts(self.api).await?;
+            // A failure to read the facts is published once, and leaves an answer for the same cluster in place.
+            let is_current = |last: Answer| facts.as_ref().ok().is_none_or(|facts| last.facts == Some(facts.digest()));
+            if last.is_some_and(is_current) {
+                let _ = timeout(FACTS_INTERVAL, changes.changed()).await;
+            } else {
+                self.check(facts).await?;
+            }
+        }
+    }
+
+    fn account(&mut self, cpu_ms: u64) {
+        let passed = std::mem::replace(&mut self.accounted, Instant::now()).elapsed();
+        self.budget.account(passed.as_millis() as u64, cpu_ms);
+    }
+
+    /// Runs one check, and publishes its answer.
+    async fn check(&mut self, facts: Result<Facts, String>) -> Option<()> {
+        let (known, mut facts_digest) = (facts.clone().unwrap_or_default(), facts.as_ref().ok().map(Facts::digest));
+        let inputs = self.api.handle.read(move |brain, now| {
+            let view = brain.view(now);
+            let job = Job::new(&view, known);
+            let snapshot = job.has_services.then(|| view.snapshot());
+            Inputs { as_of: now.wall, digest: view.placement_digest(), snapshot, job }
+        });
+        let Inputs { as_of, digest, snapshot, job } = inputs.await?;
+        let found = match (facts, snapshot) {
+            (Err(error), _) => Err(error),
+            (Ok(_), None) => Ok(job.first_findings()),
+            (Ok(_), Some(snapshot)) => self.simulate(&job, snapshot).await.unwrap_or_else(|error| {
+                facts_digest = None;
+                Err(error.to_string())
+            }),
+        };
+        if let Err(error) = &found {
+            tracing::info!(%error, "the standing forecast has no answer");
+        }
+        let published = self.api.handle.read(move |brain, now| {
+            let view = brain.view(now);
+            let answer = Answer::new(&view, as_of, digest, facts_digest, found);
+            (answer.news(&view), answer, now.wall)
+        });
+        let (news, answer, at) = published.await?;
+        let report = SettingChange::report(CLUSTER, NAME, Some(&answer));
+        if let Err(error) = self.api.handle.submit(ClientRequest::Setting(report)).await {
+            tracing::warn!(%error, "cannot publish the standing forecast");
+        } else if let Some(text) = news {
+            self.api.events.record(Note { what: "forecast", subject: "cluster".into(), text }, at);
+        }
+        Some(())
+    }
+
+    /// Runs the child, which keeps to the budget by itself.
+    async fn simulate(&mut self, job: &Job, snapshot: Snapshot) -> io::Result<Result<Findings, String>> {
+        self.account(0);
+        let mut line = serde_json::to_vec(&(job, self.budget))?;
+        line.push(b'\n');
+        match run_child(line, snapshot).await {
+            Ok((found, budget)) => {
+                (self.budget, self.accounted) = (budget, Instant::now());
+                Ok(found)
+            }
+            Err(error) => {
+                self.account(0);
+                self.account(FAILURE_CPU_MS);
+                Err(error)
+            }
+        }
+    }
+}
+
+async fn run_child(line: Vec<u8>, snapshot: Snapshot) -> io::Result<Checked> {
+    let mut child = command().arg(STANDING).spawn()?;
+    if let Some(input) = child.stdin.take() {
+        let mut input = BufWriter::new(File::from(input.into_owned_fd()?));
+        // The snapshot shares its records with the brain, and is encoded straight into the pipe. If the child ends
+        // early, its exit status gives the cause.
+        tokio::task::spawn_blocking(move || {
+            let _ = input.write_all(&line);
+            let _ = cbor4ii::serde::to_writer(&mut input, &snapshot);
+        });
+    }
+    let output = child.wait_with_output().await?;
+    let failed = |_| io::Error::other(format!("its process ended ({}), perhaps at a limit", output.status));
+    serde_json::from_slice(&output.stdout).map_err(failed)
+}
+
+/// Asks the lock group for its voters and for the rights under hard limits.
+async fn facts(api: &Api) -> Option<Result<Facts, String>> {
+    let ((up, down), limited) = read(api, |view| {
+        let limited = view.namespaces().filter(|namespace| namespace.quota.hard);
+        (view.members_by_state(), limited.map(|namespace| namespace.name.clone()).collect::<Vec<_>>())
+    })
+    .await?;
+    let mut facts = Facts::default();
+    facts.voters = api.voters.find().await.into_iter().collect();
+    if facts.voters.is_empty() && down.is_empty() {
+        return Some(Err("no voter of the lock group answers".into()));
+    }
+    if facts.has_quorum(|voter| up.contains(voter)) {
+        for namespace in limited {
+            match api.voters.rights(RightsRequest::new(&namespace, Operation::List)).await {
+                Ok(listed) => facts.rights.insert(namespace, listed.accounts),
+                Err(error) => return Some(Err(format!("cannot read the rights of namespace {namespace}: {error}"))),
+            };
+        }
+    }
+    Some(Ok(facts))
+}

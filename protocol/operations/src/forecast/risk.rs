@@ -1,0 +1,212 @@
+//! Groups the outages of all losses, and words them for users.
+
+use std::collections::BTreeMap;
+
+use rialto_protocol::base::codec::encode;
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::setting::{CLUSTER, VALUE_BYTES_MAX};
+use rialto_protocol::view::View;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Cause, Loss, Outage};
+
+/// The most bytes that the outages take in a report. The rest is for the other fields.
+const BYTES_MAX: usize = VALUE_BYTES_MAX * 3 / 4;
+/// The most machines and racks that a sentence names.
+const NAMED_MAX: usize = 5;
+
+/// Something that would stay down.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Risk {
+    /// The service's namespace. It is `null` for the lock group.
+    pub namespace: Option<String>,
+    /// `APP.SERVICE`. It is `null` for the lock group.
+    pub service: Option<String>,
+    /// Whether some of the service's tasks would still run.
+    pub partial: bool,
+    pub cause: Cause,
+    /// The machines of which the loss of any one has this effect.
+    pub machines: Vec<String>,
+    /// The racks that have this effect although none of their machines has it alone.
+    pub racks: Vec<String>,
+    /// All of that in one sentence.
+    pub text: String,
+}
+
+/// One outage, and the losses that cause it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Finding {
+    outage: Outage,
+    machines: Vec<String>,
+    racks: Vec<String>,
+    /// The IDs of `machines`, while the check runs.
+    #[serde(skip)]
+    peers: Vec<PeerId>,
+}
+
+/// The outages of one check.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Findings {
+    all: Vec<Finding>,
+    has_racks: bool,
+    /// Whether a namespace has lost all its findings to the size limit.
+    is_incomplete: bool,
+}
+
+impl Findings {
+    pub(super) fn new(has_racks: bool) -> Self {
+        Self { has_racks, ..Self::default() }
+    }
+
+    /// Notes an outage. The losses of machines must come before those of racks.
+    pub fn add(&mut self, loss: &Loss, outage: Outage) {
+        let explains = |known: &Finding| {
+            (&known.outage.service, known.outage.cause) == (&outage.service, outage.cause)
+                && known.peers.iter().any(|peer| loss.machines.contains(peer))
+        };
+        if self.all.iter().any(explains) {
+            return;
+        }
+        let at = self.all.iter().position(|known| known.outage == outage).unwrap_or_else(|| {
+            self.all.push(Finding { outage, machines: Vec::new(), racks: Vec::new(), peers: Vec::new() });
+            self.all.len() - 1
+        });
+        let finding = &mut self.all[at];
+        if loss.is_rack {
+            finding.racks.push(loss.name.clone());
+        } else {
+            finding.machines.push(loss.name.clone());
+            finding.peers.extend(&loss.machines);
+        }
+    }
+
+    /// Cuts the findings to the size of a report. The namespaces take turns, and those about machines come first.
+    pub fn trimmed(mut self) -> Self {
+        let namespace = |finding: &Finding| finding.outage.service.as_ref().map(|(namespace, ..)| namespace.clone());
+        self.all.sort_by_cached_key(|finding| (finding.machines.is_empty(), finding.outage.service.clone()));
+        let (mut turns, mut ranked) = (BTreeMap::new(), Vec::new());
+        for (at, finding) in self.all.iter().enumerate() {
+            let turn = turns.entry(namespace(finding)).or_insert(0);
+            ranked.push((*turn, at, encode(finding).len()));
+            *turn += 1;
+        }
+        ranked.sort_unstable();
+        let (mut bytes, mut fits) = (0, vec![false; ranked.len()]);
+        for (turn, at, size) in ranked {
+            bytes += size;
+            fits[at] = bytes <= BYTES_MAX;
+            self.is_incomplete |= turn == 0 && !fits[at];
+        }
+        self.all = self.all.into_iter().zip(fits).filter_map(|(finding, fits)| fits.then_some(finding)).collect();
+        self
+    }
+
+    /// The risks of a namespace, or with [`CLUSTER`] of all. That of the lock group concerns everyone.
+    pub(super) fn risks(&self, view: &View<'_>, scope: &str) -> Vec<Risk> {
+        let is_shown = |finding: &&Finding| {
+            finding.outage.service.as_ref().is_none_or(|(namespace, incarnation, _)| {
+                (scope == CLUSTER || scope == namespace) && view.incarnation_of(namespace) == *incarnation
+            })
+        };
+        self.all.iter().filter(is_shown).map(|finding| finding.risk(scope)).collect()
+    }
+
+    /// Whether the `risks` of a scope tell if it survives the loss of a machine.
+    pub(super) fn is_conclusive(&self, risks: &[Risk]) -> bool {
+        !self.is_incomplete || risks.iter().any(|risk| !risk.machines.is_empty())
+    }
+
+    /// The answer in one line, given the `risks` of a scope.
+    pub(super) fn summary(&self, risks: &[Risk]) -> String {
+        match risks {
+            _ if risks.iter().any(|risk| !risk.machines.is_empty()) => "the loss of one machine can cause an outage",
+            [_, ..] => "survives the loss of any one machine, but not of every rack",
+            [] if self.has_racks => "survives the loss of any one machine or rack",
+            [] => "survives the loss of any one machine",
+        }
+        .into()
+    }
+}
+
+impl Finding {
+    fn risk(&self, scope: &str) -> Risk {
+        let Outage { service, is_partial, cause, .. } = &self.outage;
+        let subject = match service {
+            None => "the lock group".into(),
+            Some((namespace, _, name)) if namespace == scope || namespace == NAMESPACE => name.clone(),
+            Some((namespace, _, name)) => format!("{name} in namespace {namespace}"),
+        };
+        let racks = self.racks.iter().map(|rack| format!("rack {rack}"));
+        let (losses, partly) = (any_of(self.machines.iter().cloned().chain(racks).collect()), *is_partial);
+        let state = if partly { "partly down" } else { "down" };
+        Risk {
+            namespace: service.as_ref().map(|(namespace, ..)| namespace.clone()),
+            service: service.as_ref().map(|(.., name)| name.clone()),
+            partial: partly,
+            cause: *cause,
+            machines: self.machines.clone(),
+            racks: self.racks.clone(),
+            text: format!("if {losses} is lost, {subject} stays {state}: {}", self.outage.reason()),
+        }
+    }
+}
+
+/// Joins alternatives: `m1, m2 or rack a`.
+fn any_of(mut names: Vec<String>) -> String {
+    if names.len() > NAMED_MAX {
+        let others = names.split_off(NAMED_MAX - 1).len();
+        names.push(format!("one of {others} others"));
+    }
+    let last = names.pop().unwrap_or_default();
+    if names.is_empty() { last } else { format!("{} or {last}", names.join(", ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn loss(name: &str, machines: &[u8]) -> Loss {
+        let machines: Vec<PeerId> = machines.iter().map(|id| PeerId([*id; 32])).collect();
+        Loss { name: name.into(), is_rack: machines.len() > 1, machines }
+    }
+
+    fn no_room(namespace: &str, service: &str) -> Outage {
+        let service = Some((namespace.into(), 0, service.into()));
+        Outage { service, is_partial: true, cause: Cause::Room, object: None }
+    }
+
+    #[test]
+    fn a_rack_is_named_only_if_none_of_its_machines_explains_the_outage() {
+        let mut findings = Findings::new(true);
+        for loss in [loss("m1", &[1]), loss("m5", &[5]), loss("a", &[1, 2]), loss("b", &[3, 4])] {
+            findings.add(&loss, no_room("team", "shop.web"));
+        }
+        let [finding] = &findings.all[..] else { panic!("{findings:?}") };
+        let text = "if m1, m5 or rack b is lost, shop.web stays partly down: no room on the other machines";
+        assert_eq!(finding.risk("team").text, text);
+        assert_eq!(finding.risk(CLUSTER).text, text.replace("shop.web", "shop.web in namespace team"));
+        assert_eq!(any_of((1..=7).map(|id| format!("m{id}")).collect()), "m1, m2, m3, m4 or one of 3 others");
+    }
+
+    #[test]
+    fn a_namespace_with_many_risks_does_not_hide_those_of_another() {
+        let mut findings = Findings::default();
+        (0..1_000).for_each(|id| findings.add(&loss("m1", &[1]), no_room("big", &format!("app{id}.web"))));
+        findings.add(&loss("m1", &[1]), no_room("small", "shop.web"));
+        let findings = findings.trimmed();
+        assert!(findings.all.len() < 1_000 && encode(&findings).len() < VALUE_BYTES_MAX);
+        assert!(findings.all.iter().any(|finding| finding.outage == no_room("small", "shop.web")));
+        assert!(findings.is_conclusive(&[]));
+    }
+
+    #[test]
+    fn a_namespace_whose_risks_do_not_fit_is_not_told_that_it_survives() {
+        let mut findings = Findings::default();
+        (0..1_000).for_each(|id| findings.add(&loss("m1", &[1]), no_room(&format!("team{id}"), "shop.web")));
+        assert!(!findings.trimmed().trimmed().is_conclusive(&[]));
+    }
+}

@@ -1,0 +1,121 @@
+//! What the standing forecast reads: the state of each service, and a digest of everything that decides its answer.
+
+use super::View;
+use crate::base::codec::encode_to;
+use crate::base::ids::{AppId, PeerId, TaskId};
+use crate::brain::{revision_of, rules, steward, volumes};
+use crate::ledger::Document;
+use crate::ledger::index::ClaimEntry;
+use crate::model::namespace::unqualify;
+use crate::model::{ClaimState, ServiceSpec};
+
+/// How many of a service's tasks run, and what it cannot reach.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ServiceOutlook {
+    pub app: AppId,
+    pub service: String,
+    pub running: u32,
+    /// The desired tasks that neither run nor have finished.
+    pub waiting: u32,
+    /// Whether it starts tasks later by itself, because it sleeps or has a schedule.
+    pub is_dormant: bool,
+    /// Whether its tasks need the lock group.
+    pub is_guarded: bool,
+    /// The volumes that it cannot write to, each with whether a machine that is up has a complete copy.
+    pub blocked_volumes: Vec<(String, bool)>,
+    /// An image or shipped content that only unreachable machines have.
+    pub stranded_image: Option<String>,
+}
+
+impl View<'_> {
+    /// The services of all namespaces that should outlast a machine. Single runs, frameworks and spare tasks need not.
+    pub fn service_outlooks(&self) -> Vec<ServiceOutlook> {
+        let mut all = Vec::new();
+        for (_, document) in self.living().filter(|(_, document)| !document.spec.single_run) {
+            let lasting = document.spec.services.iter().filter(|(_, spec)| !spec.is_spare());
+            all.extend(lasting.map(|(name, spec)| self.service_outlook(document, name, spec)));
+        }
+        all
+    }
+
+    fn service_outlook(&self, document: &Document, name: &str, spec: &ServiceSpec) -> ServiceOutlook {
+        let (env, app, mounts) = (&self.brain.env, &document.app, &spec.container.mounts);
+        let (revision, claims) = (revision_of(document, name, spec), self.brain.index().slots(app, name));
+        let runs = |entry: &ClaimEntry| entry.claim.state == ClaimState::Running && self.is_up_now(&entry.owner);
+        let (mut running, mut waiting) = (0, 0);
+        let mut names: Vec<(String, bool)> = mounts.names(app).collect();
+        for slot in steward::shown_slots(env, app, document, name, spec) {
+            if claims.and_then(|claims| claims.get(&slot)).is_some_and(|entries| entries.iter().any(runs)) {
+                running += 1;
+            } else if self.is_finished(document, name, revision, &slot) {
+                continue;
+            } else {
+                waiting += 1;
+            }
+            if mounts.has_per_replica() {
+                names.extend(mounts.replica_names(&TaskId { app: app.clone(), service: name.into(), slot }, None));
+            }
+        }
+        ServiceOutlook {
+            app: app.clone(),
+            service: name.into(),
+            running,
+            waiting,
+            is_dormant: spec.replicas > 0 && (spec.schedule.is_some() || self.sleeps(app, name)),
+            is_guarded: spec.guard().is_some(),
+            blocked_volumes: names.iter().filter_map(|(stored, _)| self.unwritable_volume(stored)).collect(),
+            stranded_image: rules::stranded_image(env, app, name).map(|(image, _)| image),
+        }
+    }
+
+    /// An entry of [`ServiceOutlook::blocked_volumes`], unless the volume serves.
+    fn unwritable_volume(&self, stored: &str) -> Option<(String, bool)> {
+        let (holder, volume) = volumes::holder(&self.brain.env, stored)?;
+        if self.is_up_now(&holder) && self.blocked_reason(&volume.id, stored).is_none() {
+            return None;
+        }
+        let block = self.brain.index().volumes.copies.get(&volume.id);
+        let has_copy =
+            block.is_some_and(|block| block.copies().any(|(peer, _)| block.is_usable(&peer) && self.is_up_now(&peer)));
+        Some((unqualify(stored).1.into(), has_copy))
+    }
+
+    /// The machines that are up and last reported a full disk, including this one.
+    pub fn machines_with_full_disk(&self) -> Vec<PeerId> {
+        let reports = self.brain.index().vitals.iter().filter(|(_, report)| report.signed.vitals.is_disk_full());
+        reports.map(|(peer, _)| *peer).filter(|peer| self.is_up_now(peer)).collect()
+    }
+
+    /// A hash of the machines, quotas, apps, placements, volumes and images. Peers with the same ledger and the same
+    /// view of the members get the same value. It has no times and no claim IDs, so a task that restarts in place, or a
+    /// run that has come and gone, leaves it as it was.
+    pub fn placement_digest(&self) -> u64 {
+        let (env, index, mut hasher) = (&self.brain.env, self.brain.index(), blake3::Hasher::new());
+        for (peer, machine) in index.machines.iter().filter(|(peer, _)| !self.has_departed(peer)) {
+            let mut used = index.used(peer).without_spare();
+            used.0.retain(|_, amount| *amount > 0);
+            encode_to(&mut hasher, &(peer, self.is_up_now(peer), machine.draining, &machine.executor, used));
+            encode_to(&mut hasher, &(&machine.name, &machine.labels, &machine.capacity, &machine.allows));
+        }
+        encode_to(&mut hasher, &self.machines_with_full_disk());
+        self.namespaces().for_each(|namespace| encode_to(&mut hasher, namespace));
+        for (app, document) in self.living().filter(|(_, document)| !document.spec.single_run) {
+            encode_to(&mut hasher, &(app, &*document.spec));
+            for (name, spec) in document.spec.services.iter().filter(|(_, spec)| !spec.is_spare()) {
+                let entries = index.slots(app, name).into_iter().flat_map(|slots| slots.values()).flatten();
+                let live = entries.filter(|entry| !entry.claim.state.has_ended());
+                let mut placed: Vec<_> = live.map(|entry| (entry.claim.task.slot.as_str(), entry.owner)).collect();
+                placed.sort_unstable();
+                let images = rules::images_to_start(env, app, name, spec);
+                let copies = images.iter().flat_map(|image| image.copies(env, &app.namespace));
+                encode_to(&mut hasher, &(placed, copies.map(|copy| copy.peer).collect::<Vec<_>>()));
+            }
+        }
+        for (owner, volume) in index.volumes.iter() {
+            let is_usable = index.volumes.copies.get(&volume.id).map(|block| (block.primary(), block.is_usable(owner)));
+            encode_to(&mut hasher, &(owner, &volume.name, volumes::volume_counts(env, owner, volume), is_usable));
+        }
+        hasher.finalize().as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    }
+}
