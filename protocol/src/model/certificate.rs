@@ -31,9 +31,9 @@ const ROOT_BYTES_MAX: usize = 32 << 10;
 /// The maximum number of times in [`Orders::begun`].
 pub(crate) const BEGUN_MAX: usize = 16;
 
-/// Whether a secret belongs to the routes' certificates, an identity provider or a setting, and so to no user.
+/// Whether a secret belongs to the routes' certificates or to a setting, and so to no user.
 pub fn is_cluster_secret(name: &str) -> bool {
-    [PREFIX, super::secret::SIGN_ON_PREFIX, super::secret::SETTING_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+    name.starts_with(PREFIX) || name.starts_with(super::secret::SETTING_PREFIX)
 }
 
 /// Whether a name is a valid name of such a secret.

@@ -93,8 +93,6 @@ impl KeyMaintenance {
 
 /// The name prefix of registry credentials. No app secret can have it.
 const LOGIN: &str = "@registry/";
-/// The name prefix of the client secret of an identity provider, whose name follows. No app can name such a secret.
-pub const SIGN_ON_PREFIX: &str = "@sso/";
 /// The name prefix of the credentials of a setting. Up to four names follow, separated by slashes. No app can name such a
 /// secret, and it does not keep a namespace from being removed.
 pub const SETTING_PREFIX: &str = "@setting/";
@@ -148,7 +146,7 @@ pub fn name_fault(name: &str) -> Option<String> {
     }
     match registry_of(name) {
         Some(registry) => registry_fault(registry),
-        None => whole_name_fault(name.strip_prefix(SIGN_ON_PREFIX).unwrap_or(name)),
+        None => whole_name_fault(name),
     }
 }
 
