@@ -6,6 +6,7 @@
 
 mod addresses;
 mod apps;
+mod audit;
 mod backup;
 mod containers;
 mod contexts;
@@ -40,6 +41,7 @@ use rialto_protocol::compose;
 use crate::human;
 pub use addresses::Address;
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Start, Until, Wait};
+pub use audit::{Audit, AuditCommand};
 pub use backup::{Backup, Backups, EnableBackups};
 pub use containers::{Attach, Cp, Exec, Port, Stats};
 pub use contexts::{ConnectOptions, Context};
@@ -156,6 +158,7 @@ pub enum CliCommand {
     #[command(subcommand)]
     Token(Token),
     Whoami(Whoami),
+    Audit(Audit),
     Backup(Backup),
     #[command(subcommand)]
     Backups(Backups),

@@ -16,6 +16,7 @@
 //! ```
 
 mod addresses;
+mod audit;
 mod backup;
 mod calls;
 mod context;

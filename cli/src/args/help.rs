@@ -38,7 +38,7 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
             "ui",
         ],
     ),
-    ("Users and quotas", &["namespace", "token", "whoami"]),
+    ("Users and quotas", &["namespace", "token", "whoami", "audit"]),
     ("Locks and elections", &["lock", "elect", "locks"]),
     ("Other", &["context", "version", "completion"]),
 ];

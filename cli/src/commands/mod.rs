@@ -11,6 +11,7 @@
 mod address;
 mod advise;
 mod app;
+mod audit;
 mod backup;
 mod backups;
 mod context;
@@ -178,6 +179,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Invite(invite) => invite::invite(&client, out, invite).await?,
         CliCommand::Token(token) => token::token(&client, out, token).await?,
         CliCommand::Whoami(_) => token::whoami(&client, out).await?,
+        CliCommand::Audit(audit) => audit::audit(&client, out, audit).await?,
         CliCommand::Backup(backup) => backup::backup(&client, out, backup).await?,
         CliCommand::Backups(action) => backups::backups(&client, out, action).await?,
         CliCommand::Namespace(action) => namespace::namespace(&client, out, *action).await?,

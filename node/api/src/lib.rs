@@ -20,6 +20,7 @@
 //! | `http` | Listeners, authentication, authorization, extractors, errors and forwarding |
 //! | `namespaces` | Namespaces, their quotas and their policies |
 //! | `tokens` | Users' tokens |
+//! | `audit` | The audit log: its middleware, its copies and its listing |
 //! | `shared` | The handlers' access to the brain, confined to the caller's namespace |
 //! | `pools` | The capacity that namespaces share |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
@@ -48,6 +49,7 @@
 //! | `volumes`, `volume_moves`, `volume_removal`, `secrets` | Volumes, their moves and removal, and secrets |
 
 mod apps;
+mod audit;
 pub mod backup;
 pub mod certificates;
 mod cluster;
@@ -255,6 +257,7 @@ struct Api {
     last_measurement: metrics::LastMeasurement,
     requests: Arc<metrics::Requests>,
     validity: Arc<Validity>,
+    audit: Arc<audit::Audit>,
     pools: pools::Pools,
     backups: volume_backups::Jobs,
     docker: docker::Cache,
@@ -289,12 +292,14 @@ struct Shared {
     caller: Arc<Caller>,
     /// Sends requests to other peers on the caller's behalf. It hides [`State::peers`], which acts for this peer.
     peers: Arc<dyn Peers>,
+    /// The request's entry in the audit log.
+    trail: audit::Trail,
 }
 
 impl Shared {
     fn new(api: Arc<Api>, caller: Arc<Caller>) -> Self {
         let peers = Arc::new(OnBehalf { peers: api.peers.clone(), caller: caller.clone() });
-        Self { images: api.images.clone(), api, caller, peers }
+        Self { images: api.images.clone(), api, caller, peers, trail: audit::Trail::default() }
     }
 
     /// Completes with the reason when the caller's token or task ends.
@@ -317,6 +322,7 @@ impl FromRequestParts<Shared> for Shared {
     async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
         let caller = parts.extensions.get::<Arc<Caller>>().unwrap_or(&shared.caller);
         let mut api = Shared::new(shared.api.clone(), caller.clone());
+        api.trail = audit::Trail::of(&parts.extensions);
         if api.namespace() != rialto_protocol::model::app::NAMESPACE {
             let unsupported = || Problem::invalid("this peer's image store does not support namespaces");
             api.images = api.images.in_namespace(api.namespace()).ok_or_else(unsupported)?;
@@ -336,6 +342,7 @@ pub fn router_with(setup: Setup) -> Router {
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
+    let audit = audit::Audit::new(&state, runs_operations);
     let api = Arc::new(Api {
         state,
         snapshots,
@@ -351,6 +358,7 @@ pub fn router_with(setup: Setup) -> Router {
         last_measurement: Default::default(),
         requests: Default::default(),
         validity: validity.clone(),
+        audit: audit.clone(),
         pools: Default::default(),
         backups: Default::default(),
         docker: docker::Cache::default(),
@@ -369,6 +377,7 @@ pub fn router_with(setup: Setup) -> Router {
         tokio::spawn(machine_pools::serve(api.clone()));
     }
     if runs_operations {
+        audit::start(&api);
         tokio::spawn(forecast::serve(api.clone()));
     }
     let requests = api.requests.clone();
@@ -384,6 +393,7 @@ pub fn router_with(setup: Setup) -> Router {
         .layer(from_fn_with_state(api.clone(), http::stamp::stamp))
         .with_state(api)
         .layer(from_fn_with_state((authenticator, validity), http::auth::authenticate))
+        .layer(from_fn_with_state(audit, audit::requests::record))
         .layer(from_fn_with_state(requests, metrics::measure));
     match token_key {
         Some(key) => with_token_signer(router, key),

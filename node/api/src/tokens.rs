@@ -7,6 +7,7 @@ use rialto_node_base::identity::{Identity as PeerKey, random};
 use rialto_protocol::api::{Envelope, ErrorCode, IssuedToken, RevokedToken, TokenBody, Tokens, WhoAmI};
 use rialto_protocol::base::ids::TokenId;
 use rialto_protocol::event::Request;
+use rialto_protocol::model::setting::CLUSTER;
 use rialto_protocol::model::token::{Authority, Grant};
 use rialto_protocol::view::{LookupError, TokenFault, View};
 use schemars::JsonSchema;
@@ -44,7 +45,9 @@ pub async fn create(
     }
     let id = random().map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot draw a token ID: {error}")))?;
     let (id, by) = (TokenId(id), api.caller.authority.clone());
+    let scope = audit_scope(&body.namespaces);
     api.handle.request(Request::CreateToken { id, body, by }).await?;
+    api.trail.namespace(&scope).detail(&format!("id={}", id.hex()));
     api.answer(move |view| {
         let (grant, row) = view.token(&id).ok_or_else(|| Problem::not_found("the new token"))?;
         Ok(IssuedToken::new(grant.to_text(|hash| key.sign(hash).0), row))
@@ -84,11 +87,21 @@ pub async fn revoke(
         let mut revoked = RevokedToken::default();
         (revoked.id, revoked.user) = (grant.id.hex(), grant.user.clone());
         revoked.changed = view.token_checker().check(&grant, 0) != Err(TokenFault::Revoked);
-        Ok::<_, Problem>((Request::RevokeToken { grant, by }, revoked))
+        let scope = audit_scope(grant.namespaces.keys());
+        Ok::<_, Problem>((Request::RevokeToken { grant, by }, revoked, scope))
     });
-    let (request, revoked) = found.await.ok_or_else(Problem::going_down)??;
+    let (request, revoked, scope) = found.await.ok_or_else(Problem::going_down)??;
     api.handle.request(request).await?;
+    api.trail.namespace(&scope).target(&revoked.user).detail(&format!("id={}", revoked.id));
     api.answer_with(revoked).await
+}
+
+/// The namespace whose audit log shows a token. One for several namespaces, or for all, belongs to the cluster.
+fn audit_scope<'a>(namespaces: impl IntoIterator<Item = &'a String>) -> String {
+    match namespaces.into_iter().collect::<Vec<_>>()[..] {
+        [only] => only.clone(),
+        _ => CLUSTER.into(),
+    }
 }
 
 /// Finds a token by a prefix of its ID. No error repeats text that may be part of a token.

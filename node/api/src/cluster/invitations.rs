@@ -59,6 +59,7 @@ pub async fn create(
         return Err(Problem::invalid("the invitation TTL must be between one second and one year").at("ttl_seconds"));
     }
     let (Invitation { id, secret_hash, token }, ttl_ms) = (api.inviter.draw(), ttl_seconds * 1000);
+    api.trail.target(&id.hex());
     let mut issued = IssuedInvitation::default();
     (issued.id, issued.reusable) = (Some(id.hex()), reusable);
     match (reusable, uses) {

@@ -157,6 +157,7 @@ pub async fn deploy(
     change_id(&change)?;
     let (loaded, report) = load::load(&api, upload, slot.clone()).await?;
     let Some(mut loaded) = loaded else { return Err(report.into_problem()) };
+    api.trail.target(&loaded.app);
     admit(&api, &mut loaded).await?;
     if loaded.is_unchanged {
         let unchanged = api.answer(move |view| {

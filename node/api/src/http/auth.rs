@@ -20,6 +20,7 @@ use super::lifetime::task_ended;
 use super::principal::Identity;
 use super::token::Token;
 use super::validity::{Validity, verified};
+use crate::audit::Trail;
 
 /// The transport that a request arrived on. The listener stores it in the request's extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +51,17 @@ pub async fn authenticate(
     next: Next,
 ) -> Response {
     let identified = match authenticator.identify(request.extensions(), request.uri(), request.headers()) {
-        Ok(Some(found)) => validity.check(&found.1.authority, None).await.map(|()| Some(found)),
+        Ok(Some(found)) => {
+            let checked = validity.check(&found.1.authority, None).await;
+            // An expired or revoked token still proves its user's name. Anybody can sign a foreign one.
+            let is_genuine = checked.as_ref().err().is_none_or(|problem| {
+                problem.body().code == ErrorCode::Unauthorized && *problem != Problem::from(TokenFault::Invalid)
+            });
+            if is_genuine {
+                Trail::of(request.extensions()).authenticate(&found.1.authority);
+            }
+            checked.map(|()| Some(found))
+        }
         other => other,
     };
     if let (Ok(None) | Err(_), Some(connection)) = (&identified, request.extensions().get::<Connection>()) {

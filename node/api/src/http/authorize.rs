@@ -19,6 +19,7 @@ use super::error::Problem;
 use super::lifetime;
 use super::principal::Identity;
 use super::validity::Validity;
+use crate::audit::Trail;
 
 /// Who may call a route. A cluster administrator may call every route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +82,7 @@ pub async fn authorize(State(authorizer): State<Arc<Authorizer>>, mut request: R
         Ok(caller) => Arc::new(caller),
         Err(problem) => return problem.into_response(),
     };
+    Trail::of(request.extensions()).admit(&caller, rule.access);
     if let Some(connection) = request.extensions().get::<Connection>()
         && let Err(problem) = connection.assign(&authorizer.connections, &caller)
     {

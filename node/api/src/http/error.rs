@@ -131,6 +131,8 @@ impl IntoResponse for Problem {
         if self.is_brief {
             response.headers_mut().insert(axum::http::header::RETRY_AFTER, axum::http::HeaderValue::from_static("1"));
         }
+        // The audit log reads the reason for a refusal.
+        response.extensions_mut().insert(self);
         response
     }
 }

@@ -19,6 +19,7 @@ use serde::{Deserialize, Deserializer};
 use super::caller::Caller;
 use super::error::Problem;
 use crate::Shared;
+use crate::audit::Trail;
 use crate::pools::exhausted;
 
 /// Maximum size of a request body. Image archives are streamed and exempt.
@@ -33,8 +34,8 @@ impl<T: DeserializeOwned> FromRequest<Shared> for Json<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, api: &Shared) -> Result<Self, Problem> {
-        let namespace = namespace_of(&request, api);
-        Self::receive(request.into_body(), &api.pools.body_bytes, &namespace).await
+        let (namespace, trail) = (namespace_of(&request, api), Trail::of(request.extensions()));
+        Self::receive(request.into_body(), &api.pools.body_bytes, &namespace, trail).await
     }
 }
 
@@ -45,11 +46,12 @@ pub(crate) fn namespace_of(request: &Request, state: &Shared) -> String {
 
 impl<T: DeserializeOwned> Json<T> {
     /// Reads a body once `pool` has room for it.
-    async fn receive(body: Body, pool: &Pool, namespace: &str) -> Result<Self, Problem> {
+    async fn receive(body: Body, pool: &Pool, namespace: &str, trail: Trail) -> Result<Self, Problem> {
         let length = check_length(&body, BODY_BYTES_MAX)?;
         let permit = tokio::time::timeout(BODY_TIME_MAX, pool.take_many(namespace, length)).await;
         let _permit = permit.map_err(|_| exhausted(namespace, "request bodies"))?;
-        read_json(&read_body(body, BODY_BYTES_MAX).await?).map(Json)
+        let bytes = read_body(body, BODY_BYTES_MAX).await?;
+        read_json(&bytes).map(Json).inspect(|_| trail.body(&bytes))
     }
 }
 
@@ -177,7 +179,7 @@ mod tests {
     }
 
     async fn refusal(body: Body) -> Problem {
-        Json::<Scale>::receive(body, &Pool::new(BODY_BYTES_MAX), "a").await.err().expect("it is refused")
+        Json::<Scale>::receive(body, &Pool::new(BODY_BYTES_MAX), "a", Trail::default()).await.err().expect("it is refused")
     }
 
     #[tokio::test]

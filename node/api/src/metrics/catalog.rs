@@ -215,6 +215,9 @@ catalog! {
         API_DURATION: HISTOGRAM "rialto_api_request_duration_seconds" [method, route]
             "Time until the response began, for authenticated requests to a known route";
         API_RESPONSES: COUNTER "rialto_api_responses" [code] "Responses, by HTTP status";
+        AUDIT_WRITE_FAILURES: COUNTER "rialto_audit_write_failures" [] "Failed writes of the audit log";
+        AUDIT_DROPPED: COUNTER "rialto_audit_dropped_entries" []
+            "Entries of the audit log that were lost, because too many waited for the disk";
     }
 
     "Lock group", "Only voters report the metrics after the first two." {

@@ -1,5 +1,6 @@
 //! The router and the OpenAPI description are built from one `table`, whose rows `route` defines.
 
+mod audit;
 mod forecast;
 mod machine_pools;
 mod route;

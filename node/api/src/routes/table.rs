@@ -26,7 +26,7 @@ pub(super) const VIEWER: Access = Access::Namespace(Role::Viewer);
 /// Changes something in the request's namespace, or enters a task or a volume.
 const DEPLOYER: Access = Access::Namespace(Role::Deployer);
 /// Open to the admins of any namespace. The handler must confine the request to their namespaces.
-const ANY_ADMIN: Access = Access::AnyNamespace(Role::Admin);
+pub(super) const ANY_ADMIN: Access = Access::AnyNamespace(Role::Admin);
 /// Open to cluster administrators only.
 pub(super) const CLUSTER: Access = Access::Cluster;
 
@@ -43,6 +43,7 @@ pub fn sections() -> Vec<Section> {
         machine_routes(),
         super::machine_pools::section(),
         token_routes(),
+        super::audit::section(),
         namespace_routes(),
         app_routes(),
         compose_routes(),

@@ -40,7 +40,7 @@ pub async fn run(
     _: Options<NoOptions>,
     Json(CommandBody { command }): Json<CommandBody>,
 ) -> Result<Response, Problem> {
-    let open = opening(Exec { command, ..Exec::default() })?;
+    let open = opening(&api, Exec { command, ..Exec::default() })?;
     let permit = api.follower()?;
     let mut session = SessionClient::new(open_exec(&api, &task).await?);
     session.send(&open).await?;
@@ -60,11 +60,13 @@ pub async fn run(
 }
 
 /// The frame that starts a process.
-pub(super) fn opening(exec: Exec) -> Result<Frame, Problem> {
+pub(super) fn opening(api: &Shared, exec: Exec) -> Result<Frame, Problem> {
     if exec.command.is_empty() {
         return Err(Problem::invalid("the command is empty").at("command"));
     }
-    let open = Frame::Open(Open::Exec(exec));
+    let open = Open::Exec(exec);
+    api.trail.purpose(&open);
+    let open = Frame::Open(open);
     if open.encode().len() > FRAME_BYTES_MAX {
         return Err(Problem::invalid(format!("the command exceeds {} KiB", FRAME_BYTES_MAX >> 10)).at("command"));
     }

@@ -25,6 +25,7 @@ use rialto_protocol::view::{ClaimAt, LookupError, TaskFilter};
 use super::progress::has_ended;
 use super::session_relay::relay;
 use crate::Shared;
+use crate::audit::streams::watch_session;
 use crate::http::error::Problem;
 use crate::http::extract::Segment;
 use crate::http::forward::{Duplex, Peers, error_response};
@@ -138,6 +139,7 @@ pub async fn open_attach(api: &Shared, name: &str) -> Result<Box<dyn Duplex>, Pr
 }
 
 async fn connect(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
+    api.trail.task(&claim.row);
     if claim.owner == api.me { here(api, claim, kind).await } else { open_remote(api, claim, kind).await }
 }
 
@@ -153,7 +155,7 @@ pub fn require_upgrade(request: &Request) -> Result<(), Problem> {
 
 /// Accepts the upgrade and relays bytes between the client and `remote` until the session ends.
 pub fn bridge(api: &Shared, identity: Identity, permit: Permit, request: Request, remote: Box<dyn Duplex>) -> Response {
-    let api = api.clone();
+    let (api, remote) = (api.clone(), watch_session(&api.trail, remote));
     tokio::spawn(async move {
         let Ok(upgraded) = hyper::upgrade::on(request).await else { return };
         tokio::select! {

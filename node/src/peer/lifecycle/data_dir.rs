@@ -16,7 +16,7 @@ const RETIRED_FILE: &str = "retired";
 /// Exists while a cluster's files are being archived. Contains the archive's name.
 const ARCHIVING_FILE: &str = "giving-up";
 /// The files that belong to one cluster membership. They are archived together.
-const MEMBERSHIP_FILES: [&str; 8] = [
+const MEMBERSHIP_FILES: [&str; 9] = [
     FORMAT_FILE,
     "identity.key",
     "cluster.cbor",
@@ -25,6 +25,7 @@ const MEMBERSHIP_FILES: [&str; 8] = [
     rialto_locks_service::FILE,
     "peers.json",
     "peers.cbor",
+    "audit",
 ];
 
 /// The reason why a data directory cannot be used.
@@ -111,7 +112,7 @@ impl DataDir {
         }
     }
 
-    /// Archives the identity, ledger, lock log and peer addresses, so that the machine can join another cluster.
+    /// Archives the identity, ledger, lock log, audit log and peer addresses, so that the machine can join another cluster.
     /// Returns the archive's path. Images and logs stay. If this is interrupted, the next [`DataDir::take`] finishes
     /// it.
     pub fn put_aside(&self, name: &str) -> Result<PathBuf, DataDirError> {

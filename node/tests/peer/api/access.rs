@@ -48,6 +48,11 @@ const EXPECTED: &str = "
     POST   /v1/apps/{app}/stop                deployer
     POST   /v1/apps/{app}/volumes             deployer
     GET    /v1/apps/{app}/wait                viewer
+    GET    /v1/audit                          admin
+    POST   /v1/audit/copies                   cluster  peer
+    GET    /v1/audit/here                     admin    peer
+    GET    /v1/audit/retention                admin
+    PUT    /v1/audit/retention                cluster
     POST   /v1/backup                         cluster
     GET    /v1/backup/locks                   cluster  peer
     GET    /v1/backup/position                cluster  peer

@@ -1,6 +1,7 @@
 //! Tests of the HTTP API with real brains.
 
 mod access;
+mod audit;
 mod calls;
 mod compose;
 mod dashboard;
