@@ -188,7 +188,10 @@ fn start_first_falls_back_and_failing_and_unhealthy_tasks_are_replaced() {
     };
     lab.machine(2).ps_until("one kept and one replaced task", TIMEOUT, is_settled).unwrap();
     let status = lab.machine(2).done(&["status"]).unwrap().stdout;
-    assert!(status.contains("checked.kept has 1 unhealthy task") && !status.contains("checked.replaced"), "{status}");
+    assert!(
+        status.contains("checked.kept has 1 unhealthy task") && !status.contains("checked.replaced has"),
+        "{status}"
+    );
     let explained = lab.machine(2).done(&["explain", "checked"]).unwrap().stdout;
     assert!(explained.contains("checked.kept.1 is unhealthy on m"), "{explained}");
 }

@@ -49,6 +49,7 @@ mod lab_fallback;
 mod lab_faults;
 mod lab_firewall;
 mod lab_floating;
+mod lab_forecast;
 mod lab_foresee;
 mod lab_frameworks;
 mod lab_full_disk;

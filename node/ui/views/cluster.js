@@ -5,6 +5,7 @@ import { backupCard } from "../cluster/backup.js";
 import { followCluster, isUnseen } from "../cluster/overview.js";
 import { isSilent } from "../cluster/paths.js";
 import { picture } from "../cluster/picture.js";
+import { forecastCard } from "../cluster/standing-forecast.js";
 import { usageCharts } from "../cluster/usage.js";
 import { api } from "../core/api.js";
 import { h, keep } from "../core/dom.js";
@@ -27,6 +28,7 @@ export function cluster({ root, signal }) {
   let details;
   followCluster(root, signal, (data) => {
     details ??= [
+      keep(forecastCard(signal)),
       keep(usageCharts(signal)),
       keep(lockGroup(signal)),
       ...(can("cluster") ? [keep(addressCard(signal)), keep(backupCard(signal))] : []),

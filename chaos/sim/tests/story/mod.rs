@@ -62,6 +62,7 @@ mod size;
 mod sizing;
 mod sleep;
 mod slow_links;
+mod standing_forecast;
 mod spare;
 mod stored_data;
 mod strict;
