@@ -29,6 +29,7 @@ mod scheduling;
 mod tokens;
 mod top;
 mod ui;
+mod upgrade;
 mod volumes;
 
 use std::ffi::OsString;
@@ -64,6 +65,7 @@ pub use scheduling::{Advise, Explain, Forecast, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use top::{Top, TopOrder};
 pub use ui::Ui;
+pub use upgrade::{Upgrade, UpgradeAction};
 pub use volumes::{MoveVolume, OneVolume, PromoteVolume, Secret, Volume};
 
 /// Run containers on a masterless cluster. Every command works through any peer.
@@ -155,6 +157,7 @@ pub enum CliCommand {
     #[command(subcommand)]
     Address(Address),
     Invite(Invite),
+    Upgrade(Upgrade),
     #[command(subcommand)]
     Token(Token),
     Whoami(Whoami),

@@ -36,6 +36,7 @@ mod session;
 mod tls;
 mod tokens;
 mod transport;
+mod upgrade;
 
 use rialto_protocol::base::ids::ChangeId;
 

@@ -1,6 +1,6 @@
 //! The entry point of `rialtod`. Under the name `rialto` it is the CLI. Otherwise it selects a role: a task's shim, a
-//! container session, a volume's copy, the proxy, the tunnel, a forecast, the generator of the manual page and
-//! completions, a stop request to a running peer, a request to join a cluster, or the peer itself.
+//! container session, a volume's copy, the proxy, the tunnel, a forecast, the supervisor of an upgrade, the generator of
+//! the manual page and completions, a stop request to a running peer, a request to join a cluster, or the peer itself.
 
 mod allocator;
 
@@ -18,6 +18,7 @@ use rialto_node::peer::{PeerError, RestoreError, end_orphans, orphans};
 use rialto_node::{executor, logging, machine, peer, signals};
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::delegation;
+use rialto_node_upgrade::Installation;
 use rialto_protocol::api::BACKUP_PASSPHRASE_VARIABLE;
 
 const VERSION: &str = rialto_version::version!();
@@ -61,6 +62,9 @@ fn main() -> ExitCode {
     }
     if role.as_ref().is_some_and(|role| role == "foresee") {
         return rialto_node::foresee::main();
+    }
+    if role.as_ref().is_some_and(|role| role == "supervise") {
+        return rialto_node_upgrade::supervise(args);
     }
     // The package script calls this role.
     if role.is_some_and(|role| role == "generate") {
@@ -176,7 +180,9 @@ fn run(settings: Settings) -> anyhow::Result<()> {
     // SAFETY: the process has one thread.
     unsafe { std::env::remove_var(BACKUP_PASSPHRASE_VARIABLE) };
     peer::restore(config.restore.as_deref(), &dir, passphrase)?;
-    Ok(wait_for(peer::run_with(settings, dir))??)
+    let installation = Installation::register(VERSION, dir.path(), &settings.upgrade_keys);
+    wait_for(peer::run_with(settings, dir))??;
+    installation.map_or(Ok(()), Installation::hand_over).context("cannot start the supervisor of the upgrade")
 }
 
 /// Joins the cluster of the token on standard input, and prints the machine's id.

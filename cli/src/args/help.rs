@@ -27,6 +27,7 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
             "machine",
             "pool",
             "invite",
+            "upgrade",
             "events",
             "explain",
             "foresee",

@@ -159,6 +159,9 @@ pub struct AddMachine {
     /// directory, target/deb and /var/cache/apt/archives.
     #[arg(long, value_name = "FILE|DIR", env = "RIALTO_PACKAGE")]
     pub package: Option<PathBuf>,
+    /// Public key whose signature the machine accepts on the packages of `rialto upgrade`.
+    #[arg(long, value_name = "FILE", env = "RIALTO_UPGRADE_KEY")]
+    pub upgrade_key: Option<PathBuf>,
     /// SSH port.
     #[arg(short, long)]
     pub port: Option<u16>,

@@ -66,6 +66,7 @@ mod stop;
 mod token;
 mod top;
 mod ui;
+mod upgrade;
 mod usage;
 mod version;
 mod volume;
@@ -177,6 +178,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Pool(action) => pool::pool(&client, out, *action).await?,
         CliCommand::Address(action) => address::address(&client, out, action).await?,
         CliCommand::Invite(invite) => invite::invite(&client, out, invite).await?,
+        CliCommand::Upgrade(upgrade) => upgrade::upgrade(&client, out, upgrade).await?,
         CliCommand::Token(token) => token::token(&client, out, token).await?,
         CliCommand::Whoami(_) => token::whoami(&client, out).await?,
         CliCommand::Audit(audit) => audit::audit(&client, out, audit).await?,

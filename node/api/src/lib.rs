@@ -33,6 +33,7 @@
 //! | `locks` | The lock group, its sessions and its queues |
 //! | `cluster` | Machines, invitations, status, backups, rebalancing, local events and doctor |
 //! | `machine_pools` | Machine pools, the tasks of their providers, and their registers |
+//! | `upgrade` | Upgrades, and this machine's part in one |
 //! | `backup` | The format and encryption of backup files |
 //! | `certificates` | The cluster's TLS roots and the listener's certificates |
 //! | `metrics` | Metrics and service discovery for Prometheus |
@@ -78,6 +79,7 @@ mod secrets;
 mod shared;
 mod tasks;
 mod tokens;
+mod upgrade;
 mod usage;
 mod volume_backups;
 mod volume_moves;
@@ -378,6 +380,7 @@ pub fn router_with(setup: Setup) -> Router {
     }
     if runs_operations {
         audit::start(&api);
+        tokio::spawn(upgrade::serve(api.clone()));
         tokio::spawn(forecast::serve(api.clone()));
     }
     let requests = api.requests.clone();

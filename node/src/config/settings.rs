@@ -3,6 +3,7 @@
 //! A new setting needs a field in `Added`, a row in its `VARIABLES` and `KEYS`, and a field in [`Settings`].
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use clap::Parser;
 use rialto_node_acme::Dns;
@@ -32,6 +33,8 @@ pub struct Settings {
     pub https: Option<Address>,
     /// The command that moves a cloud provider's floating address to this machine.
     pub address_command: Option<String>,
+    /// The file of the public keys that may sign this machine's upgrades.
+    pub upgrade_keys: PathBuf,
     /// How the machine changes DNS records for ACME challenges, if it can.
     pub(crate) acme_dns: Option<Dns>,
     pub(crate) place: PlaceSettings,
@@ -40,7 +43,8 @@ pub struct Settings {
 impl Settings {
     /// Reads the flags, the variables and the file. `args` starts with the program name.
     pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Self, ConfigError> {
-        let (config, Added { volume_port, http, https, address_command, acme_dns, place }) = read(args, environment)?;
+        let (config, Added { volume_port, http, https, address_command, upgrade_keys, acme_dns, place }) =
+            read(args, environment)?;
         Ok(Self {
             config,
             log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE),
@@ -48,6 +52,7 @@ impl Settings {
             http,
             https,
             address_command,
+            upgrade_keys: upgrade_keys.unwrap_or_else(|| default_config(environment).with_file_name("upgrade-keys")),
             acme_dns: acme_dns.resolve().map_err(ConfigError::Invalid)?,
             place: place.resolve().map_err(ConfigError::Invalid)?,
         })
@@ -74,6 +79,7 @@ impl From<Config> for Settings {
             http: None,
             https: None,
             address_command: None,
+            upgrade_keys: PathBuf::new(),
             acme_dns: None,
             place: PlaceSettings::default(),
         }
@@ -98,6 +104,10 @@ pub(super) struct Added {
     /// address and the machine's name as its last arguments [default: announce the address with ARP]
     #[arg(long, value_name = "COMMAND")]
     address_command: Option<String>,
+    /// File with the public keys whose signature lets `rialto upgrade` install a package here [default:
+    /// /etc/rialto/upgrade-keys]
+    #[arg(long, value_name = "FILE")]
+    upgrade_keys: Option<PathBuf>,
     #[command(flatten)]
     #[serde(flatten)]
     acme_dns: AcmeDns,
@@ -112,6 +122,7 @@ impl Addition for Added {
         ("HTTP", "http", false),
         ("HTTPS", "https", false),
         ("ADDRESS_COMMAND", "address-command", false),
+        ("UPGRADE_KEYS", "upgrade-keys", false),
         ("ACME_DNS_COMMAND", "acme-dns-command", false),
         ("ACME_DNS_SERVER", "acme-dns-server", false),
         ("ACME_DNS_KEY", "acme-dns-key", false),
@@ -125,6 +136,7 @@ impl Addition for Added {
         "http",
         "https",
         "address-command",
+        "upgrade-keys",
         "acme-dns-command",
         "acme-dns-server",
         "acme-dns-key",
@@ -140,6 +152,7 @@ impl Addition for Added {
             http: self.http.or(lower.http),
             https: self.https.or(lower.https),
             address_command: self.address_command.or(lower.address_command),
+            upgrade_keys: self.upgrade_keys.or(lower.upgrade_keys),
             acme_dns: self.acme_dns.or(lower.acme_dns),
             place: self.place.or(lower.place),
         }

@@ -45,7 +45,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::{Config, LogFormat, ProxySettings, Settings};
-use crate::signals::{Signals, Stop};
+use crate::signals::Signals;
 
 use adapters::containers::ContainersForApi;
 use adapters::images::{FetchByMesh, ImagesForApi};
@@ -149,7 +149,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         biased;
         opened = integrity::open_databases(&config, &data_dir, &mode, &warnings) => opened?,
         stop = signals.next() => {
-            if (config.stop_tasks || stop == Stop::WithTasks)
+            if signals.stops_tasks(stop, config.stop_tasks)
                 && let Err(error) = end_orphans(data_dir.path()).await
             {
                 tracing::error!(%error, "cannot stop this machine's tasks");
@@ -475,7 +475,7 @@ impl Peer {
             tokio::spawn(ImageStores { images, me, machine, handle, fetch: by_mesh, retention, keep, closing }.run());
         }
         tokio::spawn(secrets.keep(closing.clone()));
-        let present = move || images.as_ref().map(names).unwrap_or_default();
+        let present = move || images.as_ref().map(adapters::images::names).unwrap_or_default();
         tokio::spawn(host_monitor::measure(describe, present, count, handle.clone(), (brain_events, brain_inputs)));
 
         let task_net = network.zip(kept).map(|(network, kept)| TaskNetwork { network, kept, is_idle });
@@ -506,8 +506,10 @@ impl Peer {
             stop = signals.next() => stop,
             ended = &mut self.ended => return self.on_brain_exit(ended.ok()).await,
         };
-        let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Stopping]);
-        let is_final = self.config.stop_tasks || stop == Stop::WithTasks;
+        if !signals.is_upgrade() {
+            let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Stopping]);
+        }
+        let is_final = signals.stops_tasks(stop, self.config.stop_tasks);
         if is_final {
             tracing::info!("shutting down and stopping this machine's tasks");
             floating.stop(Parting::HandOver).await;
@@ -528,10 +530,10 @@ impl Peer {
             floating.stop(Parting::Keep).await;
             shutdown::announce_restart(&self.handle).await;
         }
-        let keeps_tunnel = !is_final && self.others_need_tunnel().await;
+        let keeps_network = signals.is_upgrade() || (!is_final && self.others_need_tunnel().await);
         self.closing.cancel();
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.serving.wait()).await;
-        let is_used = keeps_tunnel || self.task_net.as_ref().is_some_and(|task_net| task_net.is_used(&self.proxy));
+        let is_used = keeps_network || self.task_net.as_ref().is_some_and(|task_net| task_net.is_used(&self.proxy));
         self.stop.cancel();
         let _ = (&mut self.ended).await;
         // The last messages may pass through the tunnel.
@@ -540,6 +542,7 @@ impl Peer {
             task_net.leave(is_used, is_final).await;
         }
         let _ = std::fs::remove_file(&self.config.socket);
+        signals.finish();
         Ok(())
     }
 
@@ -584,18 +587,6 @@ impl Peer {
             None => Err(PeerError::Panicked),
         }
     }
-}
-
-fn names(images: &rialto_node_images::Images) -> Vec<String> {
-    let of = |store: &rialto_node_images::Images| {
-        let stored = |name: &str| rialto_protocol::model::namespace::qualify(store.namespace(), name);
-        let names = store.list().into_iter().map(|image| image.name);
-        names
-            .filter(|name| !rialto_protocol::model::shipped::is_shipped(name))
-            .map(|name| stored(&name))
-            .collect::<Vec<_>>()
-    };
-    images.with_others().iter().flat_map(of).collect()
 }
 
 // Names of release 0a461c7.

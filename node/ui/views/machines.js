@@ -3,6 +3,7 @@
 import { invitations, invite } from "../cluster/invitations.js";
 import { labelsOf, machineActions } from "../cluster/machine-actions.js";
 import { isUnseen, references } from "../cluster/overview.js";
+import { upgradeCard } from "../cluster/upgrade.js";
 import { api, path } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { byName, bytes, cores, percent } from "../core/format.js";
@@ -50,7 +51,7 @@ export function machines({ root, signal }) {
   const list = h("div", { class: "stack" });
   const actions = can("cluster") && button("Invite a machine", invite, { kind: "primary", icon: "plus" });
   root.append(pageHeader("Machines", { actions }), list);
-  if (can("cluster")) root.append(invitations(signal));
+  if (can("cluster")) root.append(upgradeCard(signal), invitations(signal));
   const render = (/** @type {Api.Machines} */ { machines: all }) => {
     const members = all.filter(({ state }) => state !== "left").sort((a, b) => byName(a.name, b.name));
     reference = references(members);

@@ -1,5 +1,6 @@
 //! `rialto machine add`: installs Rialto on a machine over SSH, and joins it to the cluster.
 
+use std::path::Path;
 use std::time::Duration;
 
 use rialto_client::Client;
@@ -21,6 +22,7 @@ pub async fn add(client: &Client, out: Output, add: &AddMachine) -> Result<(), F
     if let Some(path) = add.package.as_ref().filter(|path| !path.exists()) {
         return Err(Failure::new(Exit::NotFound, format!("--package: {} does not exist", path.display())));
     }
+    let upgrade_key = add.upgrade_key.as_deref().map(read_key).transpose()?;
     // This needs the same role as an invitation, so a caller without it fails before the machine is changed.
     client.doctor().await?;
     let mut remote = Remote::connect(add).await?;
@@ -41,6 +43,10 @@ pub async fn add(client: &Client, out: Output, add: &AddMachine) -> Result<(), F
             join(client, &mut remote).await?
         }
     };
+    if let Some(key) = upgrade_key {
+        let file = remote.trust(&key).await?;
+        report(format!("the upgrade key is in {file} on {destination}"));
+    }
     let machine = timeout(add.timeout, wait_until_up(client, destination, &id)).await.map_err(|_| {
         Failure::new(Exit::TimedOut, format!("{destination} is admitted, but is not up after {:?}", add.timeout))
             .hint("see `journalctl -u rialtod` there, and check that the machines reach each other on TCP 7400")
@@ -50,6 +56,22 @@ pub async fn add(client: &Client, out: Output, add: &AddMachine) -> Result<(), F
         report(format!("warning: {} cannot run tasks: {reason}", machine.name));
     }
     out.data(&machine, String::new)
+}
+
+/// Returns the only line of a file with a public key. A private key never leaves this machine.
+fn read_key(path: &Path) -> Result<String, Failure> {
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| Failure::new(Exit::NotFound, format!("--upgrade-key: {}: {error}", path.display())))?;
+    let key = text.trim();
+    let is_ed25519 = ["ssh-ed25519 AAAA", "sk-ssh-ed25519@openssh.com AAAA"].iter().any(|start| key.starts_with(start));
+    if !is_ed25519 || key.chars().any(char::is_control) {
+        return Err(Failure::new(
+            Exit::Refused,
+            format!("--upgrade-key: {} is not one public Ed25519 key", path.display()),
+        )
+        .hint("create a key with `ssh-keygen -t ed25519 -f release-key`, and give release-key.pub"));
+    }
+    Ok(key.into())
 }
 
 /// Returns the machine's ID if it is a member already. Fails if it shares another cluster with other machines.

@@ -82,6 +82,12 @@ impl Remote {
         self.expect("joined").await
     }
 
+    /// Adds a public key to those that may sign the machine's upgrades. Returns the path of their file.
+    pub async fn trust(&mut self, key: &str) -> Result<String, Failure> {
+        self.send(format!("trust {key}\n").as_bytes()).await;
+        self.expect("trusted").await
+    }
+
     /// Returns the value of the next response, which must have this name.
     pub async fn expect(&mut self, name: &str) -> Result<String, Failure> {
         match self.response().await? {

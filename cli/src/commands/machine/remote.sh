@@ -1,8 +1,8 @@
 #!/bin/sh
 # Runs as root on a new machine, for `rialto machine add`.
 #
-# It reads one request per line from standard input: `install BYTES`, followed by the package, or `join TOKEN`.
-# Each response is a line that starts with @rialto. All other output explains a failure.
+# It reads one request per line from standard input: `install BYTES`, followed by the package, `join TOKEN` or
+# `trust KEY`. Each response is a line that starts with @rialto. All other output explains a failure.
 # Only built-in commands handle the token, so it never appears in a command line.
 set -u
 umask 022
@@ -77,6 +77,16 @@ join_cluster() {
   respond joined "$id"
 }
 
+trust_key() {
+  keys=$(read_settings && echo "${RIALTO_UPGRADE_KEYS:-/etc/rialto/upgrade-keys}")
+  if ! grep -qsxF -e "$1" "$keys"; then
+    # The last line may lack its line feed.
+    { mkdir -p "${keys%/*}" && { [ -z "$(tail -c 1 "$keys" 2>/dev/null)" ] || echo >>"$keys"; } &&
+      printf '%s\n' "$1" >>"$keys"; } || fail "cannot write $keys"
+  fi
+  respond trusted "$keys"
+}
+
 architecture=$(dpkg --print-architecture 2>/dev/null) ||
   fail "dpkg is missing, so the package cannot be installed; install rialtod there and run rialtod --join TOKEN"
 [ -d /run/systemd/system ] || fail "systemd is not running; install rialtod there and run rialtod --join TOKEN"
@@ -91,6 +101,7 @@ while read -r request argument; do
   case $request in
     install) install_package "$argument" ;;
     join) join_cluster "$argument" ;;
+    trust) trust_key "$argument" ;;
     *) fail "unknown request" ;;
   esac
 done

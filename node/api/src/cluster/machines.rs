@@ -85,6 +85,7 @@ pub async fn status(api: Shared) -> Result<Json<Envelope<TypedStatus>>, Problem>
         (typed.paths, typed.relays) = (paths, relays);
         let status = &mut typed.status;
         status.warnings.extend(warnings);
+        status.warnings.extend(rialto_operations::upgrade::failure(&view).filter(|_| is_admin));
         if let Some(network) = network {
             status.warnings.extend(network.troubles().into_iter().filter(|_| is_admin));
             status.links = network.links();

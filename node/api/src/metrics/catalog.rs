@@ -188,6 +188,8 @@ catalog! {
             "1 if the last attempt at a scheduled backup of the cluster has failed; absent without a schedule";
         CLUSTER_BACKUP_OVERDUE: GAUGE "rialto_cluster_backup_overdue" []
             "1 if a scheduled backup of the cluster is more than an hour late; absent without a schedule";
+        UPGRADE_STOPPED: GAUGE "rialto_upgrade_stopped" []
+            "1 if the latest upgrade has stopped at a machine that failed, until it is cancelled or repeated";
     }
 
     "Scheduling", "A peer measures the placements that it makes as a steward, with a resolution of one millisecond." {

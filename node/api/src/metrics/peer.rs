@@ -51,6 +51,7 @@ fn of_brain(brain: &Brain, now: Now, me: PeerId) -> Scrape {
         scrape.add_flag(&metric::CLUSTER_BACKUP_FAILED, &[], backup.error.is_some());
         scrape.add_flag(&metric::CLUSTER_BACKUP_OVERDUE, &[], backup.overdue);
     }
+    scrape.add_flag(&metric::UPGRADE_STOPPED, &[], rialto_operations::upgrade::failure(&brain.view(now)).is_some());
     for address in brain.view(now).floating_addresses() {
         let holds = brain.view(now).floating_holder(address) == Some(me);
         scrape.add_flag(&metric::MACHINE_FLOATING_ADDRESS, &[&status.machine, &address.to_string()], holds);

@@ -6,6 +6,7 @@ mod machine_pools;
 mod route;
 mod routing;
 mod table;
+mod upgrade;
 mod usage;
 
 use axum::Router;

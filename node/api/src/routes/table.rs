@@ -42,6 +42,7 @@ pub fn sections() -> Vec<Section> {
         monitoring_routes(),
         machine_routes(),
         super::machine_pools::section(),
+        super::upgrade::section(),
         token_routes(),
         super::audit::section(),
         namespace_routes(),

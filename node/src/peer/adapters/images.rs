@@ -459,3 +459,16 @@ pub async fn announce(images: Images, machine: String, handle: Handle) {
         }
     }
 }
+
+/// The qualified names of the images in the stores of all namespaces, without shipped content.
+pub fn names(images: &rialto_node_images::Images) -> Vec<String> {
+    let of = |store: &rialto_node_images::Images| {
+        let stored = |name: &str| rialto_protocol::model::namespace::qualify(store.namespace(), name);
+        let names = store.list().into_iter().map(|image| image.name);
+        names
+            .filter(|name| !rialto_protocol::model::shipped::is_shipped(name))
+            .map(|name| stored(&name))
+            .collect::<Vec<_>>()
+    };
+    images.with_others().iter().flat_map(of).collect()
+}

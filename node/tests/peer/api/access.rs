@@ -172,6 +172,11 @@ const EXPECTED: &str = "
     GET    /v1/tokens                         admin
     POST   /v1/tokens                         admin
     DELETE /v1/tokens/{token}                 admin
+    GET    /v1/upgrade                        cluster  peer
+    POST   /v1/upgrade                        cluster
+    DELETE /v1/upgrade                        cluster
+    POST   /v1/upgrade/packages               cluster
+    GET    /v1/upgrade/packages/{digest}      cluster  peer
     GET    /v1/usage                          user
     GET    /v1/usage/history                  user
     POST   /v1/usage/measure                  cluster  peer

@@ -144,6 +144,8 @@ impl Survey {
             Local::Rejected => Step::Fail,
             _ if !self.is_running() => Step::Skip,
             Local::Unprepared => Step::Prepare,
+            // The report was refused.
+            Local::Staged if own.progress.stage == Stage::Preparing => Step::Prepare,
             Local::Staged if self.turn().is_ok_and(|next| next.peer == me) => Step::Restart,
             Local::Staged => Step::Wait,
         }

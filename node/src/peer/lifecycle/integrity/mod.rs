@@ -34,7 +34,7 @@ pub const FORMAT_FILE: &str = "format";
 /// Exists if the last start ended at a damaged file. Contains the message.
 pub const DAMAGED_FILE: &str = "damaged";
 /// The current format. Format 1, of release 0a461c7, has no [`FORMAT_FILE`], commit marks or checksums. It is converted
-/// as its files are written.
+/// as its files are written. A later format must not be written while [`rialto_node_upgrade::is_on_trial`].
 const FORMAT: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
@@ -106,7 +106,8 @@ pub async fn open_databases(
 /// Records that the peer has started with all its files.
 pub fn record_start(data_dir: &DataDir) {
     let _ = std::fs::remove_file(data_dir.file(DAMAGED_FILE));
-    if read_format(data_dir) != Some(FORMAT) {
+    // The old version may have to open the directory again. The start after the trial converts it.
+    if !rialto_node_upgrade::is_on_trial() && read_format(data_dir) != Some(FORMAT) {
         let content = serde_json::to_vec(&Format { format: FORMAT }).map_err(io::Error::from);
         if let Err(error) = content.and_then(|content| state_file::write(&data_dir.file(FORMAT_FILE), &content)) {
             tracing::warn!(%error, "cannot record the format of the data directory; the next start tries again");
