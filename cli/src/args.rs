@@ -26,6 +26,7 @@ mod rollouts;
 mod routes;
 mod run;
 mod scheduling;
+mod sign_on;
 mod tokens;
 mod top;
 mod ui;
@@ -62,6 +63,7 @@ pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use routes::{Acme, Route, RouteConfig};
 pub use run::{Gpus, Run};
 pub use scheduling::{Advise, Explain, Forecast, Foresee, Rebalance, Usage};
+pub use sign_on::{AddProvider, AddRule, SignIn, Sso, SsoRule};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use top::{Top, TopOrder};
 pub use ui::Ui;
@@ -160,6 +162,8 @@ pub enum CliCommand {
     Upgrade(Upgrade),
     #[command(subcommand)]
     Token(Token),
+    #[command(subcommand)]
+    Sso(Sso),
     Whoami(Whoami),
     Audit(Audit),
     Backup(Backup),

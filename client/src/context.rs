@@ -82,15 +82,20 @@ impl Context {
     ///
     /// One of them is unusable.
     pub fn check(&self) -> Result<(), BadContext> {
-        self.endpoints()?;
+        self.check_without_token()?;
         if self.token.is_empty() || !self.token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(BadContext("the token is empty, or contains spaces or special characters".into()));
         }
+        Ok(())
+    }
+
+    fn check_without_token(&self) -> Result<(), BadContext> {
+        self.endpoints()?;
         self.root.as_ref().map_or(Ok(()), |_| self.trust().map(drop))
     }
 
     /// Updates the root and the peers' addresses from the cluster, and returns a client that tries the responsive peers
-    /// first. The caller should store the context if it has changed.
+    /// first. The caller should store the context if it has changed. With an empty token, the client sends none.
     ///
     /// # Errors
     ///
@@ -102,7 +107,7 @@ impl Context {
         }
         let mut endpoints = self.endpoints()?;
         endpoints.sort_by_key(|endpoint| !responsive.contains(endpoint));
-        Ok(Client::over_tls(endpoints, self.trust()?, Some(self.token.clone())))
+        Ok(Client::over_tls(endpoints, self.trust()?, Some(self.token.clone()).filter(|token| !token.is_empty())))
     }
 
     fn endpoints(&self) -> Result<Vec<Endpoint>, BadContext> {
@@ -139,7 +144,9 @@ impl Context {
         let end = Instant::now() + SURVEY_MAX;
         let (mut responses, mut deadline) = (Vec::<(Endpoint, TlsInfo)>::new(), end);
         while let Ok(Some((endpoint, response))) = timeout_at(deadline, pending.next()).await {
-            let Some(info) = response.ok().filter(|info| self.with(info).check().is_ok()) else { continue };
+            let Some(info) = response.ok().filter(|info| self.with(info).check_without_token().is_ok()) else {
+                continue;
+            };
             responses.push((endpoint, info));
             let is_unchanged = responses.iter().all(|(_, info)| info.root == self.root);
             deadline = if is_unchanged { deadline.min(Instant::now() + SURVEY_GRACE) } else { end };
@@ -147,7 +154,7 @@ impl Context {
         Ok(responses)
     }
 
-    /// Returns this context with a peer's root and addresses. Without a root, the result has no token and is invalid.
+    /// Returns this context with a peer's root and addresses. Without a root, the result has no address and is invalid.
     fn with(&self, info: &TlsInfo) -> Self {
         if info.root.is_none() || info.server_name.is_none() {
             return Self::default();

@@ -33,6 +33,7 @@ mod namespaces;
 mod pools;
 mod repeat;
 mod session;
+mod sign_on;
 mod tls;
 mod tokens;
 mod transport;

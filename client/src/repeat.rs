@@ -27,6 +27,7 @@ impl Call {
                 | ["machines", _, "drain" | "undrain"]
                 | ["frameworks", _, "tasks" | "ack"]
                 | ["frameworks", _, "tasks", _]
+                | ["sso", "exchange"]
                 | ["backup"]
         );
         self.method == Method::GET || self.method == Method::PUT || has_key || is_idempotent_action

@@ -17,7 +17,7 @@ export const TIMEOUT_MS = 60_000;
 /** Text that runs code or adds an element if a page parses it as markup. */
 export const HOSTILE = `<img src=x onerror=alert(1)><b id="hostile">'&amp;</b>`;
 
-/** @type {{machines: Record<MachineName, {socket: string, url: string}>, faults: string, cli: string, directory: string}} */
+/** @type {{machines: Record<MachineName, {socket: string, url: string, tls: string}>, faults: string, cli: string, directory: string}} */
 export const lab = JSON.parse(process.env.RIALTO_TEST_LAB ?? "null");
 export const browser = await launch();
 
@@ -92,7 +92,8 @@ export function tokenFor(role, namespace = "default", at = "m1") {
  * @param {TestContext} t
  */
 export async function newPage(t) {
-  const context = await browser.newContext({ viewport: { width: 1280, height: 800 } });
+  // The identity provider has a private authority.
+  const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, ignoreHTTPSErrors: true });
   context.setDefaultTimeout(TIMEOUT_MS);
   const page = await context.newPage();
   /** @type {string[]} */

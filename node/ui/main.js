@@ -4,10 +4,11 @@ import { ApiError, api } from "./core/api.js";
 import { h } from "./core/dom.js";
 import { currentPath, href, match, startRouter } from "./core/router.js";
 import { forgetToken, homeNamespace, session, storeToken, token } from "./core/session.js";
+import { finishSignIn } from "./core/sign-on.js";
 import { empty, errorState } from "./core/states.js";
 import { routes } from "./routes.js";
 import { applyTheme, shell, startShortcuts } from "./shell.js";
-import { signIn } from "./views/sign-in.js";
+import { offerOtherRoles, signIn } from "./views/sign-in.js";
 
 const app = /** @type {HTMLElement} */ (document.getElementById("app"));
 let leaving = new AbortController();
@@ -92,9 +93,11 @@ async function redeemCode() {
 async function start() {
   try {
     await redeemCode();
+    const signedIn = await finishSignIn();
     if (!token()) return showSignIn();
     await identify();
     await render();
+    if (signedIn) offerOtherRoles(signedIn);
   } catch (error) {
     if (error instanceof ApiError && error.status === 401) signOut(error);
     else showSignIn(error);

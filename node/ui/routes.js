@@ -135,4 +135,12 @@ export const routes = [
     role: "admin",
     load: async () => (await import("./views/tokens.js")).tokens,
   },
+  {
+    path: "/sign-on",
+    title: "Single sign-on",
+    icon: "signin",
+    group: "Access",
+    role: "cluster",
+    load: async () => (await import("./views/sign-on.js")).signOn,
+  },
 ];

@@ -24,7 +24,8 @@ fn the_dashboard_passes_its_browser_tests() {
     let faults = lab.folder().join("faults.sock");
     let machines = lab.machines()[..LAPTOP].iter().map(|machine| {
         let url = format!("http://{}:7401", machine.address());
-        (machine.name().to_owned(), json!({"socket": machine.socket(), "url": url}))
+        let tls = format!("https://{}:7443", machine.address());
+        (machine.name().to_owned(), json!({"socket": machine.socket(), "url": url, "tls": tls}))
     });
     let description = json!({
         "machines": machines.collect::<serde_json::Map<_, _>>(),

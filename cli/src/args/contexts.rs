@@ -33,6 +33,7 @@ On a machine without a local peer, the first context becomes the current one.")]
         #[arg(short, long)]
         force: bool,
     },
+    Login(super::SignIn),
     /// List the contexts.
     #[command(after_help = "Example:\n  rialto context ls")]
     Ls,
@@ -77,7 +78,7 @@ pub struct ConnectOptions {
     pub root: Option<PathBuf>,
 }
 
-fn name(text: &str) -> Result<String, String> {
+pub(super) fn name(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     if text == crate::contexts::DEFAULT {
         return Err("`default` stands for the local peer; choose another name".into());

@@ -39,7 +39,7 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
             "ui",
         ],
     ),
-    ("Users and quotas", &["namespace", "token", "whoami", "audit"]),
+    ("Users and quotas", &["namespace", "token", "sso", "whoami", "audit"]),
     ("Locks and elections", &["lock", "elect", "locks"]),
     ("Other", &["context", "version", "completion"]),
 ];

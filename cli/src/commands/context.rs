@@ -33,6 +33,7 @@ struct Row {
 pub async fn context(endpoint: &EndpointArgs, out: Output, command: args::Context) -> Result<(), Failure> {
     match command {
         args::Context::Add { name, connect_string, force } => add(&name, connect_string, force),
+        args::Context::Login(options) => super::sign_in::login(endpoint, out, options).await,
         args::Context::Ls => list(endpoint, out),
         args::Context::Use { name } => select(endpoint, name),
         args::Context::Rm { names } => remove(&names),
@@ -54,8 +55,17 @@ fn add(name: &str, text: String, force: bool) -> Result<(), Failure> {
     let context = Context::parse(&argument_or_stdin(text, "Connect string: ")?).map_err(|error| {
         Failure::new(Exit::Refused, error.to_string()).hint("copy the whole output of `rialto context connect-string`")
     })?;
+    report(match store(name, context, force)? {
+        true => format!("added context {name}, which is the current context"),
+        false => format!("added context {name}; select it with `rialto context use {name}` or --context"),
+    });
+    Ok(())
+}
+
+/// Stores a context, and returns whether it is the current one. Without a local peer, the first becomes that.
+pub(super) fn store(name: &str, context: Context, force: bool) -> Result<bool, Failure> {
     let has_local_peer = peer::local().iter().any(|socket| socket.exists());
-    let is_current = Contexts::update(|all| {
+    Contexts::update(|all| {
         if !force && all.contexts.contains_key(name) {
             let failure = Failure::new(Exit::Refused, format!("context {name} already exists"));
             return Err(failure.hint("pass --force to replace it"));
@@ -65,12 +75,7 @@ fn add(name: &str, text: String, force: bool) -> Result<(), Failure> {
         }
         all.contexts.insert(name.into(), context);
         Ok(all.current.as_deref() == Some(name))
-    })?;
-    report(match is_current {
-        true => format!("added context {name}, which is the current context"),
-        false => format!("added context {name}; select it with `rialto context use {name}` or --context"),
-    });
-    Ok(())
+    })
 }
 
 fn list(endpoint: &EndpointArgs, out: Output) -> Result<(), Failure> {
@@ -172,7 +177,7 @@ fn no_listener(message: &str) -> Failure {
 }
 
 /// Returns `argument`, or reads stdin if it is `-`. A terminal does not echo the input.
-fn argument_or_stdin(argument: String, prompt: &str) -> Result<String, Failure> {
+pub(super) fn argument_or_stdin(argument: String, prompt: &str) -> Result<String, Failure> {
     if argument != "-" {
         return Ok(argument);
     }

@@ -5,7 +5,7 @@
 //!
 //! `lock_session` and `lock_program` hold a lease and supervise a child for `lock` and `elect`. `watch` implements
 //! `--watch`, and `wait` also has the retry helpers that other commands use. `in_use` warns before a removal.
-//! `ids` serves `invite` and `token`.
+//! `ids` serves `invite` and `token`. `sign_in` implements `context login`.
 //! `resume` continues a followed stream at another peer. `project` completes service names from the local Compose file.
 
 mod address;
@@ -59,6 +59,8 @@ mod run;
 mod scale;
 mod schedules;
 mod secret;
+mod sign_in;
+mod sso;
 mod start;
 mod stats;
 mod status;
@@ -180,6 +182,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Invite(invite) => invite::invite(&client, out, invite).await?,
         CliCommand::Upgrade(upgrade) => upgrade::upgrade(&client, out, upgrade).await?,
         CliCommand::Token(token) => token::token(&client, out, token).await?,
+        CliCommand::Sso(action) => sso::sso(&client, out, action).await?,
         CliCommand::Whoami(_) => token::whoami(&client, out).await?,
         CliCommand::Audit(audit) => audit::audit(&client, out, audit).await?,
         CliCommand::Backup(backup) => backup::backup(&client, out, backup).await?,

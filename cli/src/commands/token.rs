@@ -100,7 +100,7 @@ fn failure(error: Error) -> Failure {
 }
 
 /// Formats a role and its namespaces.
-fn access(cluster_admin: bool, role: Role, namespaces: &[String]) -> (String, String) {
+pub(super) fn access(cluster_admin: bool, role: Role, namespaces: &[String]) -> (String, String) {
     if cluster_admin { ("cluster-admin".into(), "*".into()) } else { (role.to_string(), namespaces.join(",")) }
 }
 

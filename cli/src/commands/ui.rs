@@ -40,7 +40,7 @@ pub async fn ui(client: &Client, out: Output, ui: Ui) -> Result<(), Failure> {
 }
 
 /// Starts the browser with a private file that redirects to the link, because other users can read a command line.
-fn open(link: &str) -> io::Result<NamedTempFile> {
+pub(super) fn open(link: &str) -> io::Result<NamedTempFile> {
     let has_display = variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY")).is_some();
     let program = match variable("BROWSER") {
         Some(program) => program,
@@ -52,6 +52,7 @@ fn open(link: &str) -> io::Result<NamedTempFile> {
     let home = variable("HOME").filter(|_| Path::new("/snap/bin").exists());
     let directory = home.map_or_else(std::env::temp_dir, PathBuf::from);
     let mut page = tempfile::Builder::new().prefix("rialto-ui-").suffix(".html").tempfile_in(directory)?;
+    let link = link.replace('&', "&amp;").replace('"', "&quot;");
     write!(page, "<!doctype html><meta http-equiv=\"refresh\" content=\"0;url={link}\">")?;
     let mut browser = Command::new(program);
     browser.arg(page.path()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());

@@ -21,6 +21,7 @@
 //! | `namespaces` | Namespaces, their quotas and their policies |
 //! | `tokens` | Users' tokens |
 //! | `audit` | The audit log: its middleware, its copies and its listing |
+//! | `sign_on` | Identity providers, their rules, and signing in |
 //! | `shared` | The handlers' access to the brain, confined to the caller's namespace |
 //! | `pools` | The capacity that namespaces share |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
@@ -77,6 +78,7 @@ mod routes;
 mod routing;
 mod secrets;
 mod shared;
+mod sign_on;
 mod tasks;
 mod tokens;
 mod upgrade;
@@ -260,6 +262,7 @@ struct Api {
     requests: Arc<metrics::Requests>,
     validity: Arc<Validity>,
     audit: Arc<audit::Audit>,
+    sign_on: sign_on::SignOn,
     pools: pools::Pools,
     backups: volume_backups::Jobs,
     docker: docker::Cache,
@@ -361,6 +364,7 @@ pub fn router_with(setup: Setup) -> Router {
         requests: Default::default(),
         validity: validity.clone(),
         audit: audit.clone(),
+        sign_on: Default::default(),
         pools: Default::default(),
         backups: Default::default(),
         docker: docker::Cache::default(),

@@ -22,6 +22,23 @@ use super::http::validity::verified;
 #[derive(Clone)]
 pub struct Signer(Arc<PeerKey>);
 
+impl Signer {
+    /// The signer of a request's router.
+    pub(crate) fn of(extension: Option<Extension<Self>>) -> Result<Self, Problem> {
+        let missing = || Problem::new(ErrorCode::NotSupported, "this peer has no key to sign tokens with");
+        extension.map(|Extension(signer)| signer).ok_or_else(missing)
+    }
+
+    /// Returns a token's text.
+    pub(crate) fn sign(&self, grant: &Grant) -> String {
+        grant.to_text(|hash| self.0.sign(hash).0)
+    }
+}
+
+pub(crate) fn new_id() -> Result<TokenId, Problem> {
+    random().map(TokenId).map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot draw a token ID: {error}")))
+}
+
 /// Lets a router create tokens. `key` must be the identity of the router's peer.
 pub fn with_token_signer(router: Router, key: PeerKey) -> Router {
     router.layer(Extension(Signer(Arc::new(key))))
@@ -33,9 +50,7 @@ pub async fn create(
     _: Options<NoOptions>,
     extract::Json(mut body): extract::Json<TokenBody>,
 ) -> Result<Json<Envelope<IssuedToken>>, Problem> {
-    let Some(Extension(Signer(key))) = signer else {
-        return Err(Problem::new(ErrorCode::NotSupported, "this peer has no key to sign tokens with"));
-    };
+    let signer = Signer::of(signer)?;
     if body.namespaces.is_empty() && !body.cluster_admin {
         let is_ambiguous = api.caller.authority.grant().is_some_and(|own| own.namespaces.len() > 1);
         if is_ambiguous && !api.caller.names_namespace {
@@ -43,14 +58,13 @@ pub async fn create(
         }
         body.namespaces.push(api.caller.scope.namespace.clone());
     }
-    let id = random().map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot draw a token ID: {error}")))?;
-    let (id, by) = (TokenId(id), api.caller.authority.clone());
     let scope = audit_scope(&body.namespaces);
+    let (id, by) = (new_id()?, api.caller.authority.clone());
     api.handle.request(Request::CreateToken { id, body, by }).await?;
     api.trail.namespace(&scope).detail(&format!("id={}", id.hex()));
     api.answer(move |view| {
         let (grant, row) = view.token(&id).ok_or_else(|| Problem::not_found("the new token"))?;
-        Ok(IssuedToken::new(grant.to_text(|hash| key.sign(hash).0), row))
+        Ok(IssuedToken::new(signer.sign(&grant), row))
     })
     .await
 }

@@ -37,6 +37,7 @@ const PATHS = {
   info: `${RING}M8 7.5V11M8 5v.1`,
   theme: `${RING}v12.5M8 5l4-1.5M8 8.5l5.8-2.2M8 12l6-2.3`,
   menu: "M2 4h12M2 8h12M2 12h12",
+  signin: "M9.5 2.5h4v11h-4M2 8h7.5M6.5 5l3 3-3 3",
   signout: "M6.5 2.5h-4v11h4M6.5 8H14M11 5l3 3-3 3",
 };
 

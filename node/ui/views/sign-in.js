@@ -1,9 +1,12 @@
 // The sign-in page.
 
-import { field } from "../core/dialog.js";
+import { dialog, field } from "../core/dialog.js";
 import { h, update } from "../core/dom.js";
+import { listed } from "../core/format.js";
 import { icon } from "../core/icons.js";
+import { beginSignIn, providers } from "../core/sign-on.js";
 import { errorNotice, notice, prose } from "../core/states.js";
+import { action, button } from "../core/widgets.js";
 
 const CONNECT_PREFIX = "rialto-connect1.";
 
@@ -42,6 +45,12 @@ export function signIn(submit, reason) {
       update(problem, errorNotice(error));
     }
   };
+  const withProvider = (/** @type {string} */ provider) => {
+    const begin = () =>
+      beginSignIn({ provider, remember: remember.checked }).catch((error) => update(problem, errorNotice(error)));
+    return button(`Sign in with ${provider}`, begin, { kind: "primary" });
+  };
+  void providers().then((names) => problem.after(...names.map(withProvider)));
   const form = h(
     "form",
     { class: "card", onsubmit },
@@ -59,4 +68,18 @@ export function signIn(submit, reason) {
   );
   const other = h("p", { class: "muted" }, prose("Or run `rialto ui`, which opens the dashboard signed in."));
   return h("main", { class: "sign-in" }, h("div", { class: "brand" }, icon("logo"), "Rialto"), form, other);
+}
+
+/**
+ * A token has one role. This offers the user's lower roles that reach more namespaces.
+ * @param {Api.SignedIn & {choice: import("../core/sign-on.js").Choice}} signedIn
+ */
+export function offerOtherRoles({ issued, alternatives, choice }) {
+  if (!alternatives.length || choice.role) return;
+  const describe = (/** @type {Api.SsoAccess} */ { role, namespaces }) => `${role} in ${listed(namespaces)}`;
+  const offer = dialog("Choose a role", [
+    h("p", null, "You have different roles in different namespaces. A sign-in has one of them."),
+    button(`Continue as ${describe(issued)}`, () => offer.close(), { kind: "primary" }),
+    alternatives.map((one) => action(`Sign in as ${describe(one)}`, () => beginSignIn({ ...choice, role: one.role }))),
+  ]);
 }

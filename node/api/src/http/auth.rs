@@ -124,6 +124,7 @@ impl Authenticator {
                 match signed {
                     _ if uri.path() == "/v1/healthz" => return Ok(None),
                     _ if uri.path() == "/v1/tls" => return Ok(None),
+                    _ if crate::sign_on::is_public(uri.path()) => return Ok(None),
                     _ if crate::dashboard::assets::serves(uri.path()) => return Ok(None),
                     Some(token) => token_holder(token)?,
                     None => self.check_token(headers).map(|()| operator(Identity::Token))?,

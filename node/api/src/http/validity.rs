@@ -35,7 +35,7 @@ impl From<TokenFault> for Problem {
     fn from(fault: TokenFault) -> Self {
         let hint = match fault {
             TokenFault::Invalid => "check that the token is complete and was created in this cluster",
-            _ => "ask an administrator for a new token",
+            _ => "ask an administrator for a new token; with single sign-on, run `rialto context login`",
         };
         Problem::new(ErrorCode::Unauthorized, fault.to_string()).hint(hint)
     }

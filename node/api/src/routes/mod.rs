@@ -5,6 +5,7 @@ mod forecast;
 mod machine_pools;
 mod route;
 mod routing;
+mod sign_on;
 mod table;
 mod upgrade;
 mod usage;

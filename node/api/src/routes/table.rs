@@ -45,6 +45,7 @@ pub fn sections() -> Vec<Section> {
         super::upgrade::section(),
         token_routes(),
         super::audit::section(),
+        super::sign_on::section(),
         namespace_routes(),
         app_routes(),
         compose_routes(),

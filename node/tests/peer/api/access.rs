@@ -156,6 +156,15 @@ const EXPECTED: &str = "
     PUT    /v1/secrets/{name}                 deployer
     DELETE /v1/secrets/{name}                 deployer
     POST   /v1/secrets/{name}/compare         deployer
+    GET    /v1/sso                            anyone   peer
+    GET    /v1/sso/begin                      anyone   peer
+    POST   /v1/sso/exchange                   anyone   peer
+    POST   /v1/sso/finish                     anyone   peer
+    GET    /v1/sso/providers                  cluster
+    POST   /v1/sso/providers                  cluster
+    DELETE /v1/sso/providers/{name}           cluster
+    POST   /v1/sso/providers/{name}/rules     cluster
+    DELETE /v1/sso/rules/{id}                 cluster
     GET    /v1/stats                          viewer   peer
     GET    /v1/status                         user
     GET    /v1/tasks                          viewer
