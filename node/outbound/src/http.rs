@@ -123,6 +123,14 @@ impl Client {
         &*self.guard
     }
 
+    /// Fails if the URL is malformed, or if the guard forbids its host now. A host that does not resolve passes.
+    pub async fn check(&self, url: &str) -> Result<(), Error> {
+        match resolve(self.guard(), parse(url)?.host_str().unwrap_or_default(), 0).await {
+            Ok(_) | Err(Error::Unreachable(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     pub async fn send(&self, request: Request) -> Result<Response, Error> {
         let url = parse(&request.url)?;
         let timed_out = format!("{} did not respond within {} s", authority(&url), request.timeout.as_secs());
