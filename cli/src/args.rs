@@ -10,6 +10,7 @@ mod audit;
 mod backup;
 mod containers;
 mod contexts;
+mod forwarding;
 mod frameworks;
 mod help;
 mod images;
@@ -47,6 +48,7 @@ pub use audit::{Audit, AuditCommand};
 pub use backup::{Backup, Backups, EnableBackups};
 pub use containers::{Attach, Cp, Exec, Port, Stats};
 pub use contexts::{ConnectOptions, Context};
+pub use forwarding::{LogReceiver, PortForward};
 pub use frameworks::Framework;
 pub use help::parse;
 #[cfg(test)]
@@ -124,6 +126,9 @@ pub enum CliCommand {
     Attach(Attach),
     Cp(Cp),
     Port(Port),
+    PortForward(PortForward),
+    #[command(subcommand)]
+    LogReceiver(LogReceiver),
     Stats(Stats),
     Top(Top),
     Wait(Wait),

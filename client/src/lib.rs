@@ -24,6 +24,7 @@ mod dashboard;
 mod endpoint;
 mod error;
 mod forecast;
+mod forwarding;
 mod idle;
 mod image_download;
 mod invitations;

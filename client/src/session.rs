@@ -69,11 +69,26 @@ impl Client {
         self.upgrade(Call::get(path).waiting(REPOSITORY_TIME), Open::Read { path: "/".into() }).await
     }
 
+    /// Opens a session that carries one TCP connection to a port of a task or a service
+    /// (`GET /v1/tasks/{task}/port-forward`). Each side ends its data with [`Frame::InputEnd`]. Without a port, the call
+    /// only checks access.
+    pub async fn port_session(&self, name: &str, port: Option<u16>) -> Result<(SessionReader, SessionWriter), Error> {
+        let mut query = Query::new(format!("/v1/tasks/{}/port-forward", escaped(name)));
+        query.add("port", port.map(|port| port.to_string()).as_deref());
+        self.begin_session(Call::get(query.0)).await
+    }
+
     async fn upgraded(&self, path: String, open: Open) -> Result<(SessionReader, SessionWriter), Error> {
         self.upgrade(Call::get(path), open).await
     }
 
     async fn upgrade(&self, call: Call, open: Open) -> Result<(SessionReader, SessionWriter), Error> {
+        let (reader, mut writer) = self.begin_session(call).await?;
+        writer.say(&Frame::Open(open)).await?;
+        Ok((reader, writer))
+    }
+
+    async fn begin_session(&self, call: Call) -> Result<(SessionReader, SessionWriter), Error> {
         let call = Call { upgrade: Some(UPGRADE), ..call };
         let (peer, response) = self.open(call).await?;
         let broke = |why: String| Error::BrokeOff { peer: peer.clone(), why };
@@ -81,9 +96,7 @@ impl Client {
         let (read, write) = tokio::io::split(TokioIo::new(upgraded));
         let reader =
             SessionReader { peer: peer.clone(), read, decoder: Decoder::default(), buffer: vec![0; FRAME_BYTES_MAX] };
-        let mut writer = SessionWriter { peer, write };
-        writer.say(&Frame::Open(open)).await?;
-        Ok((reader, writer))
+        Ok((reader, SessionWriter { peer, write }))
     }
 }
 

@@ -19,7 +19,11 @@ pub fn may_wait(command: &CliCommand) -> bool {
     use CliCommand::{Attach, Backup, Cp, Doctor, Events, Exec, Foresee, Logs, Ps, Stats, Status, Top};
     // These read or stream for as long as the user wants.
     let streams = matches!(command, Attach(_) | Cp(_) | Events(_) | Exec(_) | Logs(_) | Ps(_) | Stats(_) | Status(_));
-    !streams && !matches!(command, Backup(_) | Doctor(_) | Foresee(_) | Top(_) | CliCommand::Ui(_))
+    !streams
+        && !matches!(
+            command,
+            Backup(_) | Doctor(_) | Foresee(_) | Top(_) | CliCommand::Ui(_) | CliCommand::PortForward(_)
+        )
 }
 
 /// Runs a command. If it takes long, checks the peer's disk and reports a fault once.

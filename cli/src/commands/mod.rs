@@ -37,6 +37,7 @@ mod lock;
 mod lock_program;
 mod lock_session;
 mod locks;
+mod log_receiver;
 mod login;
 mod logs;
 mod machine;
@@ -44,6 +45,7 @@ mod namespace;
 mod plan;
 mod pool;
 mod port;
+mod port_forward;
 mod project;
 mod ps;
 mod rebalance;
@@ -154,6 +156,8 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Attach(attach) => return token::explain_closed(&client, exec::attach(&client, attach).await).await,
         CliCommand::Cp(cp) => token::explain_closed(&client, cp::cp(&client, cp).await).await?,
         CliCommand::Port(port) => port::port(&client, out, port).await?,
+        CliCommand::PortForward(forward) => port_forward::port_forward(&client, out, forward).await?,
+        CliCommand::LogReceiver(action) => log_receiver::log_receiver(&client, out, action).await?,
         CliCommand::Stats(stats) => stats::stats(&client, out, stats).await?,
         CliCommand::Top(top) => top::top(&client, out, top).await?,
         CliCommand::Stop(stop) => {

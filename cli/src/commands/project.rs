@@ -74,6 +74,7 @@ fn names(command: &mut CliCommand) -> Vec<(&mut String, usize)> {
         CliCommand::Job(Job::Ls { name }) => name.iter_mut().collect(),
         CliCommand::Logs(logs) => vec![&mut logs.name],
         CliCommand::Port(port) => vec![&mut port.name],
+        CliCommand::PortForward(forward) => vec![&mut forward.name],
         CliCommand::Ps(ps) => ps.name.iter_mut().collect(),
         CliCommand::Restart(restart) => vec![&mut restart.name],
         CliCommand::Rollout(Rollout::Status(status)) => vec![&mut status.target.name],

@@ -29,6 +29,7 @@
 //! | `routing` | The routes of apps, their settings and their certificates |
 //! | `frameworks` | Frameworks, their groups, named tasks and events |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
+//! | `forwarding` | The receivers of logs, and this machine's forwarder |
 //! | `images` | Image import, pull and transfer; registry credentials |
 //! | `files` | Copies of shipped content, and the placement of volumes before a deploy |
 //! | `locks` | The lock group, its sessions and its queues |
@@ -62,6 +63,7 @@ mod docker;
 mod files;
 mod forecast;
 pub mod foresee;
+mod forwarding;
 mod frameworks;
 mod hard_limits;
 mod http;
@@ -266,6 +268,7 @@ struct Api {
     pools: pools::Pools,
     backups: volume_backups::Jobs,
     docker: docker::Cache,
+    forwarding: forwarding::Running,
     resolved_images: frameworks::ResolvedImages,
     /// Held from reading a namespace until writing it, so that concurrent changes at this peer lose nothing.
     namespace_edits: tokio::sync::Mutex<()>,
@@ -368,6 +371,7 @@ pub fn router_with(setup: Setup) -> Router {
         pools: Default::default(),
         backups: Default::default(),
         docker: docker::Cache::default(),
+        forwarding: Default::default(),
         resolved_images: Default::default(),
         namespace_edits: Default::default(),
     });
@@ -385,6 +389,7 @@ pub fn router_with(setup: Setup) -> Router {
     if runs_operations {
         audit::start(&api);
         tokio::spawn(upgrade::serve(api.clone()));
+        tokio::spawn(forwarding::serve(api.clone()));
         tokio::spawn(forecast::serve(api.clone()));
     }
     let requests = api.requests.clone();

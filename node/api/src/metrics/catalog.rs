@@ -122,6 +122,21 @@ catalog! {
             "Outages that the loss of one machine or rack would cause; absent while there is no answer";
     }
 
+    "Log forwarding",
+    "A peer reports its own machine's part for each [receiver](../apps/logs.md#forwarding). `namespace` is empty for a \
+     receiver of the cluster." {
+        FORWARDED_LINES: COUNTER "rialto_log_receiver_sent_lines" [namespace, receiver]
+            "Lines that the receiver has accepted";
+        FORWARDING_DROPPED: COUNTER "rialto_log_receiver_dropped_lines" [namespace, receiver]
+            "Lines that did not fit in the buffer, or that the receiver has rejected";
+        FORWARDING_MISSED: COUNTER "rialto_log_receiver_missed_bytes" [namespace, receiver]
+            "Bytes of log that a task overwrote before they were buffered";
+        FORWARDING_BUFFERED: GAUGE "rialto_log_receiver_buffered_bytes" [namespace, receiver]
+            "Size of the lines that wait for the receiver";
+        FORWARDING_FAILING: GAUGE "rialto_log_receiver_failing" [namespace, receiver]
+            "1 if the last request to the receiver has failed";
+    }
+
     "Backups of volumes",
     "A volume's machine reports its [backup](../apps/backups.md). While that machine is down, every peer does." {
         VOLUME_BACKUP_AGE: GAUGE "rialto_volume_backup_age_seconds" [namespace, volume]

@@ -7,12 +7,13 @@
 //! |---|---|
 //! | `catalog`, `reference` | The definition of each metric, and the page that lists them |
 //! | `sample`, `scrape` | Samples and their encoding |
-//! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `volume_backups`, `requests` | The collectors |
+//! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `volume_backups`, `forwarding`, `requests` | The collectors |
 //! | `discovery` | The lists of targets |
 
 pub mod catalog;
 pub mod discovery;
 mod forecast;
+mod forwarding;
 mod namespaces;
 mod paths;
 mod peer;

@@ -20,6 +20,7 @@ pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>
     let disk = api.disk_meter.read(api).await;
     super::volume_backups::collect(scrape, api, only.clone()).await?;
     super::routes::collect(scrape, api, only.clone()).await?;
+    super::forwarding::collect(scrape, api, only.as_deref()).await;
     let state = api.handle.read(move |brain, now| {
         let (view, is_meant) = (brain.view(now), |name: &str| only.as_deref().is_none_or(|only| only == name));
         // A task that keeps crashing has no live claim for most of the time.

@@ -2,6 +2,7 @@
 
 mod audit;
 mod forecast;
+mod forwarding;
 mod machine_pools;
 mod route;
 mod routing;

@@ -51,6 +51,7 @@ pub fn sections() -> Vec<Section> {
         compose_routes(),
         super::routing::section(),
         task_routes(),
+        super::forwarding::section(),
         framework_routes(),
         image_routes(),
         volume_routes(),

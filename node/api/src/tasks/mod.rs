@@ -4,6 +4,7 @@
 //! - `session_relay` carries a session's bytes.
 //! - `command` runs a command without an upgraded connection, through `session_client`.
 //! - `terminal` does the same with a terminal and input.
+//! - `port_forward` carries a TCP connection to a task in a session.
 //! - `restart` restarts one task, and `setup` describes what it runs.
 //! - `watch` shares app snapshots among waiting requests, and `progress` evaluates their conditions.
 //! - `blocked` finds the waits that a failed job makes pointless.
@@ -11,6 +12,7 @@
 pub mod blocked;
 pub mod command;
 pub mod logs;
+pub mod port_forward;
 pub mod progress;
 pub mod restart;
 pub mod session_client;

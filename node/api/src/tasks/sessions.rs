@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use rialto_node_base::pool::Permit;
 use rialto_node_executor::Usage;
+use rialto_node_network::namespace::Namespace;
 use rialto_protocol::api::session::UPGRADE;
 use rialto_protocol::api::{ErrorCode, SLEEPING};
 use rialto_protocol::base::ids::{ClaimId, PeerId, VolumeId};
@@ -47,6 +48,11 @@ pub trait Containers: Send + Sync + 'static {
     }
     /// Connects to the standard streams of the container's main process.
     fn attach(&self, claim: ClaimId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
+    /// Opens the network namespace of a running task.
+    #[doc(hidden)]
+    fn network(&self, _claim: ClaimId) -> io::Result<Namespace> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Connects to a process that serves one copy to or from a local volume. `user` is the task that uses the volume.
     fn copy_volume(&self, volume: &Volume, user: Option<String>) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
     /// Like [`Containers::copy_volume`]. A restore fails if it would grow the volume by more than `room` bytes. By
@@ -254,7 +260,8 @@ pub fn require_role(api: &Shared, subject: &str, role: Option<Role>) -> Result<(
     Err(Problem::new(ErrorCode::Denied, message).hint(format!("use a token with the role {role}")))
 }
 
-async fn here(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
+/// Rejects a caller that may not enter a task of this machine.
+pub(super) async fn require_entry(api: &Shared, claim: &ClaimAt) -> Result<(), Problem> {
     let id = claim.claim;
     let found = api.read(move |view| (view.task_role(&id), view.is_backup_task(&id), view.is_provider_task(&id)));
     let (role, is_backup, is_provider) = found.await?;
@@ -265,6 +272,11 @@ async fn here(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duple
         let message = format!("{} runs {what}, so only a cluster administrator can enter it", claim.row.task);
         return Err(Problem::new(ErrorCode::Denied, message));
     }
+    Ok(())
+}
+
+async fn here(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
+    require_entry(api, claim).await?;
     let opened = match kind {
         Kind::Exec | Kind::Copy => {
             let caller = api.clone();
@@ -273,16 +285,19 @@ async fn here(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duple
         }
         Kind::Attach => api.containers.attach(claim.claim).await,
     };
-    opened.map_err(|error| {
-        let message = format!("{}: {error}", claim.row.task);
-        let code = match error.kind() {
-            io::ErrorKind::NotFound => ErrorCode::NotFound,
-            io::ErrorKind::NotConnected => ErrorCode::Conflict,
-            io::ErrorKind::Unsupported => ErrorCode::NotSupported,
-            _ => ErrorCode::Internal,
-        };
-        Problem::new(code, message).at(&api.machine)
-    })
+    opened.map_err(|error| refusal_here(api, claim, &error))
+}
+
+/// Describes the executor's refusal of a session.
+pub(super) fn refusal_here(api: &Shared, claim: &ClaimAt, error: &io::Error) -> Problem {
+    let message = format!("{}: {error}", claim.row.task);
+    let code = match error.kind() {
+        io::ErrorKind::NotFound => ErrorCode::NotFound,
+        io::ErrorKind::NotConnected => ErrorCode::Conflict,
+        io::ErrorKind::Unsupported => ErrorCode::NotSupported,
+        _ => ErrorCode::Internal,
+    };
+    Problem::new(code, message).at(&api.machine)
 }
 
 async fn open_remote(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {

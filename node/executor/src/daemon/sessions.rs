@@ -11,6 +11,7 @@ use std::process::Stdio;
 use std::sync::{Arc, LazyLock};
 
 use rialto_node_base::pool::Pool;
+use rialto_node_network::namespace::Namespace;
 use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::control::CHECK_FLAG;
 use rialto_node_task::volumes::{SNAPSHOT_FLAG, VOLUME_FLAG, VolumeStore};
@@ -70,6 +71,14 @@ impl Sessions {
         let stream = UnixStream::from_std(stream)?;
         super::shim_client::begin_attach(&stream).await?;
         Ok(stream)
+    }
+
+    /// Opens the network namespace of a running task.
+    #[doc(hidden)]
+    pub fn network(&self, claim: ClaimId) -> io::Result<Namespace> {
+        self.check(claim)?;
+        let shim = self.0.dir(claim).read_shim_info()?.shim;
+        Namespace::of(shim).ok_or_else(|| io::Error::new(io::ErrorKind::NotConnected, "the task has ended"))
     }
 
     /// Starts a process that serves one copy from or to a volume, and returns a connection to it.

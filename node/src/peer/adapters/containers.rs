@@ -9,6 +9,7 @@ use rialto_node_api as api;
 use rialto_node_api::Duplex;
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::{Sessions, Usage};
+use rialto_node_network::namespace::Namespace;
 use rialto_protocol::base::ids::{ClaimId, VolumeId};
 use rialto_protocol::model::Volume;
 
@@ -30,6 +31,10 @@ impl api::Containers for ContainersForApi {
 
     fn attach(&self, claim: ClaimId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
         async move { Ok(Box::new(self.sessions()?.attach(claim).await?) as Box<dyn Duplex>) }.boxed()
+    }
+
+    fn network(&self, claim: ClaimId) -> io::Result<Namespace> {
+        self.sessions()?.network(claim)
     }
 
     fn copy_volume(&self, volume: &Volume, user: Option<String>) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {

@@ -63,6 +63,8 @@ const EXPECTED: &str = "
     POST   /v1/blobs/gc                       cluster  peer
     GET    /v1/blobs/{digest}                 cluster  peer
     POST   /v1/blobs/{digest}/turn            cluster  peer
+    PUT    /v1/cluster/log-receivers/{name}   cluster
+    DELETE /v1/cluster/log-receivers/{name}   cluster
     POST   /v1/compose/deploy                 deployer
     POST   /v1/compose/plan                   deployer
     GET    /v1/dependents                     viewer
@@ -106,6 +108,9 @@ const EXPECTED: &str = "
     POST   /v1/locks/sessions                 deployer peer
     DELETE /v1/locks/sessions/{session}       deployer peer
     POST   /v1/locks/sessions/{session}/renew deployer peer
+    GET    /v1/log-receivers                  viewer   peer
+    PUT    /v1/log-receivers/{name}           admin
+    DELETE /v1/log-receivers/{name}           admin
     GET    /v1/logins                         viewer
     PUT    /v1/logins/{registry}              deployer
     DELETE /v1/logins/{registry}              deployer
@@ -173,6 +178,7 @@ const EXPECTED: &str = "
     POST   /v1/tasks/{task}/command           deployer
     GET    /v1/tasks/{task}/copy              deployer peer
     GET    /v1/tasks/{task}/exec              deployer peer
+    GET    /v1/tasks/{task}/port-forward      deployer peer
     POST   /v1/tasks/{task}/restart           deployer peer
     GET    /v1/tasks/{task}/setup             viewer
     POST   /v1/tasks/{task}/terminal          deployer

@@ -1,0 +1,154 @@
+//! The routes of log receivers. `service` runs this machine's forwarder.
+
+mod service;
+
+use axum::Json;
+use futures::stream::{self, StreamExt};
+use rialto_operations::forwarding::{LogReceiver, LogReceiverRow, LogReceiverSpec, LogReceivers};
+use rialto_protocol::api::Envelope;
+use rialto_protocol::event::ClientRequest;
+use rialto_protocol::model::setting::{CLUSTER, SettingChange};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+pub use self::service::{Running, serve};
+use crate::Shared;
+use crate::http::error::Problem;
+use crate::http::extract::{self, NoOptions, Options, Segment, switch};
+use crate::http::forward;
+use crate::http::principal::Identity;
+
+/// Maximum number of machines queried concurrently.
+const CONCURRENT_QUERIES_MAX: usize = 32;
+
+type Answer<T> = Result<Json<Envelope<T>>, Problem>;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListOptions {
+    /// Counts only this machine's lines.
+    #[serde(default, deserialize_with = "switch")]
+    here: bool,
+}
+
+pub async fn list(api: Shared, identity: Identity, Options(options): Options<ListOptions>) -> Answer<LogReceivers> {
+    let mut list = own(&api).await?;
+    if options.here || matches!(identity, Identity::Peer(_)) || list.receivers.is_empty() {
+        return api.answer_with(list).await;
+    }
+    let me = api.me;
+    let members = api.read(move |view| {
+        let (up, down) = view.members_by_state();
+        let others: Vec<_> =
+            up.into_iter().filter(|peer| *peer != me).map(|peer| (peer, view.name_of(&peer))).collect();
+        (others, down.iter().map(|peer| view.name_of(peer)).collect::<Vec<_>>())
+    });
+    let (others, down) = members.await?;
+    list.silent = down;
+    let asked = others.into_iter().map(|(peer, name)| {
+        let (peers, path) = (api.peers.clone(), "/v1/log-receivers?here=true".to_owned());
+        async move { forward::read::<Envelope<LogReceivers>>(&*peers, peer, path).await.map_err(|_| name) }
+    });
+    let answers: Vec<_> = stream::iter(asked).buffer_unordered(CONCURRENT_QUERIES_MAX).collect().await;
+    for answer in answers {
+        match answer {
+            Ok(theirs) => list.merge(theirs.data),
+            Err(name) => list.silent.push(name),
+        }
+    }
+    list.silent.sort();
+    api.answer_with(list).await
+}
+
+/// The receivers that the caller may see, with this machine's counts.
+async fn own(api: &Shared) -> Result<LogReceivers, Problem> {
+    let sees_cluster = api.caller.is_cluster_admin;
+    let settings = api.read(move |view| {
+        let of_cluster = if sees_cluster { view.settings_in::<LogReceiver>(CLUSTER) } else { Vec::new() };
+        [of_cluster, view.settings_in(view.current_namespace())].concat()
+    });
+    let (settings, all) = (settings.await?, api.forwarding.status().await);
+    let mut list = LogReceivers::default();
+    for setting in settings {
+        let mut row = LogReceiverRow::new(setting.name, setting.scope == CLUSTER, &setting.value.spec);
+        if let Some(status) = all.iter().find(|status| status.id.scope == setting.scope && status.id.name == row.name) {
+            row.counts = status.counts;
+            row.problems.extend(status.problem.clone().map(|problem| (api.machine.clone(), problem)));
+        }
+        list.receivers.push(row);
+    }
+    Ok(list)
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AddOptions {
+    /// Replaces a receiver of that name, which keeps its buffered lines.
+    #[serde(default, deserialize_with = "switch")]
+    replace: bool,
+}
+
+pub async fn add(
+    api: Shared,
+    Segment(name): Segment,
+    Options(options): Options<AddOptions>,
+    extract::Json(spec): extract::Json<LogReceiverSpec>,
+) -> Answer<LogReceiverRow> {
+    add_in(&api, api.namespace(), name, spec, options).await
+}
+
+pub async fn add_for_cluster(
+    api: Shared,
+    Segment(name): Segment,
+    Options(options): Options<AddOptions>,
+    extract::Json(spec): extract::Json<LogReceiverSpec>,
+) -> Answer<LogReceiverRow> {
+    add_in(&api, CLUSTER, name, spec, options).await
+}
+
+async fn add_in(
+    api: &Shared,
+    scope: &str,
+    name: String,
+    spec: LogReceiverSpec,
+    AddOptions { replace }: AddOptions,
+) -> Answer<LogReceiverRow> {
+    if let Some((field, message)) = spec.fault() {
+        return Err(Problem::invalid(message).at(field));
+    }
+    let key = (scope.to_owned(), name.clone());
+    let found = api.handle.read(move |brain, now| (now.wall, brain.view(now).setting::<LogReceiver>(&key.0, &key.1)));
+    let (now, existing) = found.await.ok_or_else(Problem::going_down)?;
+    if existing.is_some() && !replace {
+        return Err(Problem::invalid(format!("log receiver {name} already exists")).hint("change it with --replace"));
+    }
+    let receiver = LogReceiver::new(spec, api.namespace().into(), existing.map_or(now, |old| old.value.since));
+    let client =
+        service::client(api, scope, &receiver).map_err(|error| Problem::invalid(error.to_string()).at("ca"))?;
+    client.check(&receiver.spec.url).await.map_err(|error| Problem::invalid(error.to_string()).at("url"))?;
+    service::headers(api, &receiver).await.map_err(|message| Problem::invalid(message).at("headers_secret"))?;
+    let change = match replace {
+        true => SettingChange::set(api.user(), scope, &name, &receiver),
+        false => SettingChange::add(api.user(), scope, &name, &receiver),
+    };
+    api.handle.submit(ClientRequest::Setting(change)).await?;
+    api.answer_with(LogReceiverRow::new(name, scope == CLUSTER, &receiver.spec)).await
+}
+
+pub async fn remove(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> Answer<LogReceiverRow> {
+    remove_in(&api, api.namespace(), name).await
+}
+
+pub async fn remove_for_cluster(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> Answer<LogReceiverRow> {
+    remove_in(&api, CLUSTER, name).await
+}
+
+async fn remove_in(api: &Shared, scope: &str, name: String) -> Answer<LogReceiverRow> {
+    let key = (scope.to_owned(), name.clone());
+    let Some(setting) = api.read(move |view| view.setting::<LogReceiver>(&key.0, &key.1)).await? else {
+        let hint = "`rialto log-receiver ls` lists the receivers; one of the cluster needs --cluster";
+        return Err(Problem::not_found(format!("log receiver {name}")).at("name").hint(hint));
+    };
+    api.handle.submit(ClientRequest::Setting(SettingChange::remove::<LogReceiver>(api.user(), scope, &name))).await?;
+    api.answer_with(LogReceiverRow::new(name, scope == CLUSTER, &setting.value.spec)).await
+}
