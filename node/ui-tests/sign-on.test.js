@@ -138,6 +138,15 @@ describe("single sign-on", () => {
     assert.deepEqual([await finish(), await finish()], [200, 401]);
   });
 
+  test("wrong codes reach the provider at a limited rate", async () => {
+    const body = JSON.stringify({ provider: "corp", redirect_uri: CALLBACK, verifier: "v".repeat(43), code: "wrong" });
+    const finish = async () => (await fetch(`${lab.machines.m3.url}/v1/sso/finish`, { method: "POST", body })).status;
+    const began = performance.now();
+    const refused = (await Promise.all(Array.from({ length: 20 }, finish))).filter((status) => status === 401).length;
+    const seconds = (performance.now() - began) / 1000;
+    assert.ok(refused >= 8 && refused <= 8 * (seconds + 1), `${refused} in ${seconds} s`);
+  });
+
   test("a CI job exchanges its identity token, unless that is expired, foreign or unsigned", async () => {
     const user = newUser();
     const exchange = (/** @type {string} */ token) => {
@@ -201,6 +210,7 @@ describe("single sign-on", () => {
     await page.getByText("revoked 1 token").waitFor();
     assert.equal((await exchange()).status, 403);
 
+    provider.stop();
     const signedIn = async () => /sso (corp|forge)/.test(await rialto(words("-o json token ls")));
     assert.ok(await signedIn());
     for (const name of ["corp", "forge"]) await json(`sso rm ${name}`);
