@@ -243,9 +243,11 @@ Examples:
   rialto logs --since 10m -t shop    # the last ten minutes, with timestamps
   rialto logs --previous shop.web.1  # the attempt before the last restart
   rialto logs --since 2026-11-22T10:00:00Z --until 2026-11-22T10:05:00Z shop
+  rialto logs -i --grep 'timeout|refused' shop  # search a week of output on all machines
 
 Past output of several tasks is merged by timestamp. With `-f`, new output is printed as it arrives.
-With `--since` or `--until`, the output includes the earlier attempts of each task.")]
+With `--all`, `--grep`, `--since` or `--until`, the output includes earlier attempts, replaced
+tasks and removed apps. With `-f` or `--previous`, `--grep` filters what they would print.")]
 pub struct Logs {
     /// Keep printing new output while the tasks run.
     #[arg(short, long)]
@@ -253,6 +255,15 @@ pub struct Logs {
     /// Show the attempt before the current one, such as one that crashed.
     #[arg(short, long, conflicts_with = "follow")]
     pub previous: bool,
+    /// Show all output that the machines have kept, including that of replaced tasks.
+    #[arg(short, long, conflicts_with_all = ["follow", "previous"])]
+    pub all: bool,
+    /// Show only the lines that match this regular expression.
+    #[arg(short, long, value_name = "PATTERN", allow_hyphen_values = true)]
+    pub grep: Option<String>,
+    /// Let `--grep` ignore case.
+    #[arg(short, long, requires = "grep")]
+    pub ignore_case: bool,
     /// Start this many lines before the end of each task's output.
     #[arg(short = 'n', long, value_name = "LINES")]
     pub tail: Option<u32>,

@@ -7,6 +7,7 @@ mod files;
 mod frameworks;
 mod images;
 mod locks;
+mod log_search;
 mod rights;
 mod routes;
 mod secrets;

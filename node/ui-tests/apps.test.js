@@ -130,6 +130,14 @@ test("logs are live and searchable, and commands run in a task on another machin
   assert.deepEqual(await lines.allTextContents(), [HOSTILE, HOSTILE]);
   assert.deepEqual(await page.locator("mark").allTextContents(), ["onerror", "onerror"]);
 
+  await page.goto(`${lab.machines.m1.url}/ui/apps/shop/logs?log=history&search=ONERROR`);
+  await page.locator(".log-footer").getByText("ended").waitFor();
+  assert.deepEqual(new Set(await lines.allTextContents()), new Set([HOSTILE]));
+  const searched = page.waitForResponse((response) => response.url().includes("/search?grep=no"));
+  await page.getByLabel("Search the log").fill("no (such line");
+  assert.equal((await searched).status(), 200);
+  await page.getByText("No line matches").waitFor();
+
   await page.goto(`${lab.machines.m1.url}/ui/tasks/shop.db.1`);
   await page
     .getByRole("figure", { name: "Memory" })

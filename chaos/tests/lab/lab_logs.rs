@@ -1,9 +1,9 @@
-//! `rialto logs`: earlier attempts on any machine, and long lines.
+//! `rialto logs`: earlier attempts on any machine, long lines, and the archive.
 
-use rialto_chaos::netns::until;
+use rialto_chaos::netns::{Lab, until};
 use rialto_protocol::api::LogLine;
 
-use crate::{TIMEOUT, app_file, cluster_of};
+use crate::{TIMEOUT, app_file, cluster_of, in_namespace, permit, wait_for_output};
 
 /// A task that prints its machine's name, and then a line without an end.
 const MOVING: &str = "\
@@ -16,6 +16,85 @@ services:
 ";
 /// Prints 300 kB on one line, which a line on standard error interrupts.
 const LONG: &str = r#"syswrite STDOUT, "\xe2\x82\xac" x 50000; syswrite STDERR, "x\n"; select undef, undef, undef, 0.1; syswrite STDOUT, "\xe2\x82\xac" x 50000 . "\n""#;
+/// Each task of `web` prints 15 MB, which is more than its directory keeps.
+const NOISY: &str = r#"
+services:
+  web:
+    image: host
+    restart: 'no'
+    command: [perl, -e, 'print "first on $$ENV{RIALTO_MACHINE}\n"; print "x" x 99, "\n" for 1 .. 150000; print "LAST\n"']
+    deploy: {mode: global}
+  small:
+    extends: web
+    logging: {options: {max-size: 1m}}
+  silent:
+    extends: web
+    logging: {driver: none}
+"#;
+
+#[test]
+fn logs_outlast_their_app_and_are_searched_on_all_machines() {
+    let Some(_permit) = permit() else { return };
+    let mut lab = Lab::new(2).unwrap();
+    lab.machines().iter().for_each(|machine| machine.set_clock(0).unwrap());
+    lab.found().unwrap();
+    let [first, second] = [0, 1].map(|at| lab.machine(at).name().to_owned());
+    let file = app_file(&lab, "shop", NOISY);
+    let create = ["namespace", "create", "team", "--allow", "image=host"];
+    let team = |lab: &Lab, arguments: &[&str]| {
+        let output = in_namespace(lab.machine(0), "team", arguments);
+        assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
+        let mut lines: Vec<&str> = output.stdout.lines().collect();
+        lines.sort_unstable();
+        lines.join("\n")
+    };
+    let is_unknown = |lab: &Lab, namespace: &str| {
+        let output = in_namespace(lab.machine(0), namespace, &["logs", "--all", "shop"]);
+        output.stdout.is_empty() && output.stderr.contains("shop not found")
+    };
+    let count = |lab: &Lab, dir: &str| -> usize {
+        lab.machines().iter().map(|one| std::fs::read_dir(one.data().join(dir)).map_or(0, Iterator::count)).sum()
+    };
+    let await_empty = |lab: &Lab, dir: &str| {
+        let is_empty =
+            || Some(count(lab, dir)).filter(|left| *left > 0).map_or(Ok(()), |left| Err(format!("{left} left")));
+        until(dir, 2 * TIMEOUT, is_empty).unwrap();
+    };
+    lab.machine(0).done(&create).unwrap();
+    team(&lab, &["deploy", "--yes", "--detach", "--app", "shop", "-f", &file.to_string_lossy()]);
+    wait_for_output("six finished tasks", lab.machine(0), &["--namespace", "team", "ps"], |output| {
+        output.stdout.matches("exited").count() == 6
+    });
+    let beginnings = format!("shop.web.{first} | first on {first}\nshop.web.{second} | first on {second}");
+    let task = format!("shop.web.{second}");
+    let check = |lab: &Lab| {
+        assert_eq!(team(lab, &["logs", "--grep", "^first", "shop"]), beginnings);
+        assert_eq!(team(lab, &["logs", "-i", "--grep", "last$", "shop"]).lines().count(), 4);
+        assert_eq!(team(lab, &["logs", "--since", "1d", "--tail", "1", &task]), "LAST");
+        assert!(is_unknown(lab, "default"));
+    };
+    check(&lab);
+    assert_eq!(team(&lab, &["logs", "--follow", "--tail", "9", "--grep", "^L", &task]), "LAST");
+
+    // Two hours later, the machines have deleted the tasks' directories.
+    team(&lab, &["rm", "--yes", "shop"]);
+    lab.machines().iter().for_each(|machine| machine.set_clock(7_200).unwrap());
+    await_empty(&lab, "executor/tasks");
+    lab.machine_mut(1).kill_peer();
+    let partial = in_namespace(lab.machine(0), "team", &["logs", "--grep", "^first", "shop"]);
+    assert_eq!((partial.code, &partial.stdout), (0, &format!("first on {first}\n")), "{partial:?}");
+    assert!(partial.stderr.contains(&format!("cannot search the logs on {second}")), "{partial:?}");
+    lab.machine_mut(1).start(&[]).unwrap();
+    let arguments = ["--namespace", "team", "logs", "--all", "--tail", "1", &task];
+    wait_for_output("the second machine", lab.machine(0), &arguments, |output| output.stdout == "LAST\n");
+    check(&lab);
+    assert_eq!(team(&lab, &["logs", "--all", &task]).lines().count(), 150_002);
+
+    lab.machine(0).done(&["namespace", "rm", "team"]).unwrap();
+    lab.machine(0).done(&create).unwrap();
+    until("an empty namespace", TIMEOUT, || is_unknown(&lab, "team").then_some(()).ok_or("it has logs".to_owned()))
+        .unwrap();
+}
 
 #[test]
 fn logs_cover_earlier_attempts_and_keep_long_lines_whole() {

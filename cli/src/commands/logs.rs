@@ -1,5 +1,7 @@
 //! `rialto logs`: prints task output, merging several tasks by timestamp.
 
+mod search;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -7,6 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use rialto_client::{Client, Part};
+use rialto_operations::logs::Pattern;
 use rialto_protocol::api::LogLine;
 use tokio::time::{Instant, timeout_at};
 
@@ -21,6 +24,8 @@ use crate::whole_lines::{IDLE_MAX, WholeLines};
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Failure> {
+    let pattern = logs.grep.as_ref().map(|text| Pattern::new(text, logs.ignore_case));
+    let pattern = pattern.transpose().map_err(Failure::usage)?;
     let rows = client.tasks(Some(&logs.name), false).await?.data.tasks;
     let tasks: BTreeSet<&str> = rows.iter().map(|row| row.task.as_str()).collect();
     let now = Timestamp::now().as_millisecond().unsigned_abs();
@@ -28,14 +33,42 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     let part = Part { tail: logs.tail, since: ms(logs.since), until: ms(logs.until) };
     // There is nothing to follow if `--until` is in the past.
     let follows = logs.follow && part.until.is_none_or(|until| until > now);
-    let mut lines = match logs.previous {
-        true => client.previous_logs(&logs.name, part).await?,
-        false => client.logs(&logs.name, follows, part).await?,
-    };
     let mut printer = Printer { out, many: tasks.len() > 1, timestamps: logs.timestamps, width: 0 };
+    let searches = logs.all || pattern.is_some() || part.since.is_some() || part.until.is_some();
+    if searches
+        && !follows
+        && !logs.previous
+        && let Some(exit) = search::search(client, &logs, part, &tasks, &mut printer).await?
+    {
+        return Ok(exit);
+    }
+    let older = format!("`rialto logs --all {}` also shows older output", logs.name);
+    let opened = match logs.previous {
+        true => client.previous_logs(&logs.name, part).await,
+        false => client.logs(&logs.name, follows, part).await,
+    };
+    let mut lines = opened.map_err(|error| {
+        let mut failure = Failure::from(error);
+        if failure.exit == Exit::NotFound {
+            failure.hint = Some(failure.hint.take().map_or(older.clone(), |hint| format!("{hint}; {older}")));
+        }
+        failure
+    })?;
+    if !rows.is_empty() && rows.iter().all(|row| row.done && row.claim.is_none()) {
+        report(format!("{} finished a while ago; {older}", logs.name));
+    }
+    let has_prefix = printer.has_prefix();
+    let mut show = |line: &LogLine| match (&pattern, line) {
+        (Some(pattern), LogLine::Output { task, stream, at, data }) => {
+            let data = STANDARD.encode(pattern.filter(&decode(data)?));
+            let line = LogLine::Output { task: task.clone(), stream: stream.clone(), at: *at, data };
+            if is_mark(&line) { Ok(()) } else { printer.show(&line) }
+        }
+        _ => printer.show(line),
+    };
     let is_json = out.format == Format::Json;
     // The live output of one task is passed on as it arrives, so that prompts and progress bars show.
-    let joins = !follows || is_json || printer.has_prefix();
+    let joins = !follows || is_json || has_prefix || pattern.is_some();
     let mut whole = WholeLines::default();
     let mut merger = match follows {
         true => Merger::until_markers(
@@ -50,7 +83,9 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
         let awaits_backlog = follows && merger.holds;
         let next = match follows {
             _ if awaits_backlog => timeout_at(backlog_deadline, lines.next()).await,
-            true if is_json && !whole.is_empty() => timeout_at(Instant::now() + IDLE_MAX, lines.next()).await,
+            true if is_json && pattern.is_none() && !whole.is_empty() => {
+                timeout_at(Instant::now() + IDLE_MAX, lines.next()).await
+            }
             _ => Ok(lines.next().await),
         };
         let next = match (next, &mut position) {
@@ -80,11 +115,11 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
             Ok(Ok(Some(line))) if joins => whole.add(line).into_iter().flat_map(|line| merger.add(line)).collect(),
             Ok(Ok(Some(line))) => merger.add(line),
         };
-        ready.iter().try_for_each(|line| printer.show(line))?;
+        ready.iter().try_for_each(&mut show)?;
     };
     let mut rest: Vec<LogLine> = whole.flush().into_iter().flat_map(|line| merger.add(line)).collect();
     rest.extend(merger.release());
-    rest.iter().try_for_each(|line| printer.show(line))?;
+    rest.iter().try_for_each(&mut show)?;
     ended?;
     Ok(worst)
 }

@@ -22,6 +22,8 @@ pub struct Pools {
     pub histories: Pool,
     /// Scans of a volume's size.
     pub scans: Pool,
+    /// Searches of this machine's logs. Each uses a thread.
+    pub searches: Pool,
 }
 
 impl Default for Pools {
@@ -35,6 +37,7 @@ impl Default for Pools {
             imports: Pool::new(4),
             histories: Pool::new(1),
             scans: Pool::new(2),
+            searches: Pool::new(2),
         }
     }
 }

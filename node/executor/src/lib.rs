@@ -16,7 +16,7 @@
 //! - `Start` for a known task, or `Stop` for an ended one, repeats the task's last report. `Start` also applies its
 //!   limits to a task that still runs.
 //! - `Stop` for an unknown task reports `Failed`.
-//! - An ended task keeps its log until `Forget`.
+//! - An ended task keeps its log until `Forget`, which moves it to the archive if there is one.
 //! - [`Executor::stop_all`] stops every task. Dropping the executor stops none.
 //!
 //! # Modules

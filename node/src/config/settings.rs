@@ -7,13 +7,14 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use rialto_node_acme::Dns;
+use rialto_node_logs::Retention;
 use rialto_protocol::model::place::PlaceSettings;
 use serde::Deserialize;
 
 use super::acme_dns::AcmeDns;
 use super::layer::{Addition, Layers, Variable};
 use super::place::PlaceFlags;
-use super::{Address, Config, ConfigError, Environment, Flags, default_config};
+use super::{Address, Config, ConfigError, Environment, Flags, Size, TimeLimit, default_config};
 
 /// The distance of the default volume port from the peer port. Many peers serve their API one port above that.
 const VOLUME_PORT_OFFSET: u16 = 10;
@@ -38,13 +39,17 @@ pub struct Settings {
     /// How the machine changes DNS records for ACME challenges, if it can.
     pub(crate) acme_dns: Option<Dns>,
     pub(crate) place: PlaceSettings,
+    pub(crate) log_retention: Retention,
 }
 
 impl Settings {
     /// Reads the flags, the variables and the file. `args` starts with the program name.
     pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Self, ConfigError> {
-        let (config, Added { volume_port, http, https, address_command, upgrade_keys, acme_dns, place }) =
-            read(args, environment)?;
+        let (
+            config,
+            Added { volume_port, http, https, address_command, upgrade_keys, keep_logs, log_budget, acme_dns, place },
+        ) = read(args, environment)?;
+        let usual = Retention::default();
         Ok(Self {
             config,
             log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE),
@@ -53,6 +58,10 @@ impl Settings {
             https,
             address_command,
             upgrade_keys: upgrade_keys.unwrap_or_else(|| default_config(environment).with_file_name("upgrade-keys")),
+            log_retention: Retention {
+                keep_ms: keep_logs.map_or(usual.keep_ms, |keep| keep.0),
+                budget_bytes: log_budget.map_or(usual.budget_bytes, |size| size.0),
+            },
             acme_dns: acme_dns.resolve().map_err(ConfigError::Invalid)?,
             place: place.resolve().map_err(ConfigError::Invalid)?,
         })
@@ -80,6 +89,7 @@ impl From<Config> for Settings {
             https: None,
             address_command: None,
             upgrade_keys: PathBuf::new(),
+            log_retention: Retention::default(),
             acme_dns: None,
             place: PlaceSettings::default(),
         }
@@ -108,6 +118,12 @@ pub(super) struct Added {
     /// /etc/rialto/upgrade-keys]
     #[arg(long, value_name = "FILE")]
     upgrade_keys: Option<PathBuf>,
+    /// How long to keep the compressed output of tasks: 30d, 12h, `forever`, or 0s to keep none [default: 7d]
+    #[arg(long, value_name = "TIME")]
+    keep_logs: Option<TimeLimit>,
+    /// Disk space for the compressed output of tasks, which namespaces share [default: 2GiB]
+    #[arg(long, value_name = "SIZE")]
+    log_budget: Option<Size>,
     #[command(flatten)]
     #[serde(flatten)]
     acme_dns: AcmeDns,
@@ -123,6 +139,8 @@ impl Addition for Added {
         ("HTTPS", "https", false),
         ("ADDRESS_COMMAND", "address-command", false),
         ("UPGRADE_KEYS", "upgrade-keys", false),
+        ("KEEP_LOGS", "keep-logs", false),
+        ("LOG_BUDGET", "log-budget", false),
         ("ACME_DNS_COMMAND", "acme-dns-command", false),
         ("ACME_DNS_SERVER", "acme-dns-server", false),
         ("ACME_DNS_KEY", "acme-dns-key", false),
@@ -137,6 +155,8 @@ impl Addition for Added {
         "https",
         "address-command",
         "upgrade-keys",
+        "keep-logs",
+        "log-budget",
         "acme-dns-command",
         "acme-dns-server",
         "acme-dns-key",
@@ -153,6 +173,8 @@ impl Addition for Added {
             https: self.https.or(lower.https),
             address_command: self.address_command.or(lower.address_command),
             upgrade_keys: self.upgrade_keys.or(lower.upgrade_keys),
+            keep_logs: self.keep_logs.or(lower.keep_logs),
+            log_budget: self.log_budget.or(lower.log_budget),
             acme_dns: self.acme_dns.or(lower.acme_dns),
             place: self.place.or(lower.place),
         }

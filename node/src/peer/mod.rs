@@ -211,6 +211,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         proxy,
         acme_dns: settings.acme_dns,
         place: settings.place,
+        log_retention: settings.log_retention,
         warnings,
     };
     progress.begin("loading the ledger, and setting up containers and their network");
@@ -233,6 +234,7 @@ struct Sockets {
     /// How the machine changes DNS records for ACME challenges, if it can.
     acme_dns: Option<rialto_node_acme::Dns>,
     place: PlaceSettings,
+    log_retention: rialto_node_logs::Retention,
     warnings: Warnings,
 }
 
@@ -293,7 +295,7 @@ impl Peer {
         identity: Identity,
         membership: ClusterMembership,
         (store, restored): (Store, Restored),
-        Sockets { mesh, mesh_events, mut listeners, volume_listen, proxy, acme_dns, place, warnings }: Sockets,
+        Sockets { mesh, mesh_events, mut listeners, volume_listen, proxy, acme_dns, place, log_retention, warnings }: Sockets,
     ) -> Result<Self, PeerError> {
         let me = identity.peer();
         let brain = bootstrap::brain_config(&config, &identity, &membership)?;
@@ -310,6 +312,7 @@ impl Peer {
         let setup = executor::start(&config, &data_dir, me, &fetch, secrets.clone(), &warnings, deps);
         let (leases, leases_wanted) = LeaseManager::new();
         let ExecutorSetup { tasks, described, images, logs, network, sessions, is_idle, reports } = setup;
+        services::log_retention::start(logs.as_ref(), data_dir.path(), log_retention, &handle, &closing);
         images.iter().for_each(|images| images.coordinate_with(by_mesh.clone()));
         let token_key = identity.clone();
         let peers = Arc::new(Forward::new(Opener(mesh.clone(), handle.clone())));

@@ -99,8 +99,11 @@ pub struct Plan {
     /// The user namespace mapping. With `None`, the task uses the host's UIDs and GIDs.
     #[serde(default)]
     pub remap: Option<Remap>,
-    /// The size limit of the log.
+    /// The size limit of the log. With 0, the log stays empty.
     pub log_bytes_max: u64,
+    /// Whether the daemon archives the closed files of the log.
+    #[serde(default)]
+    pub archives_log: bool,
     /// The TCP ports that the task must listen on before it receives traffic.
     #[serde(default)]
     pub listens: Vec<u16>,

@@ -3,8 +3,12 @@
 //! There are two files, `log` and the older `log.1`, each at most half of the size limit. A file starts with the
 //! position of its first byte in the whole log, so a reader keeps its place when the older half is dropped.
 //!
+//! For a log that is archived, the writer also links each closed file as `log.at.POSITION`. The daemon removes that link
+//! when it has stored the file.
+//!
 //! A frame has the wall-clock time in milliseconds (8 bytes), the stream (1 byte), the length (4 bytes) and the data.
 
+use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -15,6 +19,10 @@ const HEAD: u64 = 16;
 pub const FRAME_HEAD: usize = 13;
 /// The most data in one frame.
 pub const FRAME_BYTES_MAX: usize = 64 << 10;
+/// The start of the name of a closed file that waits for the archive.
+const HELD_PREFIX: &str = "log.at.";
+/// The most closed files that wait for the archive. Beyond it, the oldest is lost.
+const HELD_MAX: usize = 8;
 
 /// One of a task's two output streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,13 +47,15 @@ pub struct Writer {
     base: u64,
     length: u64,
     half: u64,
+    /// The positions of the last closed files, if they are held for the archive.
+    held: Option<VecDeque<u64>>,
 }
 
 impl Writer {
     /// Creates a log of at most `bytes_max` bytes in `dir`.
     pub fn create(dir: &Path, bytes_max: u64) -> io::Result<Self> {
         let file = begin(dir, 0)?;
-        Ok(Self { dir: dir.to_owned(), file, base: 0, length: 0, half: half_of(bytes_max) })
+        Ok(Self { dir: dir.to_owned(), file, base: 0, length: 0, half: half_of(bytes_max), held: None })
     }
 
     /// Continues the log in `dir`, or creates it if there is none.
@@ -57,7 +67,12 @@ impl Writer {
         };
         let base = read_head(&mut file)?;
         let length = file.seek(SeekFrom::End(0))? - HEAD;
-        Ok(Self { dir: dir.to_owned(), file, base, length, half: half_of(bytes_max) })
+        Ok(Self { dir: dir.to_owned(), file, base, length, half: half_of(bytes_max), held: None })
+    }
+
+    /// Holds closed files until the daemon has archived them.
+    pub fn holding_closed_files(self) -> Self {
+        Self { held: Some(VecDeque::new()), ..self }
     }
 
     /// Adds a frame of at most [`FRAME_BYTES_MAX`] bytes.
@@ -66,6 +81,7 @@ impl Writer {
             let next = self.base + self.length;
             // Create the new file before rotating, so that a full disk changes nothing.
             let file = prepare(&self.dir, next)?;
+            self.hold();
             fs::rename(self.dir.join("log"), self.dir.join("log.1"))?;
             fs::rename(self.dir.join("log.new"), self.dir.join("log"))?;
             (self.file, self.base, self.length) = (file, next, 0);
@@ -83,6 +99,17 @@ impl Writer {
         }
         self.length += frame.len() as u64;
         Ok(())
+    }
+
+    fn hold(&mut self) {
+        let Some(held) = &mut self.held else { return };
+        // Without the link, the daemon can still store the file while it is `log.1`.
+        if fs::hard_link(self.dir.join("log"), self.dir.join(format!("{HELD_PREFIX}{}", self.base))).is_ok() {
+            held.push_back(self.base);
+        }
+        for base in held.drain(..held.len().saturating_sub(HELD_MAX)) {
+            release(&self.dir, base);
+        }
     }
 
     /// Returns the position after the last frame.
@@ -125,28 +152,67 @@ pub fn is_empty(dir: &Path) -> bool {
     fs::metadata(dir.join("log")).is_ok_and(|file| file.len() == HEAD) && !dir.join("log.1").exists()
 }
 
-/// Reads about `bytes_max` bytes from `position` on. Returns the output and the next position.
-///
-/// A missing log is empty. Output that was already dropped is skipped.
-pub fn read(dir: &Path, position: u64, bytes_max: u64) -> io::Result<(Vec<Output>, u64)> {
-    // Open the newer file first. If the log rotates in between, a file is opened twice instead of being missed.
-    let mut halves: Vec<(u64, File)> = Vec::new();
-    for name in ["log", "log.1"] {
+/// One open file of a log. It stays readable when the log rotates or is deleted.
+pub struct LogFile {
+    /// The position of its first byte in the whole log.
+    pub base: u64,
+    file: File,
+}
+
+impl LogFile {
+    /// Returns the position after its last byte.
+    pub fn end(&self) -> io::Result<u64> {
+        Ok(self.base + self.file.metadata()?.len().saturating_sub(HEAD))
+    }
+
+    /// Returns its output and the position after it.
+    pub fn read(&self) -> io::Result<(Vec<Output>, u64)> {
+        let (mut file, mut bytes, mut outputs) = (&self.file, Vec::new(), Vec::new());
+        file.seek(SeekFrom::Start(HEAD))?;
+        file.read_to_end(&mut bytes)?;
+        let length = frames(&bytes, &mut outputs)?;
+        Ok((outputs, self.base + length))
+    }
+}
+
+/// Opens the files of a log, including the held ones, oldest first. All but the last are closed.
+pub fn open_all(dir: &Path) -> io::Result<Vec<LogFile>> {
+    // The directory is listed only once the two newest files are open.
+    let listed = std::iter::once(dir).flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.file_name());
+    let held = listed.filter_map(|name| name.into_string().ok()).filter(|name| name.starts_with(HELD_PREFIX));
+    open_files(dir, ["log", "log.1"].map(String::from).into_iter().chain(held))
+}
+
+/// Opens those of the files that exist, and sorts them. Name the newer ones first: if the log rotates in between, a file
+/// is then opened twice instead of being missed.
+fn open_files(dir: &Path, names: impl IntoIterator<Item = impl AsRef<Path>>) -> io::Result<Vec<LogFile>> {
+    let mut files = Vec::new();
+    for name in names {
         let mut file = match File::open(dir.join(name)) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };
-        let base = read_head(&mut file)?;
-        if halves.iter().all(|(other, _)| *other != base) {
-            halves.push((base, file));
-        }
+        files.push(LogFile { base: read_head(&mut file)?, file });
     }
-    halves.sort_unstable_by_key(|(base, _)| *base);
+    files.sort_unstable_by_key(|file| file.base);
+    files.dedup_by_key(|file| file.base);
+    Ok(files)
+}
+
+/// Stops holding the closed file that starts at the position `base`.
+pub fn release(dir: &Path, base: u64) {
+    let _ = fs::remove_file(dir.join(format!("{HELD_PREFIX}{base}")));
+}
+
+/// Reads about `bytes_max` bytes from `position` on. Returns the output and the next position.
+///
+/// A missing log is empty. Output that was already dropped is skipped.
+pub fn read(dir: &Path, position: u64, bytes_max: u64) -> io::Result<(Vec<Output>, u64)> {
     let mut outputs = Vec::new();
     let mut next = position;
     let mut left = bytes_max;
-    for (base, mut file) in halves {
+    for LogFile { base, mut file } in open_files(dir, ["log", "log.1"])? {
         let end = base + file.metadata()?.len().saturating_sub(HEAD);
         next = next.max(base);
         if end <= next || left == 0 {
@@ -256,6 +322,18 @@ mod tests {
         let (all, end) = read(dir.path(), 0, u64::MAX).unwrap();
         assert_eq!(end, log.end());
         assert!(text(&all).ends_with("999\n") && text(&all).lines().count() < 300);
+    }
+
+    #[test]
+    fn a_limited_number_of_closed_files_is_held() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Writer::create(dir.path(), 0).unwrap().holding_closed_files();
+        (0..20).for_each(|at| log.write(Stream::Stdout, &[b'x'; FRAME_BYTES_MAX], at).unwrap());
+        let files = open_all(dir.path()).unwrap();
+        let times: Vec<u64> = files.iter().map(|file| file.read().unwrap().0[0].at).collect();
+        assert_eq!(times, (19 - HELD_MAX as u64..20).collect::<Vec<_>>());
+        files.iter().for_each(|file| release(dir.path(), file.base));
+        assert_eq!(open_all(dir.path()).unwrap().len(), 2);
     }
 
     #[test]

@@ -41,6 +41,12 @@ export class LogBuffer {
     if (this.#lines.length > 2 * LINES_MAX) this.lines();
   }
 
+  /** Adds a chunk that no later one continues. @param {Chunk} chunk */
+  addWhole(chunk) {
+    this.add(chunk);
+    this.#streams.clear();
+  }
+
   /** The newest lines, in order of time. */
   lines() {
     this.#lines = this.#lines.sort((a, b) => a.at - b.at).slice(-LINES_MAX);

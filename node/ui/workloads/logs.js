@@ -1,4 +1,4 @@
-// The live log of an app, a service or a task, with search.
+// The live log of an app, a service or a task, with search. Its history is searched on the machines.
 
 import { ApiError, path, stream } from "../core/api.js";
 import { seriesColor } from "../core/chart.js";
@@ -16,6 +16,8 @@ import { LINES_MAX, LogBuffer } from "./log-buffer.js";
 /** The earlier lines of each task that are loaded at first. */
 const TAIL = 300;
 const DRAW_MS = 150;
+/** The pause in typing after which the machines search. */
+const TYPING_MS = 400;
 const RECONNECT_MS = 2000;
 
 /**
@@ -30,7 +32,7 @@ export function logCard(name, query, signal, picker) {
   let buffer = new LogBuffer();
   let connection = new AbortController();
   let [source, tail] = [query.get("log") ?? "all", TAIL];
-  let [state, timer] = ["connecting", 0];
+  let [state, timer, typing] = ["connecting", 0, 0];
   /** @type {unknown} */
   let failure = null;
   /** @type {WeakMap<Line, {text: string, node: HTMLElement}>} */
@@ -42,6 +44,8 @@ export function logCard(name, query, signal, picker) {
     setQuery({ search: search.value });
     nodes = new WeakMap();
     draw(true);
+    clearTimeout(typing);
+    if (source === "history") typing = window.setTimeout(restart, TYPING_MS);
   };
   const label = "Search the log";
   const search = h("input", { type: "search", placeholder: label, "aria-label": label, oninput });
@@ -80,11 +84,12 @@ export function logCard(name, query, signal, picker) {
   function draw(toEnd = !!latest.hidden) {
     timer = 0;
     const [lines, total] = [selected(), buffer.lines().length];
-    const nothing = total
-      ? empty("No line matches", "Change the search, or load more lines.")
-      : state === "connecting"
-        ? loading()
-        : empty("No output", source === "previous" ? undefined : "Lines appear here when a task writes them.");
+    const nothing =
+      total || (source === "history" && search.value && state === "ended")
+        ? empty("No line matches", "Change the search, or load more lines.")
+        : state === "connecting"
+          ? loading()
+          : empty("No output", isLive(source) ? "Lines appear here when a task writes them." : undefined);
     update(pane, lines.length ? lines.map(lineNode) : nothing);
     if (toEnd) pane.scrollTop = pane.scrollHeight;
     latest.hidden = toEnd;
@@ -94,6 +99,7 @@ export function logCard(name, query, signal, picker) {
       ["all", "All output"],
       ["stderr", "stderr"],
       ["previous", "Previous attempt"],
+      ["history", "History"],
     ];
     update(tools, segmented("Output", sources, source, choose), button("Download", download, { small: true }));
     update(
@@ -110,7 +116,7 @@ export function logCard(name, query, signal, picker) {
 
   /** @param {string} value */
   function choose(value) {
-    const isSameLog = value !== "previous" && source !== "previous";
+    const isSameLog = isLive(value) && isLive(source);
     source = value;
     setQuery({ log: value === "all" ? null : value });
     if (isSameLog) draw(true);
@@ -139,7 +145,27 @@ export function logCard(name, query, signal, picker) {
   function connect() {
     connection.abort();
     connection = new AbortController();
-    if (!document.hidden) void follow(AbortSignal.any([signal, connection.signal]));
+    const read = source === "history" ? searchHistory : follow;
+    if (!document.hidden) void read(AbortSignal.any([signal, connection.signal]));
+  }
+
+  /** @param {AbortSignal} until */
+  async function searchHistory(until) {
+    if (state === "ended") return;
+    buffer = new LogBuffer();
+    const options = { grep: search.value ? escaped(search.value) : undefined, ignore_case: true, tail };
+    try {
+      for await (const line of stream(path`/v1/logs/${name}/search`, { query: options, signal: until })) {
+        if (line.failed ?? line.skipped) failure = new ApiError(0, line.failed ?? line.skipped);
+        if (line.output) buffer.addWhole(line.output);
+        drawSoon();
+      }
+    } catch (error) {
+      if (until.aborted) return;
+      failure = error;
+    }
+    state = "ended";
+    drawSoon();
   }
 
   /** @param {AbortSignal} until */
@@ -190,9 +216,19 @@ export function logCard(name, query, signal, picker) {
   );
 }
 
+/** @param {string} source */
+function isLive(source) {
+  return source !== "previous" && source !== "history";
+}
+
+/** Returns a regular expression that matches `word`. @param {string} word */
+function escaped(word) {
+  return word.replace(/[.*+?^${}()|[\]\\]/g, "\\$&");
+}
+
 /** Highlights each occurrence of `word`. @param {string} text @param {string} word */
 function marked(text, word) {
   if (!word) return text;
-  const pattern = new RegExp(`(${word.replace(/[.*+?^${}()|[\]\\]/g, "\\$&")})`, "i");
+  const pattern = new RegExp(`(${escaped(word)})`, "i");
   return text.split(pattern).map((part, index) => (index % 2 ? h("mark", null, part) : part));
 }

@@ -9,6 +9,7 @@ mod exits;
 mod failover;
 mod frameworks;
 mod graph;
+mod grep;
 mod history;
 mod holds;
 mod idle;
@@ -45,7 +46,7 @@ use rialto_chaos::netns::{Binaries, Lab, can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 31] = [
+const PARTS: [&str; 32] = [
     "run",
     "start",
     "place",
@@ -58,6 +59,7 @@ const PARTS: [&str; 31] = [
     "mirror",
     "proxy",
     "tunnel",
+    "grep",
     "rest",
     "crowd",
     "death",
@@ -86,7 +88,7 @@ struct Arguments {
     #[arg(long)]
     quick: bool,
     /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
-    /// crowd, death, exit, revoke, names, tenants, namespaces, reclaim, holds, spare, surges, replay, python, framework,
+    /// grep, crowd, death, exit, revoke, names, tenants, namespaces, reclaim, holds, spare, surges, replay, python, framework,
     /// framework-memory, pool, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
@@ -193,6 +195,9 @@ fn main() -> Result<()> {
     if arguments.wants("tunnel") {
         let lab = |sites: &[_]| arguments.equip(Lab::in_sites(sites)?);
         tunnel::measure(&mut results, lab, arguments.samples(1, 5), arguments.seconds)?;
+    }
+    if arguments.wants("grep") {
+        grep::measure(&mut results, Lab::new(3)?, arguments.samples(200, 1_020), arguments.samples(1, 5))?;
     }
     if arguments.wants("rest") {
         idle::measure(&mut results, Duration::from_secs(arguments.samples(10, 60) as u64))?;

@@ -219,6 +219,12 @@ catalog! {
         PULL_FAILURES: COUNTER "rialto_image_pull_failures" [] "Pulls for which no source provided the image";
     }
 
+    "Archived logs", "A peer reports the [archive](../apps/logs.md#retention) on its own machine." {
+        LOG_ARCHIVE_BYTES: GAUGE "rialto_log_archive_bytes" [namespace] "The namespace's part of the budget";
+        LOG_ARCHIVE_DROPPED: COUNTER "rialto_log_archive_dropped_bytes" [namespace]
+            "Compressed output that was deleted early to keep the budget, or that could not be written";
+    }
+
     "Ledger", "A peer reports its own copy." {
         LEDGER_RECORDS: GAUGE "rialto_ledger_records" [] "Records and tombstones in the ledger";
         LEDGER_BYTES: GAUGE "rialto_ledger_bytes" [] "Approximate size of the ledger in bytes";

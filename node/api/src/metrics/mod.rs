@@ -7,13 +7,14 @@
 //! |---|---|
 //! | `catalog`, `reference` | The definition of each metric, and the page that lists them |
 //! | `sample`, `scrape` | Samples and their encoding |
-//! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `volume_backups`, `forwarding`, `requests` | The collectors |
+//! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `logs`, `volume_backups`, `forwarding`, `requests` | The collectors |
 //! | `discovery` | The lists of targets |
 
 pub mod catalog;
 pub mod discovery;
 mod forecast;
 mod forwarding;
+mod logs;
 mod namespaces;
 mod paths;
 mod peer;
@@ -42,6 +43,7 @@ pub(super) async fn all(api: Shared, headers: HeaderMap) -> Result<Response, Pro
     let mut scrape = peer::collect(&api).await?;
     paths::collect(&mut scrape, &api).await?;
     forecast::collect(&mut scrape, &api).await?;
+    logs::collect(&mut scrape, &api).await;
     namespaces::collect(&mut scrape, &api, None).await?;
     Ok(scrape.respond(&headers))
 }

@@ -3,6 +3,7 @@
 mod audit;
 mod forecast;
 mod forwarding;
+mod logs;
 mod machine_pools;
 mod route;
 mod routing;

@@ -338,10 +338,8 @@ fn task_routes() -> Section {
             .for_peers()
             .returns::<Session>()
             .about("Attach to a task's process."),
-        get("/v1/logs/{name}", VIEWER, tasks::logs::read)
-            .for_peers()
-            .returns::<Ndjson<LogLine>>()
-            .about("Read or follow logs. See [Runs and logs](programs/api.md#runs-and-logs)."),
+        super::logs::read(),
+        super::logs::search(),
         get("/v1/stats", VIEWER, tasks::stats::read).for_peers().about("Get the resource usage of running tasks."),
     ];
     Section { name: "Tasks", introduction, routes }

@@ -2,10 +2,11 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use futures::Stream as AsyncStream;
+use rialto_node_logs::{Archive, Retention};
 use rialto_node_task::control::{Request, Response};
 use rialto_node_task::dir::TaskDir;
 use rialto_node_task::log_file::{is_empty, read, tail};
@@ -17,7 +18,7 @@ use super::shim_client::ShimClient;
 use super::task_table::{Phase, TaskTable};
 pub use rialto_node_task::log_file::{Output, Stream};
 
-/// The size limit of one task's log. When it is reached, the older half is dropped.
+/// The size limit of the log in a task's directory. When it is reached, the older half leaves it.
 pub const LOG_BYTES_MAX: u64 = 8 << 20;
 const READ_BYTES: u64 = 256 << 10;
 const FOLLOW_QUEUE: usize = 16;
@@ -29,9 +30,22 @@ pub const ANY_TIME: Range<u64> = 0..u64::MAX;
 pub struct LogStore {
     pub(super) tasks: PathBuf,
     pub(super) table: Arc<TaskTable>,
+    pub(super) archive: Arc<OnceLock<Archive>>,
 }
 
 impl LogStore {
+    /// Makes the executor keep older output in the archive of a data directory. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn archive_in(&self, data: &Path, retention: Retention) -> Archive {
+        self.archive.get_or_init(|| Archive::new(data, self.tasks.clone(), retention)).clone()
+    }
+
+    /// Returns the archive, if the executor has one.
+    #[doc(hidden)]
+    pub fn archive(&self) -> Option<Archive> {
+        self.archive.get().cloned()
+    }
+
     /// Returns the directory that holds a task's log files: `log` and the older `log.1`.
     pub fn path(&self, claim: ClaimId) -> PathBuf {
         self.tasks.join(claim.hex())

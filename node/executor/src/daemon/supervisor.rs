@@ -1,6 +1,7 @@
 //! Supervises container tasks. Each task has one background job that prepares its image, starts its shim and follows
 //! the shim until the task exits.
 
+mod archive;
 mod images;
 mod launch;
 mod network;
@@ -39,7 +40,7 @@ use super::config::Config;
 use super::etc::HostEtc;
 use super::fork_client::ForkClient;
 use super::health::{self, Check, HealthStatus};
-use super::logs::LogStore;
+use super::logs::{LOG_BYTES_MAX, LogStore};
 use super::messages::{Command, ExecutorEvent, NO_CONTAINER};
 use super::parent_cgroups::ParentCgroups;
 use super::port_readiness;
@@ -85,6 +86,7 @@ pub(super) struct Supervisor {
     pub parent_cgroups: ParentCgroups,
     pub memory_guard: super::memory_guard::MemoryGuard,
     pub resizes: super::resize::Resizes,
+    archiving: archive::Archiving,
     etc: HostEtc,
     shims: ForkClient,
     /// Limits each namespace's concurrent starts. More would only compete for the same CPUs.
@@ -148,6 +150,7 @@ impl Supervisor {
             cgroup_parents,
             memory_guard: Default::default(),
             resizes: Default::default(),
+            archiving: Default::default(),
             shims: ForkClient::new(config.shim.clone(), &config.data.join(TASKS), quit.clone()),
             config,
             images,
@@ -193,7 +196,7 @@ impl Supervisor {
     }
 
     pub fn logs(&self) -> LogStore {
-        LogStore { tasks: self.tasks(), table: self.table.clone() }
+        LogStore { tasks: self.tasks(), table: self.table.clone(), archive: self.archiving.archive.clone() }
     }
 
     pub fn order(self: &Arc<Self>, order: Command) {
@@ -213,8 +216,7 @@ impl Supervisor {
             }
             Command::Forget { claim } => {
                 if self.table.request_stop(claim, Instant::now(), true).is_err() {
-                    let supervisor = self.clone();
-                    self.runtime.spawn_blocking(move || supervisor.forget(claim));
+                    self.archive_and_forget(claim);
                 }
             }
         }
@@ -346,7 +348,9 @@ impl Supervisor {
         let mut runs: Option<TaskReport> = None;
         let mut report_at: Option<Instant> = None;
         let mut preparing: Option<oneshot::Receiver<()>> = None;
-        for request in [Request::Hello { version: VERSION }, Request::Watch] {
+        let (mut archiving, mut log_end) = (None, 0);
+        let growth = plan.as_ref().filter(|plan| plan.log_bytes_max == LOG_BYTES_MAX).map(|_| archive::next_step(0));
+        for request in [Request::Hello { version: VERSION }, Request::Watch].into_iter().chain(growth) {
             // A dead shim is detected by the read below.
             let _ = shim.send(&request).await;
         }
@@ -377,6 +381,9 @@ impl Supervisor {
                         } else {
                             self.report_change(claim, Phase::Live, report).await;
                         }
+                    }
+                    Ok(Some(Response::Output { end })) => {
+                        (archiving, log_end) = (Some(self.archive_closed_files(claim)), end);
                     }
                     Ok(Some(_)) => {}
                     Ok(None) | Err(_) => break self.conclude(claim).await,
@@ -419,7 +426,12 @@ impl Supervisor {
                     // A dead shim is detected by the next read.
                     let _ = shim.send(&Request::Renew { until_ms }).await;
                 }
-                () = prepared(&mut preparing) => {
+                () = finished(&mut archiving) => {
+                    archiving = None;
+                    // A dead shim is detected by the next read.
+                    let _ = shim.send(&archive::next_step(log_end)).await;
+                }
+                () = finished(&mut preparing) => {
                     preparing = None;
                     let stop_by = stop_requests.borrow().stop_by;
                     if let Some(stop_by) = stop_by {
@@ -475,8 +487,7 @@ impl Supervisor {
             network.detach(claim).await;
         }
         if stop_requests.borrow().forget {
-            let supervisor = self.clone();
-            self.runtime.spawn_blocking(move || supervisor.forget(claim));
+            self.archive_and_forget(claim);
         }
     }
 
@@ -525,10 +536,10 @@ async fn next_deadline(deadline: &mut Option<watch::Receiver<Option<u64>>>) -> u
     std::future::pending().await
 }
 
-/// Waits for the pre-stop command. Never completes if none is running.
-async fn prepared(preparing: &mut Option<oneshot::Receiver<()>>) {
-    match preparing {
-        Some(preparing) => drop(preparing.await),
+/// Waits for a background job. Never completes if none is running.
+async fn finished(job: &mut Option<oneshot::Receiver<()>>) {
+    match job {
+        Some(job) => drop(job.await),
         None => std::future::pending().await,
     }
 }

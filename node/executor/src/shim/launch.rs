@@ -115,7 +115,7 @@ impl Launcher<'_> {
             container::create(own, plan, self.hierarchies, &root, &mounts, self.users.as_ref(), process, streams);
         let mut created = made.map_err(|error| format!("cannot create the container: {error}"))?;
         container::restrict_devices(plan, self.hierarchies).map_err(|error| error.to_string())?;
-        let outputs = Outputs::new(self.dir, plan.log_bytes_max, reads);
+        let outputs = Outputs::new(self.dir, plan, reads);
         let outputs = outputs.map_err(|error| format!("cannot create the task's log: {error}"))?;
         self.gate.pass()?;
         let lease = lease_of(self.dir, plan)?;

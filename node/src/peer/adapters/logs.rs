@@ -8,6 +8,7 @@ use rialto_node_api as api;
 use rialto_node_api::{Chunk, LogRange, LogStream};
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::logs::{LogStore, Output, Stream as From};
+use rialto_node_logs::Archive;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::Executor;
 
@@ -45,6 +46,10 @@ impl api::Logs for LogsForApi {
             }
         };
         stream::once(begin).flatten().boxed()
+    }
+
+    fn archive(&self) -> Option<Archive> {
+        self.store.as_ref()?.archive()
     }
 }
 

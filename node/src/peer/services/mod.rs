@@ -3,7 +3,7 @@
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
 //! - `usage_monitor` reports the CPU and memory use of tasks, and `disk_monitor` the use under disk limits.
 //! - `traffic` reports the proxy's requests for the services that sleep, autoscale or limit their errors.
-//! - `cache_eviction` deletes the caches of tasks.
+//! - `cache_eviction` deletes the caches of tasks, and `log_retention` their archived logs.
 //! - `shipped` keeps three copies of the content that ships with apps, and deletes old versions.
 //! - `image_copies` keeps three copies of imported images, and `image_retention` deletes the images that no app needs.
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
@@ -46,6 +46,7 @@ mod lease_rpc;
 pub mod leases;
 mod lock_monitor;
 pub mod locks;
+pub mod log_retention;
 pub mod overflow;
 mod permits;
 pub mod place;

@@ -115,6 +115,7 @@ const EXPECTED: &str = "
     PUT    /v1/logins/{registry}              deployer
     DELETE /v1/logins/{registry}              deployer
     GET    /v1/logs/{name}                    viewer   peer
+    GET    /v1/logs/{name}/search             viewer   peer
     GET    /v1/machines                       user
     POST   /v1/machines/unfreeze              cluster
     DELETE /v1/machines/{machine}             cluster

@@ -2,11 +2,14 @@
 //!
 //! `store` is the interface to local logs. `reader` reads one claim's log and uses `cursor` to resume it. `follow`
 //! merges the logs and states of many claims. `earlier` adds the earlier attempts of tasks.
+//! `search` and `search_here` serve the search of all logs, including the archived ones.
 
 mod cursor;
 mod earlier;
 pub mod follow;
 mod reader;
+pub mod search;
+mod search_here;
 pub mod store;
 
 use axum::response::Response;
@@ -139,5 +142,9 @@ async fn find(api: &Shared, name: &str) -> Result<(Target, String), Problem> {
         Ok::<_, Problem>(exists.then(|| (Target::of(&name), scope_of(view, &name))))
     });
     let found = found.await??;
-    found.ok_or_else(|| Problem::not_found(name).hint("use APP, APP.SERVICE or APP.SERVICE.SLOT"))
+    found.ok_or_else(|| unknown_name(name))
+}
+
+fn unknown_name(name: &str) -> Problem {
+    Problem::not_found(name).hint("use APP, APP.SERVICE or APP.SERVICE.SLOT")
 }

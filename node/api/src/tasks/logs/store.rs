@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use axum::body::Bytes;
 use futures::stream::BoxStream;
+use rialto_node_logs::Archive;
 use rialto_protocol::base::ids::ClaimId;
 
 /// The API's interface to the logs on this machine.
@@ -14,6 +15,11 @@ pub trait Logs: Send + Sync + 'static {
     /// Like [`Logs::read`], followed by an empty chunk as a marker and then by live output. The stream ends after the
     /// task's last output, or at the end of the range.
     fn follow(&self, claim: ClaimId, part: LogRange) -> LogStream;
+    /// The archive, through which a search reads all logs. Without one, a search finds nothing on this machine.
+    #[doc(hidden)]
+    fn archive(&self) -> Option<Archive> {
+        None
+    }
 }
 
 pub type LogStream = BoxStream<'static, io::Result<Chunk>>;

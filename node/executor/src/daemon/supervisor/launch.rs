@@ -21,7 +21,6 @@ use tokio::time::Instant;
 
 use super::{SECCOMP_CACHE, SecretFiles, Supervisor, TaskImages};
 use crate::daemon::docker_socket;
-use crate::daemon::logs::LOG_BYTES_MAX;
 use crate::daemon::shim_client::ShimClient;
 
 /// The environment variable that gives tasks the address of the etcd API.
@@ -168,6 +167,7 @@ impl Supervisor {
     }
 
     fn plan(&self, claim: ClaimId, spec: &TaskSpec, image: Image) -> Plan {
+        let (log_bytes_max, archives_log) = self.log_limits(spec);
         Plan {
             version: VERSION,
             claim: claim.hex(),
@@ -190,7 +190,8 @@ impl Supervisor {
             seccomp_cache: Some(self.config.data.join(SECCOMP_CACHE)),
             remap: self.config.remap,
             hide: self.config.hide.clone(),
-            log_bytes_max: LOG_BYTES_MAX,
+            log_bytes_max,
+            archives_log,
             listens: spec.listens.clone(),
             leased: spec.guard == Some(Guard::Lease),
             workload: None,
