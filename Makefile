@@ -97,6 +97,7 @@ upgrade: setup
 package-test: setup build
 	chaos/package/lifecycle $(TARGET)
 	chaos/package/machine-add $(TARGET)
+	chaos/package/upgrade $(TARGET)
 	chaos/package/cargo-install
 	rm -rf $(TARGET_DIR)/package/foreign
 	$(MAKE) deb ARCH=$(filter-out $(NATIVE_ARCH),amd64 arm64) DEB_DIR=$(TARGET_DIR)/package/foreign

@@ -27,6 +27,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backup of the cluster fails or is overdue. See `rialto backups status`."
+      - alert: RialtoUpgradeStopped
+        expr: max by (job) (rialto_upgrade_stopped) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "An upgrade has stopped at a machine that failed. See `rialto upgrade status`."
       - alert: RialtoPartition
         # Prometheus reaches more peers than one of them does.
         expr: count by (job) (rialto_machines_alive) > min by (job) (rialto_machines_alive)

@@ -345,6 +345,20 @@ tests:
             exp_annotations:
               summary: "The backup of the cluster fails or is overdue. See `rialto backups status`."
 
+  - name: an upgrade stops
+    interval: 1m
+    input_series:
+      - series: 'rialto_upgrade_stopped{job="rialto", instance="m1"}'
+        values: 0x9 1x20
+    alert_rule_test:
+      - {alertname: RialtoUpgradeStopped, eval_time: 15m}
+      - alertname: RialtoUpgradeStopped
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: rialto, severity: warning}
+            exp_annotations:
+              summary: "An upgrade has stopped at a machine that failed. See `rialto upgrade status`."
+
   - name: clients' mistakes are not errors
     interval: 1m
     input_series:

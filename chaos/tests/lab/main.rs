@@ -108,6 +108,7 @@ mod lab_surges;
 mod lab_terminal;
 mod lab_tls;
 mod lab_tokens;
+mod lab_upgrade;
 mod lab_volume_backups;
 mod lab_volume_moves;
 mod lab_volume_presence;

@@ -67,11 +67,13 @@ impl Store {
         Ok(digest)
     }
 
-    /// Deletes the packages of an upgrade that has `ended`, and old uploads, unless they are `needed`.
-    pub fn sweep(&self, ended: &[String], needed: &[String]) {
+    /// Deletes old uploads and the packages of an upgrade that has `ended`, unless they are `needed`. A package that was
+    /// written after `used_until` belongs to the next upgrade.
+    pub fn sweep(&self, ended: &[String], used_until: SystemTime, needed: &[String]) {
         for (Reverse(written), path) in self.files() {
             let is_among = |digests: &[String]| digests.iter().any(|digest| path.ends_with(digest));
-            if !is_among(needed) && (is_among(ended) || written.elapsed().is_ok_and(|age| age > UNUSED_MAX)) {
+            let has_served = is_among(ended) && written <= used_until;
+            if !is_among(needed) && (has_served || written.elapsed().is_ok_and(|age| age > UNUSED_MAX)) {
                 let _ = fs::remove_file(&path);
             }
         }
@@ -104,9 +106,9 @@ mod tests {
         assert!(add(&store, "abd", Some(&digests[0])).await.is_err());
         assert_eq!(fs::read(store.find(&digests[0]).unwrap()).unwrap(), b"abc");
         assert_eq!(store.find(&format!("../packages/{}", digests[0])), None);
-        store.sweep(&[], &[]);
+        store.sweep(&digests, SystemTime::UNIX_EPOCH, &[]);
         assert_eq!(store.files().len(), 2, "a new upload waits for its upgrade");
-        store.sweep(&digests, &digests[1..]);
+        store.sweep(&digests, SystemTime::now(), &digests[1..]);
         assert_eq!(digests.map(|digest| store.find(&digest).is_some()), [false, true]);
         for number in 0..2 * FILES_MAX {
             add(&store, &number.to_string(), None).await.unwrap();

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt;
 use rialto_node_upgrade::{Installation, Outcome, Store, Trial, is_on_trial};
@@ -50,12 +50,14 @@ struct Agent<'a> {
 }
 
 /// What the agent knows about a running upgrade.
-#[derive(Default)]
 struct Work {
     upgrade: String,
     digests: Vec<String>,
     is_staged: bool,
     fetches: u64,
+    next_fetch: Instant,
+    /// When the upgrade last needed its packages.
+    used_at: SystemTime,
 }
 
 /// The methods that return an `Option` yield `None` once the brain has stopped.
@@ -95,6 +97,7 @@ impl Agent<'_> {
                 self.turn_to(running);
                 is_tidy = true;
             }
+            self.work.iter_mut().for_each(|work| work.used_at = SystemTime::now());
             let Some(survey) = &survey else {
                 changed.await.then_some(())?;
                 continue;
@@ -116,9 +119,18 @@ impl Agent<'_> {
     fn turn_to(&mut self, running: Option<&Plan>) {
         let digests: Vec<String> =
             running.iter().flat_map(|plan| &plan.packages).map(|one| one.digest.clone()).collect();
-        self.store.sweep(&self.work.take().unwrap_or_default().digests, &digests);
+        let (ended, now) = (self.work.take(), SystemTime::now());
+        let (ended, used_at) = ended.map_or((Vec::new(), now), |work| (work.digests, work.used_at));
+        self.store.sweep(&ended, used_at, &digests);
         self.installation.unstage();
-        self.work = running.map(|plan| Work { upgrade: plan.id.clone(), digests, ..Work::default() });
+        self.work = running.map(|plan| Work {
+            upgrade: plan.id.clone(),
+            digests,
+            is_staged: false,
+            fetches: 0,
+            next_fetch: Instant::now(),
+            used_at: now,
+        });
     }
 
     fn rejection(&self) -> Option<String> {
@@ -148,10 +160,14 @@ impl Agent<'_> {
 
     async fn fail(&self, upgrade: &str, reason: String) {
         tracing::error!(version = self.installation.version, "this machine's upgrade has failed: {reason}");
+        self.api.audit.begin("upgrade", "upgrade.install").target(&self.api.machine).detail(&reason).finish(false);
         self.report(upgrade, Stage::Failed, Some(reason)).await;
     }
 
     async fn prepare(&mut self, survey: &Survey) {
+        if self.work.as_ref().is_some_and(|work| Instant::now() < work.next_fetch) {
+            return;
+        }
         let id = &survey.plan.id;
         let package = match self.installation.accept(&survey.plan.packages) {
             Ok(package) => package,
@@ -159,13 +175,13 @@ impl Agent<'_> {
         };
         let fetched = self.fetch(survey, package).await;
         let Some(work) = &mut self.work else { return };
+        work.used_at = SystemTime::now();
         let staged = match fetched {
             Ok(file) => self.installation.stage(package, file).await,
             Err(reason) if work.fetches < FETCHES_MAX => {
                 work.fetches += 1;
-                let pause = Duration::from_secs(work.fetches);
-                self.report(id, Stage::Preparing, Some(reason)).await;
-                return sleep(pause).await;
+                work.next_fetch = Instant::now() + Duration::from_secs(work.fetches);
+                return self.report(id, Stage::Preparing, Some(reason)).await;
             }
             Err(reason) => Err(reason),
         };
@@ -261,6 +277,8 @@ impl Agent<'_> {
             self.report(upgrade, Stage::Checking, reported).await;
             let Some(fault) = observe(self.api, upgrade, Stage::Checking).await?.0.regression(&before) else {
                 tracing::info!(version = self.installation.version, "this machine is upgraded");
+                let trail = self.api.audit.begin("upgrade", "upgrade.install");
+                trail.target(&self.api.machine).detail(self.installation.version).finish(true);
                 self.report(upgrade, Stage::Done, None).await;
                 return Some(());
             };

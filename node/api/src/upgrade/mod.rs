@@ -77,6 +77,9 @@ pub async fn start(
         return Err(Problem::invalid("the check may last at most an hour").at("check_ms"));
     }
     let (packages, me) = (describe(&api, &body.packages).await?, api.me);
+    for package in &packages {
+        api.trail.detail(&format!("{} with SHA-512 {:.16}", package.name, package.digest));
+    }
     let plan = api.read(move |view| {
         let (machines, down) = select(&view, &body, me)?;
         let mut plan = Plan::new(uuid::Uuid::now_v7().simple().to_string(), packages, machines, me, check_ms);
