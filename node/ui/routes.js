@@ -119,6 +119,13 @@ export const routes = [
     load: async () => (await import("./views/locks.js")).locks,
   },
   {
+    path: "/log-receivers",
+    title: "Log receivers",
+    icon: "upload",
+    group: "Resources",
+    load: async () => (await import("./views/log-receivers.js")).logReceivers,
+  },
+  {
     path: "/namespaces",
     title: "Namespaces",
     icon: "namespace",

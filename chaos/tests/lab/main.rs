@@ -51,6 +51,7 @@ mod lab_firewall;
 mod lab_floating;
 mod lab_forecast;
 mod lab_foresee;
+mod lab_forwarding;
 mod lab_frameworks;
 mod lab_full_disk;
 mod lab_gpus;

@@ -14,6 +14,7 @@ import { action, button, card, link, pageHeader, time } from "../core/widgets.js
 import { commandDialog } from "../workloads/command.js";
 import { explain, explanationCard } from "../workloads/explain.js";
 import { logCard } from "../workloads/logs.js";
+import { portForwardDialog } from "../workloads/port-forward.js";
 import { setupCards } from "../workloads/setup.js";
 import { current, isLive, machineLink, portChips, stateOf, taskBadge } from "../workloads/tasks.js";
 import { usageCharts } from "../workloads/usage.js";
@@ -104,6 +105,7 @@ export function task({ root, params, query, signal }) {
     const actions = can("deployer") && [
       !disabled && h("a", { class: "button", href: href(path`/tasks/${name}/terminal`) }, icon("terminal"), "Terminal"),
       button("Run a command", () => commandDialog(name), { icon: "start", disabled }),
+      button("Forward a port", () => portForwardDialog(row), { icon: "route", disabled }),
       action("Restart", () => restart(name), { icon: "restart", disabled }),
     ];
     const reasons = explanationCard(explanation);

@@ -7,6 +7,7 @@ mod crun;
 mod dns;
 mod exits;
 mod failover;
+mod forwarding;
 mod frameworks;
 mod graph;
 mod grep;
@@ -46,7 +47,7 @@ use rialto_chaos::netns::{Binaries, Lab, can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 32] = [
+const PARTS: &[&str] = &[
     "run",
     "start",
     "place",
@@ -65,6 +66,7 @@ const PARTS: [&str; 32] = [
     "death",
     "exit",
     "revoke",
+    "forward",
     "names",
     "tenants",
     "namespaces",
@@ -89,7 +91,7 @@ struct Arguments {
     quick: bool,
     /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
     /// grep, crowd, death, exit, revoke, names, tenants, namespaces, reclaim, holds, spare, surges, replay, python, framework,
-    /// framework-memory, pool, nomad, nomad-death.
+    /// framework-memory, forward, pool, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -216,6 +218,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("revoke") {
         revocation::measure(&mut results, arguments.samples(10, 50))?;
+    }
+    if arguments.wants("forward") {
+        forwarding::measure(&mut results, arguments.samples(12, 60) as u64)?;
     }
     if arguments.wants("names") {
         dns::measure(&mut results, arguments.samples(1, 5), arguments.samples(2, 5) as u64)?;

@@ -83,7 +83,6 @@ impl Topic for LogReceiver {
 
 /// What has happened to the output for a receiver since it was added.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 #[non_exhaustive]
 pub struct ForwardingCounts {
     /// The lines that the receiver has accepted.
@@ -107,7 +106,6 @@ impl ForwardingCounts {
 
 /// A receiver, with the sums over the machines that have responded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 #[non_exhaustive]
 pub struct LogReceiverRow {
     pub name: String,
@@ -130,7 +128,6 @@ impl LogReceiverRow {
 
 /// The receivers of a namespace. A cluster administrator also gets those of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 #[non_exhaustive]
 pub struct LogReceivers {
     pub receivers: Vec<LogReceiverRow>,
