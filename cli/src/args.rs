@@ -20,6 +20,7 @@ mod logins;
 mod machines;
 mod man;
 mod namespaces;
+mod notify;
 mod pools;
 #[cfg(test)]
 mod reference;
@@ -60,6 +61,7 @@ pub use logins::{Login, Logout};
 pub use machines::{AddMachine, Invite, InviteAction, Machine};
 pub use man::write_man_pages;
 pub use namespaces::{Namespace, NamespaceSettings};
+pub use notify::{Notify, NotifyAdd};
 pub use pools::{Pool, PoolSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use routes::{Acme, Route, RouteConfig};
@@ -161,6 +163,8 @@ pub enum CliCommand {
     Machine(Machine),
     #[command(subcommand)]
     Pool(Box<Pool>),
+    #[command(subcommand)]
+    Notify(Notify),
     #[command(subcommand)]
     Address(Address),
     Invite(Invite),

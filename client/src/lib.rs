@@ -31,6 +31,7 @@ mod invitations;
 mod lines;
 mod namespace;
 mod namespaces;
+mod notify;
 mod pools;
 mod repeat;
 mod session;

@@ -26,6 +26,13 @@ export const routes = [
     load: async () => (await import("./views/what-if.js")).whatIf,
   },
   {
+    path: "/notifications",
+    title: "Notifications",
+    icon: "alert",
+    role: "admin",
+    load: async () => (await import("./views/notifications.js")).notifications,
+  },
+  {
     path: "/apps",
     title: "Apps",
     icon: "app",

@@ -78,6 +78,7 @@ mod lab_names;
 mod lab_namespace_network;
 mod lab_namespace_objects;
 mod lab_network;
+mod lab_notify;
 mod lab_openapi;
 mod lab_overflow;
 mod lab_overload;

@@ -45,6 +45,7 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
             "invite",
             "upgrade",
             "events",
+            "notify",
             "explain",
             "foresee",
             "forecast",

@@ -37,7 +37,7 @@ pub async fn logout(client: &Client, out: Output, logout: Logout) -> Result<(), 
 }
 
 /// Reads the password from stdin without its trailing newline, or prompts for it without echo.
-fn password(piped: bool, question: &str) -> Result<String, Failure> {
+pub(super) fn password(piped: bool, question: &str) -> Result<String, Failure> {
     let wrong = |error: io::Error| Failure::new(Exit::Failed, format!("stdin: {error}"));
     if !piped && !io::stdin().is_terminal() {
         let failure = Failure::usage("cannot prompt for the password: stdin is not a terminal");

@@ -42,6 +42,7 @@ mod login;
 mod logs;
 mod machine;
 mod namespace;
+mod notify;
 mod plan;
 mod pool;
 mod port;
@@ -181,6 +182,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Locks(locks) => locks::locks(&client, out, locks).await?,
         CliCommand::Status(status) => status::status(&client, out, &status).await?,
         CliCommand::Machine(machine) => machine::machine(&client, out, machine).await?,
+        CliCommand::Notify(action) => notify::notify(&client, out, action).await?,
         CliCommand::Pool(action) => pool::pool(&client, out, *action).await?,
         CliCommand::Address(action) => address::address(&client, out, action).await?,
         CliCommand::Invite(invite) => invite::invite(&client, out, invite).await?,

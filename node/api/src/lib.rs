@@ -36,6 +36,7 @@
 //! | `cluster` | Machines, invitations, status, backups, rebalancing, local events and doctor |
 //! | `machine_pools` | Machine pools, the tasks of their providers, and their registers |
 //! | `upgrade` | Upgrades, and this machine's part in one |
+//! | `notify` | The targets of notifications, and the work that sends them |
 //! | `backup` | The format and encryption of backup files |
 //! | `certificates` | The cluster's TLS roots and the listener's certificates |
 //! | `metrics` | Metrics and service discovery for Prometheus |
@@ -73,6 +74,7 @@ mod machine_pools;
 mod metrics;
 mod mirrors;
 mod namespaces;
+mod notify;
 mod openapi;
 mod outbound;
 mod pools;
@@ -387,6 +389,7 @@ pub fn router_with(setup: Setup) -> Router {
         tokio::spawn(machine_pools::serve(api.clone()));
     }
     if runs_operations {
+        tokio::spawn(notify::serve(api.clone()));
         audit::start(&api);
         tokio::spawn(upgrade::serve(api.clone()));
         tokio::spawn(forwarding::serve(api.clone()));

@@ -1,1 +1,84 @@
 //! The delivery of messages to webhooks, chat services and mail servers.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `http` | The requests for a webhook, Slack, Discord and ntfy |
+//! | `mail` | SMTP |
+
+mod http;
+mod mail;
+#[cfg(test)]
+mod tests;
+
+use rialto_node_outbound::{Client, Error, host_of, resolve};
+use rialto_operations::notify::{NotifyBody, NotifyKind, NotifyMessage};
+
+/// The maximum length of a URL, a user name and a password, in bytes.
+const FIELD_BYTES_MAX: usize = 4 << 10;
+
+/// Checks a new target, and returns the part of its destination that is not secret. A server that cannot be reached now
+/// is no error, but an address that the client's guard refuses is.
+pub async fn check(client: Client, target: &NotifyBody) -> Result<String, Error> {
+    let fields = [("URL", Some(&target.url)), ("user", target.user.as_ref()), ("password", target.password.as_ref())];
+    for (name, value) in fields {
+        if value.is_some_and(|value| value.is_empty() || value.len() > FIELD_BYTES_MAX) {
+            return Err(Error::Invalid(format!("the {name} must be 1 to {FIELD_BYTES_MAX} bytes long")));
+        }
+    }
+    let client = trusting(client, target)?;
+    let (authority, destination) = match target.kind {
+        NotifyKind::Smtp => {
+            let server = mail::Server::of(target)?;
+            (server.host.clone(), format!("{} via {}", target.to.join(", "), server.authority()))
+        }
+        _ if target.from.is_some() || !target.to.is_empty() => {
+            return Err(Error::Invalid("only a mail has a sender and recipients".into()));
+        }
+        _ => {
+            http::request(target, String::new()).validate()?;
+            let authority = host_of(&target.url)?;
+            (authority.clone(), authority)
+        }
+    };
+    match resolve(client.guard(), split_port(&authority).0, 0).await {
+        Err(refusal @ Error::Refused(_)) => Err(refusal),
+        _ => Ok(destination),
+    }
+}
+
+/// Delivers a message within a bounded time. An error contains no secret.
+pub async fn deliver(client: Client, target: &NotifyBody, message: &NotifyMessage) -> Result<(), Error> {
+    match target.kind {
+        NotifyKind::Smtp => mail::send(client.guard(), target, message).await,
+        _ => http::send(&trusting(client, target)?, target, message).await,
+    }
+}
+
+fn trusting(client: Client, target: &NotifyBody) -> Result<Client, Error> {
+    match &target.ca {
+        Some(pem) => client.trusting(pem),
+        None => Ok(client),
+    }
+}
+
+/// Splits `HOST[:PORT]`. An IPv6 address keeps its brackets.
+fn split_port(authority: &str) -> (&str, Option<&str>) {
+    let split = authority.rsplit_once(':').filter(|_| !authority.ends_with(']'));
+    split.map_or((authority, None), |(host, port)| (host, Some(port)))
+}
+
+/// The lines of a message that fit into `bytes_max` after `escape`, and a line that names the message.
+fn body(message: &NotifyMessage, bytes_max: usize, escape: impl Fn(&str) -> String) -> String {
+    let cluster: String = message.cluster.chars().take(8).collect();
+    let footer = escape(&format!("Cluster {cluster}, sent by {}, message {}", message.sender, message.id));
+    let (mut text, room) = (String::new(), bytes_max.saturating_sub(footer.len() + "and 1000 more\n".len()));
+    for (index, event) in message.events.iter().enumerate() {
+        let line = escape(&event.line()) + "\n";
+        if text.len() + line.len() > room {
+            text += &format!("and {} more\n", message.events.len() - index);
+            break;
+        }
+        text += &line;
+    }
+    text + &footer
+}

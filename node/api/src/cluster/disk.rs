@@ -15,7 +15,7 @@ const STALLED_MS: u64 = 5_000;
 /// Maximum number of volumes without a record that `status` names.
 const UNRECORDED_MAX: usize = 5;
 /// The directories in the data directory that may be separate file systems.
-const MOUNT_POINTS: [&str; 4] = ["volumes", "executor", "executor/images", "executor/tasks"];
+pub const MOUNT_POINTS: [&str; 4] = ["volumes", "executor", "executor/images", "executor/tasks"];
 
 /// Describes why this peer cannot rely on its data directory, if it cannot.
 pub async fn fault(api: &Api) -> Option<String> {

@@ -137,6 +137,12 @@ catalog! {
             "1 if the last request to the receiver has failed";
     }
 
+    "Notifications",
+    "Every peer reports each [target](../clusters/notifications.md). `namespace` is empty for a target of the cluster." {
+        NOTIFY_FAILED: GAUGE "rialto_notification_failed" [namespace, target]
+            "1 if the latest attempt to deliver a message failed";
+    }
+
     "Backups of volumes",
     "A volume's machine reports its [backup](../apps/backups.md). While that machine is down, every peer does." {
         VOLUME_BACKUP_AGE: GAUGE "rialto_volume_backup_age_seconds" [namespace, volume]

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `catalog`, `reference` | The definition of each metric, and the page that lists them |
 //! | `sample`, `scrape` | Samples and their encoding |
-//! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `logs`, `volume_backups`, `forwarding`, `requests` | The collectors |
+//! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `logs`, `volume_backups`, `forwarding`, `notify`, `requests` | The collectors |
 //! | `discovery` | The lists of targets |
 
 pub mod catalog;
@@ -16,6 +16,7 @@ mod forecast;
 mod forwarding;
 mod logs;
 mod namespaces;
+mod notify;
 mod paths;
 mod peer;
 mod reference;

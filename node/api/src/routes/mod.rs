@@ -5,6 +5,7 @@ mod forecast;
 mod forwarding;
 mod logs;
 mod machine_pools;
+mod notify;
 mod route;
 mod routing;
 mod sign_on;

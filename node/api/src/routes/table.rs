@@ -40,6 +40,7 @@ pub fn sections() -> Vec<Section> {
         super::forecast::section(),
         super::usage::section(),
         monitoring_routes(),
+        super::notify::section(),
         machine_routes(),
         super::machine_pools::section(),
         super::upgrade::section(),

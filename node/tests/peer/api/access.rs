@@ -132,6 +132,10 @@ const EXPECTED: &str = "
     PATCH  /v1/namespaces/{name}              cluster
     DELETE /v1/namespaces/{name}              cluster
     GET    /v1/namespaces/{name}/rights       cluster
+    GET    /v1/notifications                  admin
+    POST   /v1/notifications                  admin
+    DELETE /v1/notifications/{name}           admin
+    POST   /v1/notifications/{name}/test      admin
     GET    /v1/openapi.json                   user
     GET    /v1/overview                       user
     GET    /v1/pools                          cluster

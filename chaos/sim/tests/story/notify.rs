@@ -1,0 +1,277 @@
+//! Tests notifications: the incidents that a cluster's view yields, and their delivery while senders fail.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rialto_operations::notify::NotifyState::{Firing, Resolved};
+use rialto_operations::notify::{
+    Delivery, DiskLevel, Facts, Notifier, NotifyEvent, NotifyKind, NotifyMessage, NotifyState, Target, rows,
+};
+use rialto_protocol::Now;
+use rialto_protocol::api::TokenBody;
+use rialto_protocol::base::ids::TokenId;
+use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::model::access::Role;
+use rialto_protocol::model::namespace::Quota;
+use rialto_protocol::model::setting::{CLUSTER, SettingChange};
+use rialto_protocol::model::token::Authority;
+use rialto_protocol::model::{FailureAction, Pace, Restart, RolloutPolicy, ServiceSpec};
+use rialto_sim::test_cluster::{TestCluster, service};
+
+/// A cluster whose peers each run a notifier, and the receiver of all targets.
+struct Story {
+    cluster: TestCluster,
+    notifiers: BTreeMap<usize, Notifier>,
+    facts: Vec<Facts>,
+    /// The messages that have arrived, and whose senders learn that in their next step.
+    unconfirmed: BTreeMap<usize, Vec<Delivery>>,
+    /// The machines that cannot reach the receiver.
+    offline: BTreeSet<usize>,
+    received: Vec<NotifyMessage>,
+}
+
+impl Story {
+    /// The cluster's target is named `all`, and a namespace's like the namespace.
+    fn new(seed: u64, machines: usize, namespaces: &[&str]) -> Self {
+        let mut cluster = TestCluster::new(seed, machines);
+        namespaces.iter().for_each(|namespace| cluster.set_quota(namespace, Quota::default()));
+        for scope in namespaces.iter().copied().chain([CLUSTER]) {
+            let target = Target::new(&cluster.view(0), scope, seed, NotifyKind::Webhook, "receiver".into());
+            let change = SettingChange::add("ada", scope, if scope == CLUSTER { "all" } else { scope }, &target);
+            cluster.world.submit(0, 0, ClientRequest::Setting(change));
+        }
+        let mut healthy = Facts::default();
+        healthy.has_quorum = true;
+        let (notifiers, unconfirmed, offline, received) = Default::default();
+        let mut story = Self { cluster, notifiers, facts: vec![healthy; machines], unconfirmed, offline, received };
+        story.run(24);
+        story
+    }
+
+    fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds / 2 {
+            self.cluster.run(2_000);
+            (0..self.facts.len()).for_each(|at| self.step(at));
+        }
+    }
+
+    fn step(&mut self, at: usize) {
+        let machine = &self.cluster.world.machines[at];
+        if machine.brain.is_none() || machine.paused {
+            return;
+        }
+        let notifier = self.notifiers.entry(at).or_insert_with(|| Notifier::new(machine.id));
+        self.unconfirmed.remove(&at).iter().flatten().for_each(|delivery| notifier.finish(delivery, Ok(())));
+        let step = notifier.step(&self.cluster.view(at), self.cluster.world.now_ms(), self.facts[at]);
+        for delivery in step.deliveries {
+            if self.offline.contains(&at) {
+                notifier.finish(&delivery, Err("no route".into()));
+            } else {
+                self.received.push(delivery.message.clone());
+                self.unconfirmed.entry(at).or_default().push(delivery);
+            }
+        }
+        step.reports.into_iter().for_each(|report| self.cluster.world.submit(at, 0, ClientRequest::Setting(report)));
+    }
+
+    fn crash(&mut self, at: usize) {
+        self.cluster.world.crash(at, true);
+        self.notifiers.remove(&at);
+        self.unconfirmed.remove(&at);
+    }
+
+    fn name(&self, at: usize) -> String {
+        self.cluster.view(self.live()).name_of(&self.cluster.world.machines[at].id)
+    }
+
+    fn live(&self) -> usize {
+        self.cluster.world.machines.iter().position(|machine| machine.brain.is_some()).unwrap()
+    }
+
+    /// The sender of the cluster's target.
+    fn sender(&self) -> usize {
+        let sender = rows(&self.cluster.view(self.live()), |scope| scope == CLUSTER).targets[0].sender.clone();
+        (0..self.facts.len()).find(|at| Some(self.name(*at)) == sender).unwrap()
+    }
+
+    fn events(&self, target: &str) -> Vec<&NotifyEvent> {
+        self.received.iter().filter(|message| message.target == target).flat_map(|message| &message.events).collect()
+    }
+
+    /// Takes the events of a target, as `STATE KIND SUBJECT`.
+    fn take(&mut self, target: &str) -> Vec<String> {
+        let line = |event: &NotifyEvent| format!("{:?} {} {}", event.state, event.kind, event.subject);
+        let mut lines: Vec<String> = self.events(target).into_iter().map(line).collect();
+        self.received.retain(|message| message.target != target);
+        lines.sort();
+        lines
+    }
+}
+
+#[test]
+fn the_death_of_the_sender_is_one_message_within_thirty_seconds() {
+    let mut story = Story::new(1, 5, &[]);
+    let first = story.sender();
+    let name = story.name(first);
+    story.crash(first);
+    story.run(30);
+    assert_eq!(story.take("all"), [format!("Firing machine_down {name}")]);
+
+    // Neither a short restart of the next sender nor the removal of its journal repeats the message.
+    let second = story.sender();
+    story.crash(second);
+    story.run(4);
+    story.cluster.world.start(second);
+    story.run(40);
+    let peer = story.cluster.world.machines[second].id;
+    story.crash(second);
+    let at = story.live();
+    story.cluster.world.call(at, Request::Depart { peer, force: true, last: None }).unwrap().unwrap();
+    story.run(40);
+    assert!(story.received.is_empty(), "{:?}", story.received);
+
+    story.cluster.world.start(first);
+    story.run(60);
+    assert_eq!(story.take("all"), [format!("Resolved machine_down {name}")]);
+}
+
+#[test]
+fn a_sender_that_dies_before_it_reports_a_delivery_causes_a_repetition_with_the_same_id() {
+    let mut story = Story::new(2, 5, &[]);
+    let sender = story.sender();
+    story.crash((sender + 1) % 5);
+    while story.received.is_empty() {
+        story.run(2);
+        assert!(story.cluster.world.now_ms() < 300_000);
+    }
+    story.crash(sender);
+    story.run(50);
+    let events = story.events("all");
+    assert_eq!((events.len(), events.iter().filter(|event| event.id == events[0].id).count()), (3, 2), "{events:?}");
+}
+
+#[test]
+fn another_machine_sends_if_the_sender_cannot_reach_the_target() {
+    let mut story = Story::new(3, 3, &[]);
+    let sender = story.sender();
+    story.offline.insert(sender);
+    story.facts[sender].disk = DiskLevel::Filling;
+    story.run(300);
+    assert_eq!(story.take("all"), [format!("Firing disk_filling {}", story.name(sender))]);
+}
+
+#[test]
+fn the_last_machine_reports_the_quorum_although_it_never_voted() {
+    let mut story = Story::new(4, 3, &[]);
+    story.facts[2].has_quorum = false;
+    (0..2).for_each(|at| story.crash(at));
+    story.run(40);
+    assert_eq!(story.received.len(), 1);
+    assert_eq!(story.take("all").last().unwrap(), "Firing quorum_lost locks");
+
+    // When all machines boot, the first waits for the others.
+    story.crash(2);
+    story.cluster.world.start(2);
+    story.run(40);
+    (0..2).for_each(|at| story.cluster.world.start(at));
+    story.run(60);
+    assert_eq!(Vec::from_iter(story.events("all").iter().map(|event| event.state)), [Resolved; 3]);
+}
+
+#[test]
+fn every_incident_ends_and_none_is_lost_under_crashes_pauses_and_partitions() {
+    for seed in 1..=6_u64 {
+        let mut story = Story::new(seed, 5, &[]);
+        let mut lost = BTreeSet::new();
+        for round in 0..4 {
+            let draw = (seed * 31 + round).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+            let at = if draw % 2 == 0 { story.sender() } else { (draw / 2 % 5) as usize };
+            let seconds = [4, 14, 18, 44][(draw / 10 % 4) as usize];
+            lost.extend((seconds == 44).then(|| story.name(at)));
+            match draw / 40 % 3 {
+                0 => story.crash(at),
+                1 => story.cluster.cut_off(at),
+                _ => story.cluster.world.pause(at, seconds * 1_000),
+            }
+            story.run(seconds);
+            story.cluster.world.network.mend_all();
+            if story.cluster.world.machines[at].brain.is_none() {
+                story.cluster.world.start(at);
+            }
+            story.run(2 + draw / 120 % 20);
+        }
+        story.run(360);
+        let mut incidents: BTreeMap<&str, Vec<NotifyState>> = BTreeMap::new();
+        for event in story.events("all") {
+            incidents.entry(&event.incident).or_default().push(event.state);
+            lost.remove(&event.subject);
+        }
+        assert!(lost.is_empty(), "seed {seed}: nobody heard of {lost:?}");
+        for states in incidents.values() {
+            let count = |state| states.iter().filter(|one| **one == state).count();
+            let is_brief = count(Firing) <= 2 && count(Resolved) <= 2;
+            assert!(states.last() == Some(&Resolved) && is_brief, "seed {seed}: {:#?}", story.received);
+        }
+    }
+}
+
+fn version(version: &str, restart: Restart) -> ServiceSpec {
+    let (command, environment) = (vec!["version".into()], [("VERSION".to_string(), version.to_string())].into());
+    ServiceSpec { command, environment, restart, drain_ms: Some(0), ..service(1, 10) }
+}
+
+#[test]
+fn a_namespace_hears_of_its_own_tasks_jobs_and_machines() {
+    let mut story = Story::new(5, 3, &["team", "other"]);
+    let job = |command: &str| ServiceSpec { command: vec![command.into()], restart: Restart::No, ..service(1, 10) };
+    story.cluster.deploy_in("team", "shop", vec![("web", version("bad", Restart::Always)), ("job", job("false"))]);
+    story.run(40);
+    let expected = ["Firing job_failed shop.job", "Firing task_failing shop.web"];
+    assert_eq!(story.received.len(), 2, "{:?}", story.received);
+    assert_eq!([story.take("team"), story.take("all")], [expected; 2]);
+
+    story.cluster.deploy_in("team", "shop", vec![("web", version("1", Restart::Always)), ("job", job("true"))]);
+    story.run(40);
+    assert_eq!(story.take("team"), ["Resolved job_failed shop.job", "Resolved task_failing shop.web"]);
+
+    let at = story.cluster.by_machine("shop").iter().position(|count| *count == 1).unwrap();
+    story.crash(at);
+    story.run(90);
+    assert_eq!(story.take("team"), [format!("Firing machine_down {}", story.name(at))]);
+    assert_eq!(story.take("other"), [""; 0]);
+}
+
+#[test]
+fn a_rollout_that_fails_or_is_rolled_back_is_an_incident_until_the_next_one_succeeds() {
+    for failure_action in [FailureAction::Pause, FailureAction::Rollback] {
+        let mut story = Story::new(6, 3, &[]);
+        let rollout = RolloutPolicy { update: Some(Pace { failure_action, ..Pace::default() }), ..Default::default() };
+        let mut deploy = |name: &str| {
+            let web = ServiceSpec { rollout: rollout.clone(), ..version(name, Restart::Always) };
+            story.cluster.deploy("shop", vec![("web", web)]);
+            story.run(60);
+            Vec::from_iter(story.take("all").into_iter().filter(|line| line.contains("rollout")))
+        };
+        assert_eq!(deploy("1"), [""; 0]);
+        assert_eq!(deploy("2-bad"), ["Firing rollout_failed shop.web"], "{failure_action:?}");
+        assert_eq!(deploy("3"), ["Resolved rollout_failed shop.web"], "{failure_action:?}");
+    }
+}
+
+#[test]
+fn a_token_is_a_trouble_in_its_last_week() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut cluster = TestCluster::new(7, 1);
+    for (number, ttl_seconds) in [(1, 30 * 86_400), (2, 3_600)] {
+        let mut body = TokenBody::new("ada", Role::Viewer, vec!["default".into()]);
+        body.ttl_seconds = Some(ttl_seconds);
+        let (id, by) = (TokenId([number; 16]), Authority::Operator { user: "root".into() });
+        cluster.world.call(0, Request::CreateToken { id, body, by }).unwrap().unwrap();
+    }
+    let (brain, wall) = (cluster.world.machines[0].brain.as_ref().unwrap(), cluster.view(0).cluster_time());
+    let stages = |later: u64| {
+        let troubles = brain.view(Now { ms: cluster.world.now_ms() + later, wall: wall + later }).troubles();
+        Vec::from_iter(troubles.into_iter().map(|trouble| (trouble.namespace.unwrap(), trouble.stage)))
+    };
+    assert!([3_500_000, 22 * DAY_MS, 31 * DAY_MS].into_iter().all(|later| stages(later).is_empty()));
+    assert_eq!([stages(24 * DAY_MS), stages(30 * DAY_MS + 1)], [[("default".to_string(), 0)], [("default".into(), 1)]]);
+}

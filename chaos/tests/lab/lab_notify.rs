@@ -1,0 +1,107 @@
+//! Notifications on real peers, with a real webhook receiver and a real mail server.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::time::Instant;
+
+use rialto_chaos::netns::{Lab, until};
+use rialto_operations::notify::{NotifyMessage, NotifyRow, NotifyState};
+use serde_json::Value;
+
+use crate::{TIMEOUT, cluster_of, in_namespace};
+
+/// The receivers, on a machine that runs no peer.
+struct Receiver {
+    process: Child,
+    output: PathBuf,
+}
+
+impl Receiver {
+    fn start(lab: &Lab, machine: usize) -> Self {
+        let (machine, output) = (lab.machine(machine), lab.folder().join("received"));
+        let mut command = machine.inside("/usr/bin/python3");
+        command.args(["-c", include_str!("../../../node/notify/src/receiver.py"), &machine.address().to_string()]);
+        let process = command.stdin(Stdio::piped()).stdout(File::create(&output).unwrap()).spawn().unwrap();
+        Self { process, output }
+    }
+
+    /// The ports, and then each request and mail.
+    fn lines(&self) -> Vec<Value> {
+        fs::read_to_string(&self.output).unwrap().lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+    }
+
+    /// The states of the webhook's events about a machine, and the number of mails about it.
+    fn about(&self, machine: &str) -> (Vec<NotifyState>, usize) {
+        let (lines, about) = (self.lines(), format!("machine {machine} is"));
+        let bodies = |key: &'static str| {
+            lines.iter().filter(move |line| !line[key].is_null()).filter_map(|line| line["body"].as_str())
+        };
+        let events = bodies("path").flat_map(|body| serde_json::from_str::<NotifyMessage>(body).unwrap().events);
+        let states = events.filter(|event| event.kind == "machine_down" && event.subject == machine);
+        (states.map(|event| event.state).collect(), bodies("to").filter(|body| body.contains(&about)).count())
+    }
+
+    fn wait(&self, machine: &str, states: &[NotifyState]) {
+        let began = Instant::now();
+        let arrived = || match self.about(machine) {
+            (events, mails) if events == states && mails == states.len() => Ok(()),
+            _ => Err(format!("{:?}", self.lines())),
+        };
+        until("both targets get the message once", 3 * TIMEOUT, arrived).unwrap();
+        println!("{:?} arrived after {:.1?}", states.last(), began.elapsed());
+    }
+}
+
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        drop(self.process.stdin.take());
+        let _ = self.process.wait();
+    }
+}
+
+#[test]
+fn the_death_of_the_sender_and_its_return_reach_a_webhook_and_a_mailbox_once() {
+    if !Path::new("/usr/lib/python3/dist-packages/aiosmtpd").exists() {
+        return rialto_test_support::skip("aiosmtpd is not installed; run scripts/setup");
+    }
+    let Some((_permit, mut lab)) = cluster_of(5, 6) else { return };
+    let (receiver, address, first) = (Receiver::start(&lab, 5), lab.machine(5).address(), lab.machine(0));
+    let listens = || receiver.lines().first().cloned().ok_or_else(|| "no ports".to_string());
+    let (ports, _) = until("the receivers listen", TIMEOUT, listens).unwrap();
+    let webhook = format!("http://{address}:{}/hidden-key", ports["http"]);
+    let smtp = format!("smtp+plain://{address}:{}", ports["smtp+plain"]);
+    first.done(&["notify", "add", "hook", "--cluster", "--webhook", &webhook]).unwrap();
+    let addresses = ["--from", "rialto@example.com", "--to", "ops@example.com"];
+    first.done(&[&["notify", "add", "mail", "--cluster", "--smtp", smtp.as_str()], &addresses[..]].concat()).unwrap();
+    first.done(&["notify", "test"]).unwrap();
+    assert_eq!(receiver.lines().len(), 3);
+
+    first.done(&["namespace", "create", "team"]).unwrap();
+    let of_machine = format!("http://{}", lab.machine(1).address());
+    let refused = in_namespace(first, "team", &["notify", "add", "hook", "--webhook", &of_machine]);
+    assert!(refused.code == 4 && refused.stderr.contains("network=machines"), "{refused:?}");
+    let token = first.done(&["token", "create", "--user", "ada", "--namespace", "team", "--role", "admin"]).unwrap();
+    let as_ada = |arguments: &[&str]| {
+        first.cli_command(arguments).env("RIALTO_API_TOKEN", token.stdout.trim()).output().unwrap()
+    };
+    assert_eq!(as_ada(&["notify", "ls", "-o", "json"]).stdout.trim_ascii(), b"[]");
+    assert_eq!(as_ada(&["notify", "rm", "hook", "--cluster"]).status.code(), Some(4));
+
+    let rows: Vec<NotifyRow> = first.json(&["notify", "ls"]).unwrap();
+    let sender = rows[0].sender.clone().unwrap();
+    let index = lab.index_of(&sender).unwrap();
+    // The machine must not take the only copy of a target with it.
+    for machine in &lab.machines()[..5] {
+        crate::wait_for_output("the targets spread", machine, &["notify", "ls"], |ls| ls.stdout.contains("mail"));
+    }
+    lab.die(index).unwrap();
+    receiver.wait(&sender, &[NotifyState::Firing]);
+    lab.revive(index).unwrap();
+    receiver.wait(&sender, &[NotifyState::Firing, NotifyState::Resolved]);
+
+    for machine in &lab.machines()[..5] {
+        let shown = ["notify", "secret"].map(|command| machine.done(&[command, "ls", "-o", "json"]).unwrap().stdout);
+        assert!(!(shown.concat() + &machine.log()).contains("hidden-key") && shown[1].trim() == "[]", "{shown:?}");
+    }
+}

@@ -1,0 +1,140 @@
+//! Notifications: the routes of their targets, and the background work that sends them.
+//!
+//! - `facts` measures what only this machine knows.
+//! - `work` drives the notifier and performs its deliveries.
+
+mod facts;
+mod work;
+
+use axum::Json;
+use rialto_node_base::identity::random;
+use rialto_node_outbound::Error;
+use rialto_operations::notify::{NotifyBody, NotifyMessage, NotifyRow, NotifyTargets, Target, rows};
+use rialto_protocol::api::{Envelope, ErrorCode};
+use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::model::setting::{CLUSTER, Setting, SettingChange, Topic};
+use rialto_protocol::model::volume::{SECRET_BYTES_MAX, name_fault};
+use rialto_protocol::wire::PROTOCOL_POOL;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+pub use self::work::serve;
+use crate::http::error::Problem;
+use crate::http::extract::{self, NoOptions, Options, Segment, switch};
+use crate::{Api, Shared, outbound};
+
+type Answer<T> = Result<Json<Envelope<T>>, Problem>;
+
+/// The query of the routes that act on one target.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NotifyScope {
+    /// Means a target of the whole cluster. It needs a cluster administrator.
+    #[serde(default, deserialize_with = "switch")]
+    cluster: bool,
+}
+
+impl NotifyScope {
+    fn of(&self, api: &Shared) -> Result<String, Problem> {
+        match self.cluster {
+            false => Ok(api.namespace().into()),
+            true if api.caller.is_cluster_admin => {
+                api.trail.namespace(CLUSTER);
+                Ok(CLUSTER.into())
+            }
+            true => {
+                let message =
+                    format!("a target of the cluster needs a cluster administrator, and {} is not one", api.user());
+                Err(Problem::new(ErrorCode::Denied, message).at("cluster"))
+            }
+        }
+    }
+}
+
+pub async fn list(api: Shared, _: Options<NoOptions>) -> Answer<NotifyTargets> {
+    let sees_cluster = api.caller.is_cluster_admin;
+    let answer = api.answer(move |view| {
+        Ok(rows(&view, |scope| scope == view.current_namespace() || scope == CLUSTER && sees_cluster))
+    });
+    answer.await
+}
+
+pub async fn add(
+    api: Shared,
+    Options(scope): Options<NotifyScope>,
+    extract::Json(body): extract::Json<NotifyBody>,
+) -> Answer<NotifyRow> {
+    let (scope, name, kind) = (scope.of(&api)?, body.name.clone(), body.kind);
+    name_fault(&name).map_or(Ok(()), |fault| Err(Problem::invalid(fault).at("name")))?;
+    let value = serde_json::to_vec(&body).map_err(|error| Problem::invalid(error.to_string()))?;
+    if value.len() > SECRET_BYTES_MAX {
+        return Err(Problem::invalid(format!("a target has at most {} KiB", SECRET_BYTES_MAX >> 10)).at("body"));
+    }
+    let destination = rialto_node_notify::check(outbound::client(&api.handle, &scope), &body).await.map_err(problem)?;
+    api.trail.target(&name).detail(&format!("{} {destination}", kind.word()));
+    // Older peers would reject the name of the secret.
+    let feature = format!("{} {name}", Target::NAME);
+    api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_POOL, feature }).await?;
+    let id = random().map(u64::from_be_bytes).map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
+    let of_scope = scope.clone();
+    let target = api.read(move |view| Target::new(&view, &of_scope, id, kind, destination)).await?;
+    api.secrets.put(target.secret.clone(), Some(value)).await?;
+    if let Err(error) =
+        api.handle.submit(ClientRequest::Setting(SettingChange::add(api.user(), &scope, &name, &target))).await
+    {
+        delete_secret(&api, target.secret).await;
+        return Err(error.into());
+    }
+    row(&api, find(&api, scope, name).await?).await
+}
+
+pub async fn remove(api: Shared, Segment(name): Segment, Options(scope): Options<NotifyScope>) -> Answer<NotifyRow> {
+    let target = find(&api, scope.of(&api)?, name).await?;
+    let change = SettingChange::remove::<Target>(api.user(), &target.scope, &target.name);
+    let (secret, before) = (target.value.secret.clone(), row(&api, target).await?);
+    api.handle.submit(ClientRequest::Setting(change)).await?;
+    delete_secret(&api, secret).await;
+    Ok(before)
+}
+
+pub async fn test(api: Shared, Segment(name): Segment, Options(scope): Options<NotifyScope>) -> Answer<NotifyRow> {
+    let _waiting = api.follower()?;
+    let target = find(&api, scope.of(&api)?, name).await?;
+    let (tried, user) = (target.clone(), api.user());
+    let message = api.read(move |view| NotifyMessage::test(&view, &tried, &user)).await?;
+    deliver(&api, &target.scope, &target.value.secret, &message).await.map_err(problem)?;
+    row(&api, target).await
+}
+
+async fn find(api: &Shared, scope: String, name: String) -> Result<Setting<Target>, Problem> {
+    let missing = Problem::not_found(format!("{} {name}", Target::NAME)).at("name");
+    let found = api.read(move |view| view.setting::<Target>(&scope, &name)).await?;
+    found.ok_or_else(|| missing.hint("`rialto notify ls` lists the targets"))
+}
+
+async fn row(api: &Shared, target: Setting<Target>) -> Answer<NotifyRow> {
+    api.answer(move |view| Ok(NotifyRow::of(&view, target))).await
+}
+
+async fn delete_secret(api: &Api, secret: String) {
+    if let Err(error) = api.secrets.put(secret, None).await {
+        tracing::warn!(%error, "cannot delete the secret of a notification target");
+    }
+}
+
+/// Sends a message to the target whose settings are in `secret`.
+async fn deliver(api: &Api, scope: &str, secret: &str, message: &NotifyMessage) -> Result<(), Error> {
+    let unreadable = || Error::Unreachable("this machine cannot read the target's secret yet".into());
+    let value = api.secrets.read(secret.into()).await.ok().flatten().ok_or_else(unreadable)?;
+    let target: NotifyBody = serde_json::from_slice(&value).map_err(|_| unreadable())?;
+    rialto_node_notify::deliver(outbound::client(&api.handle, scope), &target, message).await
+}
+
+fn problem(error: Error) -> Problem {
+    let code = match error {
+        Error::Invalid(_) => ErrorCode::Invalid,
+        Error::Refused(_) => ErrorCode::Denied,
+        _ => ErrorCode::Unreachable,
+    };
+    Problem::new(code, error.to_string())
+}

@@ -1,0 +1,29 @@
+// The targets of notifications.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { lab, open, rialto, until } from "./harness.js";
+
+test("an administrator adds a target, sees why its test fails, and removes it", async (t) => {
+  const { page } = await open(t, { path: "/notifications" });
+  await page.getByRole("button", { name: "New target" }).click();
+  const form = page.getByRole("dialog");
+  await form.getByLabel("Name").fill("pager");
+  await form.getByLabel("Incidents of").selectOption("cluster");
+  await form.getByLabel("URL").fill(`${lab.machines.m2.url}/hidden-path`);
+  await form.getByRole("button", { name: "Add" }).click();
+
+  const row = page.getByRole("row").filter({ hasText: "pager" });
+  await row.getByText("the whole cluster").waitFor();
+  await row.getByRole("button", { name: "Test" }).click();
+  await page
+    .getByText(/responded with status 40/)
+    .first()
+    .waitFor();
+  assert.doesNotMatch(await page.locator("body").innerText(), /hidden-path/);
+
+  await row.getByRole("button", { name: "Remove pager" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Remove" }).click();
+  await until(async () => !(await rialto(["notify", "ls"])).includes("pager"));
+});

@@ -1,0 +1,148 @@
+//! Messages and their wording.
+
+use rialto_protocol::base::time::rfc3339;
+use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::setting::{CLUSTER, Setting};
+use rialto_protocol::view::{Trouble, View};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::survey::{FORECAST, OVERFLOW, QUORUM_LOST, SOURCE_FAILED, UPGRADE_STOPPED};
+use super::{Target, digest};
+
+/// The maximum length of the event in a title, in bytes.
+const TITLE_BYTES_MAX: usize = 120;
+
+/// What an event says about its incident.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum NotifyState {
+    Firing,
+    Changed,
+    Resolved,
+    Test,
+}
+
+/// The beginning of an incident, a change to it, or its recovery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct NotifyEvent {
+    /// It is the same if the event is delivered again, also by another machine.
+    pub id: String,
+    /// It is the same for all events of one incident at one target.
+    pub incident: String,
+    pub state: NotifyState,
+    /// Such as `machine_down`. Later versions can add kinds.
+    pub kind: String,
+    /// `null` if it belongs to no single namespace.
+    pub namespace: Option<String>,
+    /// The name of the machine, service, volume, source, host or token.
+    pub subject: String,
+    pub text: String,
+    /// When the incident was recorded, in RFC 3339.
+    pub since: String,
+}
+
+impl NotifyEvent {
+    /// The event as one line for people.
+    pub fn line(&self) -> String {
+        let state = match self.state {
+            NotifyState::Firing => "Problem",
+            NotifyState::Changed => "Update",
+            NotifyState::Resolved => "Resolved",
+            NotifyState::Test => "Test",
+        };
+        match self.namespace.as_deref().filter(|namespace| *namespace != NAMESPACE) {
+            Some(namespace) => format!("{state} in {namespace}: {}", self.text),
+            None => format!("{state}: {}", self.text),
+        }
+    }
+}
+
+/// The events that a target receives together. A webhook gets it as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NotifyMessage {
+    /// It is derived from the IDs of the events.
+    pub id: String,
+    pub cluster: String,
+    pub target: String,
+    /// The name of the machine that sends it.
+    pub sender: String,
+    pub title: String,
+    /// One line for each event.
+    pub text: String,
+    /// The most urgent come first.
+    pub events: Vec<NotifyEvent>,
+}
+
+impl NotifyMessage {
+    pub(super) fn new(view: &View<'_>, target: &Setting<Target>, mut events: Vec<NotifyEvent>) -> Self {
+        // The cluster's own failures usually cause those of the namespaces.
+        events.sort_by_cached_key(|one| {
+            (one.state, one.kind == OVERFLOW, one.namespace.clone(), one.kind.clone(), one.subject.clone())
+        });
+        let (lines, cluster) = (Vec::from_iter(events.iter().map(NotifyEvent::line)), view.cluster_id().hex());
+        // What follows a semicolon is advice.
+        let first = lines.first().and_then(|line| line.split(';').next()).unwrap_or_default();
+        let more = if lines.len() > 1 { format!(", and {} more", lines.len() - 1) } else { String::new() };
+        Self {
+            id: format!("{:016x}", digest(&Vec::from_iter(events.iter().map(|event| event.id.as_str())))),
+            title: format!("[rialto {}] {}{more}", &cluster[..8], shortened(first, TITLE_BYTES_MAX)),
+            cluster,
+            target: target.name.clone(),
+            sender: view.own_machine().map(|own| own.machine.name).unwrap_or_default(),
+            text: lines.join("\n"),
+            events,
+        }
+    }
+
+    /// The message with which a user tries a target.
+    pub fn test(view: &View<'_>, target: &Setting<Target>, user: &str) -> Self {
+        let now = view.cluster_time();
+        let incident = format!("{:016x}", digest(&[&target.value.secret, &now.to_string()]));
+        let event = NotifyEvent {
+            id: format!("{incident}-0"),
+            incident,
+            state: NotifyState::Test,
+            kind: "test".into(),
+            namespace: Some(target.scope.clone()).filter(|scope| scope != CLUSTER),
+            subject: target.name.clone(),
+            text: shortened(&format!("{user} is trying the target {}", target.name), usize::MAX),
+            since: rfc3339(now),
+        };
+        Self::new(view, target, vec![event])
+    }
+}
+
+/// The text of a recovery. It also holds if the subject was removed.
+pub(super) fn recovery(kind: &str, subject: &str) -> String {
+    match kind {
+        Trouble::MACHINE_DOWN => format!("machine {subject} is no longer down"),
+        Trouble::DISK_FILLING => format!("the disk of {subject} is no longer short of space"),
+        Trouble::TASK_FAILING => format!("{subject} no longer keeps failing"),
+        Trouble::ROLLOUT_FAILED => format!("{subject} no longer has a failed rollout"),
+        Trouble::JOB_FAILED => format!("the job {subject} no longer fails"),
+        Trouble::BACKUP_FAILED => format!("the backup of {subject} no longer fails"),
+        Trouble::CERTIFICATE_EXPIRING => format!("the certificate for {subject} needs no more attention"),
+        Trouble::TOKEN_EXPIRING => format!("the token {subject} was revoked, or expired an hour ago"),
+        QUORUM_LOST => "the lock group has a quorum again".into(),
+        SOURCE_FAILED => format!("source {subject} no longer fails"),
+        UPGRADE_STOPPED => "the stopped upgrade was cancelled or started again".into(),
+        FORECAST => "forecast: survives the loss of any one machine".into(),
+        OVERFLOW => "all incidents are reported one by one again".into(),
+        _ => format!("{kind} of {subject} has ended"),
+    }
+}
+
+/// One line of at most `bytes_max` bytes, which must be at least 3. Users' text can then forge no line and no header.
+pub(super) fn shortened(text: &str, bytes_max: usize) -> String {
+    let is_break = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');
+    let mut line = text.replace(is_break, " ");
+    if line.len() > bytes_max {
+        while line.len() + "...".len() > bytes_max && line.pop().is_some() {}
+        line += "...";
+    }
+    line
+}

@@ -1,0 +1,157 @@
+//! The timers of a target's sender. They decide when a trouble is an incident, and when a message is due.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rialto_protocol::view::Trouble;
+
+use super::digest;
+use super::journal::{Entry, Journal};
+use super::survey::{FORECAST, OVERFLOW, QUORUM_LOST, Troubles, UPGRADE_STOPPED, key_of};
+
+/// How long a trouble or its recovery must last to be an event, in ms. A new sender waits as long for its peers' records.
+const HOLD_MS: u64 = 10_000;
+/// The same for a machine that was drained or shut down, which leaves time for a reboot.
+const PLANNED_HOLD_MS: u64 = 120_000;
+/// The same for the forecast, which changes for a moment during many repairs.
+const FORECAST_HOLD_MS: u64 = 60_000;
+/// The same for the recovery of an incident that has returned this often.
+const FLAPPING_HOLD_MS: u64 = 300_000;
+const FLAPS_MIN: u32 = 2;
+/// An event that would be due within this time joins one that is due now, in ms.
+const GROUP_MS: u64 = 5_000;
+/// The least time between two messages, in ms.
+const INTERVAL_MS: u64 = 15_000;
+/// The first and the longest delay after a failed attempt, in ms.
+const RETRY_MS: (u64, u64) = (5_000, 300_000);
+/// The maximum number of single incidents of the cluster itself, and of those of all namespaces together.
+pub(super) const INCIDENTS_MAX: usize = 30;
+
+/// The moment of a step.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Moment {
+    /// Monotonic time, in ms.
+    pub ms: u64,
+    /// The cluster's time, in ms since the Unix epoch.
+    pub wall: u64,
+    /// Whether this peer sees at most half of the machines.
+    pub is_minority: bool,
+}
+
+/// The state that a peer has only while it is a target's sender.
+#[derive(Debug)]
+pub(super) struct Sender {
+    since_ms: u64,
+    /// The differences between the troubles and the journal: the stage or `None` for a recovery, and since when.
+    pending: BTreeMap<u64, (Option<u64>, u64)>,
+    /// The number of the journal's last attempt, and when this peer saw it first.
+    attempt: (u64, u64),
+}
+
+impl Sender {
+    pub fn new(journal: &Journal, now_ms: u64) -> Self {
+        Self {
+            since_ms: now_ms,
+            pending: BTreeMap::new(),
+            attempt: (journal.last.number, now_ms.saturating_sub(INTERVAL_MS)),
+        }
+    }
+
+    /// Records the events that are due, and returns the entries to deliver now.
+    pub fn step(&mut self, journal: &mut Journal, troubles: &Troubles, now: Moment) -> Vec<(u64, Entry)> {
+        let troubles = within_limits(journal, troubles);
+        self.record(journal, &troubles, now);
+        if self.attempt.0 != journal.last.number {
+            self.attempt = (journal.last.number, now.ms);
+        }
+        if now.ms < self.since_ms + HOLD_MS {
+            return Vec::new();
+        }
+        journal.trim(now.wall);
+        let delay = match journal.last.failures {
+            _ if journal.last.number == 0 => 0,
+            0 => INTERVAL_MS,
+            failures => (RETRY_MS.0 << (failures - 1).min(16)).min(RETRY_MS.1),
+        };
+        // A late event about a trouble that has just ended would mislead. Its recovery describes it.
+        let is_true =
+            |key: &u64, entry: &Entry| !entry.is_open || troubles.get(key).is_some_and(|one| !one.is_uncertain);
+        let due = journal.entries.iter().filter(|_| now.ms >= self.attempt.1 + delay);
+        due.filter(|(key, entry)| !entry.is_sent && is_true(key, entry))
+            .map(|(key, entry)| (*key, entry.clone()))
+            .collect()
+    }
+
+    fn record(&mut self, journal: &mut Journal, troubles: &Troubles, now: Moment) {
+        let (before, mut due) = (std::mem::take(&mut self.pending), Vec::new());
+        for key in BTreeSet::from_iter(troubles.keys().chain(journal.entries.keys()).copied()) {
+            let Some((stage, hold_ms)) = difference(journal.entries.get(&key), troubles.get(&key)) else { continue };
+            let since_ms = before.get(&key).filter(|(earlier, _)| *earlier == stage).map_or(now.ms, |(_, ms)| *ms);
+            self.pending.insert(key, (stage, since_ms));
+            due.push((since_ms + hold_ms, key));
+        }
+        if due.iter().all(|(due_ms, _)| *due_ms > now.ms) {
+            return;
+        }
+        for (_, key) in due.into_iter().filter(|(due_ms, _)| *due_ms <= now.ms + GROUP_MS) {
+            self.pending.remove(&key);
+            let Some(mut trouble) = troubles.get(&key).cloned() else {
+                journal.close(key, now.wall);
+                continue;
+            };
+            let is_doubtful = now.is_minority && [Trouble::MACHINE_DOWN, QUORUM_LOST, OVERFLOW].contains(&trouble.kind);
+            if is_doubtful {
+                trouble.text += " (or the sender is cut off: it sees no majority of the machines)";
+            }
+            journal.open(key, &trouble, now.wall, is_doubtful);
+        }
+    }
+}
+
+/// The stage that an entry should get, or `None` for a recovery, and for how long that must stay so.
+fn difference(entry: Option<&Entry>, trouble: Option<&Trouble>) -> Option<(Option<u64>, u64)> {
+    let Some(trouble) = trouble else {
+        let open = entry.filter(|entry| entry.is_open)?;
+        let is_forecast = open.detail.as_ref().is_some_and(|detail| detail.kind == FORECAST);
+        let usual_ms = if is_forecast { FORECAST_HOLD_MS } else { HOLD_MS };
+        return Some((None, if open.flaps >= FLAPS_MIN { FLAPPING_HOLD_MS } else { usual_ms }));
+    };
+    // An entry holds one event, so a new incident waits until the last one's recovery is delivered.
+    let is_settled = |entry: &Entry| if entry.is_open { entry.stage == trouble.stage } else { !entry.is_sent };
+    let hold_ms = match trouble.kind {
+        _ if trouble.is_uncertain || entry.is_some_and(is_settled) => return None,
+        _ if trouble.is_planned => PLANNED_HOLD_MS,
+        FORECAST => FORECAST_HOLD_MS,
+        _ => HOLD_MS,
+    };
+    Some((Some(trouble.stage), hold_ms))
+}
+
+/// Replaces the troubles for which the journal has no room by one that counts them. The namespaces' troubles never take
+/// the room of the cluster's.
+fn within_limits(journal: &Journal, troubles: &Troubles) -> Troubles {
+    let is_limited = |kind: &str| ![QUORUM_LOST, FORECAST, UPGRADE_STOPPED, OVERFLOW].contains(&kind);
+    let (mut used, mut left_out, mut kept) = ([0; 2], BTreeMap::<&str, usize>::new(), Troubles::new());
+    for detail in journal.entries.values().filter_map(|entry| entry.detail.as_ref()) {
+        used[usize::from(detail.namespace.is_some())] += usize::from(is_limited(&detail.kind));
+    }
+    for (key, trouble) in troubles {
+        let has_entry = journal.entries.get(key).is_some_and(|entry| entry.detail.is_some());
+        if !has_entry && !trouble.is_uncertain && is_limited(trouble.kind) {
+            let used = &mut used[usize::from(trouble.namespace.is_some())];
+            *used += 1;
+            if *used > INCIDENTS_MAX {
+                *left_out.entry(trouble.kind).or_default() += 1;
+                continue;
+            }
+        }
+        kept.insert(*key, trouble.clone());
+    }
+    if !left_out.is_empty() {
+        let counts: Vec<String> = left_out.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        let text = format!("further incidents: {}; see `rialto status`", counts.join(", "));
+        let mut trouble = Trouble::new(OVERFLOW, None, "incidents", text);
+        trouble.stage = digest(&Vec::from_iter(left_out.into_keys()));
+        kept.insert(key_of(&trouble), trouble);
+    }
+    kept
+}

@@ -1,0 +1,188 @@
+//! Tests a sender and its journal with invented troubles. The simulator's stories test them in a cluster.
+
+use rialto_protocol::base::codec::{decode, encode};
+use rialto_protocol::model::setting::VALUE_BYTES_MAX;
+use rialto_protocol::view::Trouble;
+
+use super::NotifyState::{Changed, Firing, Resolved};
+use super::journal::Journal;
+use super::message::shortened;
+use super::sender::{INCIDENTS_MAX, Moment, Sender};
+use super::survey::{OVERFLOW, QUORUM_LOST, Troubles, key_of};
+use super::{DiskLevel, NotifyEvent, NotifyState};
+
+struct Bench {
+    journal: Journal,
+    sender: Sender,
+    now: Moment,
+    is_reachable: bool,
+}
+
+impl Bench {
+    fn new() -> Self {
+        Self::taking_over(&Journal::new("target"), 1_000_000)
+    }
+
+    fn taking_over(journal: &Journal, wall: u64) -> Self {
+        let journal: Journal = decode(&encode(journal)).unwrap();
+        let (sender, now) = (Sender::new(&journal, 0), Moment { ms: 0, wall, is_minority: false });
+        Self { journal, sender, now, is_reachable: true }
+    }
+
+    /// Runs with these troubles, and returns the events of each attempt.
+    fn run(&mut self, seconds: u64, troubles: &[Trouble]) -> Vec<Vec<NotifyEvent>> {
+        let troubles: Troubles = troubles.iter().map(|trouble| (key_of(trouble), trouble.clone())).collect();
+        let mut messages = Vec::new();
+        for _ in 0..seconds / 2 {
+            (self.now.ms, self.now.wall) = (self.now.ms + 2_000, self.now.wall + 2_000);
+            let entries = self.sender.step(&mut self.journal, &troubles, self.now);
+            if !entries.is_empty() {
+                messages.push(entries.iter().filter_map(|(key, entry)| self.journal.event(*key, entry)).collect());
+                self.journal.attempted(&entries, (!self.is_reachable).then(|| "refused".into()), self.now.wall);
+            }
+        }
+        messages
+    }
+
+    fn states(&mut self, seconds: u64, troubles: &[Trouble]) -> Vec<NotifyState> {
+        self.run(seconds, troubles).concat().iter().map(|event| event.state).collect()
+    }
+}
+
+fn down(name: &str) -> Trouble {
+    Trouble::new(Trouble::MACHINE_DOWN, None, name, format!("machine {name} is down"))
+}
+
+#[test]
+fn an_incident_has_one_event_for_its_start_each_stage_and_its_recovery() {
+    let (mut bench, mut trouble) = (Bench::new(), down("m1"));
+    let first = bench.run(600, &[trouble.clone()]).concat();
+    trouble.text = "other words".into();
+    assert_eq!(bench.states(60, &[trouble.clone()]), []);
+    trouble.stage = 1;
+    let second = bench.run(60, &[trouble.clone()]).concat();
+    trouble.is_uncertain = true;
+    assert_eq!(bench.states(60, &[trouble]), []);
+    let events = [first, second, bench.run(60, &[]).concat()].concat();
+    assert_eq!(Vec::from_iter(events.iter().map(|event| event.state)), [Firing, Changed, Resolved]);
+    assert!(events.iter().all(|event| event.incident == events[0].incident && event.since == events[0].since));
+    assert!(events[0].id != events[1].id && events[1].id != events[2].id);
+    assert_ne!(bench.run(60, &[down("m1")])[0][0].incident, events[0].incident);
+}
+
+#[test]
+fn short_and_flapping_troubles_send_few_messages() {
+    let mut bench = Bench::new();
+    let mut flap = |seconds| -> Vec<NotifyState> {
+        (0..20).flat_map(|_| [bench.states(seconds, &[down("m1")]), bench.states(seconds, &[])].concat()).collect()
+    };
+    assert_eq!(flap(8), []);
+    assert_eq!(flap(40), [Firing, Resolved, Firing, Resolved, Firing]);
+    assert_eq!(bench.states(300, &[]), [Resolved]);
+}
+
+#[test]
+fn a_storm_is_one_message_and_leaves_room_for_the_cluster() {
+    let failing = |n| Trouble::new(Trouble::TASK_FAILING, Some("team"), format!("{n}{:300}", ""), "é".repeat(900));
+    let (mut bench, mut storm) = (Bench::new(), Vec::from_iter((0..200).map(failing)));
+    assert!(bench.run(4, &storm[..7]).is_empty());
+    let messages = bench.run(40, &storm);
+    assert_eq!((messages.len(), messages[0].len()), (1, INCIDENTS_MAX + 1));
+    assert!(messages[0].iter().any(|event| event.kind == OVERFLOW && event.text.contains("170 task_failing")));
+
+    storm.extend((0..50).map(|n| down(&format!("{n}{:400}", ""))));
+    storm.push(Trouble::new(QUORUM_LOST, None, "locks", String::new()));
+    let events = bench.run(40, &storm).concat();
+    let count = |kind| events.iter().filter(|event| event.kind == kind).count();
+    assert_eq!((count(Trouble::MACHINE_DOWN), count(QUORUM_LOST)), (INCIDENTS_MAX, 1));
+    assert!(encode(&bench.journal).len() <= VALUE_BYTES_MAX);
+    assert_eq!(bench.states(40, &[]), [Resolved; 2 * INCIDENTS_MAX + 2]);
+}
+
+#[test]
+fn a_target_that_was_unreachable_learns_of_an_incident_that_has_ended() {
+    let mut bench = Bench::new();
+    bench.is_reachable = false;
+    let (work, attempts) = (bench.journal.work(), bench.run(60, &[down("m1")]));
+    assert!((3..6).contains(&attempts.len()) && attempts.iter().all(|events| *events == attempts[0]));
+    assert_ne!(bench.journal.work(), work);
+    bench.run(20, &[]);
+    bench.is_reachable = true;
+    let events = bench.run(300, &[]).concat();
+    assert_eq!((events.len(), &*events[0].text), (1, "machine m1 is no longer down (before: machine m1 is down)"));
+    assert_eq!(bench.journal.last.error, None);
+}
+
+#[test]
+fn retries_end_after_a_day() {
+    let mut bench = Bench::new();
+    bench.is_reachable = false;
+    assert!(bench.run(3_600, &[down("m1")]).len() < 20);
+    bench.now.wall += 86_400_000;
+    assert!(bench.run(1_000, &[down("m1")]).is_empty());
+}
+
+#[test]
+fn a_machine_that_was_cut_off_from_everything_raises_no_alarm_afterwards() {
+    let mut bench = Bench::new();
+    (bench.is_reachable, bench.now.is_minority) = (false, true);
+    assert!(bench.run(60, &[down("m1"), down("m2")])[0][0].text.contains("cut off"));
+    (bench.is_reachable, bench.now.is_minority) = (true, false);
+    assert_eq!(bench.states(600, &[]), []);
+}
+
+#[test]
+fn a_successor_repeats_an_unreported_event_with_its_id() {
+    let mut first = Bench::new();
+    first.run(60, &[down("m1")]);
+    let mut second = Bench::taking_over(&first.journal, first.now.wall + 7_777);
+    let sent = first.run(60, &[down("m1"), down("m2")]).concat();
+    let again = second.run(60, &[down("m1"), down("m2"), down("m3")]).concat();
+    assert_eq!((sent.len(), again.len()), (1, 2));
+    assert!(again.iter().any(|event| event.id == sent[0].id));
+}
+
+#[test]
+fn both_sides_of_a_partition_get_their_recoveries() {
+    let (mut left, mut right) = (Bench::new(), Bench::new());
+    left.run(60, &[down("m3")]);
+    right.run(60, &[down("m1"), down("m2")]);
+    let before = left.journal.clone();
+    left.journal.merge(&right.journal);
+    right.journal.merge(&before);
+    assert_eq!(left.journal, right.journal);
+    assert_eq!(left.states(60, &[]), [Resolved; 3]);
+}
+
+#[test]
+fn an_old_journal_revives_no_forgotten_incident_and_no_id_returns() {
+    let (mut bench, lasting) = (Bench::new(), down("lasting"));
+    let first = bench.run(30, &[down("m1")]).concat();
+    let old = bench.journal.clone();
+    for round in 0..7 {
+        let troubles = (0..25).map(|n| down(&format!("{round}-{n}"))).chain([lasting.clone()]);
+        bench.run(30, &Vec::from_iter(troubles));
+        bench.run(30, std::slice::from_ref(&lasting));
+    }
+    assert_eq!(bench.journal.entries.len(), 129);
+    let (before, mut reversed) = (bench.journal.clone(), old.clone());
+    bench.journal.merge(&old);
+    reversed.merge(&before);
+    assert!(bench.journal == before && reversed == before);
+    let again = bench.run(30, &[down("m1"), lasting]).concat();
+    assert!(again.len() == 1 && again[0].incident != first[0].incident);
+}
+
+#[test]
+fn a_disk_recovers_later_than_it_fills() {
+    let (fine, filling) = (DiskLevel::Fine, DiskLevel::Filling);
+    assert_eq!([9, 12].map(|free| fine.next(free << 30, 100 << 30)), [filling, fine]);
+    assert_eq!([12, 16].map(|free| filling.next(free << 30, 100 << 30)), [filling, fine]);
+    assert_eq!([fine.next(50 << 30, 4 << 40), fine.next(0, 0)], [fine, fine]);
+}
+
+#[test]
+fn a_text_is_one_bounded_line() {
+    assert_eq!(shortened("a\r\nBcc: b\u{1b}\u{2028}", 99), "a  Bcc: b  ");
+    assert_eq!(shortened("ééééé", 8), "éé...");
+}
