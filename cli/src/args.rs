@@ -29,6 +29,7 @@ mod routes;
 mod run;
 mod scheduling;
 mod sign_on;
+mod sources;
 mod tokens;
 mod top;
 mod ui;
@@ -68,6 +69,7 @@ pub use routes::{Acme, Route, RouteConfig};
 pub use run::{Gpus, Run};
 pub use scheduling::{Advise, Explain, Forecast, Foresee, Rebalance, Usage};
 pub use sign_on::{AddProvider, AddRule, SignIn, Sso, SsoRule};
+pub use sources::{Source, SourceSettings, SourceWait};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use top::{Top, TopOrder};
 pub use ui::Ui;
@@ -144,6 +146,8 @@ pub enum CliCommand {
     Rollback(Rollback),
     #[command(subcommand)]
     Rollout(Rollout),
+    #[command(subcommand)]
+    Source(Box<Source>),
     #[command(subcommand)]
     Job(Job),
     #[command(subcommand)]

@@ -36,6 +36,7 @@ mod pools;
 mod repeat;
 mod session;
 mod sign_on;
+mod sources;
 mod tls;
 mod tokens;
 mod transport;

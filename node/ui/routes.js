@@ -94,6 +94,14 @@ export const routes = [
     load: async () => (await import("./views/deploy.js")).deploy,
   },
   {
+    path: "/sources",
+    title: "Sources",
+    icon: "branch",
+    group: "Workloads",
+    key: "b",
+    load: async () => (await import("./views/sources.js")).sources,
+  },
+  {
     path: "/volumes",
     title: "Volumes",
     icon: "volume",

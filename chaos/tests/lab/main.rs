@@ -104,6 +104,7 @@ mod lab_sites;
 mod lab_sizing;
 mod lab_snapshots;
 mod lab_soak;
+mod lab_sources;
 mod lab_start;
 mod lab_stateful;
 mod lab_surges;

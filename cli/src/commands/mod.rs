@@ -63,6 +63,7 @@ mod scale;
 mod schedules;
 mod secret;
 mod sign_in;
+mod source;
 mod sso;
 mod start;
 mod stats;
@@ -134,6 +135,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
             Deadline::enforce(deploy.timeout, async |deadline| deploy::deploy(&client, out, deploy, deadline).await)
                 .await?
         }
+        CliCommand::Source(action) => source::source(&client, out, *action).await?,
         CliCommand::Plan(plan) => plan::plan(&client, out, &plan).await?,
         CliCommand::Wait(wait) => {
             return Deadline::enforce(wait.timeout, async |deadline| wait::wait(&client, out, wait, deadline).await)

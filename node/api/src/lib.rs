@@ -26,6 +26,7 @@
 //! | `pools` | The capacity that namespaces share |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
 //! | `compose` | Plans and deploys of uploaded Compose files |
+//! | `sources` | Apps that follow a Git repository |
 //! | `routing` | The routes of apps, their settings and their certificates |
 //! | `frameworks` | Frameworks, their groups, named tasks and events |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
@@ -83,6 +84,7 @@ mod routing;
 mod secrets;
 mod shared;
 mod sign_on;
+mod sources;
 mod tasks;
 mod tokens;
 mod upgrade;
@@ -269,6 +271,7 @@ struct Api {
     sign_on: sign_on::SignOn,
     pools: pools::Pools,
     backups: volume_backups::Jobs,
+    followers: sources::Followers,
     docker: docker::Cache,
     forwarding: forwarding::Running,
     resolved_images: frameworks::ResolvedImages,
@@ -312,6 +315,15 @@ impl Shared {
         Self { images: api.images.clone(), api, caller, peers, trail: audit::Trail::default() }
     }
 
+    /// Selects the image store of the caller's namespace.
+    fn with_own_images(mut self) -> Result<Self, Problem> {
+        if self.namespace() != rialto_protocol::model::app::NAMESPACE {
+            let unsupported = || Problem::invalid("this peer's image store does not support namespaces");
+            self.images = self.images.in_namespace(self.namespace()).ok_or_else(unsupported)?;
+        }
+        Ok(self)
+    }
+
     /// Completes with the reason when the caller's token or task ends.
     async fn caller_ended(&self) -> Problem {
         http::lifetime::ended(&self.caller, &self.validity).await
@@ -331,13 +343,8 @@ impl FromRequestParts<Shared> for Shared {
 
     async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
         let caller = parts.extensions.get::<Arc<Caller>>().unwrap_or(&shared.caller);
-        let mut api = Shared::new(shared.api.clone(), caller.clone());
-        api.trail = audit::Trail::of(&parts.extensions);
-        if api.namespace() != rialto_protocol::model::app::NAMESPACE {
-            let unsupported = || Problem::invalid("this peer's image store does not support namespaces");
-            api.images = api.images.in_namespace(api.namespace()).ok_or_else(unsupported)?;
-        }
-        Ok(api)
+        let trail = audit::Trail::of(&parts.extensions);
+        Shared { trail, ..Shared::new(shared.api.clone(), caller.clone()) }.with_own_images()
     }
 }
 
@@ -372,6 +379,7 @@ pub fn router_with(setup: Setup) -> Router {
         sign_on: Default::default(),
         pools: Default::default(),
         backups: Default::default(),
+        followers: Default::default(),
         docker: docker::Cache::default(),
         forwarding: Default::default(),
         resolved_images: Default::default(),
@@ -393,6 +401,7 @@ pub fn router_with(setup: Setup) -> Router {
         audit::start(&api);
         tokio::spawn(upgrade::serve(api.clone()));
         tokio::spawn(forwarding::serve(api.clone()));
+        tokio::spawn(api.closing.clone().run_until_cancelled_owned(sources::serve(api.clone())));
         tokio::spawn(forecast::serve(api.clone()));
     }
     let requests = api.requests.clone();

@@ -24,6 +24,8 @@ pub struct Pools {
     pub scans: Pool,
     /// Searches of this machine's logs. Each uses a thread.
     pub searches: Pool,
+    /// Webhooks whose signatures are being checked.
+    pub webhooks: Pool,
 }
 
 impl Default for Pools {
@@ -38,6 +40,7 @@ impl Default for Pools {
             histories: Pool::new(1),
             scans: Pool::new(2),
             searches: Pool::new(2),
+            webhooks: Pool::new(32),
         }
     }
 }

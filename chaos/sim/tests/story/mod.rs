@@ -63,6 +63,7 @@ mod size;
 mod sizing;
 mod sleep;
 mod slow_links;
+mod sources;
 mod spare;
 mod standing_forecast;
 mod stored_data;

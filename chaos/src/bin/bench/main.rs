@@ -29,6 +29,7 @@ mod revisions;
 mod revocation;
 mod runs;
 mod shipping;
+mod sources;
 mod spare;
 mod starts;
 mod stream;
@@ -67,6 +68,7 @@ const PARTS: &[&str] = &[
     "exit",
     "revoke",
     "forward",
+    "source",
     "names",
     "tenants",
     "namespaces",
@@ -90,8 +92,8 @@ struct Arguments {
     #[arg(long)]
     quick: bool,
     /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
-    /// grep, crowd, death, exit, revoke, names, tenants, namespaces, reclaim, holds, spare, surges, replay, python, framework,
-    /// framework-memory, forward, pool, nomad, nomad-death.
+    /// grep, crowd, death, exit, revoke, source, names, tenants, namespaces, reclaim, holds, spare, surges, replay,
+    /// python, framework, framework-memory, forward, pool, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -221,6 +223,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("forward") {
         forwarding::measure(&mut results, arguments.samples(12, 60) as u64)?;
+    }
+    if arguments.wants("source") {
+        sources::measure(&mut results, arguments.samples(5, 20))?;
     }
     if arguments.wants("names") {
         dns::measure(&mut results, arguments.samples(1, 5), arguments.samples(2, 5) as u64)?;

@@ -8,10 +8,10 @@
 //! The peer keeps nothing between a plan and its deploy, so a client sends the files with each request.
 
 pub mod definition;
-mod load;
+pub mod load;
 mod paths;
 mod transfer;
-mod upload;
+pub mod upload;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -166,10 +166,20 @@ pub async fn deploy(
         });
         return unchanged.await;
     }
+    store(&api, identity, change, loaded).await
+}
+
+/// Deploys an app that [`admit`] has accepted, with its files, volumes and secrets.
+pub async fn store(
+    api: &Shared,
+    identity: Identity,
+    change: String,
+    loaded: LoadedApp,
+) -> Result<Json<Envelope<Changed>>, Problem> {
     let LoadedApp { app, spec, secrets: values, paths, .. } = loaded;
     let mut created = Vec::new();
     let deployed = async {
-        let remarks = transfer::transfer(&api, identity, &app, &spec, paths, &mut created).await?;
+        let remarks = transfer::transfer(api, identity, &app, &spec, paths, &mut created).await?;
         let body = DeployBody { change, spec: spec.clone(), resolve: false, asked: true };
         let mut changed = apps::deploy_with(api.clone(), app.clone(), body, values).await?;
         // The plan has shown the secrets, so only the warnings remain.
@@ -178,13 +188,13 @@ pub async fn deploy(
     };
     let deployed = deployed.await;
     if deployed.is_err() {
-        transfer::remove_volumes(&api, identity, created).await;
+        transfer::remove_volumes(api, identity, created).await;
     }
     deployed
 }
 
 /// Pins the images, and makes the checks of a deploy before anything is changed.
-async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> {
+pub async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> {
     if loaded.is_unchanged {
         return Ok(());
     }

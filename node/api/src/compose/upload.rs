@@ -13,8 +13,8 @@ use serde::Deserialize;
 use crate::http::error::Problem;
 
 /// The maximum total size of the files.
-const BYTES_MAX: usize = 8 << 20;
-const FILES_MAX: usize = 2_000;
+pub const BYTES_MAX: usize = 8 << 20;
+pub const FILES_MAX: usize = 2_000;
 /// The maximum size of a file that a peer parses, in bytes. The CLI accepts larger ones.
 const FILE_BYTES_MAX: usize = 256 << 10;
 const PATH_BYTES_MAX: usize = 512;
@@ -60,6 +60,12 @@ pub struct UploadedFile {
     /// Whether tasks may execute the file.
     #[serde(default)]
     executable: bool,
+}
+
+impl UploadedFile {
+    pub fn new(path: String, bytes: &[u8], executable: bool) -> Self {
+        Self { path, text: None, base64: Some(STANDARD.encode(bytes)), executable }
+    }
 }
 
 pub struct File {

@@ -125,6 +125,7 @@ impl Authenticator {
                     _ if uri.path() == "/v1/healthz" => return Ok(None),
                     _ if uri.path() == "/v1/tls" => return Ok(None),
                     _ if crate::sign_on::is_public(uri.path()) => return Ok(None),
+                    _ if uri.path().starts_with(crate::sources::hooks::PATH_PREFIX) => return Ok(None),
                     _ if crate::dashboard::assets::serves(uri.path()) => return Ok(None),
                     Some(token) => token_holder(token)?,
                     None => self.check_token(headers).map(|()| operator(Identity::Token))?,

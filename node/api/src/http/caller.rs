@@ -87,6 +87,11 @@ impl Caller {
         Self::new(Credential::new(Authority::Operator { user: user.into() }), namespace.into())
     }
 
+    /// The daemon, when it has only a deployer's rights in a namespace.
+    pub(crate) fn of_deployer(user: &str, namespace: &str) -> Self {
+        Self::new(Credential::new(Authority::Task(Scope::new(namespace, user, Role::Deployer))), namespace.into())
+    }
+
     /// The app and the service of a caller that uses a workload identity.
     pub fn task(&self) -> Option<(&str, &str)> {
         let Authority::Task(scope) = &self.authority else { return None };

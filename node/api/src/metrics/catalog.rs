@@ -143,6 +143,11 @@ catalog! {
             "1 if the latest attempt to deliver a message failed";
     }
 
+    "Sources", "The peer that polls a [source](../apps/git.md) reports it." {
+        SOURCE_FAILED: GAUGE "rialto_source_failed" [namespace, app]
+            "1 if the repository cannot be read, or the latest commit was refused or did not roll out";
+    }
+
     "Backups of volumes",
     "A volume's machine reports its [backup](../apps/backups.md). While that machine is down, every peer does." {
         VOLUME_BACKUP_AGE: GAUGE "rialto_volume_backup_age_seconds" [namespace, volume]

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `catalog`, `reference` | The definition of each metric, and the page that lists them |
 //! | `sample`, `scrape` | Samples and their encoding |
-//! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `logs`, `volume_backups`, `forwarding`, `notify`, `requests` | The collectors |
+//! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `sources`, `logs`, `volume_backups`, `forwarding`, `notify`, `requests` | The collectors |
 //! | `discovery` | The lists of targets |
 
 pub mod catalog;
@@ -24,6 +24,7 @@ mod requests;
 mod routes;
 mod sample;
 mod scrape;
+mod sources;
 mod tasks;
 mod volume_backups;
 

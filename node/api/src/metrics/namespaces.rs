@@ -20,6 +20,7 @@ pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>
     let disk = api.disk_meter.read(api).await;
     super::volume_backups::collect(scrape, api, only.clone()).await?;
     super::notify::collect(scrape, api, only.clone()).await?;
+    super::sources::collect(scrape, api, only.clone()).await?;
     super::routes::collect(scrape, api, only.clone()).await?;
     super::forwarding::collect(scrape, api, only.as_deref()).await;
     let state = api.handle.read(move |brain, now| {

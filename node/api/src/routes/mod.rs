@@ -9,6 +9,7 @@ mod notify;
 mod route;
 mod routing;
 mod sign_on;
+mod sources;
 mod table;
 mod upgrade;
 mod usage;

@@ -24,7 +24,7 @@ pub(super) const ANY_USER: Access = Access::AnyNamespace(Role::Viewer);
 /// Reads from the request's namespace.
 pub(super) const VIEWER: Access = Access::Namespace(Role::Viewer);
 /// Changes something in the request's namespace, or enters a task or a volume.
-const DEPLOYER: Access = Access::Namespace(Role::Deployer);
+pub(super) const DEPLOYER: Access = Access::Namespace(Role::Deployer);
 /// Open to the admins of any namespace. The handler must confine the request to their namespaces.
 pub(super) const ANY_ADMIN: Access = Access::AnyNamespace(Role::Admin);
 /// Open to cluster administrators only.
@@ -50,6 +50,7 @@ pub fn sections() -> Vec<Section> {
         namespace_routes(),
         app_routes(),
         compose_routes(),
+        super::sources::section(),
         super::routing::section(),
         task_routes(),
         super::forwarding::section(),

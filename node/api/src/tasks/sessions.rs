@@ -268,7 +268,7 @@ pub(super) async fn require_entry(api: &Shared, claim: &ClaimAt) -> Result<(), P
     require_role(api, &claim.row.task, role)?;
     // Such a task has the machine's programs, whatever its namespace allows, or an invitation.
     if (is_backup || is_provider) && !api.caller.is_cluster_admin {
-        let what = if is_backup { "a backup" } else { "a pool's provider" };
+        let what = if is_backup { "a backup or fetches a source" } else { "a pool's provider" };
         let message = format!("{} runs {what}, so only a cluster administrator can enter it", claim.row.task);
         return Err(Problem::new(ErrorCode::Denied, message));
     }

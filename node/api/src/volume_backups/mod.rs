@@ -10,7 +10,7 @@ mod dump;
 mod job;
 mod read;
 mod schedule;
-mod task;
+pub mod task;
 
 use std::time::Duration;
 

@@ -250,7 +250,8 @@ async fn report(mut session: SessionClient, events: &mpsc::Sender<Event>) {
     }
 }
 
-async fn keep_alive(session: Box<dyn Duplex>) -> Result<(), Problem> {
+/// Feeds the input of a task, which ends without it.
+pub async fn keep_alive(session: Box<dyn Duplex>) -> Result<(), Problem> {
     let mut session = SessionClient::new(session);
     session.send(&Frame::Open(Open::Attach { input: true, size: None })).await?;
     loop {
@@ -260,7 +261,7 @@ async fn keep_alive(session: Box<dyn Duplex>) -> Result<(), Problem> {
 }
 
 /// Removes the app of a task. If that fails, the task still ends, and retention removes the app later.
-async fn remove(api: &Shared, app: &str) {
+pub async fn remove(api: &Shared, app: &str) {
     if let Err(problem) =
         api.request(Request::Remove { change: new_change(), author: api.user(), app: app.into() }).await
     {
@@ -268,6 +269,6 @@ async fn remove(api: &Shared, app: &str) {
     }
 }
 
-fn new_change() -> ChangeId {
+pub fn new_change() -> ChangeId {
     ChangeId(*uuid::Uuid::now_v7().as_bytes())
 }

@@ -88,6 +88,7 @@ const EXPECTED: &str = "
     POST   /v1/frameworks/{framework}/tasks   deployer
     DELETE /v1/frameworks/{framework}/tasks/{id} deployer
     GET    /v1/healthz                        anyone   peer
+    POST   /v1/hooks/{scope}/{name}           anyone
     GET    /v1/images                         viewer
     POST   /v1/images                         deployer
     GET    /v1/images/{name}                  viewer   peer
@@ -175,6 +176,13 @@ const EXPECTED: &str = "
     DELETE /v1/sso/providers/{name}           cluster
     POST   /v1/sso/providers/{name}/rules     cluster
     DELETE /v1/sso/rules/{id}                 cluster
+    GET    /v1/sources                        viewer
+    POST   /v1/sources                        deployer
+    GET    /v1/sources/{name}                 viewer
+    PUT    /v1/sources/{name}                 deployer
+    DELETE /v1/sources/{name}                 deployer
+    POST   /v1/sources/{name}/poll            deployer peer
+    POST   /v1/sources/{name}/sync            deployer
     GET    /v1/stats                          viewer   peer
     GET    /v1/status                         user
     GET    /v1/tasks                          viewer

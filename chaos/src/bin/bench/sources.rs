@@ -1,0 +1,56 @@
+//! Measures the time from a push to a Git server until its rollout has placed the first new task.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use rialto_chaos::netns::{GitServer, Lab, until};
+use rialto_operations::sources::{SourceRow, SourceState};
+use rialto_protocol::api::Tasks;
+
+use crate::results::{Results, Target};
+
+const PEERS: usize = 3;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The webhook arrives at a peer that does not poll.
+pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
+    let mut lab = Lab::new(PEERS + 1)?;
+    lab.set_flags(&["--api", "0.0.0.0:7401"]);
+    lab.found_with(PEERS)?;
+    let (first, server) = (lab.machine(0), GitServer::start(&lab, lab.machine(PEERS))?);
+    let commit = |version: usize| {
+        let service = format!("{{image: host, command: sleep 9{version}000, stop_grace_period: 0s}}");
+        server.commit("Change the command", &[("compose.yaml", &format!("services:\n  web: {service}\n"))])
+    };
+    for (name, value) in [("login", GitServer::LOGIN), ("hook", GitServer::WEBHOOK_SECRET)] {
+        let file = lab.folder().join(name);
+        std::fs::write(&file, value)?;
+        first.done(&["secret", "set", name, &file.to_string_lossy()])?;
+    }
+    commit(0)?;
+    server.push()?;
+    let flags = ["--secret", "login", "--webhook-secret", "hook", "--interval", "1h"];
+    let row: SourceRow = first.json(&[&["source", "add", "shop", "--repo", &server.url()], &flags[..]].concat())?;
+    let other = lab.machines()[..PEERS].iter().find(|machine| Some(machine.name()) != row.machine.as_deref());
+    server.notify(&format!("http://{}:7401/v1/hooks/default/shop", other.context("one peer polls")?.address()))?;
+
+    let newest = || {
+        let tasks = first.api::<Tasks>("/v1/tasks?app=shop").map_err(|error| error.to_string())?.tasks;
+        tasks.into_iter().filter_map(|row| row.accepted_at).max().ok_or_else(|| "no task".to_string())
+    };
+    let mut took = Vec::new();
+    for sample in 1..=samples {
+        let before = newest().ok();
+        commit(sample)?;
+        let began = Instant::now();
+        server.push()?;
+        until("a new task", TIMEOUT, || if newest().ok() > before { Ok(()) } else { Err("none yet".to_string()) })?;
+        took.push(began.elapsed().as_secs_f64() * 1000.0);
+        until("the end of the rollout", TIMEOUT, || match first.api::<SourceRow>("/v1/sources/shop") {
+            Ok(row) if row.state == SourceState::Synced => Ok(()),
+            other => Err(format!("{other:?}")),
+        })?;
+    }
+    results.add("git push begins → first new task placed, by webhook", "ms", took, Target::NearlyAllAtMost(3000.0));
+    Ok(())
+}

@@ -1,0 +1,163 @@
+//! Runs a [`Follower`] for each source that this peer is responsible for, and performs its actions.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rialto_operations::sources::{Action, Duties, Follower, Outcome, Refusal, Status};
+use rialto_protocol::event::ClientRequest;
+use rialto_protocol::model::setting::SettingChange;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::task::GitTask;
+use super::{deploy, git};
+use crate::Api;
+use crate::http::error::Problem;
+
+/// The pause before another look, while the peer has just started or after a failed report.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The namespace and the name of a source.
+type Key = (String, String);
+
+/// The followers that run at this peer.
+#[derive(Default)]
+pub struct Followers(Mutex<BTreeMap<Key, Running>>);
+
+struct Running {
+    signals: Arc<Signals>,
+    git: Arc<GitTask>,
+    /// The duty's value when the follower was last woken.
+    duty: Option<[u64; 3]>,
+}
+
+#[derive(Default)]
+struct Signals {
+    changed: Notify,
+    pushed: Notify,
+}
+
+impl Followers {
+    /// Makes a source's follower poll. One that has not started yet polls first anyway.
+    pub(super) fn poll_soon(&self, namespace: &str, name: &str) {
+        if let Some(running) = self.lock().get(&(namespace.to_owned(), name.to_owned())) {
+            running.signals.pushed.notify_one();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Running>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Follows this peer's sources until the brain stops. Without any, it only waits for a change of the cluster.
+pub async fn serve(api: Arc<Api>) {
+    let (me, mut tasks) = (api.me, JoinSet::new());
+    loop {
+        let changed = api.handle.cluster_change();
+        let Some(duties) = api.handle.watch(move |brain, now| Duties::of(brain.view(now), me)).await else { return };
+        for (namespace, name) in &duties.stale {
+            report(&api, namespace, name, None).await;
+        }
+        assign(&api, duties.followed.into_iter().collect(), &mut tasks);
+        tokio::select! {
+            is_running = changed => if !is_running { return },
+            () = sleep(PAUSE), if duties.is_early => {}
+            // The source may have returned to this peer while its follower stopped.
+            Some(ended) = tasks.join_next() => if ended.is_err() { sleep(PAUSE).await },
+        }
+    }
+}
+
+/// Wakes the followers whose duty has changed or ended, and starts the missing ones.
+fn assign(api: &Arc<Api>, mut followed: BTreeMap<Key, [u64; 3]>, tasks: &mut JoinSet<()>) {
+    let mut all = api.followers.lock();
+    for (key, running) in all.iter_mut() {
+        let duty = followed.remove(key);
+        if std::mem::replace(&mut running.duty, duty) != duty {
+            running.signals.changed.notify_one();
+        }
+    }
+    let mut new = Vec::new();
+    for (key, duty) in followed {
+        let shared = all.iter().find(|((namespace, _), _)| *namespace == key.0).map(|(_, other)| other.git.clone());
+        let (git, signals) = (shared.unwrap_or_else(|| Arc::new(GitTask::new(api, &key.0))), Arc::<Signals>::default());
+        all.insert(key.clone(), Running { signals: signals.clone(), git: git.clone(), duty: Some(duty) });
+        new.push(Driver { api: api.clone(), key, signals, git });
+    }
+    // Dropping a driver takes the lock.
+    drop(all);
+    for driver in new {
+        tasks.spawn(async move { drop(driver.follow().await) });
+    }
+}
+
+/// Connects one follower to the world.
+struct Driver {
+    api: Arc<Api>,
+    key: Key,
+    signals: Arc<Signals>,
+    git: Arc<GitTask>,
+}
+
+impl Driver {
+    /// Fails only if the peer shuts down.
+    async fn follow(&self) -> Result<(), Problem> {
+        let (api, (namespace, name)) = (&self.api, &self.key);
+        let (mut follower, mut outcome, mut fetched) = (Follower::new(api.me, namespace, name), None, None);
+        loop {
+            let last = outcome.take();
+            let step = api.handle.read(move |brain, now| (follower.step(brain.view(now), now.ms, last), follower));
+            let action;
+            (action, follower) = step.await.ok_or_else(Problem::going_down)?;
+            match action {
+                Action::Poll { spec, known } => {
+                    // The earlier checkout holds one of the task's turns.
+                    drop(fetched.take());
+                    let result = git::fetch(&self.git, *spec, known.as_deref()).await.map(|found| {
+                        fetched = found;
+                        fetched.as_ref().map(|fetched| fetched.commit.clone())
+                    });
+                    outcome = Some(Outcome::Polled(result));
+                }
+                Action::Deploy { author } => {
+                    outcome = Some(Outcome::Deployed(match fetched.take() {
+                        Some(fetched) => deploy::deploy(api, namespace, &author, fetched).await,
+                        None => Err(Refusal::Cluster("its files are gone".into())),
+                    }));
+                }
+                Action::Restore { author, revision } => {
+                    outcome = Some(Outcome::Restored(deploy::restore(api, namespace, &author, name, &revision).await));
+                }
+                Action::Report(status) => {
+                    if !report(api, namespace, name, Some(&status)).await {
+                        sleep(PAUSE).await;
+                    }
+                }
+                Action::Wait(ms) => {
+                    drop(fetched.take());
+                    tokio::select! {
+                        () = sleep(Duration::from_millis(ms)) => {}
+                        () = self.signals.changed.notified() => {}
+                        () = self.signals.pushed.notified() => follower.poll_soon(),
+                    }
+                }
+                _ => return Ok(()),
+            }
+        }
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.api.followers.lock().remove(&self.key);
+    }
+}
+
+/// Replaces or deletes this peer's report. Returns whether that has succeeded.
+async fn report(api: &Api, namespace: &str, name: &str, status: Option<&Status>) -> bool {
+    let written = api.handle.submit(ClientRequest::Setting(SettingChange::report(namespace, name, status))).await;
+    written.inspect_err(|error| tracing::warn!(namespace, name, %error, "cannot report on a source")).is_ok()
+}

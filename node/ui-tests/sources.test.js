@@ -1,0 +1,49 @@
+// A source is added, drifts, is synced and is removed.
+
+import assert from "node:assert/strict";
+import { execFileSync, spawn } from "node:child_process";
+import { mkdirSync, writeFileSync } from "node:fs";
+import { networkInterfaces } from "node:os";
+import { test } from "node:test";
+
+import { HOSTILE, lab, open, rialto, until } from "./harness.js";
+
+const COMPOSE = `services: {web: {image: host, command: [sleep, "600"], stop_grace_period: 0s}}`;
+
+test("a deployer adds a source and undoes its drift", async (t) => {
+  const directory = `${lab.directory}/repository`;
+  const git = (/** @type {string[]} */ ...args) => execFileSync("git", args, { cwd: directory, stdio: "ignore" });
+  mkdirSync(directory);
+  writeFileSync(`${directory}/compose.yaml`, COMPOSE);
+  git("init", "--initial-branch=main");
+  git("add", "--all");
+  git("-c", "user.name=Ada", "-c", "user.email=ada@example.com", "commit", "--message", HOSTILE);
+  // `git daemon` would leave this program running when it is killed.
+  const program = `${execFileSync("git", ["--exec-path"]).toString().trim()}/git-daemon`;
+  const daemon = spawn(program, ["--export-all", `--base-path=${lab.directory}`, directory, `${directory}/.git`]);
+  t.after(() => daemon.kill());
+  const addresses = Object.values(networkInterfaces()).flat();
+  const url = `git://${addresses.find((one) => one?.family === "IPv4" && !one.internal)?.address}/repository`;
+  await until(() => git("ls-remote", url) ?? true);
+
+  const { page } = await open(t, { role: "deployer", path: "/sources" });
+  const form = page.getByRole("dialog");
+  await page.getByRole("button", { name: "New source" }).click();
+  await form.getByLabel("App", { exact: true }).fill("followed");
+  await form.getByLabel("Repository").fill(url);
+  await form.getByRole("button", { name: "Save and deploy" }).click();
+  const row = page.getByRole("row").filter({ hasText: "followed" });
+  await row.getByText("synced").waitFor();
+  assert.ok((await row.innerText()).includes(HOSTILE));
+
+  await rialto(["scale", "followed.web=2"]);
+  await row.getByText("root: scale web to 2").waitFor();
+  await row.getByRole("button", { name: "Sync" }).click();
+  await form.getByRole("button", { name: "Sync" }).click();
+  await row.getByText("synced").waitFor();
+
+  await row.getByRole("button", { name: "Remove followed" }).click();
+  await form.getByRole("button", { name: "Remove" }).click();
+  await page.getByText("No sources").waitFor();
+  await rialto(["rm", "--yes", "followed"]);
+});
