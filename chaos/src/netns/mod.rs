@@ -38,6 +38,7 @@ mod interrupt;
 mod lab;
 mod machine;
 mod mirrors;
+mod mounts;
 mod otlp;
 mod probe;
 mod processes;

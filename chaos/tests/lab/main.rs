@@ -59,6 +59,7 @@ mod lab_guards;
 mod lab_half_close;
 mod lab_hard_limits;
 mod lab_histories;
+mod lab_host_mounts;
 mod lab_host_software;
 mod lab_imports;
 mod lab_ingress;

@@ -51,6 +51,7 @@ use results::Results;
 const PARTS: &[&str] = &[
     "run",
     "start",
+    "mounts",
     "place",
     "stream",
     "history",
@@ -91,7 +92,7 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, start, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
+    /// Run only these parts: run, start, mounts, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
     /// grep, crowd, death, exit, revoke, source, names, tenants, namespaces, reclaim, holds, spare, surges, replay,
     /// python, framework, framework-memory, forward, pool, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
@@ -111,7 +112,7 @@ struct Arguments {
     /// The duration of each run in the parts mirror, proxy, tunnel and spare.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// The directory of `rialtod` and `rialto` for the parts mirror, proxy, tunnel, spare and surges [default: that of
+    /// The directory of `rialtod` and `rialto` for the parts mounts, mirror, proxy, tunnel, spare and surges [default: that of
     /// this program].
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
@@ -168,6 +169,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("start") {
         starts::measure(&mut results, arguments.samples(2, 10))?;
+    }
+    if arguments.wants("mounts") {
+        starts::measure_mounts(&mut results, || arguments.equip(Lab::new(starts::PEERS)?), arguments.samples(2, 10))?;
     }
     if arguments.wants("place") {
         placement::measure(&mut results, arguments.samples(3, 20))?;
@@ -243,7 +247,7 @@ fn main() -> Result<()> {
         spare::measure_latency(
             &mut results,
             arguments.equip(Lab::new(2)?)?,
-            arguments.samples(1, 5),
+            arguments.samples(1, 15),
             arguments.seconds,
         )?;
     }

@@ -12,7 +12,8 @@ use crate::crun::Crun;
 use crate::placement::{client, spec};
 use crate::results::{Results, Target};
 
-const PEERS: usize = 3;
+pub const PEERS: usize = 3;
+const MOUNTS: usize = 900;
 const TASKS: u32 = 100;
 const LIMIT: Duration = Duration::from_secs(120);
 /// The time in which the peers remove a job's links and files. That work must not slow down the next measurement.
@@ -45,6 +46,22 @@ pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
         }
         Err(reason) => println!("skipping crun: {reason:#}"),
     }
+    Ok(())
+}
+
+/// Alternates the same job between machines with few mounts and with many.
+pub fn measure_mounts(results: &mut Results, lab: impl Fn() -> Result<Lab>, samples: usize) -> Result<()> {
+    let (mut bare, mut crowded) = (lab()?, lab()?);
+    (0..PEERS).try_for_each(|index| crowded.machine(index).add_mounts(MOUNTS).map(drop))?;
+    [&mut bare, &mut crowded].into_iter().try_for_each(|lab| lab.found_with(PEERS).map(drop))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let time = |lab: &Lab, round: usize| -> Result<f64> {
+        std::thread::sleep(SETTLE);
+        Ok(runtime.block_on(run_job(lab.machine(round % PEERS), &format!("job-{round}")))?.as_secs_f64())
+    };
+    let ratios = (0..=samples).map(|round| Ok(time(&crowded, round)? / time(&bare, round)?));
+    let ratios = ratios.collect::<Result<Vec<f64>>>()?.split_off(1);
+    results.add(format!("100 tasks beside {MOUNTS} mounts, over a bare host"), "×", ratios, Target::AtMost(1.2));
     Ok(())
 }
 

@@ -32,8 +32,8 @@ pub fn is_selected(dir: &Path) -> bool {
 }
 
 /// Serves the socket at descriptor 0. Returns the task's directory and start gate in each new shim, and `None` when the
-/// server is done.
-pub fn serve(placeholder: &Path) -> io::Result<Option<(PathBuf, Gate)>> {
+/// server is done. `before_fork` runs for each request.
+pub fn serve(placeholder: &Path, mut before_fork: impl FnMut()) -> io::Result<Option<(PathBuf, Gate)>> {
     let _ = nix::sys::prctl::set_name(c"rialto-fork");
     // SAFETY: the daemon passed descriptor 0, and nothing else in this process uses it.
     let socket = unsafe { BorrowedFd::borrow_raw(0) }.try_clone_to_owned()?;
@@ -45,6 +45,7 @@ pub fn serve(placeholder: &Path) -> io::Result<Option<(PathBuf, Gate)>> {
             Err(errno) => return Err(errno.into()),
         }
         let Some(request) = ForkRequest::receive(&socket)? else { return Ok(None) };
+        before_fork();
         let Some(forked) = fork_sibling().transpose() else {
             let dir = placeholder.with_file_name(OsStr::from_bytes(&request.name));
             return become_shim(request).map(|gate| Some((dir, gate)));

@@ -8,6 +8,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `fork_server` | Forks the shims |
+//! | `short_table` | Keeps the host's unrelated mounts out of a start |
 //! | `launch` | Creates and starts a container |
 //! | `pre_start` | Runs the steps that precede the task |
 //! | `event_loop` | Waits for all events of a running task |
@@ -26,6 +27,7 @@ mod launch;
 mod lease;
 mod output;
 mod pre_start;
+mod short_table;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -50,6 +52,7 @@ use control_server::ControlServer;
 use launch::Launcher;
 use rialto_protocol::model::Container;
 use rialto_protocol::model::host_namespace::HostNamespace;
+use short_table::ShortTable;
 
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -75,20 +78,25 @@ fn run_role(dir: PathBuf) -> io::Result<()> {
     // SAFETY: nothing in this process has opened a descriptor above 2 yet.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
     if !fork_server::is_selected(&dir) {
-        return run(&TaskDir::at(dir), Gate::Decided(Ok(())));
+        return run(&TaskDir::at(dir), Gate::Decided(Ok(())), None);
     }
     // Signals from the daemon's terminal must not reach the server or a new shim.
     let _ = setsid();
-    fork_server::serve(&dir)?.map_or(Ok(()), |(dir, gate)| run(&TaskDir::at(dir), gate))
+    let mut table = ShortTable::beside(&dir);
+    let forked = fork_server::serve(&dir, || table.iter_mut().for_each(ShortTable::refresh))?;
+    forked.map_or(Ok(()), |(dir, gate)| run(&TaskDir::at(dir), gate, table))
 }
 
-fn run(dir: &TaskDir, gate: Gate) -> io::Result<()> {
+fn run(dir: &TaskDir, gate: Gate, table: Option<ShortTable>) -> io::Result<()> {
     let _ = setsid();
     let _ = nix::sys::prctl::set_name(c"rialto-shim");
     // SAFETY: the call takes only an integer.
     unsafe { libc::umask(0o022) };
     let listener = take_listener()?;
     let mut plan = dir.read_plan()?;
+    if let Some(table) = table {
+        table.enter(dir, &plan);
+    }
     if plan.remap.is_some() {
         plan.bench = userns::staging_dir(&plan, dir.path())?;
     }
