@@ -158,6 +158,15 @@ export const routes = [
     load: async () => (await import("./views/tokens.js")).tokens,
   },
   {
+    path: "/audit",
+    title: "Audit log",
+    icon: "search",
+    group: "Access",
+    key: "u",
+    role: "admin",
+    load: async () => (await import("./views/audit.js")).audit,
+  },
+  {
     path: "/sign-on",
     title: "Single sign-on",
     icon: "signin",

@@ -7,6 +7,7 @@ mod builder;
 mod faulty_registry;
 mod framework_driver;
 mod images;
+mod lab_audit;
 mod lab_auto_resources;
 mod lab_autoscale;
 mod lab_backup;
