@@ -14,18 +14,28 @@ pub struct Lines<'a> {
     task: String,
     /// The position after the last block.
     end: u64,
+    /// The position and the time after the last block that was seen, even if it was not needed.
+    seen: Option<(u64, u64)>,
+    /// The size of the gaps between blocks that touch the query's time range.
+    pub lost_bytes: u64,
     /// The time and the bytes of each stream's unfinished line.
     unfinished: [(u64, Vec<u8>); 2],
 }
 
 impl<'a> Lines<'a> {
     pub fn new(query: &'a Query, task: &str) -> Self {
-        Self { query, task: task.into(), end: 0, unfinished: Default::default() }
+        Self { query, task: task.into(), end: 0, seen: None, lost_bytes: 0, unfinished: Default::default() }
     }
 
-    /// Whether a block may have lines in the query's time range, or the end of one.
-    pub fn needs(&self, head: &Head) -> bool {
+    /// Whether a block may have lines in the query's time range, or the end of one. Call it for every block.
+    pub fn needs(&mut self, head: &Head) -> bool {
         let times = &self.query.times;
+        if let Some((position, at)) = self.seen.replace((head.positions.end, head.times.end))
+            && at <= times.end
+            && times.start <= head.times.start
+        {
+            self.lost_bytes += head.positions.start.saturating_sub(position);
+        }
         head.times.start < times.end && times.start < head.times.end
             || self.unfinished.iter().any(|(at, line)| !line.is_empty() && times.contains(at))
     }

@@ -49,6 +49,8 @@ pub trait Sink {
     fn found(&mut self, excerpts: Vec<Excerpt>);
     /// Reports a file that cannot be read. The search continues.
     fn failed(&mut self, message: String);
+    /// Reports that output is missing from the middle of a log.
+    fn lost(&mut self, task: &str, bytes: u64);
     /// Ends the search early.
     fn is_closed(&self) -> bool;
 }
@@ -127,8 +129,9 @@ impl Search<'_> {
                 return;
             }
             if let Some(file) = files.iter().find(|file| file.base == position) {
-                match file.read() {
-                    Ok((outputs, end)) => self.sink.found(lines.add(&Block::new(claim, task, position..end, &outputs))),
+                match file.read().map(|(outputs, end)| Block::new(claim, task, position..end, &outputs)) {
+                    Ok(block) if lines.needs(&block.head) => self.sink.found(lines.add(&block)),
+                    Ok(_) => {}
                     Err(error) => self.sink.failed(format!("cannot read the log of {task}: {error}")),
                 }
             } else if let Ok(at) = parts.binary_search_by_key(&position, |part| part.0) {
@@ -139,6 +142,9 @@ impl Search<'_> {
             }
         }
         self.sink.found(lines.finish());
+        if lines.lost_bytes > 0 {
+            self.sink.lost(task, lines.lost_bytes);
+        }
     }
 
     fn shared_file(&mut self, name: Name, entry: Entry) -> io::Result<()> {

@@ -35,6 +35,10 @@ impl Sink for Results {
         self.failures.push(message);
     }
 
+    fn lost(&mut self, task: &str, _: u64) {
+        self.failures.push(format!("a gap in {task}"));
+    }
+
     fn is_closed(&self) -> bool {
         false
     }
@@ -174,6 +178,17 @@ fn lines_keep_their_stream_their_time_and_their_order() {
         assert_eq!(machine.search(&Query { times, ..query("team", "shop", None) }).excerpts, expected);
     }
     assert_eq!(machine.search(&query("team", "shop", Some("^long$"))).excerpts, [excerpt("stdout", 11, "long\n")]);
+}
+
+#[test]
+fn a_gap_is_reported_to_the_searches_that_it_concerns() {
+    let machine = Machine::new(Retention::default());
+    let mut log = machine.start(1, "team", "shop.web.1", json!({}));
+    machine.write(1, &mut log, &noise(0..5_000));
+    (10..30).for_each(|at| log.write(Stream::Stdout, noise(0..1_900).as_bytes(), at).unwrap());
+    for (times, failures) in [(0..99, 1), (12..14, 1), (25..99, 0), (0..1, 0)] {
+        assert_eq!(machine.search(&Query { times, ..query("team", "shop", None) }).failures.len(), failures);
+    }
 }
 
 #[test]

@@ -22,7 +22,7 @@ pub enum SearchLine {
     Output(Excerpt),
     /// A machine has sent all its lines. `logs` is the number of attempts whose output it has read.
     Searched { machine: String, logs: u64 },
-    /// A machine was not searched. It ran none of the tasks that the cluster remembers, but may have older logs.
+    /// A warning: a log has a gap, or a machine that ran none of the tasks that the cluster remembers was not searched.
     Skipped(ErrorBody),
     /// A log could not be read.
     Failed(ErrorBody),

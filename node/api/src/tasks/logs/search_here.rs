@@ -124,6 +124,12 @@ impl Sink for Encoder {
         }
     }
 
+    fn lost(&mut self, task: &str, bytes: u64) {
+        let (machine, size) = (&self.api.machine, bytes.div_ceil(1 << 20));
+        let message = format!("{size} MiB of the output of {task} are missing on {machine}");
+        self.send(&SearchLine::Skipped(Problem::new(ErrorCode::NotFound, message).at(machine).into_body()));
+    }
+
     fn is_closed(&self) -> bool {
         self.has_overflowed || self.to.is_closed() || self.api.closing.is_cancelled()
     }
