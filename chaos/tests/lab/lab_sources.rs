@@ -158,4 +158,9 @@ fn a_source_over_ssh_has_only_the_rights_of_its_namespace() {
         fails_with(&sync[2..], text);
     }
     assert_eq!(machine.json::<Vec<SourceRow>>(&["source", "ls"]).unwrap(), []);
+
+    // The idle task of git must not hold a drain up until the next poll.
+    fails_with(&["source", "update", "shop", "--interval", "1h"], "outside");
+    machine.done(&["machine", "drain", machine.name()]).unwrap();
+    wait_for_output("no task", machine, &["--namespace", "team", "ps"], |output| !output.stdout.contains("running"));
 }

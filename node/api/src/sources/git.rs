@@ -86,7 +86,10 @@ fn parse(Ran { code, mut output, error }: Ran, directory: &str) -> Result<Option
         Some(0) if output.is_empty() => return Ok(None),
         None | Some(0 | NO_DIRECTORY) => {}
         Some(code) if error.trim_ascii().is_empty() => return Err(format!("git ended with code {code}")),
-        Some(_) => return Err(String::from_utf8_lossy(&error).replace("fatal: ", "")),
+        Some(_) => {
+            let error = String::from_utf8_lossy(&error).replace("fatal: ", "");
+            return Err(error.replace("terminal prompts disabled", "it needs credentials from --secret"));
+        }
     }
     let is_hash = |id: &[u8]| [40, 64].contains(&id.len()) && id.iter().all(u8::is_ascii_hexdigit);
     let (commit, head_bytes) = match output.splitn(3, |byte| *byte == b'\n').collect::<Vec<_>>()[..] {

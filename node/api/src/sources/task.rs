@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::http::caller::Caller;
 use crate::http::error::Problem;
+use crate::http::forward::Duplex;
 use crate::tasks::progress::has_ended;
 use crate::tasks::session_client::SessionClient;
 use crate::tasks::sessions::{open_attach, open_exec};
@@ -77,16 +78,13 @@ impl GitTask {
         }
     }
 
-    /// Returns a task that runs on a machine that stays, and that is not the `failed` one.
+    /// Returns a running task that is not the `failed` one.
     async fn started(&self, failed: Option<Arc<Started>>) -> Result<Arc<Started>, Problem> {
         let mut current = self.current.lock().await;
         if let Some(task) = current.take().filter(|task| failed.is_none_or(|failed| !Arc::ptr_eq(task, &failed))) {
-            let (app, owner) = (task.app.0.clone(), task.owner);
-            let is_usable = self.api.read(move |view| {
-                let runs = view.claims(&app).iter().any(|claim| claim.reachable && claim.row.state == "running");
-                runs && !view.draining_machines().contains(&owner)
-            });
-            if is_usable.await? {
+            let app = task.app.0.clone();
+            let claims = self.api.read(move |view| view.claims(&app)).await?;
+            if claims.iter().any(|claim| claim.reachable && claim.row.state == "running") {
                 return Ok(current.insert(task).clone());
             }
         }
@@ -109,7 +107,6 @@ impl Drop for App {
 struct Started {
     app: App,
     claim: ClaimId,
-    owner: PeerId,
     heartbeat: AbortHandle,
 }
 
@@ -126,8 +123,9 @@ impl Started {
         let reason = loop {
             let seen = watcher.seen.clone();
             if let Some(claim) = seen.claims.iter().find(|claim| claim.row.state == "running") {
-                let heartbeat = tokio::spawn(keep_alive(open_attach(api, &claim.claim.hex()).await?)).abort_handle();
-                return Ok(Self { app, claim: claim.claim, owner: claim.owner, heartbeat });
+                let input = open_attach(api, &claim.claim.hex()).await?;
+                let heartbeat = tokio::spawn(keep_until_drain(api.clone(), claim.owner, input)).abort_handle();
+                return Ok(Self { app, claim: claim.claim, heartbeat });
             }
             let reason = seen.rows.iter().find_map(|row| row.reason.clone());
             if seen.claims.iter().any(|claim| has_ended(&claim.row)) {
@@ -177,6 +175,24 @@ impl Started {
 impl Drop for Started {
     fn drop(&mut self) {
         self.heartbeat.abort();
+    }
+}
+
+/// Keeps a task alive. A drain would wait for it, so it ends when its machine drains.
+async fn keep_until_drain(api: Shared, machine: PeerId, input: Box<dyn Duplex>) {
+    let drained = async {
+        loop {
+            let changed = api.handle.cluster_change();
+            let is_draining =
+                api.handle.watch(move |brain, now| brain.view(now).draining_machines().contains(&machine));
+            if is_draining.await != Some(false) || !changed.await {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        _ = keep_alive(input) => {}
+        () = drained => {}
     }
 }
 
