@@ -17,7 +17,8 @@ fn unrelated_mounts_stay_out_of_a_start_and_bound_ones_are_seen() {
     let mut lab = Lab::new(1).unwrap();
     let (parent, plain) = (lab.machine(0).add_mounts(MOUNTS).unwrap(), lab.folder().join("plain"));
     fs::create_dir_all(plain.join("later")).unwrap();
-    lab.set_flags(&["--allow", &format!("bind={}", parent.display()), "--allow", &format!("bind={}", plain.display())]);
+    let allow = |dir: &Path, below: &str| format!("--allow=bind={}{below}", dir.display());
+    lab.set_flags(&[&allow(&parent, ""), &allow(&parent, "/*"), &allow(&plain, "")]);
     lab.found_with(1).unwrap();
     let machine = lab.machine(0);
     let shell =
