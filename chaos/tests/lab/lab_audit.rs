@@ -67,7 +67,8 @@ fn entries_outlast_their_app_and_their_machine() {
     }
     let address = second.address().to_string();
     assert!(entries.iter().all(|entry| entry.address == address && entry.machine == first.name()), "{entries:#?}");
-    assert!(!format!("{entries:?}").contains("hunter2"));
+    assert!(!format!("{entries:?}{}", first.log()).contains("hunter2"));
+    assert!(first.log().lines().any(|line| line.contains("ada") && line.contains("tasks.exec")));
 
     wait_for_copies(second, &entries);
     lab.machine_mut(0).kill_peer();

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rialto_node_base::sys::process::wall_ms;
-use rialto_operations::audit::{AuditEntry, AuditResult, Lane, Recording, Scope};
+use rialto_operations::audit::{AuditEntry, AuditResult, Class, Lane, Recording, Scope};
 use rialto_protocol::api::TaskRow;
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::app::NAMESPACE;
@@ -188,6 +188,12 @@ impl Draft {
             self.lane = self.audit.journal().add(self.scope.clone(), entry.clone(), is_routine, now);
         }
         self.audit.recorded.notify_one();
+        // The allowance of this class bounds the peer's log too.
+        if entry.result != AuditResult::Started && self.lane.as_ref().is_some_and(|lane| lane.class == Class::Changes) {
+            let AuditEntry { user, address, namespace, action, target: object, detail, result, .. } = &*entry;
+            let (user, namespace, result) = (user.as_deref(), namespace.as_deref(), result.word());
+            tracing::info!(user, address, namespace, action, object, result, detail, "audit");
+        }
     }
 }
 

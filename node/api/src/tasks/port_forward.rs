@@ -60,7 +60,10 @@ pub async fn open(
             _ => remote(&api, &claim, port).await,
         };
         match opened {
-            Ok(session) => return Ok(bridge(&api, identity, permit, request, session)),
+            Ok(session) => {
+                api.trail.task(&claim.row);
+                return Ok(bridge(&api, identity, permit, request, session));
+            }
             Err(problem) => first_failure = first_failure.or(Some(problem)),
         }
     }

@@ -42,7 +42,8 @@ impl Copier {
         self.pauses.retain(|peer, _| up.contains(peer));
         let origins: BTreeSet<PeerId> = files.keys().map(|segment| segment.origin).collect();
         let mine = origins.into_iter().filter(|origin| *origin == self.me || !up.contains(origin));
-        let holders: BTreeMap<PeerId, Vec<PeerId>> = mine.map(|origin| (origin, self.holders(origin, up, now))).collect();
+        let holders: BTreeMap<PeerId, Vec<PeerId>> =
+            mine.map(|origin| (origin, self.holders(origin, up, now))).collect();
         self.confirmed.retain(|peer, lengths| {
             lengths.retain(|segment, _| files.contains_key(segment));
             holders.values().flatten().any(|holder| holder == peer)
@@ -170,7 +171,7 @@ mod tests {
 
     #[test]
     fn every_file_keeps_its_copies_through_crashes_losses_and_removals() {
-        for seed in 0..10 {
+        for seed in 0..5 {
             let machine = |n: u8| (PeerId([n; 32]), (Copier::new(PeerId([n; 32])), Segments::new()));
             let (machines, broken) = ((0..6).map(machine).collect(), PeerId([0; 32]));
             let mut world = World { machines, down: BTreeSet::new(), broken, seed: seed << 32, now: 0 };
