@@ -7,7 +7,7 @@ import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { after, before, describe, test } from "node:test";
 
-import { lab, newPage, open, rialto, until } from "./harness.js";
+import { fault, lab, newPage, open, rialto, until } from "./harness.js";
 import { CLIENT_SECRET, startProvider } from "./identity-provider.js";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -110,12 +110,16 @@ describe("single sign-on", () => {
     const link = await first.link();
     assert.equal((await fetch(`${CALLBACK}?code=a&state=b`)).status, 404);
     await page.goto(link);
-    await logIn(page, "ada");
-    await page.getByText("Signed in to Rialto as ada@example.org").waitFor();
+    // The peer that began the sign-in dies.
+    await fault("kill-peer", "m2");
+    await logIn(page, "ada")
+      .then(() => page.getByText("Signed in to Rialto as ada@example.org").waitFor())
+      .finally(() => fault("start-peer", "m2"));
     assert.match((await first.done).output, /deployer in sso-shop[^]*--role viewer/);
     const whoami = async () => (await user("--context prod -o json whoami").done).output;
-    await rialto(["token", "revoke", JSON.parse(await whoami()).token_id], { at: "m2" });
-    assert.match(await whoami(), /revoked[^]*rialto context login/);
+    const { token_id } = JSON.parse(await whoami());
+    await until(() => json(`token revoke ${token_id}`));
+    await until(async () => /revoked[^]*rialto context login/.test(await whoami()));
     assert.ok((await user("context ls").done).output.includes(lab.machines.m3.tls));
 
     const second = user("context login prod --role viewer --no-open");
@@ -176,7 +180,7 @@ describe("single sign-on", () => {
     await until(async () => (await exchange(await provider.jobToken(JOB))).code === 0);
     assert.match((await exchange(valid)).output, /not signed by a key/);
 
-    await rialto(words("namespace rm --yes sso-shop"), { at: "m2" });
+    await rialto(words("namespace rm sso-shop"), { at: "m2" });
     await rialto(words("namespace create sso-shop"), { at: "m2" });
     assert.match((await exchange(await provider.jobToken(JOB))).output, /no rule matches/);
   });
@@ -216,5 +220,6 @@ describe("single sign-on", () => {
     for (const name of ["corp", "forge"]) await json(`sso rm ${name}`);
     assert.ok(!(await signedIn()));
     assert.deepEqual(await json("sso rule ls"), []);
+    await rialto(words("namespace rm sso-shop sso-billing"));
   });
 });

@@ -79,7 +79,10 @@ impl Issuer {
                     (cache.known, cache.failure) = (Some(Arc::new(known)), None);
                     (cache.fresh_until, cache.usable_until) = (Some(now + AGE_MAX), Some(now + STALE_MAX));
                 }
-                Err(error) => cache.failure = Some(error),
+                Err(error) => {
+                    tracing::warn!(issuer = self.spec.issuer, %error, "cannot download an identity provider's keys");
+                    cache.failure = Some(error);
+                }
             }
         }
         match (&cache.known, &cache.failure) {

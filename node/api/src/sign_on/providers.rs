@@ -37,7 +37,7 @@ pub async fn add(
     extract::Json(body): extract::Json<SsoProviderBody>,
 ) -> Answer<SsoProviderRow> {
     let SsoProviderBody { name, spec, client_secret, replace, .. } = body;
-    api.trail.target(&name).detail(&spec.issuer);
+    api.trail.target(&name);
     if !is_dns_label(&name) || name.len() > NAME_BYTES_MAX {
         let message = format!("invalid name: use at most {NAME_BYTES_MAX} lower-case letters, digits and hyphens");
         return Err(Problem::invalid(message).at("name"));
@@ -69,6 +69,7 @@ pub async fn add(
         old => old.is_some_and(|old| old.has_secret && old.spec.audience == spec.audience),
     };
     connect(&api, &spec).map_err(problem)?.check().await.map_err(problem)?;
+    api.trail.detail(&spec.issuer);
     let provider = Provider::new(spec, keeps_secret || client_secret.is_some());
     detached(async move {
         // The setting comes first, because it is refused while an older peer could not read the secret.
