@@ -68,7 +68,7 @@ fn the_answer_follows_the_cluster_and_outlives_its_worker() {
         risks[0].text.ends_with("the lock group stays down: no quorum") && risks[0].machines.len() == 2,
         "{risks:?}"
     );
-    assert_eq!(survivor.metrics().unwrap()["rialto_forecast_risks"], risks.len() as f64);
+    assert_eq!(survivor.metrics().unwrap()["rialto_forecast_risks{}"], risks.len() as f64);
     let off: StandingForecast = survivor.json(&["forecast", "off"]).unwrap();
     assert_eq!((off.state, off.risks.len()), (State::Off, 0));
 }

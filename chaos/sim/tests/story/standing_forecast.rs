@@ -9,12 +9,12 @@ use rialto_protocol::model::images::IMPORT_MARK;
 use rialto_protocol::model::namespace::{Namespace, Policy, Quota};
 use rialto_protocol::model::resources::CPU_MILLIS;
 use rialto_protocol::model::setting::{CLUSTER, SettingChange};
-use rialto_protocol::model::{Mode, ServiceSpec, Singleton};
+use rialto_protocol::model::{Mode, Resources, ServiceSpec, Singleton};
 use rialto_protocol::rights::{Operation, RightsRequest};
-use rialto_sim::SimRng;
 use rialto_sim::executor::Phase;
 use rialto_sim::foresee::{WhatIf, check_losses, foresee};
 use rialto_sim::test_cluster::{TestCluster, service};
+use rialto_sim::{SimRng, World};
 
 use super::mirrors::{DATA, cluster, db, holder, id_of, mirrored, secondary};
 
@@ -203,11 +203,8 @@ fn a_machine_with_a_full_disk_offers_no_room() {
 fn a_lost_machine_keeps_its_spare_rights() {
     let mut cluster = cluster(7, 3);
     set_hard_limit(&mut cluster, 1_200);
-    // The first tasks make every machine draw rights, some of which it keeps.
-    for replicas in [12, 9] {
-        cluster.deploy_in("team", "shop", vec![("web", service(replicas, 100))]);
-        cluster.run(40_000);
-    }
+    // Each machine runs three tasks, and some hold rights to more.
+    cluster.deploy_in("team", "shop", vec![("web", service(9, 100))]);
     let answer = check(&mut cluster);
     let [risk] = &answer.risks[..] else { panic!("{answer:?}") };
     assert_eq!(risk.cause, Cause::Limit);
@@ -218,6 +215,28 @@ fn a_lost_machine_keeps_its_spare_rights() {
     };
     let victim = risk.machines.iter().find(is_missed).expect("a machine with spare rights");
     assert_eq!(kill(&mut cluster, victim[1..].parse().unwrap()), ["shop.web".to_string()].into());
+}
+
+#[test]
+fn tasks_that_fit_in_only_one_order_do_not_count_as_surviving() {
+    let mut outages = 0;
+    for seed in 1..=6 {
+        // The large task fits only on m1, and the small one on m1 or m2.
+        let mut world = World::new(seed, 3);
+        for (machine, millis) in world.machines.iter_mut().zip([4_000, 2_000, 1_000]) {
+            (machine.capacity, machine.short) = (Resources::of(millis, 1 << 30), millis < 4_000);
+        }
+        world.gather();
+        let mut cluster = TestCluster::of(world);
+        cluster.deploy("large", vec![("web", service(1, 2_000))]);
+        cluster.deploy("small", vec![("web", service(1, 500))]);
+        cluster.run(5_000);
+        cluster.world.machines.iter_mut().for_each(|machine| machine.short = false);
+        let (answer, down) = (check(&mut cluster), kill(&mut cluster, 0));
+        assert!(down.is_empty() || answer.survives == Some(false), "SEED={seed}: {down:?}");
+        outages += down.len();
+    }
+    assert!((1..6).contains(&outages), "the order decides: {outages}");
 }
 
 /// Kills one machine of a random cluster. Returns whether an outage was foreseen, and whether one happened.
@@ -235,7 +254,7 @@ fn trial(seed: u64) -> (bool, bool) {
         }
     }
     rng.sample(machines, 1 + seed as usize % 3).into_iter().for_each(|at| import(&mut cluster, at));
-    let mut draw = || service(rng.between(1, machines as u64) as u32, rng.between(2, 16) * 100);
+    let mut draw = || service(rng.between(1, machines as u64) as u32, rng.between(4, 20) * 100);
     let (mut web, api, work) = (ServiceSpec { image: "web".into(), ..draw() }, draw(), draw());
     let urgent = ServiceSpec { priority: 20, ..draw() };
     web.rollout.max_unavailable = Some(1);
@@ -252,24 +271,9 @@ fn trial(seed: u64) -> (bool, bool) {
     (is_foreseen, !down.is_empty())
 }
 
-fn compare(seeds: u64) {
-    let trials: Vec<(bool, bool)> = (1..=seeds).map(trial).collect();
-    let count = |outcome| trials.iter().filter(|trial| **trial == outcome).count() as u64;
-    let (missed, false_alarms) = (count((false, true)), count((true, false)));
-    println!(
-        "{seeds} clusters: {} outages foreseen, {missed} missed, {false_alarms} false alarms",
-        count((true, true))
-    );
-    assert!(missed == 0 && false_alarms <= seeds.div_ceil(30));
-}
-
 #[test]
 fn the_answer_matches_the_outcome_in_random_clusters() {
-    compare(8);
-}
-
-#[test]
-#[ignore = "run by make soak"]
-fn the_answer_matches_the_outcome_in_a_hundred_random_clusters() {
-    compare(100);
+    let trials: Vec<(bool, bool)> = (1..=8).map(trial).collect();
+    assert!(trials.iter().all(|(is_foreseen, is_down)| is_foreseen == is_down), "{trials:?}");
+    assert!(trials.contains(&(true, true)) && trials.contains(&(false, false)), "{trials:?}");
 }
