@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use rialto_chaos::netns::{Binaries, Lab, Machine, Output, run_within, until};
-use rialto_operations::upgrade::UpgradeStatus;
+use rialto_operations::upgrade::{UpgradeStatus, architecture};
 
 use crate::permit::{Permit, permit};
 use crate::{TIMEOUT, app_file};
@@ -22,12 +22,20 @@ use crate::{TIMEOUT, app_file};
 /// The timeout of a whole upgrade, which copies a program without optimisation several times.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(400);
 const NEW_COMMIT: &str = "(commit 22222222)";
-/// Defines `derive FILE OLD NEW`, which writes a copy of the program with other bytes, and `sign KEY FILE`.
+/// `derive FILE OLD NEW` writes a copy of the program with other bytes. `pack FILE` moves it into the signed package
+/// `FILE_ARCH.deb`, which is much smaller.
 const FUNCTIONS: &str = r#"umask 022
 derive() {
   python3 -c 'import sys; sys.stdout.buffer.write(sys.stdin.buffer.read().replace(*map(str.encode, sys.argv[1:])))' \
     "$2" "$3" <old >"$1"
-  sign key "$1"
+}
+pack() {
+  mkdir -p root/DEBIAN root/usr/bin
+  mv "$1" root/usr/bin/rialtod
+  arch=$(dpkg --print-architecture)
+  printf 'Package: rialto\nVersion: 1\nArchitecture: %s\nMaintainer: -\nDescription: -\n' "$arch" >root/DEBIAN/control
+  dpkg-deb -Zzstd -z1 --build root "$1_$arch.deb"
+  sign key "$1_$arch.deb"
 }
 sign() { rm -f "$2.sig"; ssh-keygen -q -Y sign -n rialto-package -f "$1" "$2"; }"#;
 /// One machine has no task, and still forwards the published port.
@@ -46,9 +54,12 @@ fn shell(lab: &Lab, script: &str) {
     run_within(&mut shell, UPGRADE_TIMEOUT).unwrap().ok().unwrap();
 }
 
-/// A cluster whose peers each have their own program and trust `key`, one more machine, and the package `new`.
+/// A cluster whose peers each have their own program and trust `key`, one more machine, and the program `new`.
 fn cluster(peers: usize) -> Option<(Permit, Lab)> {
-    ["ssh-keygen", "strip", "python3"].into_iter().all(rialto_test_support::require_program).then_some(())?;
+    ["ssh-keygen", "strip", "python3", "dpkg-deb"]
+        .into_iter()
+        .all(rialto_test_support::require_program)
+        .then_some(())?;
     let (permit, mut lab, built) = (permit()?, Lab::new(peers + 1).unwrap(), Binaries::find().unwrap());
     let rialtod = built.rialtod.display();
     shell(&lab, &format!("strip -o old '{rialtod}'; ssh-keygen -q -t ed25519 -N '' -f key"));
@@ -160,13 +171,14 @@ fn an_upgrade_under_load_restarts_no_task_and_loses_no_request_even_with_a_bad_p
     shell(&lab, "sign key false");
     assert_stops(upgrade(&lab, 0, &["false"]), "the new program does not start");
     // This version loads, but does not know one of the machine's flags.
-    shell(&lab, "derive broken upgrade-keys upgrade-keyz");
-    assert_stops(upgrade(&lab, 0, &["broken"]), "stopped at m2: the new version rejects the machine's settings");
+    shell(&lab, "pack new; derive broken upgrade-keys upgrade-keyz; pack broken");
+    let [broken, new] = ["broken", "new"].map(|name| format!("{name}_{}.deb", architecture()));
+    assert_stops(upgrade(&lab, 0, &[&broken]), "stopped at m2: the new version rejects the machine's settings");
     assert!((0..3).all(|index| runs_old(&lab, index)));
     assert!(!lab.machine(2).log().contains("restarting to check"), "m3 comes after the failure");
     assert!(lab.machine(0).status().unwrap().warnings.iter().any(|warning| warning.contains("stopped at m2")));
 
-    let output = upgrade(&lab, 0, &["--check", "1s", "new"]).ok().unwrap();
+    let output = upgrade(&lab, 0, &["--check", "1s", &new]).ok().unwrap();
     assert_eq!(output.stdout.matches(NEW_COMMIT).count(), 3, "{output:?}");
     let (requests, failures) = load.finish();
     assert!(requests > 60 && failures.is_empty(), "of {requests} requests: {failures:?}");
@@ -184,14 +196,15 @@ fn an_upgrade_under_load_restarts_no_task_and_loses_no_request_even_with_a_bad_p
 #[test]
 fn a_power_failure_during_the_check_leaves_the_old_version_and_the_upgrade_resumes() {
     let Some((_permit, mut lab)) = cluster(2) else { return };
-    let is_checking = |status: &UpgradeStatus| status.machines[0].stage == "checking" && status.machines[0].up;
+    let is_checking = |status: &UpgradeStatus| status.machines.iter().any(|row| row.stage == "checking");
     // A data directory of the first format has no such file.
     let format = lab.machine(1).data().join("format");
     fs::remove_file(&format).unwrap();
-    upgrade(&lab, 0, &["--detach", "--check", "1h", "--machine", "m2", "new"]).ok().unwrap();
+    shell(&lab, "sign key new; cp /bin/false false; sign key false");
+    upgrade(&lab, 1, &["--detach", "--check", "1h", "--machine", "m2", "new"]).ok().unwrap();
     wait_for(lab.machine(0), "the trial", is_checking);
     assert!(!format.exists(), "the new version has converted the data directory before its check");
-    let other = upgrade(&lab, 0, &["new"]);
+    let other = upgrade(&lab, 0, &["false"]);
     assert!(other.code == 4 && other.stderr.contains("other packages or machines is running"), "{other:?}");
 
     lab.die(1).unwrap();
