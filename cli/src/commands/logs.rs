@@ -54,7 +54,7 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
         }
         failure
     })?;
-    if !rows.is_empty() && rows.iter().all(|row| row.done && row.claim.is_none()) {
+    if !rows.is_empty() && rows.iter().all(|row| row.state == "exited" && row.started_at.is_none()) {
         report(format!("{} finished a while ago; {older}", logs.name));
     }
     let has_prefix = printer.has_prefix();

@@ -26,6 +26,8 @@ const RECENT_MAX: usize = 65_536;
 /// Selects lines.
 pub struct Query {
     pub scope: Scope,
+    /// Claims that are known to belong to the scope. The plan of an earlier release does not name its incarnation.
+    pub claims: BTreeSet<ClaimId>,
     /// An app, a service, a task, or the first digits of a claim.
     pub name: String,
     /// Wall-clock times, in ms.
@@ -85,7 +87,8 @@ impl Search<'_> {
                 continue;
             }
             let Some(label) = self.archive.label(claim) else { continue };
-            if label.scope != self.query.scope || !self.query.means(claim, &label.task) {
+            let is_visible = label.scope == self.query.scope || self.query.claims.contains(&claim);
+            if !is_visible || !self.query.means(claim, &label.task) {
                 continue;
             }
             match log_file::open_all(&entry.path()) {

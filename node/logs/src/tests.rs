@@ -57,7 +57,7 @@ fn claim(number: u32) -> ClaimId {
 fn query(namespace: &str, name: &str, pattern: Option<&str>) -> Query {
     let (scope, pattern) =
         (Scope { namespace: namespace.into(), incarnation: 0 }, pattern.map(|text| Pattern::new(text, false).unwrap()));
-    Query { scope, name: name.into(), times: 0..u64::MAX, pattern, tail: None }
+    Query { scope, claims: [].into(), name: name.into(), times: 0..u64::MAX, pattern, tail: None }
 }
 
 /// Lines of 33 bytes that compress to about half.
@@ -223,6 +223,9 @@ fn a_log_belongs_to_one_incarnation_of_its_namespace() {
     assert_eq!(machine.text("team", "shop", None), "recent\narchived\n");
     assert_eq!(machine.text("other", "shop", None) + &machine.text("other", &claim(1).hex(), None), "");
     assert_eq!(machine.search(&later).text(), "later\n");
+    let upgraded =
+        Query { scope: later.scope.clone(), claims: [claim(2)].into(), ..query("team", "shop", Some("e.t")) };
+    assert_eq!(machine.search(&upgraded).text(), "recent\n");
     machine.forget(3);
     machine.archive.sweep(wall_ms(), |scope| scope.incarnation == 0);
     assert!(machine.files("team").is_empty() && machine.search(&later).text() == "later\n");

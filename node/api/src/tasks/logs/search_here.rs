@@ -1,5 +1,6 @@
 //! Runs a search of this machine's logs on a thread, and encodes its results.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::body::Bytes;
@@ -53,9 +54,15 @@ pub fn search_here(api: Shared, wanted: Wanted, permit: Option<Permit>) -> mpsc:
 /// Returns the number of logs that were read, or `None` if the peer shuts down.
 async fn run(api: &Shared, Wanted { name, part, pattern }: Wanted, to: mpsc::Sender<Bytes>) -> Option<u64> {
     let Some(archive) = api.logs.archive() else { return Some(0) };
-    let incarnation = api.read(|view| view.incarnation_of(view.current_namespace())).await.ok()?;
+    let asked = name.clone();
+    let known = api.read(move |view| {
+        let incarnation = view.incarnation_of(view.current_namespace());
+        let claims = if incarnation > 0 { view.claims(&asked) } else { Vec::new() };
+        (incarnation, claims.iter().map(|claim| claim.claim).collect::<BTreeSet<_>>())
+    });
+    let (incarnation, claims) = known.await.ok()?;
     let scope = Scope { namespace: api.namespace().into(), incarnation };
-    let query = Query { scope, name, times: part.times(), pattern, tail: part.tail };
+    let query = Query { scope, claims, name, times: part.times(), pattern, tail: part.tail };
     let (api, permit) = (api.clone(), api.pools.searches.take(api.namespace()).await);
     let searched = tokio::task::spawn_blocking(move || {
         let _permit = permit;
