@@ -36,7 +36,7 @@ pub async fn deploy(api: &Arc<Api>, namespace: &str, author: &str, fetched: Fetc
     let (app, commit) = (fetched.spec.name.clone(), fetched.commit.id.clone());
     let result = store(as_deployer(api, namespace, author).map_err(of_cluster)?, fetched).await;
     let entry = api.audit.begin(&format!("source {app}"), "sources.deploy");
-    entry.namespace(namespace).app(&app).detail(&commit).finish(result.is_ok());
+    entry.namespace(namespace).app(&app).target(&app).detail(&commit).finish(result.is_ok());
     result
 }
 
@@ -94,6 +94,6 @@ pub async fn restore(api: &Arc<Api>, namespace: &str, author: &str, app: &str, r
         sleep(BUSY_INTERVAL).await;
     };
     let entry = api.audit.begin(&format!("source {app}"), "sources.restore");
-    entry.namespace(namespace).app(app).detail(revision).finish(result.is_ok());
+    entry.namespace(namespace).app(app).target(app).detail(revision).finish(result.is_ok());
     result
 }
