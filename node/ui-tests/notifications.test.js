@@ -9,9 +9,9 @@ test("an administrator adds a target, sees why its test fails, and removes it", 
   const { page } = await open(t, { path: "/notifications" });
   await page.getByRole("button", { name: "New target" }).click();
   const form = page.getByRole("dialog");
-  await form.getByLabel("Name").fill("pager");
+  await form.getByLabel("Name", { exact: true }).fill("pager");
   await form.getByLabel("Incidents of").selectOption("cluster");
-  await form.getByLabel("URL").fill(`${lab.machines.m2.url}/hidden-path`);
+  await form.getByLabel(/^URL/).fill(`${lab.machines.m2.url}/hidden-path`);
   await form.getByRole("button", { name: "Add" }).click();
 
   const row = page.getByRole("row").filter({ hasText: "pager" });

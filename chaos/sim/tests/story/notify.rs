@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_operations::notify::NotifyState::{Firing, Resolved};
 use rialto_operations::notify::{
-    Delivery, DiskLevel, Facts, Notifier, NotifyEvent, NotifyKind, NotifyMessage, NotifyState, Target, rows,
+    Delivery, DiskLevel, Facts, Notifier, NotifyEvent, NotifyKind, NotifyMessage, NotifyState, Target,
+    orphaned_secrets, rows,
 };
 use rialto_protocol::Now;
 use rialto_protocol::api::TokenBody;
-use rialto_protocol::base::ids::TokenId;
+use rialto_protocol::base::ids::{KeyId, TokenId};
 use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::model::access::Role;
 use rialto_protocol::model::namespace::Quota;
+use rialto_protocol::model::secret::Secret;
 use rialto_protocol::model::setting::{CLUSTER, SettingChange};
 use rialto_protocol::model::token::Authority;
 use rialto_protocol::model::{FailureAction, Pace, Restart, RolloutPolicy, ServiceSpec};
@@ -274,4 +276,20 @@ fn a_token_is_a_trouble_in_its_last_week() {
     };
     assert!([3_500_000, 22 * DAY_MS, 31 * DAY_MS].into_iter().all(|later| stages(later).is_empty()));
     assert_eq!([stages(24 * DAY_MS), stages(30 * DAY_MS + 1)], [[("default".to_string(), 0)], [("default".into(), 1)]]);
+}
+
+#[test]
+fn the_secret_of_a_target_is_hidden_and_ends_with_its_namespace() {
+    let mut cluster = TestCluster::new(8, 1);
+    ["team", "other"].into_iter().for_each(|name| cluster.set_quota(name, Quota::default()));
+    let names = ["team", "other", CLUSTER].map(|scope| {
+        let name = Target::new(&cluster.view(0), scope, 1, NotifyKind::Webhook, String::new()).secret;
+        let secret = Secret { name: name.clone(), at: 0, key: KeyId([1; 16]), sealed: Some(vec![1]) };
+        cluster.world.call(0, Request::Secret { secret, anew: false }).unwrap().unwrap();
+        name
+    });
+    assert!(cluster.view(0).secrets().is_empty() && orphaned_secrets(&cluster.view(0)).is_empty());
+    cluster.world.call(0, Request::RemoveNamespace { name: "team".into() }).unwrap().unwrap();
+    cluster.set_quota("team", Quota::default());
+    assert_eq!(orphaned_secrets(&cluster.view(0)), names[..1]);
 }
