@@ -277,3 +277,21 @@ fn the_answer_matches_the_outcome_in_random_clusters() {
     assert!(trials.iter().all(|(is_foreseen, is_down)| is_foreseen == is_down), "{trials:?}");
     assert!(trials.contains(&(true, true)) && trials.contains(&(false, false)), "{trials:?}");
 }
+
+#[test]
+#[ignore = "a measurement; `make soak` runs it"]
+fn the_cost_of_one_loss_among_fifty_machines() {
+    let cpu_ms = || {
+        let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
+        statistics.split(' ').next().unwrap().parse::<u64>().unwrap() / 1_000_000
+    };
+    let mut cluster = cluster(7, 50);
+    (0..20).for_each(|app| cluster.deploy(&format!("app{app}"), vec![("web", service(10, 500))]));
+    cluster.run(20_000);
+    let (view, mut facts) = (cluster.view(0), Facts::default());
+    facts.voters = cluster.world.machines[..5].iter().map(|machine| machine.id).collect();
+    let (mut job, began_ms) = (Job::new(&view, facts), cpu_ms());
+    job.losses.truncate(5);
+    assert_eq!(check_losses(&view.snapshot(), &job, || {}).unwrap(), job.first_findings());
+    println!("50 machines, 200 tasks: {} ms of CPU per loss", (cpu_ms() - began_ms) / 5);
+}

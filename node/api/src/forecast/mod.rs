@@ -3,7 +3,7 @@
 mod worker;
 
 use axum::Json;
-use rialto_operations::forecast::{ForecastSetting, NAME, StandingForecast, standing};
+use rialto_operations::forecast::{ForecastSetting, MODE, StandingForecast, standing};
 use rialto_protocol::api::Envelope;
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::setting::{CLUSTER, SettingChange};
@@ -25,6 +25,6 @@ pub async fn set(
     options: Options<NoOptions>,
     extract::Json(setting): extract::Json<ForecastSetting>,
 ) -> Answer {
-    api.handle.submit(ClientRequest::Setting(SettingChange::set(api.user(), CLUSTER, NAME, &setting))).await?;
+    api.handle.submit(ClientRequest::Setting(SettingChange::set(api.user(), CLUSTER, MODE, &setting))).await?;
     show(api, options).await
 }

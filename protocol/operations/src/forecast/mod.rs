@@ -26,8 +26,10 @@ pub use outage::{Cause, Outage, outages};
 pub use pace::{Budget, SETTLE_MS, Settling};
 pub use risk::{Findings, Risk};
 
-/// The name of the setting, of the report and of the work.
+/// The name of the topic, of the report and of the work.
 pub const NAME: &str = "forecast";
+/// The name of the setting.
+pub const MODE: &str = "mode";
 /// The most live machines for which [`Mode::Auto`] runs the forecast.
 pub const AUTO_MACHINES_MAX: u32 = 50;
 /// The length to which the error of a check is cut, in characters.
@@ -144,7 +146,7 @@ pub struct StandingForecast {
 }
 
 fn mode(view: &View<'_>) -> Mode {
-    view.setting::<ForecastSetting>(CLUSTER, NAME).map(|setting| setting.value.mode).unwrap_or_default()
+    view.setting::<ForecastSetting>(CLUSTER, MODE).map(|setting| setting.value.mode).unwrap_or_default()
 }
 
 /// Why no peer runs the forecast. `None` if one does.
