@@ -133,7 +133,7 @@ test("logs are live and searchable, and commands run in a task on another machin
   await page.goto(`${lab.machines.m1.url}/ui/apps/shop/logs?log=history&search=ONERROR`);
   await page.locator(".log-footer").getByText("ended").waitFor();
   assert.deepEqual(new Set(await lines.allTextContents()), new Set([HOSTILE]));
-  const searched = page.waitForResponse((response) => response.url().includes("/search?grep=no"));
+  const searched = page.waitForResponse((response) => response.url().includes("&grep=no"));
   await page.getByLabel("Search the log").fill("no (such line");
   assert.equal((await searched).status(), 200);
   await page.getByText("No line matches").waitFor();
