@@ -23,7 +23,7 @@ const APT_GET: &str = "cp bin/unjoinable bin/rialtod && touch active enabled && 
 const UNJOINABLE: &str = r#"echo 'rialtod join'; test "$1" = --help"#;
 
 #[test]
-fn a_machine_that_cannot_join_runs_a_peer_only_if_it_did_before() {
+fn a_machine_that_cannot_join_runs_a_peer_only_if_it_did_before_and_a_member_gets_a_key() {
     if ["/usr/bin/rialtod", "/usr/local/bin/rialtod"].iter().any(|program| Path::new(program).exists()) {
         return rialto_test_support::skip_without_external_data("the new machine would see this host's rialtod");
     }
@@ -68,4 +68,21 @@ fn a_machine_that_cannot_join_runs_a_peer_only_if_it_did_before() {
     assert_eq!(add_in_vain("cannot join"), [false, true], "an earlier installation stays stopped");
     fs::write(folder.join("active"), "").unwrap();
     assert_eq!(add_in_vain("cannot join"), [true, true], "an earlier peer runs again");
+
+    // The machine now claims to be a member, so the command only installs the key.
+    program(
+        "rialto",
+        &format!("echo '{}'", lab.machine(0).done(&["-o", "json", "machine", "ls"]).unwrap().stdout.trim()),
+    );
+    let (given, installed) = (folder.join("key.pub"), folder.join("upgrade-keys"));
+    let add_key = |text: &str| {
+        fs::write(&given, text).unwrap();
+        let mut add = lab.machine(0).cli_command(&["machine", "add", "root@new", "--upgrade-key"]);
+        add.arg(&given).env("PATH", format!("{}:/usr/bin:/bin", bin.display())).env("RIALTO_UPGRADE_KEYS", &installed);
+        run_within(&mut add, TIMEOUT).unwrap().code
+    };
+    fs::write(&installed, "# No line feed").unwrap();
+    let key = "ssh-ed25519 AAAAC3 ada's $key\n";
+    assert_eq!(["-----BEGIN OPENSSH PRIVATE KEY-----\n", key, key].map(add_key), [4, 0, 0]);
+    assert_eq!(fs::read_to_string(&installed).unwrap(), format!("# No line feed\n{key}"));
 }

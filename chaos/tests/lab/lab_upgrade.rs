@@ -224,3 +224,36 @@ fn a_power_failure_during_the_check_leaves_the_old_version_and_the_upgrade_resum
     assert!(runs_old(&lab, 1) && lab.machine(1).processes_named("rialto-upgrade").is_empty());
     assert_eq!(lab.machine_mut(1).stop(TIMEOUT).unwrap(), 0);
 }
+
+#[test]
+#[ignore = "waits 50 s for a version that hangs; `make soak` runs it"]
+fn an_upgrade_outlives_the_peer_that_took_it_and_replaces_a_version_that_hangs() {
+    let Some((_permit, mut lab)) = cluster(3) else { return };
+    let stages = |status: &UpgradeStatus| status.machines.iter().map(|row| row.stage.clone()).collect::<Vec<_>>();
+    let new = format!("new_{}.deb", architecture());
+    shell(&lab, "pack new");
+    // m3 must later get the package from m2.
+    lab.machine(2).pause();
+    let is_down = || match lab.machine(0).machines().unwrap()[2].state.as_str() {
+        "down" => Ok(()),
+        state => Err(state.to_owned()),
+    };
+    until("the failure of m3", 2 * TIMEOUT, is_down).unwrap();
+    let refused = upgrade(&lab, 0, &[&new]);
+    assert!(refused.code == 4 && refused.stderr.contains("--skip m3"), "{refused:?}");
+    lab.machine(2).resume();
+    lab.machine(0).sees(3, 2 * TIMEOUT).unwrap();
+    // A file in place of the directory keeps m3 from storing the package.
+    let obstacle = lab.machine(2).data().join("upgrade");
+    fs::write(&obstacle, "").unwrap();
+    upgrade(&lab, 0, &["--detach", "--skip", "m1", "--check", "10s", &new]).ok().unwrap();
+    wait_for(lab.machine(1), "m2's copy", |status| stages(status) == ["ready", "preparing"]);
+    lab.die(0).unwrap();
+    fs::remove_file(obstacle).unwrap();
+
+    wait_for(lab.machine(1), "m3's trial", |status| stages(status) == ["done", "checking"]);
+    let [on_trial] = lab.machine(2).processes_named(".rialtod.next")[..] else { panic!("m3 has one new peer") };
+    shell(&lab, &format!("kill -STOP {on_trial}"));
+    assert_stops(upgrade(&lab, 1, &["status", "--wait"]), "stopped at m3: the new version failed its check");
+    assert!(runs_old(&lab, 2) && !runs_old(&lab, 1));
+}
