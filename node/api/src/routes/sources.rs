@@ -20,7 +20,7 @@ pub fn section() -> Section {
         post("/v1/sources/{name}/poll", DEPLOYER, hooks::poll)
             .for_peers()
             .about("Poll a source now. Only a new commit is deployed."),
-        post("/v1/hooks/{scope}/{name}", Access::Public, hooks::receive).about(
+        post("/v1/hooks/{scope}/{name}", Access::Public, hooks::receive).for_peers().about(
             "Receive a webhook of GitHub, GitLab or Gitea, and poll the source. `scope` is its namespace. In place of a \
              token, the request has the header `X-Hub-Signature-256`, `X-Gitea-Signature` or `X-Gitlab-Token`.",
         ),

@@ -88,7 +88,7 @@ const EXPECTED: &str = "
     POST   /v1/frameworks/{framework}/tasks   deployer
     DELETE /v1/frameworks/{framework}/tasks/{id} deployer
     GET    /v1/healthz                        anyone   peer
-    POST   /v1/hooks/{scope}/{name}           anyone
+    POST   /v1/hooks/{scope}/{name}           anyone   peer
     GET    /v1/images                         viewer
     POST   /v1/images                         deployer
     GET    /v1/images/{name}                  viewer   peer
