@@ -73,6 +73,8 @@ fn logs_reach_their_receivers_after_an_outage_and_a_restart() {
     first.done(&["secret", "set", "key", &headers.to_string_lossy()]).unwrap();
     let url = OtlpReceiver::url(lab.machine(2));
     first.done(&["log-receiver", "add", "all", &url, "--cluster", "--headers-secret", "key"]).unwrap();
+    // A receiver of the cluster has its own copy.
+    first.done(&["secret", "rm", "key"]).unwrap();
     for (namespace, name) in [("team", "sink.app"), ("other", "sink.app.team.ns")] {
         let url = format!("http://{name}.rialto.internal:4318");
         in_namespace(first, namespace, &["log-receiver", "add", "own", &url]).ok().unwrap();

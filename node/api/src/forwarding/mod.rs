@@ -4,10 +4,12 @@ mod service;
 
 use axum::Json;
 use futures::stream::{self, StreamExt};
+use rialto_node_base::identity::random;
 use rialto_operations::forwarding::{LogReceiver, LogReceiverRow, LogReceiverSpec, LogReceivers};
-use rialto_protocol::api::Envelope;
-use rialto_protocol::event::ClientRequest;
-use rialto_protocol::model::setting::{CLUSTER, SettingChange};
+use rialto_protocol::api::{Envelope, ErrorCode};
+use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::model::setting::{CLUSTER, SettingChange, Topic};
+use rialto_protocol::wire::PROTOCOL_POOL;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -122,17 +124,51 @@ async fn add_in(
     if existing.is_some() && !replace {
         return Err(Problem::invalid(format!("log receiver {name} already exists")).hint("change it with --replace"));
     }
-    let receiver = LogReceiver::new(spec, api.namespace().into(), existing.map_or(now, |old| old.value.since));
+    let (since, old_copy) = existing.map_or((now, None), |old| (old.value.since, old.value.secret_copy));
+    let mut receiver = LogReceiver::new(spec, api.namespace().into(), since);
     let client =
         service::client(api, scope, &receiver).map_err(|error| Problem::invalid(error.to_string()).at("ca"))?;
     client.check(&receiver.spec.url).await.map_err(|error| Problem::invalid(error.to_string()).at("url"))?;
-    service::headers(api, &receiver).await.map_err(|message| Problem::invalid(message).at("headers_secret"))?;
+    let headers = service::headers(api, &receiver).await;
+    let headers = headers.map_err(|message| Problem::invalid(message).at("headers_secret"))?;
+    if scope == CLUSTER && receiver.spec.headers_secret.is_some() {
+        store_copy(api, &name, &mut receiver, &headers).await?;
+    }
     let change = match replace {
         true => SettingChange::set(api.user(), scope, &name, &receiver),
         false => SettingChange::add(api.user(), scope, &name, &receiver),
     };
-    api.handle.submit(ClientRequest::Setting(change)).await?;
+    let result = api.handle.submit(ClientRequest::Setting(change)).await;
+    delete_copy(api, if result.is_ok() { old_copy } else { receiver.secret_copy }).await;
+    result?;
     api.answer_with(LogReceiverRow::new(name, scope == CLUSTER, &receiver.spec)).await
+}
+
+/// Copies the headers of a receiver of the cluster. The deployers of the secret's namespace could otherwise change
+/// them, and so stop the logs of all namespaces or send them to another account.
+async fn store_copy(
+    api: &Shared,
+    name: &str,
+    receiver: &mut LogReceiver,
+    headers: &[(String, String)],
+) -> Result<(), Problem> {
+    // Older peers would reject the name of the secret.
+    let feature = format!("{} {name}", LogReceiver::NAME);
+    api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_POOL, feature }).await?;
+    let id = random().map(u64::from_be_bytes).map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
+    let lines: Vec<String> = headers.iter().map(|(name, value)| format!("{name}:{value}")).collect();
+    // A secret cannot be empty.
+    let text = if lines.is_empty() { "\n".into() } else { lines.join("\n") };
+    api.secrets.put(receiver.use_copy(id), Some(text.into_bytes())).await?;
+    Ok(())
+}
+
+async fn delete_copy(api: &Shared, copy: Option<String>) {
+    if let Some(copy) = copy
+        && let Err(error) = api.secrets.put(copy, None).await
+    {
+        tracing::warn!(%error, "cannot delete the secret of a log receiver");
+    }
 }
 
 pub async fn remove(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> Answer<LogReceiverRow> {
@@ -150,5 +186,6 @@ async fn remove_in(api: &Shared, scope: &str, name: String) -> Answer<LogReceive
         return Err(Problem::not_found(format!("log receiver {name}")).at("name").hint(hint));
     };
     api.handle.submit(ClientRequest::Setting(SettingChange::remove::<LogReceiver>(api.user(), scope, &name))).await?;
+    delete_copy(api, setting.value.secret_copy).await;
     api.answer_with(LogReceiverRow::new(name, scope == CLUSTER, &setting.value.spec)).await
 }

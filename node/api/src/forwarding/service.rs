@@ -9,7 +9,6 @@ use futures::FutureExt;
 use rialto_node_otlp::{Buffers, Endpoint, Forwarder, ReceiverId, Status, discard};
 use rialto_node_outbound::{Client, Error, Request};
 use rialto_operations::forwarding::{LogReceiver, parse_headers};
-use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::model::setting::Setting;
 
 use crate::Api;
@@ -124,9 +123,9 @@ pub(super) fn client(api: &Api, scope: &str, receiver: &LogReceiver) -> Result<C
 
 /// Reads a receiver's headers from the current value of its secret.
 pub(super) async fn headers(api: &Api, receiver: &LogReceiver) -> Result<Vec<(String, String)>, String> {
-    let Some(name) = &receiver.spec.headers_secret else { return Ok(Vec::new()) };
+    let (Some(name), Some(stored)) = (&receiver.spec.headers_secret, receiver.secret()) else { return Ok(Vec::new()) };
     let unusable = |why: String| format!("cannot use secret {name}: {why}");
-    let secret = api.secrets.read(qualify(&receiver.secret_namespace, name)).await;
+    let secret = api.secrets.read(stored).await;
     let secret = secret.map_err(|error| unusable(error.to_string()))?;
     let headers = parse_headers(&secret.ok_or_else(|| unusable("it is not set".into()))?).map_err(unusable)?;
     let request = Request::get(&receiver.spec.url);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rialto_protocol::model::namespace::qualify;
+use rialto_protocol::model::secret::SETTING_PREFIX;
 use rialto_protocol::model::setting::Topic;
 use rialto_protocol::model::volume::whole_name_fault;
 use schemars::JsonSchema;
@@ -19,7 +21,8 @@ const DEFAULT_PATH: &str = "/v1/logs";
 pub struct LogReceiverSpec {
     /// The `http://` or `https://` URL. Without a path, it gets `/v1/logs`. It is not secret.
     pub url: String,
-    /// A secret of the request's namespace that holds request headers, one `Name: value` per line.
+    /// A secret of the request's namespace that holds request headers, one `Name: value` per line. A receiver of
+    /// the cluster keeps a copy, which no namespace can read or change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headers_secret: Option<String>,
     /// Certificate authorities in PEM format, which are trusted in addition to the machine's.
@@ -65,6 +68,9 @@ pub struct LogReceiver {
     pub spec: LogReceiverSpec,
     /// The namespace of the secret with the headers.
     pub secret_namespace: String,
+    /// The stored name of a copy of that secret, which is used in its place. No namespace can name it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_copy: Option<String>,
     /// The time of its creation, in ms since the Unix epoch. It gets no earlier output. A replacement keeps this time,
     /// and with it the buffers.
     pub since: u64,
@@ -72,7 +78,18 @@ pub struct LogReceiver {
 
 impl LogReceiver {
     pub fn new(spec: LogReceiverSpec, secret_namespace: String, since: u64) -> Self {
-        Self { spec, secret_namespace, since }
+        Self { spec, secret_namespace, secret_copy: None, since }
+    }
+
+    /// The stored name of the secret with the headers.
+    pub fn secret(&self) -> Option<String> {
+        let original = || Some(qualify(&self.secret_namespace, self.spec.headers_secret.as_ref()?));
+        self.secret_copy.clone().or_else(original)
+    }
+
+    /// Switches to a copy of the secret, and returns its stored name. `id` must be random.
+    pub fn use_copy(&mut self, id: u64) -> String {
+        self.secret_copy.insert(format!("{SETTING_PREFIX}log-receiver/{id:016x}")).clone()
     }
 }
 
@@ -209,6 +226,17 @@ mod tests {
         assert_eq!(parse_headers(b"X-Key: a:b \r\n\n").unwrap(), [("x-key".to_owned(), "a:b".to_owned())]);
         assert_eq!(parse_headers(b"a: b\nword").unwrap_err(), "line 2 is not `Name: value`");
         assert!(parse_headers(b"Content-Length: 1").is_err());
+    }
+
+    #[test]
+    fn no_namespace_can_name_the_copy_of_a_secret() {
+        let spec = LogReceiverSpec::new("http://a".into(), Some("key".into()), None);
+        let mut receiver = LogReceiver::new(spec, "team".into(), 0);
+        assert_eq!(receiver.secret(), Some(qualify("team", "key")));
+        let copy = receiver.use_copy(7);
+        assert_eq!(rialto_protocol::model::secret::name_fault(&copy), None);
+        assert!(whole_name_fault(&copy).is_some());
+        assert_eq!(receiver.secret(), Some(copy));
     }
 
     #[test]
