@@ -2,20 +2,32 @@
 
 use rialto_client::{Client, Error};
 use rialto_protocol::model::AppSpec;
+use rialto_protocol::model::options::Logging;
 use rialto_protocol::wire::PROTOCOL_POOL;
 
-/// Removes the derived fields that the connected peer would refuse. It asks the peer only if the spec has any.
+use crate::output::report;
+
+/// Removes the fields that the connected peer would refuse, although its release accepted the app file. It asks the peer
+/// only if the spec has any.
 pub async fn adapt(client: &Client, spec: &mut AppSpec) -> Result<(), Error> {
     let older = for_protocol_3(spec.clone());
     if older != *spec && client.version().await?["protocol"].as_u64() < Some(PROTOCOL_POOL.into()) {
+        if spec.services.values().any(|service| service.options().logging != Logging::default()) {
+            report("warning: logging: ignored: this peer is too old to limit the output that is kept");
+        }
         *spec = older;
     }
     Ok(())
 }
 
 fn for_protocol_3(mut spec: AppSpec) -> AppSpec {
-    for policy in spec.services.values_mut().filter_map(|service| service.autoscale.as_mut()) {
-        policy.own_cpu_millis = None;
+    for service in spec.services.values_mut() {
+        if let Some(policy) = &mut service.autoscale {
+            policy.own_cpu_millis = None;
+        }
+        let mut options = service.options().clone();
+        options.logging = Logging::default();
+        service.set_options(options);
     }
     spec
 }
@@ -26,6 +38,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn logging_is_left_out() {
+        let read =
+            |keys: &str| parse(&format!("services: {{web: {{image: a, {keys}}}}}"), "compose.yaml").unwrap().spec;
+        let limited = read("logging: {options: {max-size: 10m, max-file: 3}}");
+        assert_ne!(limited, read(""));
+        assert_eq!(for_protocol_3(limited), read(""));
+    }
 
     #[test]
     fn an_autoscaled_owner_of_a_sidecar_keeps_its_policy_and_its_revision() {
