@@ -81,6 +81,11 @@ impl Certificate {
     }
 }
 
+/// The start and the end of a DER certificate's validity, in seconds since the Unix epoch.
+pub fn validity(der: &[u8]) -> Option<(u64, u64)> {
+    Parsed::new(der.to_vec().into()).ok().map(|parsed| (parsed.not_before, parsed.not_after))
+}
+
 /// Returns the private key in PEM format, and its `SubjectPublicKeyInfo`.
 fn read_key(text: &str) -> Result<(String, Vec<u8>), Error> {
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {

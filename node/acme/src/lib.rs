@@ -20,7 +20,7 @@ mod transport;
 
 pub use account::{Account, Directory};
 pub use authority::{Authority, challenge_certificate, self_signed};
-pub use certificate::Certificate;
+pub use certificate::{Certificate, validity};
 pub use dns::{Dns, TsigKey};
 pub use error::{Error, ErrorKind};
 pub use order::{Method, ORDER_TIMEOUT};

@@ -73,6 +73,8 @@ pub struct Certificates {
     default: Arc<ServerConfig>,
     /// For each root's server name, a certificate that this root has signed directly.
     by_server_name: BTreeMap<String, Arc<ServerConfig>>,
+    /// The start and the end of the operator's certificate, in ms since the Unix epoch. The peer renews any other.
+    pub(crate) validity: Option<(u64, u64)>,
 }
 
 impl Certificates {
@@ -81,7 +83,9 @@ impl Certificates {
         let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().ok();
         let chain = chain.filter(|chain| !chain.is_empty()).ok_or(CertificateError::Pem("certificate"))?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CertificateError::Pem("key"))?;
-        Ok(Self { default: server_config(chain, key)?, by_server_name: BTreeMap::new() })
+        let seconds = chain.first().and_then(|leaf| rialto_node_acme::validity(leaf));
+        let validity = seconds.map(|(start, end)| (start.saturating_mul(1000), end.saturating_mul(1000)));
+        Ok(Self { default: server_config(chain, key)?, by_server_name: BTreeMap::new(), validity })
     }
 
     /// Issues certificates for `hosts` under a new key. `roots` has the current root first, and `now` is the time since
@@ -109,7 +113,7 @@ impl Certificates {
             }
             successor = Some((name, root_key));
         }
-        Ok(Self { default: server_config(chain, private())?, by_server_name })
+        Ok(Self { default: server_config(chain, private())?, by_server_name, validity: None })
     }
 
     /// Whether a client requests a certificate from one of the cluster's roots that this listener does not have.
@@ -222,7 +226,8 @@ mod tests {
         let roots = roots(2);
         let load = |certificate: &str, key: &str| Certificates::from_pem(certificate.as_bytes(), key.as_bytes());
         let (one, other) = (&roots[0].1, &roots[1].1);
-        assert!(load(&one.certificate, &one.key).is_ok());
+        let validity = load(&one.certificate, &one.key).unwrap().validity;
+        assert_eq!(validity, Some((946_684_800_000, 253_402_214_400_000)));
         assert!(matches!(load(&one.certificate, &other.key), Err(CertificateError::Unusable(_))));
         assert!(matches!(load(&one.key, &one.certificate), Err(CertificateError::Pem("certificate"))));
     }

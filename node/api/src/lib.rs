@@ -196,6 +196,7 @@ pub struct Setup {
     backs_up_cluster: bool,
     controls_pools: bool,
     runs_operations: bool,
+    certificates: Option<certificates::CurrentCertificates>,
     proxy: Option<Proxy>,
 }
 
@@ -208,6 +209,7 @@ impl From<State> for Setup {
             backs_up_cluster: false,
             controls_pools: false,
             runs_operations: false,
+            certificates: None,
             proxy: None,
         }
     }
@@ -243,9 +245,10 @@ impl Setup {
     }
 
     /// Lets the peer do the background work of unattended operation, until [`State::closing`] is cancelled.
+    /// `certificates` are those of the TLS listener, if there is one.
     #[doc(hidden)]
-    pub fn running_operations(self) -> Self {
-        Self { runs_operations: true, ..self }
+    pub fn running_operations(self, certificates: Option<certificates::CurrentCertificates>) -> Self {
+        Self { runs_operations: true, certificates, ..self }
     }
 }
 
@@ -397,7 +400,7 @@ pub fn router_with(setup: Setup) -> Router {
         tokio::spawn(machine_pools::serve(api.clone()));
     }
     if runs_operations {
-        tokio::spawn(notify::serve(api.clone()));
+        tokio::spawn(notify::serve(api.clone(), setup.certificates));
         audit::start(&api);
         tokio::spawn(upgrade::serve(api.clone()));
         tokio::spawn(forwarding::serve(api.clone()));

@@ -444,7 +444,7 @@ impl Peer {
                 .with_proxy(proxy.clone())
                 .with_snapshots(snapshots)
                 .controlling_pools()
-                .running_operations()
+                .running_operations(listeners.certificates())
                 .backing_up_cluster(),
         );
         let traffic = services::traffic::run(proxy.clone(), proxy_events.needs, handle.clone(), brain_inputs.clone());

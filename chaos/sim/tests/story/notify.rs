@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rialto_operations::forecast::{self, Answer, ForecastSetting, Job, Mode};
 use rialto_operations::notify::NotifyState::{Firing, Resolved};
 use rialto_operations::notify::{
     Delivery, DiskLevel, Facts, Notifier, NotifyEvent, NotifyKind, NotifyMessage, NotifyState, Target,
     orphaned_secrets, rows,
 };
+use rialto_operations::sources::{Source, Status};
 use rialto_protocol::Now;
 use rialto_protocol::api::TokenBody;
 use rialto_protocol::base::ids::{KeyId, TokenId};
@@ -257,6 +259,60 @@ fn a_rollout_that_fails_or_is_rolled_back_is_an_incident_until_the_next_one_succ
         assert_eq!(deploy("2-bad"), ["Firing rollout_failed shop.web"], "{failure_action:?}");
         assert_eq!(deploy("3"), ["Resolved rollout_failed shop.web"], "{failure_action:?}");
     }
+}
+
+#[test]
+fn the_certificate_of_a_machines_api_is_an_incident_from_its_last_quarter_until_it_is_replaced() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut story = Story::new(9, 3, &["team"]);
+    let (now, subject) = (story.cluster.view(0).cluster_time(), format!("the API of {}", story.name(1)));
+    let mut present = |start: u64, end: u64| {
+        story.facts[1].certificate = Some((start, end));
+        story.run(40);
+        assert_eq!(story.take("team"), [""; 0]);
+        story.take("all")
+    };
+    let event = |state: &str| [format!("{state} certificate_expiring {subject}")];
+    assert_eq!(present(now - 2 * HOUR_MS, now + HOUR_MS), [""; 0]);
+    assert_eq!(present(now - 4 * HOUR_MS, now + HOUR_MS), event("Firing"));
+    assert_eq!(present(now - 4 * HOUR_MS, now), event("Changed"));
+    assert_eq!(present(now, now + HOUR_MS), event("Resolved"));
+}
+
+#[test]
+fn switching_the_forecast_off_ends_its_incident_without_a_promise() {
+    let mut story = Story::new(10, 3, &[]);
+    let (view, mut facts) = (story.cluster.view(0), forecast::Facts::default());
+    facts.voters.insert(story.cluster.world.machines[0].id);
+    let answer = Answer::new(&view, 0, 0, None, Ok(Job::new(&view, facts).first_findings()));
+    let report = SettingChange::report(CLUSTER, forecast::NAME, Some(&answer));
+    story.cluster.world.submit(0, 0, ClientRequest::Setting(report));
+    story.run(80);
+    assert_eq!(story.take("all"), ["Firing forecast forecast"]);
+
+    let off = SettingChange::set("ada", CLUSTER, forecast::MODE, &ForecastSetting::new(Mode::Off));
+    story.cluster.world.submit(0, 0, ClientRequest::Setting(off));
+    story.run(80);
+    let events = Vec::from_iter(story.events("all").into_iter().map(|event| (event.state, &*event.text)));
+    assert_eq!(events, [(Resolved, "forecast: it is off, so its risks may remain")]);
+}
+
+#[test]
+fn each_failed_commit_of_a_source_is_one_event() {
+    let mut story = Story::new(11, 3, &[]);
+    let source = SettingChange::set("ada", "default", "shop", &Source::default());
+    story.cluster.world.submit(0, 0, ClientRequest::Setting(source));
+    let mut fail = |commit: &str, failure: &str| {
+        let status = serde_json::json!({"failed_commit": commit, "failure": failure});
+        let status: Status = serde_json::from_value(status).unwrap();
+        let report = SettingChange::report("default", "shop", Some(&status));
+        story.cluster.world.submit(0, 0, ClientRequest::Setting(report));
+        story.run(40);
+        story.take("all")
+    };
+    assert_eq!(fail("a1", "cannot deploy commit a1: no such image"), ["Firing source_failed shop"]);
+    assert_eq!(fail("a1", "cannot deploy commit a1: timed out"), [""; 0]);
+    assert_eq!(fail("b2", "cannot deploy commit b2: timed out"), ["Changed source_failed shop"]);
 }
 
 #[test]

@@ -58,7 +58,8 @@ pub async fn receive(
         return Err(Problem::invalid("only peers send copies of the audit log"));
     }
     let malformed = || Problem::invalid("cannot parse the copies").at("body");
-    let pieces: Vec<Piece> = decode(&read_body(body, 2 * REQUEST_BYTES_MAX as usize).await?).map_err(|_| malformed())?;
+    let pieces: Vec<Piece> =
+        decode(&read_body(body, 2 * REQUEST_BYTES_MAX as usize).await?).map_err(|_| malformed())?;
     let stored = api.audit.with_store(move |store| {
         let accept = |piece: &Piece| {
             let length = store.accept(&Segment::parse(&piece.file).ok_or_else(malformed)?, piece.offset, &piece.bytes);
@@ -79,8 +80,9 @@ pub async fn run(audit: Arc<Audit>, me: PeerId, peers: Weak<dyn Peers>) {
     loop {
         let Cluster { up, retention, .. } = cluster.borrow_and_update().clone();
         let has_files = !store.lock().await.files().is_empty();
+        audit.has_files.send_if_modified(|known| std::mem::replace(known, has_files) != has_files);
         let planned_at = now();
-        if let Some(retention) = retention.filter(|_| has_files) {
+        if let Some((retention, up)) = retention.zip(up).filter(|_| has_files) {
             let planned = audit.with_store(move |store| {
                 store.prune(retention.horizon(wall_ms()));
                 let plan = copier.plan(store.files(), &up, planned_at);

@@ -39,6 +39,8 @@ pub struct Audit {
     /// Without it, the entries stay in the journal's queue.
     store: Option<Arc<tokio::sync::Mutex<Store>>>,
     cluster: watch::Sender<Cluster>,
+    /// Whether the store has files, whose copying needs [`Cluster::up`].
+    has_files: watch::Sender<bool>,
     /// Signals a new entry in the journal.
     recorded: Notify,
     /// Signals new data in the store.
@@ -50,7 +52,8 @@ pub struct Audit {
 /// What the audit log needs to know from the brain.
 #[derive(Clone, Default, PartialEq)]
 struct Cluster {
-    up: BTreeSet<PeerId>,
+    /// `None` while there is nothing to copy, because the list grows with the cluster.
+    up: Option<Arc<BTreeSet<PeerId>>>,
     /// The incarnations of namespaces, except for first ones.
     incarnations: BTreeMap<String, u32>,
     /// `None` until the brain has answered.
@@ -65,6 +68,7 @@ impl Audit {
             journal: Mutex::default(),
             store: is_stored.then(|| Arc::new(Store::open(&state.here.data, state.me).into())),
             cluster: watch::Sender::default(),
+            has_files: watch::Sender::default(),
             recorded: Notify::new(),
             stored: Notify::new(),
             searches: Pool::new(SEARCHES_MAX),
@@ -114,20 +118,22 @@ pub fn start(api: &Arc<Api>) {
 
 /// Keeps [`Audit::cluster`] current.
 async fn follow(audit: Arc<Audit>, handle: Handle) {
+    let mut has_files = audit.has_files.subscribe();
     loop {
-        let changed = handle.cluster_change();
-        let read = handle.watch(|brain, now| {
+        let (changed, is_copying) = (handle.cluster_change(), *has_files.borrow_and_update());
+        let read = handle.watch(move |brain, now| {
             let view = brain.view(now);
             Cluster {
-                up: view.members_by_state().0.into_iter().collect(),
+                up: is_copying.then(|| Arc::new(view.members_by_state().0.into_iter().collect())),
                 incarnations: view.removed_namespaces().map(|(name, number)| (name.into(), number)).collect(),
                 retention: Some(AuditRetention::of(&view)),
             }
         });
         let Some(new) = read.await else { return };
         audit.cluster.send_if_modified(|cluster| std::mem::replace(cluster, new) != *cluster);
-        if !changed.await {
-            return;
+        tokio::select! {
+            is_running = changed => if !is_running { return },
+            _ = has_files.changed() => {}
         }
     }
 }

@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rialto_operations::notify::{Delivery, Facts, Notifier, orphaned_secrets};
+use rialto_operations::notify::{Delivery, Facts, Notifier, Target, orphaned_secrets};
 use rialto_protocol::event::ClientRequest;
+use rialto_protocol::{Brain, Now};
 use tokio::time::sleep;
 
 use super::facts::{Disks, is_majority_up, led_voters};
 use super::{delete_secret, deliver};
 use crate::Api;
+use crate::certificates::CurrentCertificates;
 
 /// The time between two steps. It grows in a large cluster, so that they take a small part of the brain's time.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -19,23 +21,27 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10);
 const REST_PER_WORK: u32 = 50;
 
 /// Runs until the peer shuts down.
-pub async fn serve(api: Arc<Api>) {
-    api.closing.run_until_cancelled(Box::pin(run(&api))).await;
+pub async fn serve(api: Arc<Api>, certificates: Option<CurrentCertificates>) {
+    api.closing.run_until_cancelled(Box::pin(run(&api, certificates))).await;
 }
 
-async fn run(api: &Arc<Api>) -> Option<()> {
+async fn run(api: &Arc<Api>, certificates: Option<CurrentCertificates>) -> Option<()> {
     let (mut notifier, mut disks) = (Notifier::new(api.me), Disks::default());
-    let mut deliveries = FuturesUnordered::new();
+    let (mut deliveries, mut is_active) = (FuturesUnordered::new(), false);
     loop {
         let (changed, voters, disk) = (api.handle.cluster_change(), led_voters(api), disks.level);
-        let stepped = api.handle.read(move |brain, now| {
+        let certificate = certificates.as_ref().and_then(|current| current.borrow().as_ref()?.validity);
+        let reader = move |brain: &Brain, now: Now| {
             let (view, began, mut facts) = (brain.view(now), Instant::now(), Facts::default());
-            (facts.disk, facts.has_quorum) = (disk, is_majority_up(&view, &voters));
+            (facts.disk, facts.certificate) = (disk, certificate);
+            facts.has_quorum = view.has_settings::<Target>() && is_majority_up(&view, &voters);
             let step = notifier.step(&view, now.ms, facts);
             (notifier, step, orphaned_secrets(&view), began.elapsed())
-        });
+        };
         let (step, orphans, work);
-        (notifier, step, orphans, work) = stepped.await?;
+        (notifier, step, orphans, work) =
+            if is_active { api.handle.read(reader).await? } else { api.handle.watch(reader).await? };
+        is_active = step.is_active;
         for report in step.reports {
             // The next step repeats it.
             if let Err(error) = api.handle.submit(ClientRequest::Setting(report)).await {

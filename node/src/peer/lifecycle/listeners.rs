@@ -121,6 +121,11 @@ impl Listeners {
         self.dns = self.dns.take().map(|dns| dns.identifying(sources));
     }
 
+    /// The certificates of the TLS listener.
+    pub fn certificates(&self) -> Option<CurrentCertificates> {
+        self.tls.as_ref().map(|(_, certificates)| certificates.clone())
+    }
+
     /// The token of the TCP and TLS listeners.
     pub fn token(&self) -> Option<Token> {
         self.token.clone()

@@ -166,6 +166,11 @@ pub fn is_on(view: &View<'_>) -> bool {
     why_off(view).is_none()
 }
 
+/// Whether the mode rules the forecast out. The loss of all other machines only interrupts it.
+pub(crate) fn is_switched_off(view: &View<'_>) -> bool {
+    mode(view) == Mode::Off || !is_on(view) && view.members_seen() > 1
+}
+
 /// The latest answer of any peer.
 pub fn latest(view: &View<'_>) -> Option<Answer> {
     let reports = view.reports_of::<Answer>(CLUSTER, NAME).into_iter();

@@ -147,11 +147,11 @@ impl Journal {
     }
 
     /// Ends an open incident.
-    pub fn close(&mut self, key: u64, now: u64) {
+    pub fn close(&mut self, key: u64, now: u64, is_forecast_off: bool) {
         let Some(entry) = self.entries.get_mut(&key) else { return };
         let is_known = entry.is_sent || entry.step > 0;
         if let Some(detail) = &mut entry.detail {
-            let (text, was) = (recovery(&detail.kind, &detail.subject), &detail.text);
+            let (text, was) = (recovery(&detail.kind, &detail.subject, is_forecast_off), &detail.text);
             detail.text = shortened(&if is_known { text } else { format!("{text} (before: {was})") }, TEXT_BYTES_MAX);
         }
         (entry.is_open, entry.is_sent, entry.step) = (false, false, u32::MAX);

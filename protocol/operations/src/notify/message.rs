@@ -117,7 +117,7 @@ impl NotifyMessage {
 }
 
 /// The text of a recovery. It also holds if the subject was removed.
-pub(super) fn recovery(kind: &str, subject: &str) -> String {
+pub(super) fn recovery(kind: &str, subject: &str, is_forecast_off: bool) -> String {
     match kind {
         Trouble::MACHINE_DOWN => format!("machine {subject} is no longer down"),
         Trouble::DISK_FILLING => format!("the disk of {subject} is no longer short of space"),
@@ -130,6 +130,7 @@ pub(super) fn recovery(kind: &str, subject: &str) -> String {
         QUORUM_LOST => "the lock group has a quorum again".into(),
         SOURCE_FAILED => format!("source {subject} no longer fails"),
         UPGRADE_STOPPED => "the stopped upgrade was cancelled or started again".into(),
+        FORECAST if is_forecast_off => "forecast: it is off, so its risks may remain".into(),
         FORECAST => "forecast: survives the loss of any one machine".into(),
         OVERFLOW => "all incidents are reported one by one again".into(),
         _ => format!("{kind} of {subject} has ended"),

@@ -61,7 +61,7 @@ impl Target {
 
 /// The secrets of targets that have ended with their namespace, if this peer must delete them.
 pub fn orphaned_secrets(view: &View<'_>) -> Vec<String> {
-    if view.removed_namespaces().next().is_none() || !view.is_worker_for("notify") {
+    if view.removed_namespaces().next().is_none() {
         return Vec::new();
     }
     let is_orphaned = |name: &str| {
@@ -69,7 +69,10 @@ pub fn orphaned_secrets(view: &View<'_>) -> Vec<String> {
         let (scope, incarnation) = (parts.next()?, parts.next()?.parse::<u32>().ok()?);
         Some(incarnation < view.incarnation_of(scope))
     };
-    view.secret_versions().into_iter().map(|(name, _)| name).filter(|name| is_orphaned(name) == Some(true)).collect()
+    let names = view.secret_versions().into_iter().map(|(name, _)| name);
+    let orphans: Vec<String> = names.filter(|name| is_orphaned(name) == Some(true)).collect();
+    // The choice of the worker visits every machine, so it comes last.
+    if orphans.is_empty() || view.is_worker_for("notify") { orphans } else { Vec::new() }
 }
 
 /// A hash that every peer and every version computes alike.

@@ -10,6 +10,7 @@ use super::journal::{Entry, Journal};
 use super::sender::{Moment, Sender};
 use super::survey::{Troubles, of_scope, survey};
 use super::{Facts, NotifyMessage, Target};
+use crate::forecast;
 
 /// The most that one step advances the timers, in ms. After a pause, the view is outdated and must catch up first.
 const STEP_MS_MAX: u64 = 5_000;
@@ -129,7 +130,12 @@ impl Notifier {
             (self.wall, is_minority) = (view.cluster_time(), up.len() <= down.len());
             self.has_started |= age_ms >= if is_minority { START_MS } else { DETECTION_MS };
         }
-        Moment { ms: self.clock_ms, wall: self.wall, is_minority }
+        Moment {
+            ms: self.clock_ms,
+            wall: self.wall,
+            is_minority,
+            is_forecast_off: is_active && forecast::is_switched_off(view),
+        }
     }
 }
 

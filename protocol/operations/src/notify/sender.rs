@@ -35,6 +35,7 @@ pub(super) struct Moment {
     pub wall: u64,
     /// Whether this peer sees at most half of the machines.
     pub is_minority: bool,
+    pub is_forecast_off: bool,
 }
 
 /// The state that a peer has only while it is a target's sender.
@@ -95,7 +96,7 @@ impl Sender {
         for (_, key) in due.into_iter().filter(|(due_ms, _)| *due_ms <= now.ms + GROUP_MS) {
             self.pending.remove(&key);
             let Some(mut trouble) = troubles.get(&key).cloned() else {
-                journal.close(key, now.wall);
+                journal.close(key, now.wall, now.is_forecast_off);
                 continue;
             };
             let is_doubtful = now.is_minority && [Trouble::MACHINE_DOWN, QUORUM_LOST, OVERFLOW].contains(&trouble.kind);

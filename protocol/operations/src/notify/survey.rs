@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::namespace::cli_for;
 use rialto_protocol::model::setting::{CLUSTER, Topic};
 use rialto_protocol::view::{Trouble, View};
@@ -21,6 +22,8 @@ pub(super) const OVERFLOW: &str = "overflow";
 const FILLING: (u64, u64) = (10, 20 << 30);
 /// It has recovered once this percentage or these bytes are free.
 const RECOVERED: (u64, u64) = (15, 30 << 30);
+/// A machine's own certificate nears its end in the last quarter of its lifetime, but at most this long, in ms.
+const EXPIRING_MS: u64 = 30 * 86_400_000;
 
 /// How full a disk is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -50,6 +53,9 @@ pub struct Facts {
     pub disk: DiskLevel,
     /// Whether the machine votes in the lock group, knows a leader, and sees a majority of the voters.
     pub has_quorum: bool,
+    /// The start and the end of the certificate of `--api-tls-cert`, in ms since the Unix epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<(u64, u64)>,
 }
 
 impl Topic for Facts {
@@ -84,6 +90,18 @@ pub(super) fn survey(view: &View<'_>) -> Vec<Trouble> {
         trouble.is_uncertain = !live.contains(&report.peer);
         all.push(trouble);
     }
+    for report in &facts {
+        let Some((start, end)) = report.value.certificate else { continue };
+        let now = view.cluster_time();
+        if now >= end.saturating_sub(EXPIRING_MS.min(end.saturating_sub(start) / 4)) {
+            let subject = format!("the API of {}", view.name_of(&report.peer));
+            let (verb, at) = (if now < end { "expires" } else { "expired" }, rfc3339(end));
+            let text = format!("the certificate for {subject} {verb} at {at}; replace the file of --api-tls-cert");
+            let mut trouble = Trouble::new(Trouble::CERTIFICATE_EXPIRING, None, subject, text);
+            (trouble.stage, trouble.is_uncertain) = ((now >= end).into(), !live.contains(&report.peer));
+            all.push(trouble);
+        }
+    }
     // This needs no voter, so it also holds when all of them are down.
     if !facts.iter().any(|report| report.value.has_quorum && live.contains(&report.peer)) {
         let text = "the lock group has no quorum, so locks fail and strict singletons stop; see `rialto locks status`";
@@ -95,7 +113,10 @@ pub(super) fn survey(view: &View<'_>) -> Vec<Trouble> {
     }
     for (namespace, name, fault) in sources::failures(view) {
         let text = format!("source {name}: {fault}; see `{} source inspect {name}`", cli_for(&namespace));
-        all.push(Trouble::new(SOURCE_FAILED, Some(&namespace), name, text));
+        let stage = sources::failed_commit(view, &namespace, &name).map_or(0, |commit| digest(&[&commit]));
+        let mut trouble = Trouble::new(SOURCE_FAILED, Some(&namespace), name, text);
+        trouble.stage = stage;
+        all.push(trouble);
     }
     all.extend(upgrade::failure(view).map(|text| Trouble::new(UPGRADE_STOPPED, None, "upgrade", text)));
     all
@@ -121,6 +142,9 @@ pub(super) fn of_scope(view: &View<'_>, survey: &[Trouble], scope: &str) -> Trou
 }
 
 fn forecast_trouble(view: &View<'_>, scope: &str) -> Option<Trouble> {
+    if forecast::is_switched_off(view) {
+        return None;
+    }
     let risks = forecast::risks(view, scope);
     let text = risks.as_deref().unwrap_or_default().join("; ");
     let namespace = Some(scope).filter(|scope| *scope != CLUSTER);

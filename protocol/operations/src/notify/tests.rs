@@ -25,7 +25,8 @@ impl Bench {
 
     fn taking_over(journal: &Journal, wall: u64) -> Self {
         let journal: Journal = decode(&encode(journal)).unwrap();
-        let (sender, now) = (Sender::new(&journal, 0), Moment { ms: 0, wall, is_minority: false });
+        let (sender, now) =
+            (Sender::new(&journal, 0), Moment { ms: 0, wall, is_minority: false, is_forecast_off: false });
         Self { journal, sender, now, is_reachable: true }
     }
 

@@ -266,6 +266,7 @@ impl Follower {
             Err(Refusal::Cluster(reason)) => (reason, head.tries_left.saturating_sub(1)),
         };
         (head.stage, head.tries_left) = (Stage::Refused, tries_left);
+        status.failed_commit = Some(head.commit.id.clone());
         status.failure = Some(line(&format!("cannot deploy commit {}: {reason}", head.commit.short()), TEXT_CHARS_MAX));
     }
 
@@ -293,12 +294,13 @@ impl Follower {
                 release.phase = Phase::Done;
                 status.good = scene.good(Some(release.commit.clone()), Some(release.revision.clone()));
                 if status.head.as_ref().is_some_and(|head| head.stage == Stage::Stored) {
-                    status.failure = None;
+                    (status.failure, status.failed_commit) = (None, None);
                 }
             }
             Verdict::Bad(reason) if release.phase == Phase::Rolling => {
                 release.phase = if status.good.is_some() { Phase::Restoring } else { Phase::Stuck };
                 let failure = format!("commit {} did not roll out: {reason}", release.commit.short());
+                status.failed_commit = Some(release.commit.id.clone());
                 status.failure = Some(line(&failure, TEXT_CHARS_MAX));
             }
             Verdict::Bad(_) | Verdict::Open => {}

@@ -22,4 +22,5 @@ mod verdict;
 pub use follower::{Action, Follower, Outcome, Refusal};
 pub use row::{RowDraft, SourcePoll, SourceRow, SourceState, Sources};
 pub use spec::{Source, SourceSpec, Transport};
+pub(crate) use status::failed_commit;
 pub use status::{Commit, Duties, Status, failures, worker_key};

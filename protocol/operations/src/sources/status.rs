@@ -61,6 +61,8 @@ pub struct Status {
     pub(super) fetch_error: Option<String>,
     /// Why a commit was refused or did not roll out. It stays until a later deploy has rolled out.
     pub(super) failure: Option<String>,
+    /// The ID of the commit that `failure` describes.
+    pub(super) failed_commit: Option<String>,
     pub(super) head: Option<Head>,
     pub(super) release: Option<Release>,
     pub(super) good: Option<Good>,
@@ -147,6 +149,12 @@ pub fn failures(view: &View<'_>) -> Vec<(String, String, String)> {
         Some((scope, name, status.fetch_error.or(status.failure)?))
     };
     view.settings::<Source>().into_iter().filter_map(failure).collect()
+}
+
+/// The ID of the commit that a source's entry in [`failures`] describes. `None` if the repository cannot be read.
+pub(crate) fn failed_commit(view: &View<'_>, namespace: &str, name: &str) -> Option<String> {
+    let (_, status) = current(*view, namespace, name);
+    status.failed_commit.filter(|_| status.fetch_error.is_none())
 }
 
 /// What one peer has to do for the sources.
