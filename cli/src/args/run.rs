@@ -83,7 +83,7 @@ pub struct Run {
     pub api_role: Option<Role>,
     #[command(flatten)]
     pub container: RunContainer,
-    /// Remove the run and its output when the task ends [default: one hour later].
+    /// Remove the run when the task ends; `rialto logs --all` keeps its output [default: one hour later].
     #[arg(long, conflicts_with = "detach")]
     pub rm: bool,
     /// Print the task's name and return without waiting.
