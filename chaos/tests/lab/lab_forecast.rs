@@ -15,6 +15,8 @@ use crate::{app_file, in_namespace, three, wait_for_output};
 const PATIENCE: Duration = Duration::from_secs(300);
 /// How long a service must stay down to confirm an alarm.
 const OUTAGE: Duration = Duration::from_secs(45);
+/// How often a lab is built again to confirm an alarm.
+const REPEATS: usize = 4;
 
 fn service(name: &str, image: &str, (replicas, millis): (u64, u64), more: &str) -> String {
     let command = if image == "host" { "command: [sleep, '3600'], " } else { "" };
@@ -163,14 +165,19 @@ fn the_answer_matches_the_death_of_a_machine_in_thirty_random_labs() {
     let Some(_permit) = permit() else { return };
     let seeds = std::env::var("RIALTO_FORECAST_SEEDS").unwrap_or("1..30".into());
     let (first, last) = seeds.split_once("..").expect("FIRST..LAST");
-    let trials = (first.parse::<u64>().unwrap()..=last.parse().unwrap()).map(trial);
-    let trials: Vec<(bool, bool)> = trials.map(|(foreseen, down)| (!foreseen.is_empty(), !down.is_empty())).collect();
-    let count = |outcome| trials.iter().filter(|trial| **trial == outcome).count();
-    let (missed, false_alarms) = (count((false, true)), count((true, false)));
-    println!(
-        "{} labs: {} outages foreseen, {missed} missed, {false_alarms} false alarms",
-        trials.len(),
-        count((true, true))
-    );
+    let seeds = first.parse::<u64>().unwrap()..=last.parse().unwrap();
+    let outcome = |seed| {
+        let (foreseen, down) = trial(seed);
+        (!foreseen.is_empty(), !down.is_empty())
+    };
+    let trials: Vec<(u64, (bool, bool))> = seeds.map(|seed| (seed, outcome(seed))).collect();
+    let those = |wanted| trials.iter().filter(move |(_, outcome)| *outcome == wanted).map(|(seed, _)| *seed);
+    // When the tasks only just fit, the order of their auctions decides. One recovery then does not refute an alarm.
+    let repeats = |seed| (0..REPEATS).map(|_| outcome(seed)).find(|(_, has_happened)| *has_happened);
+    let repeated: Vec<Option<(bool, bool)>> = those((true, false)).map(repeats).collect();
+    let missed = those((false, true)).count() + repeated.iter().filter(|one| **one == Some((false, true))).count();
+    let (foreseen, false_alarms) = (those((true, true)).count(), repeated.iter().filter(|one| one.is_none()).count());
+    println!("{} labs: {foreseen} outages foreseen, {missed} missed", trials.len());
+    println!("{} alarms without an outage at the first kill, {false_alarms} also in all repeats", repeated.len());
     assert!(missed == 0 && false_alarms <= 1);
 }
