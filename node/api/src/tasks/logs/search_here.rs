@@ -53,8 +53,17 @@ pub fn search_here(api: Shared, wanted: Wanted, permit: Option<Permit>) -> mpsc:
 
 /// Returns the number of logs that were read, or `None` if the peer shuts down.
 async fn run(api: &Shared, Wanted { name, part, pattern }: Wanted, to: mpsc::Sender<Bytes>) -> Option<u64> {
-    let Some(archive) = api.logs.archive() else { return Some(0) };
     let asked = name.clone();
+    let Some(archive) = api.logs.archive() else {
+        let me = api.me;
+        let has_tasks = api.read(move |view| view.claims(&asked).iter().any(|claim| claim.owner == me));
+        if has_tasks.await.ok()? {
+            // A client can then read the tasks' own logs instead.
+            let problem = Problem::new(ErrorCode::NotSupported, format!("{} keeps no searchable logs", api.machine));
+            let _ = to.send(encode_line(&SearchLine::Failed(problem.into_body())).into()).await;
+        }
+        return Some(0);
+    };
     let known = api.read(move |view| {
         let incarnation = view.incarnation_of(view.current_namespace());
         let claims = if incarnation > 0 { view.claims(&asked) } else { Vec::new() };
