@@ -55,5 +55,8 @@ pub enum AuditCommand {
 
 fn result(text: &str) -> Result<AuditResult, String> {
     let results = [AuditResult::Ok, AuditResult::Failed, AuditResult::Refused, AuditResult::Disconnected];
-    results.into_iter().find(|one| one.word() == text).ok_or_else(|| "expected ok, failed, refused or disconnected".into())
+    results
+        .into_iter()
+        .find(|one| one.word() == text)
+        .ok_or_else(|| "expected ok, failed, refused or disconnected".into())
 }

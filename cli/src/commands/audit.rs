@@ -52,7 +52,10 @@ async fn list(client: &Client, out: Output, audit: Audit) -> Result<(), Failure>
         report(format!("these are the last {wanted} entries; show more with --since or --limit"));
     }
     if !unanswered.is_empty() {
-        report(format!("warning: no answer from {}; the list has the copies that other machines keep", listed(unanswered)));
+        report(format!(
+            "warning: no answer from {}; the list has the copies that other machines keep",
+            listed(unanswered)
+        ));
     }
     Ok(())
 }
@@ -75,14 +78,18 @@ fn rows(entries: &[AuditEntry]) -> String {
     let cells = |entry: &AuditEntry| {
         let AuditEntry { user, address, machine, namespace, action, target, detail, .. } = entry.clone();
         let result = match (entry.result, entry.status) {
-            (AuditResult::Failed | AuditResult::Refused, Some(status @ 400..)) => format!("{} {status}", entry.result.word()),
+            (AuditResult::Failed | AuditResult::Refused, Some(status @ 400..)) => {
+                format!("{} {status}", entry.result.word())
+            }
             (result, _) => result.word().into(),
         };
         let began = time(&entry.at);
         let count = (entry.count > 1).then(|| format!("{} times", entry.count));
         let until = entry.until.as_deref().map(time).filter(|until| *until != began);
-        let until = until.map(|until| format!("until {}", until.strip_prefix(began.get(..11).unwrap_or("")).unwrap_or(&until)));
-        let details: Vec<String> = [Some(detail), count, until].into_iter().flatten().filter(|text| !text.is_empty()).collect();
+        let until =
+            until.map(|until| format!("until {}", until.strip_prefix(began.get(..11).unwrap_or("")).unwrap_or(&until)));
+        let details: Vec<String> =
+            [Some(detail), count, until].into_iter().flatten().filter(|text| !text.is_empty()).collect();
         let [user, namespace] = [user, namespace].map(|name| name.unwrap_or_else(|| "-".into()));
         vec![began, user, address, machine, namespace, action, target, result, details.join(", ")]
     };

@@ -36,7 +36,8 @@ impl Store {
                 tracing::warn!(%error, "cannot read the directory of the audit log");
             }
         });
-        let file = |file: fs::DirEntry| Some((Segment::parse(file.file_name().to_str()?)?, file.metadata().ok()?.len()));
+        let file =
+            |file: fs::DirEntry| Some((Segment::parse(file.file_name().to_str()?)?, file.metadata().ok()?.len()));
         let files = listing.into_iter().flatten().flatten().filter_map(file).collect();
         Self { dir, me, files, open: BTreeMap::new(), latest: 0 }
     }
@@ -70,7 +71,9 @@ impl Store {
     /// The file for a lane's next entry, and its length.
     fn writable(&self, lane: &Lane) -> (Segment, u64) {
         let open = self.open.get(lane).and_then(|segment| self.files.get_key_value(segment));
-        if let Some((segment, &length)) = open.filter(|(open, length)| **length < SEGMENT_BYTES && self.latest < open.closes()) {
+        if let Some((segment, &length)) =
+            open.filter(|(open, length)| **length < SEGMENT_BYTES && self.latest < open.closes())
+        {
             return (segment.clone(), length);
         }
         let mut segment = Segment::new(lane.clone(), self.me, self.latest);
@@ -86,7 +89,8 @@ impl Store {
         let path = self.path(segment);
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
         let sync_name = || if length == 0 { File::open(&self.dir)?.sync_all() } else { Ok(()) };
-        if let Err(error) = file.write_all_at(bytes, length).and_then(|()| file.sync_data()).and_then(|()| sync_name()) {
+        if let Err(error) = file.write_all_at(bytes, length).and_then(|()| file.sync_data()).and_then(|()| sync_name())
+        {
             // If this fails too, the next write replaces the remains.
             let _ = if length == 0 { fs::remove_file(&path) } else { file.set_len(length) };
             return Err(error);
@@ -205,10 +209,10 @@ mod tests {
         let (data, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (mut origin, mut holder) = (Store::open(data.path(), ME), Store::open(other.path(), PeerId([2; 32])));
         write(&mut origin, 0..3).unwrap();
-        let (segment, length) = origin.files().first_key_value().map(|(segment, length)| (segment.clone(), *length)).unwrap();
-        let lengths = [0..0, 10..20, 0..100, 0..50, 50..length].map(|range| {
-            holder.accept(&segment, range.start, &origin.read(&segment, range).unwrap()).unwrap()
-        });
+        let (segment, length) =
+            origin.files().first_key_value().map(|(segment, length)| (segment.clone(), *length)).unwrap();
+        let lengths = [0..0, 10..20, 0..100, 0..50, 50..length]
+            .map(|range| holder.accept(&segment, range.start, &origin.read(&segment, range).unwrap()).unwrap());
         assert_eq!((lengths, times(&holder, 5)), ([0, 0, 100, 100, length], vec![0, 1, 2]));
     }
 

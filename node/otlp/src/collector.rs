@@ -87,7 +87,8 @@ impl Collector {
             }
             let mut is_behind = false;
             for (claim, tail) in tails.iter_mut().filter(|(_, tail)| !tail.is_done) {
-                let progress = self.visit(claim, tail, is_thorough).unwrap_or_else(|error| after_failure(claim, &error));
+                let progress =
+                    self.visit(claim, tail, is_thorough).unwrap_or_else(|error| after_failure(claim, &error));
                 is_behind |= progress == Progress::Behind;
                 if progress == Progress::Done {
                     if tail.is_handed_over {

@@ -96,7 +96,9 @@ impl Sender {
             Ok(response) if rejects_lines(response.status) => {
                 Outcome::Rejected(format!("it has rejected lines with status {}", response.status))
             }
-            Ok(response) => Outcome::Retry(format!("it responds with status {}", response.status), response.retry_after()),
+            Ok(response) => {
+                Outcome::Retry(format!("it responds with status {}", response.status), response.retry_after())
+            }
             Err(error) => Outcome::Retry(error.to_string(), None),
         }
     }

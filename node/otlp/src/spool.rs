@@ -120,7 +120,8 @@ impl Spool {
             self.counts.dropped_lines += chunk.lines;
             return self.store_counts();
         }
-        self.segments.insert(number, Segment { namespace: namespace.into(), bytes: offset + length, state: State::Open });
+        self.segments
+            .insert(number, Segment { namespace: namespace.into(), bytes: offset + length, state: State::Open });
         self.next = self.next.max(number + 1);
         self.counts.buffered_bytes += length;
         self.filled.notify_one();

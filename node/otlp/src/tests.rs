@@ -140,7 +140,8 @@ async fn no_line_is_lost_or_repeated_by_an_outage_rotation_a_restart_or_a_short_
     assert_eq!((status.counts.dropped_lines, status.counts.missed_bytes, status.counts.buffered_bytes), (0, 0, 0));
 
     let is_empty = |dir: &str| data.path().join(dir).read_dir().unwrap().next().is_none();
-    until(&forwarder, |_| is_empty("executor/unforwarded") && !data.path().join("forwarding/cursors/bb").exists()).await;
+    until(&forwarder, |_| is_empty("executor/unforwarded") && !data.path().join("forwarding/cursors/bb").exists())
+        .await;
     forwarder.stop().await;
     discard(data.path()).await.unwrap();
     assert!(!data.path().join("forwarding").exists() && !data.path().join("executor/unforwarded").exists());

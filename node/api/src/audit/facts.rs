@@ -175,7 +175,10 @@ mod tests {
     #[test]
     fn a_command_is_described_without_its_arguments() {
         let of = |command: &[&str]| {
-            purpose(&Open::Exec(Exec { command: command.iter().map(|word| word.to_string()).collect(), ..Exec::default() }))
+            purpose(&Open::Exec(Exec {
+                command: command.iter().map(|word| word.to_string()).collect(),
+                ..Exec::default()
+            }))
         };
         assert_eq!(of(&["mysql", "-phunter2"]), "run mysql with 1 argument");
         assert_eq!([of(&["mysql -phunter2"]), of(&["PASSWORD=hunter2 psql"])], ["run mysql", "run (hidden)"]);

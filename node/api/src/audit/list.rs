@@ -34,7 +34,8 @@ pub async fn all(api: Shared, Options(mut query): Options<AuditQuery>) -> Answer
     let path = format!("/v1/audit/here?{}", pairs.join("&"));
     let (mut selection, mut log) = search(&api, query).await?;
     let (up, mut silent) = api.read(|view| view.members_by_state()).await?;
-    let others: Vec<_> = up.into_iter().filter(|peer| *peer != api.me).map(|peer| ask(api.clone(), peer, path.clone())).collect();
+    let others: Vec<_> =
+        up.into_iter().filter(|peer| *peer != api.me).map(|peer| ask(api.clone(), peer, path.clone())).collect();
     let mut answers = stream::iter(others).buffer_unordered(QUERIES_MAX);
     while let Some((peer, answer)) = answers.next().await {
         match answer {
@@ -84,7 +85,11 @@ async fn search(api: &Shared, query: AuditQuery) -> Result<(Selection, AuditLog)
         Some(store) => Some(store.lock().await),
         None => None,
     };
-    api.audit.journal().unwritten().filter(|(lane, _)| is_meant(&lane.scope)).for_each(|(_, entry)| selection.offer(entry));
+    api.audit
+        .journal()
+        .unwritten()
+        .filter(|(lane, _)| is_meant(&lane.scope))
+        .for_each(|(_, entry)| selection.offer(entry));
     let files = store.map_or_else(Search::default, |store| store.search(is_meant));
     let searched = tokio::task::spawn_blocking(move || {
         let _permit = permit;

@@ -179,7 +179,10 @@ mod tests {
     }
 
     async fn refusal(body: Body) -> Problem {
-        Json::<Scale>::receive(body, &Pool::new(BODY_BYTES_MAX), "a", Trail::default()).await.err().expect("it is refused")
+        Json::<Scale>::receive(body, &Pool::new(BODY_BYTES_MAX), "a", Trail::default())
+            .await
+            .err()
+            .expect("it is refused")
     }
 
     #[tokio::test]

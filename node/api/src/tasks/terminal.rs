@@ -115,7 +115,8 @@ pub async fn open(
     Json(TerminalBody { command, size }): Json<TerminalBody>,
 ) -> Result<Response, Problem> {
     let environment = vec!["TERM=xterm-256color".into()];
-    let open = opening(&api, Exec { command, environment, terminal: Some(size.into()), input: true, ..Exec::default() })?;
+    let open =
+        opening(&api, Exec { command, environment, terminal: Some(size.into()), input: true, ..Exec::default() })?;
     let permit = api.follower()?;
     let (reader, writer) = tokio::io::split(open_exec(&api, &task).await?);
     let (input, frames) = mpsc::channel(INPUTS_MAX);

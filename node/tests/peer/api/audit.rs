@@ -32,13 +32,16 @@ const EXPORTS: [&str; 5] = [
 ];
 
 async fn entries(issuer: &Issuer, token: &str, query: &str) -> Vec<Value> {
-    let log = json_of(send(&issuer.router, token, "GET", &format!("/v1/audit?limit=1000&{query}"), json!({})).await).await;
+    let log =
+        json_of(send(&issuer.router, token, "GET", &format!("/v1/audit?limit=1000&{query}"), json!({})).await).await;
     log["entries"].as_array().unwrap_or_else(|| panic!("{log}")).clone()
 }
 
 /// Describes each entry by some of its fields.
 fn lines(entries: &[Value]) -> Vec<String> {
-    let line = |entry: &Value| ["user", "namespace", "action", "target", "result"].map(|field| entry[field].as_str().unwrap_or("-")).join(" ");
+    let line = |entry: &Value| {
+        ["user", "namespace", "action", "target", "result"].map(|field| entry[field].as_str().unwrap_or("-")).join(" ")
+    };
     entries.iter().map(line).collect()
 }
 
@@ -75,7 +78,8 @@ async fn an_admin_sees_only_the_own_namespace_and_no_secret() {
     let issuer = Issuer::found(&TestMesh::default(), 1, 4, &["own", "other"]).await;
     let ada = issuer.token(json!({"user": "ada", "role": "admin", "namespaces": ["own"]})).await;
     let bob = issuer.token(json!({"user": "bob", "role": "viewer", "namespaces": ["other"]})).await;
-    let call = async |token: &str, method, path: &str, body| send(&issuer.router, token, method, path, body).await.status();
+    let call =
+        async |token: &str, method, path: &str, body| send(&issuer.router, token, method, path, body).await.status();
     assert_eq!(call(&ada, "PUT", "/v1/secrets/shop%2Fkey", json!({"hunter2": "hunter2"})).await, 400);
     for _ in 0..3 {
         assert_eq!(call(&bob, "GET", "/v1/apps?namespace=own", json!({})).await, 403);
@@ -86,7 +90,8 @@ async fn an_admin_sees_only_the_own_namespace_and_no_secret() {
     assert_eq!(call("hunter2", "GET", "/hunter2", json!({})).await, 401);
     assert_eq!(call("hunter2", "DELETE", "/v1/tokens/hunter2", json!({})).await, 401);
     // The peer that forwards a request records it.
-    let request = forwarded(Request::post("/v1/tasks/x/restart"), &ada, "own").extension(Transport::Mesh(PeerId([7; 32])));
+    let request =
+        forwarded(Request::post("/v1/tasks/x/restart"), &ada, "own").extension(Transport::Mesh(PeerId([7; 32])));
     issuer.router.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
 
     let own = ["token own tokens.create ada ok", "ada own secrets.set shop/key failed"];

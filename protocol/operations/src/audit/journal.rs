@@ -104,7 +104,8 @@ impl Journal {
             save(&lane, open, &mut self.queue, now, false);
         }
         if open.len() >= SUMMARIES_MAX && !open.contains_key(&key) {
-            (entry.address, entry.action, entry.target, entry.detail) = (VARIOUS.into(), VARIOUS.into(), "".into(), "".into());
+            (entry.address, entry.action, entry.target, entry.detail) =
+                (VARIOUS.into(), VARIOUS.into(), "".into(), "".into());
             (entry.token, entry.app, entry.status) = (None, None, None);
             key = key_of(&entry);
         }
@@ -134,7 +135,8 @@ impl Journal {
 
     /// The entries whose newest version may not be on disk.
     pub fn unwritten(&self) -> impl Iterator<Item = (&Lane, &AuditEntry)> {
-        let open = self.summaries.iter().flat_map(|(lane, open)| open.values().map(move |summary| (lane, &summary.entry)));
+        let open =
+            self.summaries.iter().flat_map(|(lane, open)| open.values().map(move |summary| (lane, &summary.entry)));
         self.queue.entries.iter().map(|(lane, entry)| (lane, entry)).chain(open)
     }
 
@@ -172,7 +174,8 @@ mod tests {
     #[test]
     fn routine_requests_are_written_at_once_and_then_counted_every_minute() {
         let mut journal = Journal::default();
-        let submit = |journal: &mut Journal, now| journal.add(Scope(None), entry(Some("ada"), AuditResult::Ok, 0), true, now);
+        let submit =
+            |journal: &mut Journal, now| journal.add(Scope(None), entry(Some("ada"), AuditResult::Ok, 0), true, now);
         (0..5_000).for_each(|now| assert_eq!(submit(&mut journal, now), None));
         assert_eq!(counts(journal.take(5_000, false)), [(Class::Bulk, 1)]);
         assert_eq!(journal.unwritten().map(|(_, entry)| entry.count).max(), Some(5_000));
@@ -202,7 +205,9 @@ mod tests {
     #[test]
     fn a_user_beyond_the_allowance_leaves_the_space_of_changes_to_others() {
         let mut journal = Journal::default();
-        let mut add = |user, result, now| journal.add(Scope(None), entry(Some(user), result, 0), false, now).map(|lane| lane.class);
+        let mut add = |user, result, now| {
+            journal.add(Scope(None), entry(Some(user), result, 0), false, now).map(|lane| lane.class)
+        };
         for result in [AuditResult::Failed, AuditResult::Ok] {
             (0..ALLOWANCE).for_each(|_| assert_eq!(add("ci", result, 0), Some(Class::Changes)));
         }

@@ -84,7 +84,8 @@ impl Selection {
         let until = first_id(query.until.unwrap_or(u64::MAX));
         let end = query.before.clone().filter(|before| *before < until).unwrap_or(until);
         let ids = (first_id(query.since.unwrap_or(0).max(horizon)), end);
-        let texts = [query.user.as_deref(), query.app.as_deref(), query.action.as_deref(), query.result.map(AuditResult::word)];
+        let texts =
+            [query.user.as_deref(), query.app.as_deref(), query.action.as_deref(), query.result.map(AuditResult::word)];
         let needles = texts.into_iter().flatten().filter(|text| !text.contains(['"', '\\'])).map(Into::into).collect();
         Self { query, ids, needles, entries: BTreeMap::new() }
     }

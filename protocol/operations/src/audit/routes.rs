@@ -58,7 +58,8 @@ pub fn action(method: &str, route: &str) -> String {
         ("POST", "/v1/tasks/{task}/command" | "/v1/tasks/{task}/terminal") => return "tasks.exec".into(),
         _ => {}
     }
-    let mut words: Vec<&str> = route.split('/').filter(|part| !matches!(*part, "" | "v1") && !part.contains('{')).collect();
+    let mut words: Vec<&str> =
+        route.split('/').filter(|part| !matches!(*part, "" | "v1") && !part.contains('{')).collect();
     let ends_with_noun = words.len() < 2 || route.ends_with(['}', 's']);
     words.extend(match method {
         "GET" | "HEAD" => ends_with_noun.then_some("read"),

@@ -107,7 +107,8 @@ impl Segment {
 
 impl fmt::Display for Segment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (namespace, incarnation) = self.lane.scope.0.as_ref().map_or((CLUSTER_NAME, 0), |(name, n)| (name.as_str(), *n));
+        let (namespace, incarnation) =
+            self.lane.scope.0.as_ref().map_or((CLUSTER_NAME, 0), |(name, n)| (name.as_str(), *n));
         write!(f, "{namespace}.{incarnation}.{}.{}.{}.jsonl", self.lane.class.word(), self.origin.hex(), self.begun)
     }
 }
