@@ -10,6 +10,12 @@ use super::cgroup::Hierarchies;
 const HELD_V1: [&str; 3] = ["total_active_anon", "total_inactive_anon", "total_unevictable"];
 const HELD_V2: [&str; 7] =
     ["active_anon", "inactive_anon", "unevictable", "slab_unreclaimable", "kernel_stack", "pagetables", "sock"];
+/// The lines that count caches.
+const CACHED_V1: [&str; 2] = ["total_active_file", "total_inactive_file"];
+const CACHED_V2: [&str; 3] = ["active_file", "inactive_file", "slab_reclaimable"];
+/// Current statistics differ from a cgroup's total by at most these bytes, plus one in `DRIFT_PARTS` of the total.
+const DRIFT_BYTES: u64 = 4 << 20;
+const DRIFT_PARTS: u64 = 100;
 
 /// The memory of a machine at one moment, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,9 +89,23 @@ impl MemoryMeter {
         self.root.join(cgroup.trim_matches('/'))
     }
 
+    /// The kernel updates a parent's statistics up to two seconds late, but its total at once. Where the two disagree,
+    /// the children's statistics count.
     fn held_at(&self, dir: &Path) -> u64 {
-        let names: &[&str] = if self.is_v2 { &HELD_V2 } else { &HELD_V1 };
-        sum(&fs::read_to_string(dir.join("memory.stat")).unwrap_or_default(), names)
+        let stat = fs::read_to_string(dir.join("memory.stat")).unwrap_or_default();
+        let (held, rest, total) = if self.is_v2 {
+            (sum(&stat, &HELD_V2), sum(&stat, &CACHED_V2), "memory.current")
+        } else {
+            let kernel = number(&dir.join("memory.kmem.usage_in_bytes")).unwrap_or(0);
+            (sum(&stat, &HELD_V1), sum(&stat, &CACHED_V1).saturating_add(kernel), "memory.usage_in_bytes")
+        };
+        let listed = held.saturating_add(rest);
+        let is_off = |total: &u64| total.abs_diff(listed) > DRIFT_BYTES + total / DRIFT_PARTS;
+        let Some(total) = number(&dir.join(total)).filter(is_off) else { return held };
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        let children = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        let below = children.map(|child| self.held_at(&child.path())).fold(0, u64::saturating_add);
+        below.max(held.saturating_sub(listed.saturating_sub(total)))
     }
 
     /// Under cgroup v2, processes already stall at `memory.high`.
@@ -145,6 +165,21 @@ mod tests {
         assert_eq!(headroom(1_500, 100).available, 0);
         fs::write(root.path().join("unit/memory.high"), "500\n").unwrap();
         assert_eq!(headroom(1_500, 1_000), Headroom { total: 500, available: 300 });
+    }
+
+    #[test]
+    fn outdated_statistics_of_a_parent_give_way_to_those_of_its_children() {
+        let held = |total: &str, child: &str| {
+            let parent = "total_inactive_anon 100000000\ntotal_inactive_file 500000000\n";
+            let child = format!("total_inactive_anon {child}\n");
+            let files = [("a/memory.stat", parent), ("a/memory.usage_in_bytes", total), ("a/b/memory.stat", &child)];
+            let (_root, meter) = meter(false, &files);
+            meter.held("a")
+        };
+        assert_eq!(held("601000000", "1"), 100_000_000, "they are current");
+        assert_eq!(held("800000000", "300000000"), 300_000_000, "a surge");
+        assert_eq!(held("800000000", "100000000"), 100_000_000, "the cache has grown");
+        assert_eq!(held("540000000", "40000000"), 40_000_000, "a task has ended");
     }
 
     #[test]
