@@ -144,14 +144,17 @@ fn metrics_match_their_reference_and_pass_promtool(lab: &Lab) {
     let rows = reference.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
     let listed: BTreeSet<String> =
         rows.map(|(name, rest)| format!("{name} {}", rest.split(' ').next().unwrap())).collect();
-    // This cluster has no block volumes, backups, routes, floating addresses, tunnel or spare tasks. A round trip needs
-    // a recent probe, and the forecast a finished check.
+    // This cluster has no block volumes, backups, routes, floating addresses, tunnel, spare tasks, sources, targets,
+    // receivers or archived logs. A round trip needs a recent probe, and the forecast a finished check.
     let optional = [
         "rialto_volume_",
         "rialto_cluster_backup_",
         "rialto_route_",
         "rialto_proxy_",
         "rialto_forecast_",
+        "rialto_log_",
+        "rialto_notification_",
+        "rialto_source_",
         "rialto_machine_floating_",
         "rialto_tunnel_",
         "rialto_path_",
