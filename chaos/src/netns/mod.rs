@@ -44,6 +44,7 @@ mod probe;
 mod processes;
 mod python;
 mod surges;
+mod unit;
 
 use std::time::Duration;
 

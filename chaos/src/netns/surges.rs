@@ -4,13 +4,12 @@
 //! give it, and the cgroup of its tasks has the limit.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::unit::CGROUPS;
 use super::{Lab, LabError, Machine, Result, until};
 
-const CGROUPS: &str = "/sys/fs/cgroup";
 /// The machine offers all of its memory, so nothing but evictions stands between a surge and the limit.
 const MEMORY_BYTES: u64 = 512 << 20;
 /// A surge starts when this much is in use.
@@ -51,24 +50,9 @@ pub struct Surge {
 impl Surges {
     /// Limits the first machine, creates a cluster on it, and deploys the spare app `filler`.
     pub fn prepare(lab: &mut Lab) -> Result<Self> {
-        let (root, folder) = (Path::new(CGROUPS), lab.folder());
-        let name = format!("rialto-surges-{}", lab.machine(0).address());
-        let (unit, tasks) = (format!("{name}.service"), format!("{name}-tasks.service"));
-        [&unit, &tasks].into_iter().try_for_each(|cgroup| lab.reserve_cgroup(cgroup))?;
-        let is_v2 = root.join("cgroup.controllers").exists();
-        let surges = Self { cgroup: if is_v2 { root.join(tasks) } else { root.join("memory").join(tasks) }, is_v2 };
-        let systemds = [root.join("unified"), root.join("systemd")].into_iter().find(|top| top.is_dir());
-        let unit = systemds.unwrap_or_else(|| root.into()).join(unit);
-
-        let (start, binaries) = (folder.join("rialtod"), &mut lab.machine_mut(0).binaries);
-        let program = std::mem::replace(&mut binaries.rialtod, start.clone());
-        let script =
-            format!("#!/bin/sh\necho 0 >'{}/cgroup.procs' && exec '{}' \"$@\"\n", unit.display(), program.display());
-        let limited = fs::create_dir(&unit)
-            .and_then(|()| surges.limit())
-            .and_then(|()| fs::write(&start, script))
-            .and_then(|()| fs::set_permissions(&start, fs::Permissions::from_mode(0o755)))
-            .and_then(|()| fs::write(folder.join("filler.yaml"), FILLER));
+        let (folder, is_v2) = (lab.folder(), Path::new(CGROUPS).join("cgroup.controllers").exists());
+        let surges = Self { cgroup: lab.use_task_unit("memory")?, is_v2 };
+        let limited = surges.limit().and_then(|()| fs::write(folder.join("filler.yaml"), FILLER));
         limited.map_err(LabError::io("limiting the machine's memory"))?;
         lab.machine_mut(0).set_flags(&["--memory", &format!("{}m", MEMORY_BYTES >> 20)]);
         lab.found_with(1)?;

@@ -76,6 +76,7 @@ const PARTS: &[&str] = &[
     "reclaim",
     "holds",
     "spare",
+    "spare-no-unit",
     "surges",
     "replay",
     "pool",
@@ -93,8 +94,8 @@ struct Arguments {
     #[arg(long)]
     quick: bool,
     /// Run only these parts: run, start, mounts, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
-    /// grep, crowd, death, exit, revoke, source, names, tenants, namespaces, reclaim, holds, spare, surges, replay,
-    /// python, framework, framework-memory, forward, pool, nomad, nomad-death.
+    /// grep, crowd, death, exit, revoke, source, names, tenants, namespaces, reclaim, holds, spare, spare-no-unit,
+    /// surges, replay, python, framework, framework-memory, forward, pool, nomad, nomad-death.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
@@ -243,13 +244,11 @@ fn main() -> Result<()> {
     if arguments.wants("reclaim") {
         reclaim::measure(&mut results, arguments.samples(2, 10))?;
     }
-    if arguments.wants("spare") {
-        spare::measure_latency(
-            &mut results,
-            arguments.equip(Lab::new(2)?)?,
-            arguments.samples(1, 15),
-            arguments.seconds,
-        )?;
+    for (part, has_unit) in [("spare", true), ("spare-no-unit", false)] {
+        if arguments.wants(part) {
+            let lab = arguments.equip(Lab::new(2)?)?;
+            spare::measure_latency(&mut results, lab, has_unit, arguments.samples(1, 15), arguments.seconds)?;
+        }
     }
     if arguments.wants("surges") {
         spare::measure_surges(&mut results, || arguments.equip(Lab::new(1)?), arguments.samples(10, 50))?;

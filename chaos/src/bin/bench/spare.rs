@@ -1,8 +1,10 @@
 //! Measures what spare tasks cost a service: its latency beside them, and its survival of memory surges.
 //!
-//! nginx reserves the whole machine. wrk runs on a second machine, which shares the host's cores.
+//! nginx reserves the whole machine. wrk runs on a second machine, which shares the host's cores. A real
+//! client would not compete with the spare tasks, so under the unit for tasks wrk has the CPU rank of an ordinary task.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -52,8 +54,9 @@ struct Run {
     cpu: f64,
 }
 
-/// Alternates between runs of `seconds` alone and beside spare tasks.
-pub fn measure_latency(results: &mut Results, mut lab: Lab, rounds: usize, seconds: u64) -> Result<()> {
+/// Alternates between runs of `seconds` alone and beside spare tasks. `has_unit` selects the cgroups of a peer that
+/// systemd has started.
+pub fn measure_latency(results: &mut Results, mut lab: Lab, has_unit: bool, rounds: usize, seconds: u64) -> Result<()> {
     let [Some(nginx), Some(_)] = ["nginx", "wrk"].map(find_program) else {
         println!("skipped the part spare: it needs nginx and wrk; run scripts/setup bench");
         return Ok(());
@@ -61,6 +64,11 @@ pub fn measure_latency(results: &mut Results, mut lab: Lab, rounds: usize, secon
     // The image `host` hides some directories.
     let prefix = nginx.ancestors().nth(2).context("nginx has no prefix")?.to_string_lossy();
     lab.set_flags(&["--allow", &format!("bind={prefix}"), "--memory", "2g"]);
+    let unit = has_unit.then(|| lab.use_task_unit("cpu")).transpose()?;
+    let wrk_cgroup = unit.as_ref().map(|unit| unit.join("rialto/wrk"));
+    for cgroup in unit.map(|unit| unit.join("shims")).iter().chain(&wrk_cgroup) {
+        fs::create_dir_all(cgroup)?;
+    }
     lab.found_with(1)?;
     let (machine, cores) = (lab.machine(0), std::thread::available_parallelism()?.get());
     let deploy = |app: &str| -> Result<()> {
@@ -80,15 +88,16 @@ pub fn measure_latency(results: &mut Results, mut lab: Lab, rounds: usize, secon
         deploy(BATCH)?;
         machine.ps_until("the spare tasks", TIMEOUT, runs("batch", 2 * cores))?;
         for ((_, delay_ms), done) in LOADS.iter().zip(&mut beside) {
-            done.push(load(&lab, *delay_ms, seconds)?);
+            done.push(load(&lab, wrk_cgroup.as_deref(), *delay_ms, seconds)?);
         }
         machine.done(&["rm", "batch", "--yes"])?;
         machine.ps_until("the end of the spare tasks", TIMEOUT, runs("batch", 0))?;
         for ((_, delay_ms), done) in LOADS.iter().zip(&mut alone) {
-            done.push(load(&lab, *delay_ms, seconds)?);
+            done.push(load(&lab, wrk_cgroup.as_deref(), *delay_ms, seconds)?);
         }
     }
     for (((what, _), alone), beside) in LOADS.iter().zip(&alone).zip(&beside) {
+        let what = if has_unit { what.to_string() } else { format!("no unit, {what}") };
         for (when, runs, cpu) in [("alone", alone, Target::None), ("beside spare tasks", beside, Target::AtLeast(85.0))]
         {
             let of = |value: fn(&Run) -> f64| runs.iter().map(value).collect();
@@ -107,8 +116,11 @@ pub fn measure_latency(results: &mut Results, mut lab: Lab, rounds: usize, secon
     Ok(())
 }
 
-fn load(lab: &Lab, delay_ms: u32, seconds: u64) -> Result<Run> {
-    let mut wrk = lab.machine(1).inside("wrk");
+fn load(lab: &Lab, cgroup: Option<&Path>, delay_ms: u32, seconds: u64) -> Result<Run> {
+    let mut wrk = lab.machine(1).inside(if cgroup.is_some() { "sh" } else { "wrk" });
+    if let Some(cgroup) = cgroup {
+        wrk.args(["-c", r#"echo 0 >"$0/cgroup.procs" && exec wrk "$@""#]).arg(cgroup);
+    }
     wrk.args(["--latency", "--threads", "1", "--connections", "16", "--duration", &seconds.to_string()]);
     if delay_ms > 0 {
         let script = lab.folder().join("pace.lua");

@@ -11,7 +11,7 @@
 //! | `UNIT/rialto-spare/PEER/CLAIM` | One spare task |
 
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 
 use super::cgroup::Hierarchies;
 
@@ -19,6 +19,9 @@ use super::cgroup::Hierarchies;
 pub const PEERS: &str = "rialto";
 const SUFFIX: &str = "-tasks.service";
 const SHIMS: &str = "shims";
+/// The CPU weight of the shims and of the ordinary tasks, as a multiple of the default. With much more, an evicted
+/// spare task would wait too long for the CPU time to exit.
+const WEIGHT_FACTOR: u64 = 8;
 
 /// Returns the cgroup below which this process creates the cgroups of tasks.
 pub fn parent_cgroup() -> String {
@@ -39,8 +42,8 @@ fn companion(own: &str, hierarchies: &Hierarchies) -> Option<String> {
 
 /// Moves the calling shim into the companion unit, if the task's `cgroup` is below one.
 pub fn enter(hierarchies: &Hierarchies, cgroup: &str) -> io::Result<()> {
-    let Some((name, _)) = cgroup.split_once(&format!("{SUFFIX}/{PEERS}")) else { return Ok(()) };
-    for unit in hierarchies.paths(&format!("{name}{SUFFIX}")) {
+    let Some(unit) = unit_of(cgroup) else { return Ok(()) };
+    for unit in hierarchies.paths(&unit) {
         let shims = unit.join(SHIMS);
         // Under cgroup v2, the unit's cgroup must have no process of its own before its children can use controllers.
         for pid in fs::read_to_string(unit.join("cgroup.procs")).unwrap_or_default().lines() {
@@ -53,6 +56,26 @@ pub fn enter(hierarchies: &Hierarchies, cgroup: &str) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Raises the CPU weights of the siblings of the spare tasks, if the task's existing `cgroup` is below the companion unit.
+///
+/// An idle cgroup still has a small weight, and takes its share from a busy task in pauses of a whole scheduler tick.
+/// Outside the unit, the siblings are the daemon and the host's processes, which must keep their share.
+pub fn outweigh_spare_tasks(hierarchies: &Hierarchies, cgroup: &str) {
+    let Some((unit, top)) = unit_of(cgroup).and_then(|unit| Some((unit, hierarchies.of("cpu")?))) else { return };
+    let (name, default) = if hierarchies.is_unified() { ("cpu.weight", 100) } else { ("cpu.shares", 1_024) };
+    for sibling in [SHIMS, PEERS] {
+        // Either may be missing. The start of a task that creates it repeats this call.
+        let file = fs::File::options().write(true).open(top.join(&unit).join(sibling).join(name));
+        let _ = file.and_then(|mut file| file.write_all((WEIGHT_FACTOR * default).to_string().as_bytes()));
+    }
+}
+
+/// Returns the cgroup of the companion unit above a task's `cgroup`.
+fn unit_of(cgroup: &str) -> Option<String> {
+    let (name, _) = cgroup.trim_start_matches('/').split_once(&format!("{SUFFIX}/{PEERS}"))?;
+    Some(format!("{name}{SUFFIX}"))
 }
 
 #[cfg(test)]
@@ -74,6 +97,28 @@ mod tests {
             ("", None),
         ] {
             assert_eq!(companion(own, &Hierarchies::unified_at(root.path())).as_deref(), expected, "{own}");
+        }
+    }
+
+    #[test]
+    fn shims_and_ordinary_tasks_gain_the_same_weight_and_only_inside_the_unit() {
+        let root = tempfile::tempdir().unwrap();
+        let hierarchies = Hierarchies::unified_at(root.path());
+        fs::write(root.path().join("cgroup.controllers"), "cpu\n").unwrap();
+        let [shims, ordinary, spare] = [SHIMS, PEERS, "rialto-spare"].map(|name| format!("{UNIT}/{name}"));
+        let files =
+            [shims.as_str(), &ordinary, &spare, UNIT, PEERS].map(|cgroup| root.path().join(cgroup).join("cpu.weight"));
+        for (parent, expected) in [
+            (PEERS, ["100"; 5]),
+            (&ordinary, ["800", "800", "100", "100", "100"]),
+            (&spare, ["800", "800", "100", "100", "100"]),
+        ] {
+            for file in &files {
+                fs::create_dir_all(file.parent().unwrap()).unwrap();
+                fs::write(file, "100").unwrap();
+            }
+            outweigh_spare_tasks(&hierarchies, &format!("/{parent}/peer/task"));
+            assert_eq!(files.each_ref().map(|file| fs::read_to_string(file).unwrap()), expected, "{parent}");
         }
     }
 

@@ -103,6 +103,7 @@ impl Launcher<'_> {
         let Staged { root, process, mounts } = staged;
         let (streams, reads, attached) = streams_of(plan, &process.user)?;
         self.hierarchies.hold(&plan.cgroup).map_err(|error| format!("cannot create the task's cgroup: {error}"))?;
+        delegation::outweigh_spare_tasks(self.hierarchies, &plan.cgroup);
         if plan.is_spare() {
             spare::demote_cgroup(self.hierarchies, &plan.cgroup)
                 .map_err(|error| format!("cannot lower the CPU priority of the spare task: {error}"))?;
