@@ -82,6 +82,9 @@ pub enum Input {
     InjectSleepBug(SleepBug),
     #[doc(hidden)]
     InjectHoldBug(crate::base::injected_bug::HoldBug),
+    /// Makes a simulated peer confine the single runs that it accepts, whatever their rate and the cluster's size.
+    #[doc(hidden)]
+    ConfineRuns(Option<crate::base::injected_bug::ConfinementBug>),
     #[doc(hidden)]
     InjectSummaryBug(crate::base::injected_bug::SummaryBug),
     #[doc(hidden)]
@@ -150,6 +153,12 @@ pub enum ClientRequest {
     Floating {
         address: std::net::Ipv4Addr,
         change: crate::model::floating::FloatingChange,
+    },
+    /// Fetches the [confined runs](crate::view::View::confines_runs) with this name, or else the latest ones, so that
+    /// views show them. Without a namespace, it covers all. The reply is [`crate::effect::Reply::Done`].
+    FetchRuns {
+        namespace: Option<String>,
+        name: Option<String>,
     },
     /// Removes a machine that its pool deletes, whether it is up or down. The tokens that it signed stay valid. The reply
     /// is [`crate::effect::Reply::Done`].

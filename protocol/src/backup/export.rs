@@ -26,7 +26,8 @@ impl View<'_> {
     /// The apps, their history and the names of the volumes, as this peer knows them.
     pub fn backup(&self) -> LedgerBackup {
         // The changes of an evicted run do not show that it was removed.
-        let documents = self.brain.documents().iter().filter(|(app, _)| !self.brain.state().is_evicted(app));
+        let is_kept = |app| !self.brain.state().is_evicted(app) && !self.brain.state().is_confined(app);
+        let documents = self.brain.documents().iter().filter(|(app, _)| is_kept(app));
         let apps = documents.map(|(app, document)| self.app_backup(app, document));
         let (apps, volumes) = (apps.filter(|app| !app.changes.is_empty()).collect(), self.volume_backups());
         let protocol = self.brain.state().floor().map_or(0, |floor| floor.protocol);

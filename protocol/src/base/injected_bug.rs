@@ -128,6 +128,16 @@ pub enum SleepBug {
     TrustSilence,
 }
 
+/// A bug in the handling of confined runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConfinementBug {
+    /// A holder confirms a run without storing it.
+    StoreNothing,
+    /// A holder forgets a finished run although another holder is away.
+    ForgetAbsentHolders,
+}
+
 /// A bug in the summaries of services' use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -19,6 +19,7 @@
 //! | `agent` | this machine's bids, claims and tasks |
 //! | `resources` | requests for namespaces, volumes and secrets, and this machine's subnet |
 //! | `retention` | evictions and garbage collection of removed apps |
+//! | `confined` | the short single runs that only a few peers hold |
 //! | `gossip` | broadcast of records, anti-entropy and clock reports |
 //! | `repair` | the sequence numbers that were skipped after a damaged ledger was fetched from other peers |
 //! | `cluster` | heartbeats, admission, removal, tokens and this machine's record |
@@ -35,6 +36,7 @@
 
 mod agent;
 pub(crate) mod cluster;
+mod confined;
 mod context;
 pub(crate) mod copies;
 mod dirty;
@@ -68,6 +70,7 @@ use std::sync::Arc;
 
 use self::agent::Agent;
 use self::cluster::Cluster;
+use self::confined::Confined;
 use self::context::Context;
 use self::copies::Copies;
 use self::env::Env;
@@ -128,6 +131,7 @@ pub struct Brain {
     pub(crate) agent: Agent,
     resources: ResourceState,
     retention: Retention,
+    confined: Confined,
     gossip: Gossip,
     repaired: Repaired,
     pub(crate) cluster: Cluster,
@@ -199,6 +203,7 @@ impl Brain {
             copies: Copies::default(),
             requests: Requests::default(),
             retention: Retention::default(),
+            confined: Confined::default(),
         };
         read(&mut brain);
         brain.env.state.restore_own(me, last);
@@ -207,6 +212,7 @@ impl Brain {
             brain.env.cx.suspend_writes(now.ms + doubt_ms);
         }
         brain.cluster.restore_invitations(&brain.env.cx, &local);
+        brain.confined.restore(&mut brain.env, &local);
         brain.agent.restore_claims(&mut brain.env, &local);
         brain.resources.restore(&brain.env.cx, &brain.env.state);
         brain.cluster.restore_shutdown(&mut brain.env);
@@ -327,6 +333,18 @@ impl Brain {
                 dispatch::traffic_received(&mut self.env, &self.agent, &mut self.steward, from, message);
                 Event::Woke
             }
+            Input::Peer { from, message: PeerMessage::Run(message), .. } => {
+                self.confined.receive(&mut self.env, from, message);
+                Event::Woke
+            }
+            Input::Request { id, request: ClientRequest::FetchRuns { namespace, name } } => {
+                self.confined.fetch(&mut self.env, id, (namespace, name));
+                Event::Woke
+            }
+            Input::ConfineRuns(bug) => {
+                (self.env.confinement.is_forced, self.env.confinement.bug) = (true, bug);
+                Event::Woke
+            }
             Input::Traffic(samples) => {
                 self.agent.proxy_sampled(&mut self.env, samples);
                 self.steward.resize_by_traffic(&mut self.env);
@@ -422,6 +440,7 @@ impl Brain {
             self.moves.deadline(),
             self.copies.deadline(),
             self.retention.deadline(),
+            self.confined.deadline(&self.env),
             self.requests.deadline(),
         ];
         deadlines.into_iter().flatten().min()
@@ -470,10 +489,13 @@ impl Brain {
         self.deliver_changes();
         self.steward.tick(&mut self.env, &mut self.retention, &mut self.journals);
         self.deliver_changes();
+        self.confined.tick(&mut self.env, &mut self.agent);
+        self.deliver_changes();
         self.requests.tick(&mut self.env.cx);
         if self.env.cx.is_flush_due() {
             self.agent.write_bundles(&mut self.env);
             self.journals.write_journals(&mut self.env);
+            Confined::write_runs(&mut self.env);
         }
         self.env.cx.flush(self.env.peers.members().live_count());
         self.env.cx.emit_all(self.env.dirty.take_notification());

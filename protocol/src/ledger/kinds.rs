@@ -97,6 +97,7 @@ kinds! {
     pub(crate) ROUTE_SETTINGS = 107, "route settings", is_backed_up;
     pub(crate) SETTING = 136, "setting", is_backed_up;
     pub(crate) REPORT = 137, "report", describes_machine;
+    pub(crate) CONFINEMENT = 138, "confinement";
     pub(crate) PLACE = 119, "place", describes_machine;
 }
 

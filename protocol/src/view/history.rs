@@ -37,7 +37,7 @@ impl View<'_> {
             generations.filter(|(app, _)| !app.is_framework() && !edits::is_inherited(&self.brain.env, app));
         generations.find_map(|(app, document)| {
             let (owner, key) = self.brain.index().changes_of(app).find(|(_, key)| change_id(key) == revision)?;
-            let stored = ClassifiedChange::decode(self.brain.ledger().get(owner, key)?.record.value.as_deref()?)?;
+            let stored = ClassifiedChange::decode(self.brain.state().record(owner, key)?.value.as_deref()?)?;
             Some(StoredRevision { document: Arc::clone(document), change: stored.value.bytes.to_vec() })
         })
     }
@@ -61,7 +61,7 @@ impl View<'_> {
         let (mut rows, mut is_lost) = (Vec::new(), false);
         for (app, _) in generations.filter(|(app, _)| all || *app == last) {
             for (owner, key) in self.brain.index().changes_of(app) {
-                let Some(record) = self.brain.ledger().get(owner, key).map(|stored| &stored.record) else { continue };
+                let Some(record) = self.brain.state().record(owner, key) else { continue };
                 let Some(stored) = record.value.as_deref().and_then(ClassifiedChange::decode) else { continue };
                 let ClassifiedChange { value: change, class: ChangeClass { kind, by_steward } } = stored;
                 // Losing a steward's own change is not a conflict.

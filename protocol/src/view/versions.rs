@@ -3,6 +3,12 @@
 use super::View;
 
 impl View<'_> {
+    /// Whether the cluster keeps some single runs out of the ledger. Views then show such a run only at its holders, or
+    /// after [`ClientRequest::FetchRuns`](crate::event::ClientRequest::FetchRuns).
+    pub fn confines_runs(&self) -> bool {
+        self.brain.env.confines_runs()
+    }
+
     /// The reason why a peer that supports versions up to `protocol` cannot join, or `None` if it can.
     pub fn protocol_refusal(&self, protocol: u32) -> Option<String> {
         let floor = self.brain.state().floor().filter(|floor| protocol < floor.protocol)?;

@@ -13,6 +13,7 @@ pub mod market;
 mod packed;
 mod peer_message;
 pub mod prepare;
+pub mod runs;
 pub mod traffic;
 
 use std::sync::Arc;

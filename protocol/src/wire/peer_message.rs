@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::runs::RunMessage;
 use super::traffic::TrafficMessage;
 use super::{Incoming, Message, receive};
 use crate::base::codec::{DecodeError, decode};
@@ -17,6 +18,7 @@ pub enum PeerMessage {
     /// A message of protocol 3 or older.
     Message(Message),
     Traffic(TrafficMessage),
+    Run(RunMessage),
 }
 
 /// The result of [`PeerMessage::receive`].
@@ -37,10 +39,10 @@ impl PeerMessage {
     pub fn receive(bytes: &[u8]) -> Result<PeerIncoming, DecodeError> {
         Ok(match receive(bytes)? {
             Incoming::Message(message) => PeerIncoming::Message(message.into()),
-            Incoming::Unknown(name) => match decode::<TrafficMessage>(bytes) {
-                Ok(message) => PeerIncoming::Message(message.into()),
-                Err(_) => PeerIncoming::Unknown(name),
-            },
+            Incoming::Unknown(name) => decode(bytes)
+                .map(PeerMessage::Run)
+                .or_else(|_| decode(bytes).map(PeerMessage::Traffic))
+                .map_or(PeerIncoming::Unknown(name), PeerIncoming::Message),
         })
     }
 
@@ -49,6 +51,7 @@ impl PeerMessage {
         match self {
             PeerMessage::Message(message) => message.kind(),
             PeerMessage::Traffic(message) => message.kind(),
+            PeerMessage::Run(message) => message.kind(),
         }
     }
 }
@@ -62,6 +65,12 @@ impl From<Message> for PeerMessage {
 impl From<TrafficMessage> for PeerMessage {
     fn from(message: TrafficMessage) -> Self {
         PeerMessage::Traffic(message)
+    }
+}
+
+impl From<RunMessage> for PeerMessage {
+    fn from(message: RunMessage) -> Self {
+        PeerMessage::Run(message)
     }
 }
 
@@ -84,7 +93,14 @@ mod tests {
     #[test]
     fn older_peers_decode_the_names_of_a_further_variant_as_unknown() {
         let query = TrafficMessage::IdleQuery { app: Default::default(), service: "web".into(), round: 7 };
-        for message in [TrafficMessage::Traffic(vec![Default::default()]), query].map(PeerMessage::from) {
+        let hold = RunMessage::HoldRun { run: Default::default(), round: None, is_old: false };
+        let find = RunMessage::FindRuns { token: 1, namespace: None, name: None };
+        for message in [
+            TrafficMessage::Traffic(vec![Default::default()]).into(),
+            query.into(),
+            hold.into(),
+            PeerMessage::Run(find),
+        ] {
             let bytes = encode(&message);
             assert_eq!(receive(&bytes).unwrap(), Incoming::Unknown(message.kind().into()));
             assert_eq!(PeerMessage::receive(&bytes).unwrap(), PeerIncoming::Message(message));

@@ -19,6 +19,7 @@ const COMPONENTS: &[&str] = &[
     "agent",
     "resources",
     "retention",
+    "confined",
     "gossip",
     "repair",
     "cluster",

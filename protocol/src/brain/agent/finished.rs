@@ -59,6 +59,14 @@ impl Agent {
         }
     }
 
+    /// Drops a finished claim of a confined run, together with that run.
+    pub(in crate::brain) fn forget_confined(&mut self, env: &mut Env, id: ClaimId) {
+        self.bidder.forget(&id);
+        self.finished.remove(&id).into_iter().for_each(|claim| self.bidder.forget_award(&claim));
+        env.apply_own_claim(id, None);
+        env.cx.emit(Effect::Forget { claim: id });
+    }
+
     /// Takes the finished claims out of the bidder. Each shares its memory with the equal claim in the ledger's index.
     fn take_finished(&mut self, env: &Env) {
         let Agent { bidder, finished, .. } = self;
@@ -118,6 +126,10 @@ fn shows_last_run(env: &Env, claim: &Claim, deciding: &mut BTreeMap<(AppId, Stri
 
 /// Whether the claim can be dropped without losing an outcome.
 fn is_recorded(cx: &Context, state: &State, claim: &Claim) -> bool {
+    if state.is_confined(&claim.task.app) {
+        // The claim is dropped with its run.
+        return false;
+    }
     let Some(document) = state.documents().get(&claim.task.app) else {
         // The document is either in transit or garbage-collected.
         return state.is_evicted(&claim.task.app)

@@ -52,7 +52,7 @@ impl Agent {
         }
         env.apply_own_claim(claim.id, Some(Arc::new(claim.clone())));
         let value = rules::encode_claim(env, claim);
-        env.cx.write(Kind::CLAIM, &claim.id.hex(), Some(value), urgency);
+        env.write_for_app(&claim.task.app, Kind::CLAIM, &claim.id.hex(), value, urgency);
     }
 
     /// Applies the executor's report about a task.

@@ -1,6 +1,7 @@
 //! Delivers the queued changes to the components, oldest first.
 
 use crate::brain::Brain;
+use crate::brain::confined::Confined;
 use crate::brain::env::{Change, Signal};
 
 impl Brain {
@@ -11,6 +12,7 @@ impl Brain {
             match change {
                 Change::Applied(applied) => {
                     self.agent.observe(&mut self.env, &applied);
+                    Confined::observe(&mut self.env, &applied);
                     self.cluster.observe(&applied);
                     self.steward.observe(&mut self.env, &applied);
                     self.frameworks.observe(&applied);
@@ -36,6 +38,7 @@ impl Brain {
             Signal::Removed => self.agent.stop_everything(&mut self.env),
             Signal::Slept => self.steward.settle_again(&mut self.env),
             Signal::AwardConfirmed(bid) => self.steward.send_award_now(&self.env.cx, &bid),
+            Signal::RunHeld { app, by } => self.requests.handle_run_held(&self.env, &app, by),
             Signal::Verdict(peer) => self.copies.machine_changed(now_ms, &peer),
             Signal::MachineDown(peer) => self.identity.machine_down(now_ms, &peer),
         }

@@ -66,7 +66,7 @@ pub(super) fn resize_tasks(env: &mut Env, app: &AppId, service: &str, applied: &
     let key = RecordKey { kind: Kind::CHANGE, id: ChangeId(env.cx.draw16()).hex().into() };
     env.state.record_change(app, env.cx.me(), key.clone());
     let value = with_incarnation(env, app, ClassifiedChange { value, class }.encode());
-    env.cx.write(Kind::CHANGE, &key.id, Some(value), Urgency::Now);
+    env.write_for_app(app, Kind::CHANGE, &key.id, value, Urgency::Now);
     env.announce_change(env.state.document_change(app.clone(), false));
     true
 }
@@ -121,7 +121,7 @@ fn write_edit(
     env.state.record_change(app, env.cx.me(), key.clone());
     let value = with_secret_versions(env, app, edit, &revisions, ClassifiedChange { value, class }.encode());
     let value = with_incarnation(env, app, stops::with_mark(value, purpose));
-    env.cx.write(Kind::CHANGE, &key.id, Some(value), urgency);
+    env.write_for_app(app, Kind::CHANGE, &key.id, value, urgency);
     env.announce_change(env.state.document_change(app.clone(), false));
     true
 }

@@ -103,6 +103,19 @@ impl Assignment {
         self.found.get(&ring).copied().or_else(|| heaviest(&self.eligible, ring))
     }
 
+    /// The eligible peers with the highest weights for a ring position, highest first.
+    pub fn highest(&self, ring: u64, count: usize) -> Vec<PeerId> {
+        let mut highest: Vec<(u64, PeerId)> = Vec::with_capacity(count + 1);
+        for (peer, place) in self.eligible.iter() {
+            let weight = rendezvous(ring, *place);
+            if highest.len() < count || highest.last().is_some_and(|(least, _)| weight > *least) {
+                highest.insert(highest.partition_point(|(other, _)| *other > weight), (weight, *peer));
+                highest.truncate(count);
+            }
+        }
+        highest.into_iter().map(|(_, peer)| peer).collect()
+    }
+
     /// Computes and caches the steward of an app.
     fn find(&mut self, app: &AppId) -> Option<PeerId> {
         let ring = app.ring();

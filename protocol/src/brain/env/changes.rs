@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::base::ids::{BidId, PeerId};
+use crate::base::ids::{AppId, BidId, PeerId};
 use crate::brain::state::Applied;
 use crate::ledger::record::{RecordKey, Stored};
 
@@ -40,4 +40,6 @@ pub(in crate::brain) enum Signal {
     Verdict(PeerId),
     /// A second peer has confirmed the journal entry for this award of a framework's tasks.
     AwardConfirmed(BidId),
+    /// A holder of a confined run, possibly this peer, has this peer's records of it on its disk.
+    RunHeld { app: AppId, by: PeerId },
 }

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use super::Env;
 use crate::base::codec::encode;
-use crate::base::ids::PeerId;
+use crate::base::ids::{AppId, PeerId};
 use crate::brain::context::Urgency;
+use crate::brain::state::Value;
 use crate::effect::Note;
-use crate::ledger::record::Kind;
+use crate::ledger::record::{Kind, RecordKey};
 use crate::model::event_log::{EVENTS_MAX, EventRecord, LogName, source};
 use crate::model::namespace::qualify;
 
@@ -91,9 +92,8 @@ impl Env {
     /// Logs an event in the ledger, unless its app is unknown.
     fn log_event(&mut self, namespace: &str, note: &Note) {
         let app = note.subject.split('.').next().unwrap_or_default();
-        if self.state.generations_of(namespace, app).next().is_none() {
-            return;
-        }
+        let last = || self.state.generations_of(namespace, app).next_back();
+        let Some(generation) = self.state.app_named(namespace, app).or_else(last).cloned() else { return };
         let Some(dropped) = self.admit_event(namespace) else { return };
         let app = self.log_name(namespace, app);
         let held = self.event_log.last.get(&app).copied();
@@ -111,7 +111,16 @@ impl Env {
         let (what, subject) = (note.what.to_string(), note.subject.clone());
         let at = self.majority_now().wall;
         let value = encode(&EventRecord { app, number, at, what, subject, text });
-        self.write_and_apply(Kind::EVENT, &id, Some(value), Urgency::Ordinary);
+        self.apply(self.cx.me(), &RecordKey { kind: Kind::EVENT, id: id.as_str().into() }, Value::Own(&value), None);
+        self.write_for_app(&generation, Kind::EVENT, &id, value, Urgency::Ordinary);
+    }
+
+    /// Drops the counter of an app's log if the log is empty.
+    pub(in crate::brain) fn forget_empty_log(&mut self, app: &AppId) {
+        let name = self.log_name(&app.namespace, &app.name);
+        if !self.state.index().happenings.contains_key(&name) {
+            self.event_log.last.remove(&name);
+        }
     }
 
     /// Whether any peer has logged this kind of event for a task.

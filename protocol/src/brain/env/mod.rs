@@ -8,6 +8,7 @@
 //! - `peers`, `clocks`: which machines are alive, and how their clocks compare.
 //! - `round_trips`: how long to wait for each machine.
 //! - `assignment`: which peer stewards each app.
+//! - `confinement`: which single runs stay out of the ledger.
 //! - `shares`: each namespace's allocation and share of the cluster.
 //! - `event_log`: writes each app's events to a ring of records and expires old ones.
 //! - `versions`: refuses features that older members would misread.
@@ -15,6 +16,7 @@
 mod assignment;
 mod changes;
 mod clocks;
+mod confinement;
 mod event_log;
 mod peers;
 mod records;
@@ -49,6 +51,7 @@ pub(crate) struct Env {
     pub(super) peers: Peers,
     pub(super) assignment: Assignment,
     pub(super) standing: Standing,
+    pub(super) confinement: confinement::Confinement,
     /// The only voter of the lock group, as the driver has reported it.
     pub(crate) sole_voter: Option<PeerId>,
     /// What the daemon has found in the secrets with certificates, by their stored names.
@@ -78,6 +81,7 @@ impl Env {
             peers: Peers::new(members),
             assignment: Assignment::new(cx.now()),
             standing: Standing::default(),
+            confinement: Default::default(),
             sole_voter: None,
             inspections: BTreeMap::new(),
             accounts: None,
@@ -123,8 +127,8 @@ impl Env {
 
     /// The timestamp and value of a record. This peer applies its own records before they are durable, so they count.
     pub(crate) fn applied_record(&self, owner: &PeerId, key: &RecordKey) -> Option<(u64, &[u8])> {
-        match self.state.ledger().get(owner, key) {
-            Some(stored) => Some((stored.record.stamp, stored.record.value.as_deref()?)),
+        match self.state.record(owner, key) {
+            Some(record) => Some((record.stamp, record.value.as_deref()?)),
             None => self.cx.writer().unwritten(key).filter(|_| *owner == self.cx.me()),
         }
     }

@@ -20,6 +20,10 @@ impl Env {
         if self.peers.is_news_of_life(&applied) {
             self.signal(Signal::Liveness { owner, key: key.clone(), from });
         }
+        let is_pushed = from.is_some() && !self.state.is_syncing();
+        if is_pushed && matches!(&applied, Applied::Document { app, .. } if app.is_drawn()) {
+            self.count_replicated();
+        }
         match applied {
             Applied::Admission { peer, is_new: true } => {
                 self.announce_change(applied);

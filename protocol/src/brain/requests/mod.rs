@@ -50,6 +50,8 @@ pub(super) use images::record_image;
 pub(crate) use images::{import_notes, names_to_resolve, with_resolved};
 pub(super) use isolation::check_write_share;
 
+/// The number of copies that a reply waits for.
+const COPIES: u32 = 3;
 /// How long a reply waits for copies, in ms.
 const COPIES_MS: u64 = 1_000;
 /// Maximum size of the document history that is sent with a change, in bytes.
@@ -285,9 +287,16 @@ impl Requests {
             check_change(env, origin, &app, edit)?;
             exclude_older_peers(env, &app, edit);
         }
+        let is_new = !env.state.documents().contains_key(&app);
+        if let (Edit::Spec(spec), true) = (edit, is_new && !is_known) {
+            env.confine_if_busy(&app, spec);
+        }
         if is_known || !edits::edit_for(env, &app, (edit, purpose), &by.user, change, Urgency::Now) {
             env.cx.reply_when_durable(request, Reply::Changed { app, copies: 1, changed: false });
             return Ok(());
+        }
+        if !is_new && !matches!(edit, Edit::Delete) {
+            env.publish_run(&app);
         }
         env.note_in(&app.namespace, word, app.name.clone(), format!("{} {word} {}", by.user, app.name));
         if env.cx.has(InjectedBug::AnswerEarly) {
@@ -325,6 +334,20 @@ impl Requests {
             let token = pending.token;
             for peer in asked {
                 env.cx.send(peer, Message::Keep { token, records: vec![one.clone()] });
+            }
+        }
+    }
+
+    /// Counts a copy of the changes to a confined run. The first is this peer's own.
+    pub(super) fn handle_run_held(&mut self, env: &Env, app: &AppId, by: PeerId) {
+        let me = env.cx.me();
+        for pending in self.pending.iter_mut().filter(|pending| pending.app == *app) {
+            if by == me && pending.copies == 0 {
+                pending.copies = 1;
+                pending.asked = env.state.confined().get(app).map(|run| run.unconfirmed.clone()).unwrap_or_default();
+            } else if pending.asked.contains(&by) {
+                pending.copies += 1;
+                pending.asked.retain(|peer| *peer != by && pending.copies < COPIES);
             }
         }
     }
@@ -411,7 +434,7 @@ fn spec_after(env: &mut Env, namespace: &str, name: &str, to: &str) -> Result<Ap
             )));
         }
     };
-    let value = env.state.ledger().get(&owner, &key).and_then(|stored| stored.record.value.clone());
+    let value = env.state.record(&owner, &key).and_then(|record| record.value.clone());
     let value = value.and_then(|value| decode::<ChangeValue>(&value).ok());
     let unreadable =
         || RequestError::Invalid(format!("cannot read revision {to} of {name}; deploy the app file again"));

@@ -232,7 +232,8 @@ pub(super) fn run_kept_ms(env: &Env) -> u64 {
 /// how long users can inspect the app.
 fn collect_at(env: &Env, app: &AppId) -> Option<u64> {
     let changes = || env.state.index().changes_of(app);
-    if !has_stewardship(env, app) && !changes().any(|(owner, _)| *owner == env.cx.me()) {
+    let has_own = has_stewardship(env, app) || changes().any(|(owner, _)| *owner == env.cx.me());
+    if !has_own || env.state.is_confined(app) {
         return None;
     }
     let stamps = changes().filter_map(|(owner, key)| Some(env.state.ledger().get(owner, key)?.record.stamp));

@@ -60,7 +60,7 @@ fn has_failed(claim: &Claim) -> bool {
 }
 
 fn stored(env: &Env, owner: &PeerId, claim: &Claim) -> u32 {
-    let record = env.state.ledger().get(owner, &RecordKey { kind: Kind::CLAIM, id: claim.id.hex().into() });
-    let count = record.and_then(|stored| decode::<Count>(stored.record.value.as_deref()?).ok());
+    let record = env.state.record(owner, &RecordKey { kind: Kind::CLAIM, id: claim.id.hex().into() });
+    let count = record.and_then(|record| decode::<Count>(record.value.as_deref()?).ok());
     count.map_or(0, |count| count.restarts)
 }

@@ -103,6 +103,10 @@ impl State {
                 self.floor = self.floor.take().max(typed(cx, owner, bytes));
                 None
             }
+            Kind::CONFINEMENT => {
+                self.confined.announced_at = self.confined.announced_at.max(typed(cx, owner, bytes));
+                None
+            }
             Kind::CHANGE => self.read_change(cx, owner, key, value),
             Kind::EVICTION => self.read_eviction(cx, owner, id, bytes),
             Kind::STEWARDSHIP => self.read_stewardship(cx, owner, id, bytes),
@@ -164,6 +168,7 @@ impl State {
         if change.app.is_framework() {
             return refused(cx, owner, BadInput::Inapplicable);
         }
+        self.confined.touch(&change.app);
         if !self.record_change(&change.app, owner, key.clone()) {
             return None;
         }

@@ -40,6 +40,7 @@ impl State {
         let before = self.index.claim_of(&owner, &id).cloned();
         let shared = record.filter(|_| self.shared).map(|stored| &stored.posting);
         let app = self.index.claim_shared(cx.now().ms, owner, id, after.clone(), shared);
+        app.iter().for_each(|app| self.confined.touch(app));
         let is_run = |app: &AppId| app.is_drawn() && !app.is_framework();
         if let Some(run) = after.as_ref().filter(|claim| claim.state.has_ended() && is_run(&claim.task.app)) {
             self.index.run_ended(run.clone());

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use super::State;
 use super::applied::Applied;
 use super::apply::typed;
+use super::{Stage, State};
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::context::Context;
 use crate::ledger::index::evictions::Eviction;
 
 impl State {
-    /// Whether an eviction record names this app.
+    /// Whether an eviction record names this app, or it was a confined run and has expired.
     pub(crate) fn is_evicted(&self, app: &AppId) -> bool {
-        app.is_drawn() && self.index.evictions.contains(app)
+        app.is_drawn() && (self.index.evictions.contains(app) || self.confined.stage(app) == Some(Stage::Expired))
     }
 
     /// Applies an eviction record. An evicted run counts as removed, whatever its changes contain.

@@ -6,6 +6,7 @@
 //! - `apply`: decodes each kind of record, updates the index and the documents, and returns what changed.
 //! - `certificates`: applies the records about the certificates of routes.
 //! - `claims`: applies claims.
+//! - `confined`: the single runs that are held outside the ledger.
 //! - `declared`: what the deployed apps say about a named volume.
 //! - `cluster_backups`: applies the records of the cluster's scheduled backup.
 //! - `documents`: changes the documents, and limits the memory that they take.
@@ -30,6 +31,7 @@ mod apply;
 mod certificates;
 mod claims;
 mod cluster_backups;
+mod confined;
 mod declared;
 mod documents;
 mod evictions;
@@ -67,6 +69,7 @@ use crate::placement::mix::Mix;
 use crate::placement::scarcity::Scarcity;
 pub(super) use applied::{Applied, ClaimChange};
 pub(super) use apply::{SETTLE_MS, Value, app_of_change};
+pub(super) use confined::{ConfinedRun, Stage};
 pub(super) use machines::preserves_admissions;
 pub(super) use restore::in_order_of_dependency;
 pub(super) use subnets::OVERFLOW_FEATURE;
@@ -78,6 +81,7 @@ pub(crate) struct State {
     index: LedgerIndex,
     documents: Table<AppId, Arc<Document>>,
     frameworks: frameworks::Frameworks,
+    confined: confined::ConfinedRuns,
     routes: Arc<routes::RouteIndex>,
     /// The highest protocol floor of any owner.
     floor: Option<ProtocolFloor>,

@@ -43,6 +43,7 @@ impl Steward {
             return self.award_framework_tasks(env, journals, machine, award);
         }
         super::gangs::introduce(env, spec, &mut award);
+        env.introduce_run(app, machine);
         let award = Arc::new(award);
         let message = Message::Award(award.clone());
         match award.container.mounts.has_named() {

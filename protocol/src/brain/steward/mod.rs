@@ -455,6 +455,7 @@ fn highest_priority(env: &Env, app: &AppId) -> Option<i32> {
 /// Whether an app needs a steward. A removed app needs one only while any of its tasks may run.
 fn has_work(env: &Env, app: &AppId) -> bool {
     env.state.documents().get(app).is_some_and(|document| !document.deleted || env.state.may_run(app))
+        && !env.state.may_be_incomplete(app)
 }
 
 /// Starts anti-entropy with two random peers.

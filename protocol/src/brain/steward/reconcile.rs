@@ -98,7 +98,9 @@ impl Steward {
         self.advance_migration(env, app, &spec);
         self.log_overlap(env, app, overlaps);
         if let Some(stewarded) = self.stewarded.get_mut(app) {
-            stewarded.ended_at = env.state.documents().get(app).and_then(|document| stewarded.run_ended_at(document));
+            // The holders of a confined run drop it without an eviction.
+            let replicated = env.state.documents().get(app).filter(|_| !env.state.is_confined(app));
+            stewarded.ended_at = replicated.and_then(|document| stewarded.run_ended_at(document));
             stewarded.answers.retain(|service, _| stewarded.waiting.contains_key(service));
             stewarded.preparations.retain(|service, _| spec.services.contains_key(service));
             stewarded.replaced.retain(|service, _| spec.services.contains_key(service));

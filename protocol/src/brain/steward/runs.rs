@@ -126,7 +126,10 @@ impl Steward {
         outcomes: &BTreeMap<String, Vec<Outcome>>,
     ) -> bool {
         let now = env.cx.now().ms;
-        let (Some(stewarded), true) = (self.stewarded.get_mut(app), app.is_drawn()) else { return false };
+        let (Some(stewarded), true) = (self.stewarded.get_mut(app), app.is_drawn() && !env.state.is_confined(app))
+        else {
+            return false;
+        };
         let mut all = outcomes.values().flatten();
         // Only the steward knows that a task was lost, so that outcome cannot wait.
         let only = all.next().filter(|only| !only.lost && only.exit_code.is_some() && array::is_own(&only.slot, 1));

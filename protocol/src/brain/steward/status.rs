@@ -140,6 +140,8 @@ impl Steward {
         let value = encode(&(app.clone(), record.clone()));
         env.state.record_stewardship(env.cx.me(), app.clone(), record);
         env.dirty.notify_app(app.clone());
+        // Machines offer their capacity only to pending services whose spec they know.
+        env.publish_run(app);
         env.cx.write(Kind::STEWARDSHIP, &app.to_string(), Some(value), Urgency::Ordinary);
     }
 }

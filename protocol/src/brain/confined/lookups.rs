@@ -1,0 +1,213 @@
+//! Fetches confined runs from their holders, so that the views of this peer show them to a client.
+//!
+//! A lookup of a name asks the few peers that rank highest for it. If the run is unfinished, they make this peer a
+//! holder, and it follows the run to its end. A listing asks every peer, and borrows the results for a short time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::exchange::{RUNS_MAX, merge};
+use super::{Confined, has_finished};
+use crate::base::ids::{AppId, PeerId, rendezvous};
+use crate::brain::context::Urgency;
+use crate::brain::env::Env;
+use crate::brain::state::{ConfinedRun, Stage};
+use crate::effect::{Effect, Reply, RequestError};
+use crate::membership::State;
+use crate::wire::runs::{RunMessage, RunState};
+
+/// The number of peers that are asked for a name. One more than hold it, in case a new machine outranks those.
+const ASKED_FOR_NAME: usize = 3;
+/// How long a lookup waits for the last peer that it has asked, in ms.
+const WAIT_MS: u64 = 1_000;
+/// A listing asks this many peers at a time, at this interval in ms.
+const ASKED_AT_ONCE: (usize, u64) = (100, 50);
+/// A listing also serves the requests that arrive within this time after its end, in ms.
+const FRESH_MS: u64 = 1_000;
+/// The number of finished runs that a listing collects from all peers together.
+const LISTED_MAX: usize = 2_000;
+/// The least number of finished runs that one peer may list, and the maximum size of its response in bytes.
+const LISTED_EACH_MIN: usize = 4;
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
+/// How long a borrowed run is kept, in ms: if it is unfinished, and if it has finished.
+const BORROWED_MS: (u64, u64) = (10_000, 60_000);
+/// The maximum number of lookups, and of the requests that wait for one.
+const LOOKUPS_MAX: usize = 4_096;
+
+/// The namespace and the name that a lookup selects.
+type Selection = (Option<String>, Option<String>);
+
+#[derive(Debug)]
+struct Lookup {
+    selection: Selection,
+    /// The requests that wait. None does once the lookup has ended.
+    requests: Vec<u64>,
+    unasked: Vec<PeerId>,
+    asked: BTreeSet<PeerId>,
+    /// The monotonic time of the next step, in ms.
+    due_ms: u64,
+}
+
+/// The lookups in progress, by token.
+#[derive(Debug, Default)]
+pub(super) struct Lookups {
+    open: BTreeMap<u64, Lookup>,
+    last_token: u64,
+}
+
+impl Lookups {
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.open.values().map(|lookup| lookup.due_ms).min()
+    }
+
+    pub(super) fn tick(&mut self, env: &mut Env) {
+        let now_ms = env.cx.now().ms;
+        self.open.retain(|token, lookup| now_ms < lookup.due_ms || lookup.step(env, *token));
+    }
+
+    /// Handles a peer's response.
+    pub(super) fn found(&mut self, env: &mut Env, from: PeerId, token: u64, runs: &[RunState]) {
+        let Some(lookup) = self.open.get_mut(&token) else { return };
+        if !lookup.asked.remove(&from) {
+            return;
+        }
+        let (namespace, name) = &lookup.selection;
+        runs.iter().for_each(|run| borrow(env, run, name.is_some()));
+        let is_found = namespace.as_ref().zip(name.as_ref()).is_some_and(|(namespace, name)| {
+            runs.iter().any(|run| !run.is_gone) && env.state.app_named(namespace, name).is_some()
+        });
+        if is_found || lookup.asked.is_empty() && lookup.unasked.is_empty() {
+            lookup.due_ms = env.cx.now().ms;
+        }
+    }
+}
+
+impl Lookup {
+    /// Asks the next peers, or responds. Returns `false` if the lookup is no longer needed.
+    fn step(&mut self, env: &mut Env, token: u64) -> bool {
+        let (now_ms, (namespace, name)) = (env.cx.now().ms, &self.selection);
+        if self.unasked.is_empty() {
+            let is_reusable = name.is_none() && !self.requests.is_empty();
+            self.requests.drain(..).for_each(|request| reply(env, request, Ok(Reply::Done)));
+            self.asked.clear();
+            self.due_ms = now_ms + FRESH_MS;
+            return is_reusable;
+        }
+        for peer in self.unasked.split_off(self.unasked.len().saturating_sub(ASKED_AT_ONCE.0)) {
+            self.asked.insert(peer);
+            env.cx.send(peer, RunMessage::FindRuns { token, namespace: namespace.clone(), name: name.clone() });
+        }
+        self.due_ms = now_ms + if self.unasked.is_empty() { env.wait_for_all_ms(WAIT_MS, 8) } else { ASKED_AT_ONCE.1 };
+        true
+    }
+}
+
+impl Confined {
+    /// Fetches the runs with a name, or else the latest runs, and then responds to the request.
+    pub(in crate::brain) fn fetch(&mut self, env: &mut Env, request: u64, selection: Selection) {
+        let (me, now_ms) = (env.cx.me(), env.cx.now().ms);
+        let mut unasked: Vec<PeerId> = match &selection {
+            _ if !env.confines_runs() => Vec::new(),
+            (Some(namespace), Some(name)) => match env.state.app_named(namespace, name) {
+                Some(app) if env.state.confined().stage(app) != Some(Stage::Borrowed) => Vec::new(),
+                _ => env.ranked_by_name(namespace, name, ASKED_FOR_NAME),
+            },
+            _ => env.peers.members().live().collect(),
+        };
+        unasked.retain(|peer| *peer != me);
+        if unasked.is_empty() {
+            return reply(env, request, Ok(Reply::Done));
+        }
+        let Lookups { open, last_token } = &mut self.lookups;
+        let is_full = open.len() >= LOOKUPS_MAX;
+        match open.values_mut().find(|lookup| lookup.selection == selection) {
+            Some(lookup) if lookup.requests.is_empty() => reply(env, request, Ok(Reply::Done)),
+            Some(lookup) if lookup.requests.len() < LOOKUPS_MAX => lookup.requests.push(request),
+            None if !is_full => {
+                // The tokens start above those from before a restart.
+                *last_token = env.cx.now().wall.max(*last_token + 1);
+                let (requests, asked) = (vec![request], BTreeSet::new());
+                open.insert(*last_token, Lookup { selection, requests, unasked, asked, due_ms: now_ms });
+            }
+            _ => reply(env, request, Err(RequestError::Busy)),
+        }
+    }
+
+    /// The runs with which this peer responds to a lookup.
+    pub(super) fn find(
+        &self,
+        env: &mut Env,
+        from: PeerId,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> Vec<RunState> {
+        let (me, confined) = (env.cx.me(), env.state.confined());
+        let selected = confined.select(namespace, name);
+        let apps: Vec<AppId> = if name.is_some() {
+            let mut held: Vec<_> =
+                selected.filter(|(_, run)| matches!(run.stage, Stage::Confined | Stage::Expired)).collect();
+            held.sort_by_key(|(_, run)| (run.stage != Stage::Confined, run.ended_at.map(std::cmp::Reverse)));
+            held.into_iter().take(LISTED_EACH_MIN).map(|(app, _)| app.clone()).collect()
+        } else {
+            let is_listed = |(app, run): &(&AppId, &ConfinedRun)| run.stage == Stage::Confined && lists(env, app, run);
+            let unfinished = selected.filter(|(_, run)| run.ended_at.is_none()).filter(is_listed);
+            let finished = self.finished.iter().rev().filter(|app| namespace.is_none_or(|only| app.namespace == only));
+            let finished = finished.filter_map(|app| Some((app, confined.get(app)?))).filter(is_listed);
+            let share = (LISTED_MAX / env.peers.members().live_count().max(1)).max(LISTED_EACH_MIN);
+            unfinished.chain(finished.take(share)).map(|(app, _)| app.clone()).collect()
+        };
+        let (mut runs, mut bytes) = (Vec::new(), 0);
+        for app in apps {
+            let run = env.state.confined_mut().get_mut(&app).filter(|run| name.is_some() && run.ended_at.is_none());
+            if let Some(run) = run
+                && run.add_holder(from)
+            {
+                run.begin_round(me);
+                env.save_run(&app, Urgency::Now);
+            }
+            let state = env.state.run_state(&app, me);
+            bytes += state.records.iter().map(|record| record.size()).sum::<usize>() + 64 * state.holders.len();
+            if bytes > RESPONSE_BYTES_MAX {
+                break;
+            }
+            runs.push(state);
+        }
+        runs
+    }
+}
+
+/// Whether this peer is the one live holder that includes a run in listings.
+fn lists(env: &Env, app: &AppId, run: &ConfinedRun) -> bool {
+    let live = run.holders.iter().filter(|peer| env.peers.members().state(peer) == State::Alive);
+    let weight = |peer: &&PeerId| rendezvous(app.generation.into(), u64::from_le_bytes(peer.0.as_chunks().0[0]));
+    live.max_by_key(weight).is_none_or(|peer| *peer == env.cx.me())
+}
+
+/// Takes a run that a lookup has found, unless this peer is one of its holders.
+fn borrow(env: &mut Env, state: &RunState, is_named: bool) {
+    let (app, now) = (&state.app, env.cx.now());
+    let is_wanted = match env.state.confined().stage(app) {
+        None => !env.state.documents().contains_key(app) && !env.state.is_evicted(app),
+        Some(Stage::Borrowed) => !state.is_gone,
+        // A busy peer drops a run before its other holders do.
+        Some(Stage::Expired) => is_named && !state.is_gone,
+        Some(Stage::Confined | Stage::Published) => false,
+    };
+    if !is_wanted || env.state.confined().count() >= RUNS_MAX {
+        return;
+    }
+    let wall = env.majority_now().wall;
+    let run = env.state.confined_mut().open(app, Stage::Borrowed, state.incarnation, now);
+    if state.is_gone {
+        // The entry makes a retried request harmless.
+        (run.stage, run.ended_at) = (Stage::Expired, Some(wall));
+        return;
+    }
+    run.stage = Stage::Borrowed;
+    merge(env, state, true);
+    let kept_ms = if has_finished(env, app) { BORROWED_MS.1 } else { BORROWED_MS.0 };
+    env.state.confined_mut().get_mut(app).into_iter().for_each(|run| run.progress.kept_until_ms = now.ms + kept_ms);
+}
+
+fn reply(env: &mut Env, request: u64, reply: Result<Reply, RequestError>) {
+    env.cx.emit(Effect::Reply { request, reply });
+}

@@ -1,0 +1,195 @@
+//! Decides which single runs stay out of the ledger, and routes this peer's records of an app accordingly.
+//!
+//! The component `confined` does the rest.
+
+use std::sync::Arc;
+
+use super::Env;
+use crate::base::codec::encode;
+use crate::base::ids::{AppId, PeerId};
+use crate::base::injected_bug::ConfinementBug;
+use crate::brain::context::Urgency;
+use crate::brain::state::Stage;
+use crate::ledger::record::{Kind, Record, RecordKey, SCHEMA};
+use crate::model::{AppSpec, Mode, ServiceSpec};
+use crate::placement::score::Demand;
+use crate::wire::PROTOCOL_POOL;
+use crate::wire::runs::RunMessage;
+
+/// In a smaller cluster, a run's holders would be too large a part of all peers to save anything.
+const MEMBERS_MIN: usize = 16;
+/// The whole cluster replicates one change of a single run in this time, in ms. A run has two.
+const CHANGE_MS: u64 = 250;
+/// A burst may get this far ahead of that rate, in ms. Over the same time again, the confined share rises to all runs.
+const BURST_MS: u64 = 50_000;
+/// The most that a burst counts against later runs, in ms.
+const AHEAD_MS_MAX: u64 = 600_000;
+/// The maximum size of a confined run's spec, in bytes. Its records then fit into one frame.
+const SPEC_BYTES_MAX: usize = 8 << 10;
+/// The number of holders that are ranked by the run's ID, starting with its steward, and that are ranked by its name.
+const HOLDERS_EACH: usize = 2;
+/// An announcement of confined runs is renewed after the first time, and lasts for the second, in ms.
+const ANNOUNCEMENT_MS: (u64, u64) = (600_000, 7_200_000);
+
+/// The rate at which single runs enter the ledger. All peers see the same records, so they agree on it without a message.
+#[derive(Debug, Default)]
+pub(in crate::brain) struct Confinement {
+    /// The monotonic time at which the allowed rate catches up with the changes so far, in ms.
+    caught_up_ms: u64,
+    /// The simulator confines runs whatever their rate and the cluster's size.
+    pub is_forced: bool,
+    pub bug: Option<ConfinementBug>,
+}
+
+/// Whether no other machine needs to know a task in order to reach it, count it or keep its data.
+fn is_self_contained(service: &ServiceSpec) -> bool {
+    let options = service.container.options();
+    let is_one_task = service.is_batch()
+        && service.mode == Mode::Replicated
+        && service.replicas == 1
+        && service.schedule.is_none()
+        && service.guard().is_none()
+        && !service.gang;
+    let is_unreachable = service.ports.is_empty()
+        && service.networks.is_empty()
+        && service.membership.is_default()
+        && service.address.is_none()
+        && service.api.is_none()
+        && service.options().routes.is_empty();
+    let is_plain = options.base_service.is_none() && options.backup.is_none() && options.provider.is_none();
+    let is_uncounted = !service.is_spare() && !Demand::of(&service.need()).wants_gpus();
+    is_one_task && is_unreachable && is_plain && is_uncounted && service.container.mounts.is_none()
+}
+
+impl Env {
+    /// Confines a new single run if the cluster is large and busy, and the run allows it.
+    pub(in crate::brain) fn confine_if_busy(&mut self, app: &AppId, spec: &AppSpec) {
+        if !app.is_drawn() || !(self.confinement.is_forced || self.is_busy_for(app)) || !self.may_confine(app, spec) {
+            return;
+        }
+        let has_floor = self.state.floor().is_some_and(|floor| floor.protocol >= PROTOCOL_POOL);
+        if !has_floor && self.require_protocol(PROTOCOL_POOL, "confining single runs").is_err() {
+            return;
+        }
+        let wall = self.majority_now().wall;
+        if self.state.confined().announced_at.is_none_or(|at| wall.saturating_sub(at) > ANNOUNCEMENT_MS.0) {
+            self.write_and_apply(Kind::CONFINEMENT, "", Some(encode(&wall)), Urgency::Now);
+        }
+        let (holders, incarnation) = (self.holders_for(app), self.state.incarnation(&app.namespace));
+        let run = self.state.confined_mut().open(app, Stage::Confined, incarnation, self.cx.now());
+        holders.into_iter().for_each(|peer| _ = run.add_holder(peer));
+    }
+
+    fn is_busy_for(&self, app: &AppId) -> bool {
+        let ahead_ms = self.confinement.caught_up_ms.saturating_sub(self.cx.now().ms);
+        // A hard threshold would let all peers replicate their runs in the same moment.
+        let allowed_ms = BURST_MS + u64::from(app.generation) % BURST_MS;
+        ahead_ms > allowed_ms && self.peers.members().live_count() >= MEMBERS_MIN
+    }
+
+    fn may_confine(&self, app: &AppId, spec: &AppSpec) -> bool {
+        // Fair share must count every task while another namespace waits.
+        let is_contended = self.state.index().queues.namespaces().any(|other| *other != app.namespace);
+        spec.services.len() == 1
+            && spec.services.values().all(is_self_contained)
+            && !self.has_quota(&app.namespace)
+            && !is_contended
+            && encode(spec).len() <= SPEC_BYTES_MAX
+    }
+
+    /// Whether a namespace has a limit or a guarantee, against which every peer counts its tasks.
+    pub(in crate::brain) fn has_quota(&self, namespace: &str) -> bool {
+        let quota = self.state.index().namespaces.get(namespace).map(|namespace| &namespace.quota);
+        quota.is_some_and(|quota| !quota.limit.0.is_empty() || !quota.guaranteed.0.is_empty())
+    }
+
+    /// Counts a change of a single run that has entered the ledger.
+    pub(in crate::brain) fn count_replicated(&mut self) {
+        let (now_ms, caught_up_ms) = (self.cx.now().ms, &mut self.confinement.caught_up_ms);
+        *caught_up_ms = (now_ms.max(*caught_up_ms) + CHANGE_MS).min(now_ms + AHEAD_MS_MAX);
+    }
+
+    /// Whether other peers may hold runs that are not in the ledger.
+    pub(crate) fn confines_runs(&self) -> bool {
+        let announced_at = self.state.confined().announced_at;
+        announced_at.is_some_and(|at| self.majority_now().wall.saturating_sub(at) < ANNOUNCEMENT_MS.1)
+    }
+
+    /// The peers that must hold a run: its steward, the steward's successor, and those that a lookup of its name asks.
+    pub(in crate::brain) fn holders_for(&self, app: &AppId) -> Vec<PeerId> {
+        let by_name = self.ranked_by_name(&app.namespace, &app.name, HOLDERS_EACH);
+        [self.assignment.highest(app.ring(), HOLDERS_EACH), by_name].concat()
+    }
+
+    /// The eligible peers with the highest weights for the name of an app.
+    pub(in crate::brain) fn ranked_by_name(&self, namespace: &str, name: &str, count: usize) -> Vec<PeerId> {
+        let any_generation = AppId { namespace: namespace.into(), name: name.into(), generation: 0 };
+        self.assignment.highest(any_generation.ring(), count)
+    }
+
+    /// Whether a record is in the ledger, or this peer is writing it there.
+    pub(in crate::brain) fn is_replicated(&self, owner: &PeerId, key: &RecordKey) -> bool {
+        self.state.ledger().get(owner, key).is_some() || *owner == self.cx.me() && self.cx.writer().is_writing(key)
+    }
+
+    /// Writes a change, claim or event of an app, which the caller has applied. It goes to the ledger, or to the holders
+    /// of a confined run.
+    pub(in crate::brain) fn write_for_app(
+        &mut self,
+        app: &AppId,
+        kind: Kind,
+        id: &str,
+        value: Vec<u8>,
+        urgency: Urgency,
+    ) {
+        let (me, now) = (self.cx.me(), self.cx.now());
+        let key = self.state.is_confined(app).then(|| RecordKey { kind, id: id.into() });
+        let Some(key) = key.filter(|key| !self.is_replicated(&me, key)) else {
+            if kind == Kind::CHANGE && app.is_drawn() {
+                self.count_replicated();
+            }
+            return self.cx.write(kind, id, Some(value), urgency);
+        };
+        self.cx.charge_payer(value.len());
+        let confined = self.state.confined_mut();
+        let Some(run) = confined.get_mut(app) else { return };
+        // The clock orders the versions even if this disk has lost one.
+        let seq = run.version(&me, &key).map_or(0, |seq| seq.saturating_add(1)).max(now.wall);
+        run.stage = Stage::Confined;
+        run.add_holder(me);
+        run.begin_round(me);
+        confined
+            .put(app, Arc::new(Record { owner: me, key, seq, stamp: now.wall, schema: SCHEMA, value: Some(value) }));
+        self.save_run(app, urgency);
+    }
+
+    /// Has a commit store a confined run. Messages about the run wait for it.
+    pub(in crate::brain) fn save_run(&mut self, app: &AppId, urgency: Urgency) {
+        let confined = self.state.confined_mut();
+        confined.unsaved.insert(app.clone());
+        confined.touch(app);
+        self.cx.promise_write(urgency);
+    }
+
+    /// Moves a run to the ledger before the next commit, if it is confined.
+    pub(in crate::brain) fn publish_run(&mut self, app: &AppId) {
+        let confined = self.state.confined_mut();
+        if let Some(run) = confined.get_mut(app).filter(|run| run.stage == Stage::Confined) {
+            run.progress.must_publish = true;
+            confined.touch(app);
+        }
+    }
+
+    /// Makes a machine a holder of a confined run, ahead of an award. If the message is lost, the machine writes its
+    /// claim to the ledger.
+    pub(in crate::brain) fn introduce_run(&mut self, app: &AppId, machine: PeerId) {
+        let (me, confined) = (self.cx.me(), self.state.confined_mut());
+        let Some(run) = confined.get_mut(app).filter(|run| run.stage == Stage::Confined && machine != me) else {
+            return;
+        };
+        run.add_holder(machine);
+        confined.outdated.insert(app.clone());
+        let run = Arc::new(self.state.run_state(app, me));
+        self.cx.send(machine, RunMessage::HoldRun { run, round: None, is_old: true });
+    }
+}
