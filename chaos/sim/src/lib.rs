@@ -26,7 +26,7 @@
 //! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Many runs | [`parallel`] |
-//! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `transactions` |
+//! | Event loop and driver | [`world`], `queue`, `perform`, `newer_messages`, `joining`, `links`, `leases`, `transactions` |
 //! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`usage`], [`executor`], [`preparation`], [`network`], `sites`, [`places`], [`signing`], [`rng`] |
 //! | Inputs | [`workload`], `tenants`, `ranges`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
@@ -61,6 +61,7 @@ mod links;
 pub mod machine;
 pub mod mirrors;
 pub mod network;
+mod newer_messages;
 pub mod oracle;
 pub mod parallel;
 mod perform;

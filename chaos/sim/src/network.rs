@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::wire::{Message, STREAM_IDLE_MS};
+use rialto_protocol::wire::{Message, PeerMessage, STREAM_IDLE_MS};
 
 use crate::rng::SimRng;
 
@@ -103,6 +103,10 @@ pub struct Network {
     pub loses: Option<fn(&Message) -> bool>,
     /// The sender and recipient of the message that `loses` dropped.
     pub lost: Option<(usize, usize)>,
+    /// If set, every message that is newer than [`Message`] and matches this predicate is dropped.
+    pub drops: Option<fn(&PeerMessage) -> bool>,
+    /// If set, collects the sent messages that are newer than [`Message`], each after its sender and recipient.
+    pub captured: Option<Vec<(usize, usize, PeerMessage)>>,
     pub dice: SimRng,
 }
 
@@ -117,6 +121,8 @@ impl Network {
             holes: BTreeSet::new(),
             loses: None,
             lost: None,
+            drops: None,
+            captured: None,
             dice: SimRng::new(seed, "network"),
         }
     }

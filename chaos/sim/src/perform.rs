@@ -28,8 +28,8 @@ impl World {
                 self.order_copy(machine, volume, *order);
                 continue;
             }
-            if let Output::Peer { to, message: PeerMessage::Traffic(message) } = output {
-                self.send_traffic(machine, &to, message);
+            if let Output::Peer { to, message: message @ (PeerMessage::Traffic(_) | PeerMessage::Run(_)) } = output {
+                self.send_newer(machine, &to, message);
                 continue;
             }
             if let Output::Prove { id, peer, address, .. } = output {
@@ -283,6 +283,9 @@ impl World {
                         self.changes.entry(stored.record.key.id.to_string()).or_default().push(Arc::clone(stored));
                     }
                     self.promises.durable(now_ms, machine, &owner, stored, &self.machines[machine].executor);
+                }
+                if let StoreOp::Local(local) = op {
+                    self.promises.local_durable(now_ms, (machine, &owner), local, &self.machines[machine].executor);
                 }
             }
             if own {

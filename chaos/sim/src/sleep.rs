@@ -3,8 +3,7 @@
 //!
 //! Some seeds of the random workload end with this phase. [`run`] performs it alone on a new cluster.
 
-use rialto_protocol::base::codec::encode;
-use rialto_protocol::base::ids::{AppId, ChangeId, PeerId};
+use rialto_protocol::base::ids::{AppId, ChangeId};
 use rialto_protocol::base::injected_bug::SleepBug;
 use rialto_protocol::event::{Input, Request};
 use rialto_protocol::model::app::NAMESPACE;
@@ -12,7 +11,6 @@ use rialto_protocol::model::autoscale::Autoscale;
 use rialto_protocol::model::route::Route;
 use rialto_protocol::model::traffic::{SAMPLE_MS, Traffic};
 use rialto_protocol::model::{AppSpec, Condition, ServiceSpec};
-use rialto_protocol::wire::traffic::TrafficMessage;
 
 use crate::injected_bug::InjectedBug;
 use crate::invariants::settles::look;
@@ -20,7 +18,7 @@ use crate::invariants::{SLEEP, Violation, rollout};
 use crate::phase::{Phase, run_alone};
 use crate::rng::SimRng;
 use crate::test_cluster::service;
-use crate::world::{SimEvent, World};
+use crate::world::World;
 
 const APP: &str = "dozy";
 /// The service's idle time, in ms.
@@ -73,24 +71,6 @@ impl World {
             self.tell(machine, Input::Traffic(own.collect()));
         }
         self.run_until(self.now_ms() + SAMPLE_MS);
-    }
-
-    pub(super) fn send_traffic(&mut self, from: usize, to: &PeerId, message: TrafficMessage) {
-        self.counts.messages += 1;
-        self.trace.mix_bytes(&encode(&(to, &message)));
-        let Some(to) = self.current(to).filter(|to| self.network.open_both(from, *to)) else { return };
-        let process = self.machines[to].process;
-        for arrival in self.network.fate(self.now_us, from, to, false).into_iter().flatten() {
-            self.schedule(arrival, SimEvent::DeliverTraffic { from, to, process, message: message.clone() });
-        }
-    }
-
-    pub(super) fn deliver_traffic(&mut self, from: usize, to: usize, process: u64, message: TrafficMessage) {
-        if self.machines[to].process == process && self.network.open(from, to) {
-            self.trace.line(self.now_us, || format!("m{to} gets from m{from}: {message:?}"));
-            let from = self.machines[from].id;
-            self.tell(to, Input::Peer { from, message: message.into(), verified: true });
-        }
     }
 
     /// Runs the phase on a settled cluster, and adds any violation to [`World::promises`]. Returns `false` if the app does

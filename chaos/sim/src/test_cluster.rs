@@ -181,6 +181,11 @@ impl TestCluster {
         self.by_machine(app).into_iter().sum()
     }
 
+    /// Counts the containers that were ever created for an app.
+    pub fn starts(&self, app: &str) -> usize {
+        self.world.promises.history.all().filter(|(task, _)| task.app.name == app).map(|(_, runs)| runs.len()).sum()
+    }
+
     /// Counts each app's containers, in any phase.
     pub fn all(&self) -> BTreeMap<String, usize> {
         let live = self.world.machines.iter().flat_map(|machine| machine.executor.live.values());

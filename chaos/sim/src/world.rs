@@ -10,8 +10,7 @@ use rialto_protocol::event::{ClientRequest, Input, Request};
 use rialto_protocol::lease::{LockRequest, LockResponse as LeaseAnswer};
 use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::model::volume_move::Transfer;
-use rialto_protocol::wire::Message;
-use rialto_protocol::wire::traffic::TrafficMessage;
+use rialto_protocol::wire::{Message, PeerMessage};
 use rialto_protocol::{Brain, Event, FORGET_AFTER_MS};
 
 use crate::clones::Clones;
@@ -55,8 +54,8 @@ pub(super) enum SimEvent {
     Wake { machine: usize, process: u64, due_ms: u64 },
     /// A message arrives.
     Deliver { from: usize, to: usize, process: u64, message: Message },
-    /// A message about traffic arrives.
-    DeliverTraffic { from: usize, to: usize, process: u64, message: TrafficMessage },
+    /// A message that is newer than [`Message`] arrives.
+    DeliverNewer { from: usize, to: usize, process: u64, message: PeerMessage },
     /// The disk has written all transactions up to this number.
     Durable { machine: usize, process: u64, number: u64 },
     /// A brain receives an event.
@@ -260,7 +259,7 @@ impl World {
             SimEvent::Copies => self.step_copies(),
             SimEvent::Wake { machine, process, due_ms } => self.wake(machine, process, due_ms),
             SimEvent::Deliver { from, to, process, message } => self.deliver(from, to, process, message),
-            SimEvent::DeliverTraffic { from, to, process, message } => self.deliver_traffic(from, to, process, message),
+            SimEvent::DeliverNewer { from, to, process, message } => self.deliver_newer(from, to, process, message),
             SimEvent::Durable { machine, process, number } => self.durable(machine, process, number),
             SimEvent::Feed { machine, process, event } => {
                 if self.machines[machine].process == process {

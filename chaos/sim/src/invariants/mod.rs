@@ -16,7 +16,7 @@
 //! The module `clones` checks [`ONE_IDENTITY`], `frameworks` checks [`FRAMEWORKS`], and `stop_order` checks
 //! [`STOP_ORDER`]. `copies` checks [`PRIMARY_ONLY`] and [`COPIES_KEPT`]. `floating` checks [`ONE_HOLDER`].
 //! `pools` checks [`POOL_MAX`], [`POOL_LEAKS`], [`POOL_OWN`] and [`POOL_VOLUMES`].
-//! [`history`] records the container runs on which several checks rely.
+//! [`history`] records the container runs on which several checks rely. [`confined`] finds the claims outside the ledger.
 
 pub mod acknowledged;
 pub mod addresses;
@@ -24,6 +24,7 @@ pub(crate) mod admissions;
 pub mod backups;
 pub mod budget;
 pub mod capacity;
+pub mod confined;
 pub mod convergence;
 pub mod cron;
 pub(crate) mod disruptions;
@@ -201,6 +202,7 @@ pub struct Invariants {
     pub budget: Budget,
     pub history: History,
     resurrection: Resurrection,
+    confined_claims: confined::ConfinedClaims,
     /// The tasks that a hostile machine claimed. Whether they ran is unknowable.
     pub forged: BTreeSet<TaskId>,
     violations: Vec<Violation>,
@@ -220,6 +222,7 @@ impl Invariants {
             budget: Budget::default(),
             history: History::default(),
             resurrection: Resurrection::default(),
+            confined_claims: confined::ConfinedClaims::new(),
             forged: BTreeSet::new(),
             violations: Vec::new(),
         }

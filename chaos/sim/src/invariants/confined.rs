@@ -1,0 +1,65 @@
+//! Reads the confined runs on a disk. Their claims are not in the ledger, and the same invariants apply to them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rialto_protocol::base::codec::decode;
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::ledger::record::{Kind, Record};
+use rialto_protocol::ledger::store_op::Local;
+use rialto_protocol::model::Claim;
+use serde::Deserialize;
+
+use super::{BRAIN, Invariants};
+use crate::executor::VirtualExecutor;
+
+/// The prefix of the local keys under which a peer stores its confined runs.
+pub const KEY_PREFIX: &str = "run/";
+
+/// A confined run on a holder's disk.
+#[derive(Debug, Default, Deserialize)]
+#[non_exhaustive]
+pub struct StoredRun {
+    /// `confined`, `published` or `expired`.
+    pub stage: String,
+    pub holders: Vec<PeerId>,
+    pub ended_at: Option<u64>,
+    pub records: Vec<Arc<Record>>,
+}
+
+/// The record IDs of the durable claims, by their machine and the key of their run.
+pub(super) type ConfinedClaims = BTreeMap<(usize, String), Vec<Arc<str>>>;
+
+impl Invariants {
+    /// Checks a machine's own claims in a local value that has become durable, if that is a confined run.
+    pub(crate) fn local_durable(
+        &mut self,
+        at_ms: u64,
+        by: (usize, &PeerId),
+        local: &Local,
+        executor: &VirtualExecutor,
+    ) {
+        if !local.key.starts_with(KEY_PREFIX) {
+            return;
+        }
+        let (machine, owner) = by;
+        let Ok(run) = local.value.as_deref().map_or_else(|| Ok(StoredRun::default()), decode) else {
+            return self.broken(BRAIN, at_ms, format!("m{machine} wrote a run that cannot be decoded"));
+        };
+        let mut held = Vec::new();
+        for record in run.records.iter().filter(|record| record.owner == *owner && record.key.kind == Kind::CLAIM) {
+            let claim = record.value.as_deref().and_then(|value| decode::<Claim>(value).ok());
+            self.claim_durable(at_ms, by, &record.key.id, claim, executor);
+            held.push(record.key.id.clone());
+        }
+        let key = (machine, local.key.clone());
+        let before = self.confined_claims.remove(&key).unwrap_or_default();
+        // The claims of a published run continue in the ledger.
+        for id in before.iter().filter(|id| run.stage != "published" && !held.contains(id)) {
+            self.claim_durable(at_ms, by, id, None, executor);
+        }
+        if !held.is_empty() {
+            self.confined_claims.insert(key, held);
+        }
+    }
+}
