@@ -11,10 +11,11 @@ use rialto_protocol::base::ids::{ClaimId, PeerId, TaskId, rendezvous};
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::ledger::record::Signature;
 use rialto_protocol::model::Health;
-use rialto_protocol::wire::{Incoming, Message, encode_packed, receive};
-use rialto_protocol::{Brain, Effect, Event, Now, Output};
+use rialto_protocol::wire::{Incoming, Message, PeerMessage, encode_packed, receive};
+use rialto_protocol::{Brain, Effect, Event, Input, Now, Output};
 
 use super::bytes::{MessageSizer, with_transport};
+use super::driver::Driver;
 use super::tally::{Tally, kind};
 use crate::SimRng;
 use crate::queue::Queue;
@@ -49,8 +50,8 @@ pub struct Packet {
     at_us: u64,
     /// The size of the messages with their headers.
     bytes: usize,
-    message: Message,
-    more: Vec<Message>,
+    message: PeerMessage,
+    more: Vec<PeerMessage>,
 }
 
 /// The output of a block that the cluster must handle.
@@ -66,7 +67,7 @@ pub struct Outgoing {
 enum QueuedEvent {
     Wake { peer: u32, due_ms: u64 },
     Deliver(Packet),
-    Tell { peer: u32, event: Event },
+    Tell { peer: u32, input: Input },
 }
 
 /// One peer.
@@ -74,6 +75,7 @@ enum QueuedEvent {
 pub struct Peer {
     pub id: PeerId,
     pub brain: Brain,
+    pub driver: Box<dyn Driver>,
     pub armed: Option<u64>,
     pub wants: BTreeSet<u32>,
     pub linked: BTreeSet<u32>,
@@ -150,10 +152,15 @@ impl Block {
                 QueuedEvent::Wake { peer, due_ms } => self.wake(peer, due_ms),
                 QueuedEvent::Deliver(Packet { sender, to, message, more, .. }) => {
                     for message in std::iter::once(message).chain(more) {
-                        self.feed(to, Event::Received { from: sender, message, verified: true });
+                        match message {
+                            PeerMessage::Message(message) => {
+                                self.feed(to, Event::Received { from: sender, message, verified: true });
+                            }
+                            message => self.feed(to, Input::Peer { from: sender, message, verified: true }),
+                        }
                     }
                 }
-                QueuedEvent::Tell { peer, event } => self.feed(peer, event),
+                QueuedEvent::Tell { peer, input } => self.feed(peer, input),
             }
         }
     }
@@ -164,22 +171,32 @@ impl Block {
         self.queue.push(packet.at_us, QueuedEvent::Deliver(packet));
     }
 
-    pub fn tell(&mut self, peer: u32, after_us: u64, event: Event) {
-        self.queue.push(self.now_us + after_us, QueuedEvent::Tell { peer, event });
+    pub fn tell(&mut self, peer: u32, after_us: u64, input: impl Into<Input>) {
+        self.queue.push(self.now_us + after_us, QueuedEvent::Tell { peer, input: input.into() });
     }
 
-    pub fn feed(&mut self, peer: u32, mut event: Event) {
-        let brain = &mut self.peers[(peer - self.first) as usize].brain;
+    pub fn feed(&mut self, peer: u32, input: impl Into<Input>) {
+        let Peer { brain, driver, live, .. } = &mut self.peers[(peer - self.first) as usize];
+        let mut input: Input = input.into();
         let mut is_news = true;
-        if let Event::Received { message, .. } = &event {
-            is_news = brain.is_news(message);
-            self.tally.received(message, is_news);
+        match &input {
+            Input::Event(Event::Received { message, .. }) => {
+                is_news = brain.is_news(message);
+                self.tally.received(message, is_news);
+            }
+            Input::Event(Event::Task { claim, report }) if report.is_end() => drop(live.remove(claim)),
+            _ => {}
         }
-        let mut kind = kind(&event, is_news);
+        let mut kind = match &input {
+            Input::Event(event) => kind(event, is_news),
+            Input::Peer { message, .. } => message.kind(),
+            Input::Request { .. } => "request",
+            _ => "machine",
+        };
         let mut began = Instant::now();
         if peer == DECODING_PEER
             && is_news
-            && let Event::Received { message: Message::Frame(frame), .. } = &mut event
+            && let Input::Event(Event::Received { message: Message::Frame(frame), .. }) = &mut input
         {
             kind = "decoded frame";
             let bytes = encode_packed(frame);
@@ -189,7 +206,7 @@ impl Block {
             };
             *frame = copy;
         }
-        let outputs = brain.step(now_at(self.now_us), event.into());
+        let outputs = driver.step(brain, now_at(self.now_us), input);
         self.tally.handled(kind, began.elapsed());
         if let Some(watch) = self.watch.as_mut().filter(|watch| brain.complete(&watch.owner) >= watch.seq) {
             watch.held.entry(peer).or_insert(self.now_us);
@@ -223,8 +240,12 @@ impl Block {
 
     pub fn perform(&mut self, peer: u32, outputs: Vec<Output>) {
         for output in outputs {
+            if let Output::Peer { to, message } = output {
+                self.send(peer, &to, message);
+                continue;
+            }
             match output.into_effect().expect("the simulator performs every output") {
-                Effect::Send { to, message } => self.send(peer, &to, message),
+                Effect::Send { to, message } => self.send(peer, &to, message.into()),
                 Effect::Commit { commit, drafts, .. } => {
                     let signatures = vec![Signature([0; 64]); drafts.len()];
                     self.tell(peer, COMMIT_US, Event::Committed { commit, signatures });
@@ -287,18 +308,22 @@ impl Block {
         self.arm(peer);
     }
 
-    fn send(&mut self, from: u32, to: &PeerId, message: Message) {
+    fn send(&mut self, from: u32, to: &PeerId, message: PeerMessage) {
         let bytes = match &message {
-            Message::Frame(frame) if self.peer_mut(from).brain.reads_packed_frames(to) => {
+            PeerMessage::Message(Message::Frame(frame)) if self.peer_mut(from).brain.reads_packed_frames(to) => {
                 self.sizer.weigh_packed(frame)
             }
-            other => self.sizer.weigh(other),
+            PeerMessage::Message(other) => self.sizer.weigh(other),
+            other => self.sizer.weigh_once(other),
         };
-        self.tally.sent(&message, bytes);
+        match &message {
+            PeerMessage::Message(message) => self.tally.sent(message, bytes),
+            other => self.tally.sent_as(other.kind(), bytes),
+        }
         let Some(to) = self.numbers.get(to).copied().filter(|to| *to != from) else { return };
         let peer = self.peer_mut(from);
         let (sender, is_linked) = (peer.id, peer.linked.contains(&to));
-        if !is_linked && !matches!(message, Message::Want(_) | Message::Vitals(_)) {
+        if !is_linked && !matches!(message, PeerMessage::Message(Message::Want(_) | Message::Vitals(_))) {
             self.tally.apart.messages += 1;
             self.tally.apart.bytes += bytes as u64;
         }

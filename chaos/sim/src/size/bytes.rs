@@ -7,10 +7,10 @@ use std::sync::Arc;
 use rialto_protocol::base::codec;
 use rialto_protocol::ledger::clock_report::SignedClockReport;
 use rialto_protocol::ledger::record::Frame;
-use rialto_protocol::wire::{Have, Message, encode_packed};
+use rialto_protocol::wire::{Have, Message, PeerMessage, encode_packed};
 
 /// The size of the header that the mesh puts before each message.
-const HEADER: usize = 4;
+pub const HEADER: usize = 4;
 /// The bytes that yamux and Noise add to each write: a header of 12, a length of 2 and an authentication tag of 16.
 const WRITE_OVERHEAD: usize = 30;
 /// The IPv4 and TCP headers of a segment with timestamps, and the payload that they leave of an MTU of 1,500.
@@ -20,7 +20,7 @@ const SEGMENT_PAYLOAD: usize = 1_448;
 const KNOWN_MAX: usize = 20_000;
 
 /// The size of the IP packets for one write of `bytes`. It does not include the receiver's acknowledgements.
-pub(super) fn with_transport(bytes: usize) -> usize {
+pub fn with_transport(bytes: usize) -> usize {
     let payload = bytes + WRITE_OVERHEAD;
     payload + payload.div_ceil(SEGMENT_PAYLOAD) * SEGMENT_OVERHEAD
 }
@@ -89,6 +89,11 @@ impl MessageSizer {
         }
         let known = self.packed.entry(Arc::as_ptr(frame) as usize);
         HEADER + known.or_insert_with(|| (frame.clone(), encode_packed(frame).len())).1
+    }
+
+    /// Like [`MessageSizer::weigh`], for a message that no peer forwards.
+    pub(super) fn weigh_once(&mut self, message: &PeerMessage) -> usize {
+        HEADER + self.encoded(message)
     }
 
     fn weigh_vitals(&mut self, one: &Arc<SignedClockReport>) -> usize {

@@ -13,11 +13,12 @@ use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::{Request, TaskReport};
 use rialto_protocol::model::Health;
 use rialto_protocol::wire::Message;
-use rialto_protocol::{Brain, Config, Effect, Event, FORGET_AFTER_MS, Now};
+use rialto_protocol::{Brain, Config, Effect, Event, FORGET_AFTER_MS, Input, Now};
 
 pub use super::block::WALL_MS;
 use super::block::{BEGIN_MS, Block, DIAL_US, HOP_US, Outgoing, Peer, Watch, now_at};
 use super::connections::Connections;
+use super::driver::{Driver, Plain};
 use super::initial_state::{InitialState, description};
 use super::tally::Tally;
 use crate::SimRng;
@@ -67,7 +68,22 @@ impl LargeCluster {
     }
 
     /// Like [`LargeCluster::new`], with `width` peers per block.
-    pub fn in_blocks(width: usize, seed: u64, initial: &InitialState, mut each: impl FnMut(usize)) -> Self {
+    pub fn in_blocks(width: usize, seed: u64, initial: &InitialState, each: impl FnMut(usize)) -> Self {
+        Self::start(width, seed, initial, |_| Box::new(Plain), each)
+    }
+
+    /// Like [`LargeCluster::new`], with the driver that `driver_of` returns for each peer.
+    pub fn with_drivers(seed: u64, initial: &InitialState, driver_of: impl FnMut(usize) -> Box<dyn Driver>) -> Self {
+        Self::start(BLOCK, seed, initial, driver_of, |_| {})
+    }
+
+    fn start(
+        width: usize,
+        seed: u64,
+        initial: &InitialState,
+        mut driver_of: impl FnMut(usize) -> Box<dyn Driver>,
+        mut each: impl FnMut(usize),
+    ) -> Self {
         let mut rng = SimRng::new(seed, "crowd");
         let numbers: Arc<HashMap<PeerId, u32>> = Arc::new(initial.peers.iter().copied().zip(0..).collect());
         let block = |first| Block::new(seed, first as u32, numbers.clone(), initial.vitals_every_ms);
@@ -95,8 +111,11 @@ impl LargeCluster {
                 minority_hold_ms: Some(60_000),
                 forget_after_ms: FORGET_AFTER_MS,
             };
-            // All peers share one parsed copy of the ledger.
+            let mut driver = driver_of(at);
+            assert!(at > 0 || !driver.is_isolated(), "the other peers share the state of the first");
+            // All other peers share one parsed copy of the ledger.
             let (brain, outputs) = match cluster.peers().next() {
+                _ if driver.is_isolated() => driver.open(config, initial.restored(at), now),
                 None => Brain::open(config, initial.restored(at), now),
                 Some(Peer { brain, .. }) => brain.open_beside(config, initial.local(at).to_vec(), now),
             };
@@ -105,6 +124,7 @@ impl LargeCluster {
             cluster.block(at as u32).peers.push(Peer {
                 id: *id,
                 brain,
+                driver,
                 armed: None,
                 wants,
                 linked,
@@ -242,7 +262,9 @@ impl LargeCluster {
     fn share(&mut self) {
         let mut blocks: Vec<&mut [Peer]> = self.blocks.iter_mut().map(|block| &mut block.peers[..]).collect();
         let Some(first) = blocks.first_mut().and_then(|peers| peers.split_off_first_mut()) else { return };
-        for_each_parallel(&mut blocks, &|peers| peers.iter_mut().for_each(|peer| peer.brain.share(&first.brain)));
+        for_each_parallel(&mut blocks, &|peers| {
+            peers.iter_mut().filter(|peer| !peer.driver.is_isolated()).for_each(|peer| peer.brain.share(&first.brain));
+        });
     }
 
     /// Sends a request to a peer.
@@ -250,6 +272,11 @@ impl LargeCluster {
         self.requests += 1;
         let id = self.requests;
         self.block(peer as u32).feed(peer as u32, Event::Request { id, request });
+    }
+
+    /// Gives a peer any input after a delay.
+    pub fn tell(&mut self, peer: usize, after_ms: u64, input: Input) {
+        self.block(peer as u32).tell(peer as u32, after_ms * 1000, input);
     }
 
     /// Has a peer write a record and waits for all peers to receive it. Returns the latency to each peer in µs, and the

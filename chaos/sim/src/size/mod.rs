@@ -5,14 +5,17 @@
 //! - [`initial_state`] generates the ledger of a long-running cluster: machines, apps and claims.
 //! - [`large_cluster`] runs peers that start from it on a reliable local network. `block` is its unit of parallelism.
 //! - [`tally`], [`bytes`] and [`connections`] measure traffic, connections and the cost of events.
+//! - A [`Driver`] observes or isolates a single peer.
 
 mod block;
 pub mod bytes;
 pub mod connections;
+mod driver;
 pub mod initial_state;
 pub mod large_cluster;
 pub mod tally;
 
+pub use driver::Driver;
 pub use initial_state::InitialState;
 pub use large_cluster::LargeCluster;
 pub use tally::Tally;

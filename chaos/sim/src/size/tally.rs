@@ -81,7 +81,11 @@ impl Tally {
     }
 
     pub fn sent(&mut self, message: &Message, bytes: usize) {
-        let traffic = self.traffic.entry(word(message)).or_default();
+        self.sent_as(word(message), bytes);
+    }
+
+    pub(super) fn sent_as(&mut self, word: &'static str, bytes: usize) {
+        let traffic = self.traffic.entry(word).or_default();
         traffic.messages += 1;
         traffic.bytes += bytes as u64;
     }
