@@ -29,6 +29,9 @@ pub enum Output {
     Resize { claim: ClaimId, cpu_millis: u64, limits: Resources },
     /// Replaces the order for one of this machine's copies of a block volume. The copy reports [`crate::Input::Copy`].
     Copy { volume: VolumeId, order: Box<CopyOrder> },
+    /// Find out whether the kernel is retransmitting to a member over a direct connection and gets no acknowledgement,
+    /// then report [`crate::Input::LinkProbed`].
+    ProbeLink { peer: PeerId },
     /// Find out whether a member completes a handshake at exactly this address, then report
     /// [`PlaceFact::Proof`](crate::model::place::PlaceFact::Proof). `is_older` means a protocol below 4.
     Prove { id: u64, peer: PeerId, address: std::net::SocketAddr, is_older: bool },

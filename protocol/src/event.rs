@@ -52,6 +52,11 @@ pub enum Input {
         volume: VolumeId,
         record: Box<SnapshotRecord>,
     },
+    /// The response to [`crate::Output::ProbeLink`].
+    LinkProbed {
+        peer: PeerId,
+        is_unacknowledged: bool,
+    },
     /// The response to [`crate::Output::AwaitRequests`].
     RequestsEnded(ClaimId),
     /// The bytes that are left on the data directory's disk.

@@ -4,8 +4,8 @@
 //! ways. The links of a killed daemon close at once, because its kernel resets them. A power loss or a partition is
 //! silent, and takes seconds to detect.
 
-use rialto_protocol::Event;
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::{Event, Input};
 
 use crate::network::{Link, Network};
 use crate::world::{SimEvent, World};
@@ -140,6 +140,19 @@ impl World {
             let at_us = self.now_us + self.rng.between(low, high);
             self.schedule(at_us, SimEvent::Noticed { pair, side });
         }
+    }
+
+    /// Reports whether a link's segments go unacknowledged. The kernel of a paused daemon acknowledges them.
+    pub(super) fn probe_link(&mut self, machine: usize, peer: PeerId) {
+        let Some(other) = self.current(&peer) else { return };
+        let is_standing = self.network.links.get(&Network::pair(machine, other)).is_some_and(|link| link.standing);
+        // A link that is gone without notice has lost its other end to a power failure.
+        let is_off = !is_standing && !self.machines[other].is_up();
+        let loss = self.network.weather.loss;
+        let is_dropped = !self.network.open_both(machine, other) || loss > 0.0 && self.network.dice.chance(loss);
+        let is_unacknowledged = self.is_told_of_link(machine, other) && (is_off || is_dropped);
+        let (process, input) = (self.machines[machine].process, Input::LinkProbed { peer, is_unacknowledged }.into());
+        self.schedule(self.now_us + 1, SimEvent::Tell { machine, process, input });
     }
 
     fn maybe_unwanted(&mut self, a: usize, b: usize) {

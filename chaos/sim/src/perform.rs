@@ -8,7 +8,7 @@ use rialto_protocol::ledger::record::{Draft, Kind, Stored};
 use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use rialto_protocol::model::Health;
 use rialto_protocol::wire::{Message, PeerMessage};
-use rialto_protocol::{Effect, Event, Output};
+use rialto_protocol::{Effect, Event, Input, Output};
 
 use crate::disk::{Completion, Transaction};
 use crate::executor::{ContainerStep, Todo};
@@ -28,8 +28,16 @@ impl World {
                 self.order_copy(machine, volume, *order);
                 continue;
             }
-            if let Output::Peer { to, message: message @ (PeerMessage::Traffic(_) | PeerMessage::Run(_)) } = output {
+            if let Output::Peer {
+                to,
+                message: message @ (PeerMessage::Traffic(_) | PeerMessage::Run(_) | PeerMessage::Failover(_)),
+            } = output
+            {
                 self.send_newer(machine, &to, message);
+                continue;
+            }
+            if let Output::ProbeLink { peer } = output {
+                self.probe_link(machine, peer);
                 continue;
             }
             if let Output::Prove { id, peer, address, .. } = output {
@@ -38,7 +46,7 @@ impl World {
             }
             if let Output::AwaitRequests { claim, .. } = output {
                 let (process, at_us) = (self.machines[machine].process, self.now_us + self.rng.between(1, 300_000));
-                self.schedule(at_us, SimEvent::RequestsEnded { machine, process, claim });
+                self.schedule(at_us, SimEvent::Tell { machine, process, input: Input::RequestsEnded(claim).into() });
                 continue;
             }
             if let Output::Resize { claim, cpu_millis, limits } = output {

@@ -60,8 +60,8 @@ pub(super) enum SimEvent {
     Durable { machine: usize, process: u64, number: u64 },
     /// A brain receives an event.
     Feed { machine: usize, process: u64, event: Event },
-    /// The last request from a proxy to a stopping task ends.
-    RequestsEnded { machine: usize, process: u64, claim: ClaimId },
+    /// A brain receives an input, unless it is paused.
+    Tell { machine: usize, process: u64, input: Box<rialto_protocol::Input> },
     /// A proof ends, or a machine is dialled.
     Place { machine: usize, process: u64, fact: Box<rialto_protocol::model::place::PlaceFact> },
     /// A container changes state.
@@ -266,9 +266,9 @@ impl World {
                     self.feed(machine, event);
                 }
             }
-            SimEvent::RequestsEnded { machine, process, claim } => {
+            SimEvent::Tell { machine, process, input } => {
                 if self.machines[machine].process == process {
-                    self.tell(machine, rialto_protocol::Input::RequestsEnded(claim));
+                    self.tell(machine, *input);
                 }
             }
             SimEvent::Container { machine, boot, claim, course } => self.container_moves(machine, boot, claim, course),

@@ -43,7 +43,7 @@ fn the_prediction_for_a_machine_failure_is_correct() {
     assert_eq!(replaced, foreseen);
     let settled = outlook["settled_ms"].as_u64().unwrap();
     println!("foreseen {settled} ms, seen {} ms", took.as_millis());
-    assert!((2_000..15_000).contains(&settled), "{settled} ms");
+    assert!((1_500..15_000).contains(&settled), "{settled} ms");
 
     let down = lab.machine(0).cli(&["foresee", "--lose", &victim]).unwrap();
     assert_eq!(down.code, 4, "{down:?}");

@@ -5,9 +5,18 @@ use std::collections::BTreeSet;
 /// One record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record {
-    Machine { life: u64 },
-    Verdict { subject: usize, life: u64 },
-    Withdrawn { subject: usize },
+    Machine {
+        life: u64,
+    },
+    /// `unreachable_us` is the time at which all observers found the subject unreachable.
+    Verdict {
+        subject: usize,
+        life: u64,
+        unreachable_us: Option<u64>,
+    },
+    Withdrawn {
+        subject: usize,
+    },
 }
 
 impl Record {
@@ -122,8 +131,8 @@ mod tests {
     #[test]
     fn a_verdict_that_was_withdrawn_is_outdated() {
         let mut log = Log::new(1);
-        let verdict = log.write(0, Record::Verdict { subject: 7, life: 1 });
-        let other = log.write(0, Record::Verdict { subject: 8, life: 1 });
+        let verdict = log.write(0, Record::Verdict { subject: 7, life: 1, unreachable_us: None });
+        let other = log.write(0, Record::Verdict { subject: 8, life: 1, unreachable_us: None });
         let withdrawn = log.write(0, Record::Withdrawn { subject: 7 });
         assert!(log.is_outdated(0, verdict, |seq| seq == withdrawn));
         assert!(!log.is_outdated(0, verdict, |_| false));

@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use rialto_protocol::Now;
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::membership::{Member, Membership, Order, State, Tuning};
+use rialto_protocol::membership::{Member, Membership, Order, Probe, State, Tuning};
 
 use crate::detector::{Detector, Down};
 use crate::ledger::{Log, Record, Replica};
 use crate::network::Network;
 use crate::queue::Queue;
-use crate::streams::Links;
+use crate::streams::{Links, pair};
 
 /// The minimum commit latency in µs. The maximum is twice as long.
 const COMMIT_US: u64 = 2_000;
@@ -29,6 +29,11 @@ const COMPARE_US: u64 = 8_000_000;
 #[derive(Clone)]
 enum Message {
     Heartbeat {
+        life: u64,
+    },
+    /// An observer's report to the other observers.
+    Unreachable {
+        subject: PeerId,
         life: u64,
     },
     /// A pushed record, identified by owner and sequence number.
@@ -56,6 +61,7 @@ enum Event {
     Received { from: usize, send: Message },
     Link { with: usize, up: bool },
     Durable { seq: u32 },
+    Probe { peer: PeerId },
 }
 
 enum Action {
@@ -162,6 +168,7 @@ impl Cluster {
 
     fn begin(&mut self, machine: usize) {
         let now = self.now();
+        self.nodes[machine].members.set_probing(true);
         for id in &self.ids {
             let member = Member { id: *id, rack: None, life: 1, restarting_until: None, wall: 0, draining: false };
             self.nodes[machine].members.upsert(now, member);
@@ -222,6 +229,12 @@ impl Cluster {
                     node.links.remove(&with);
                 }
             }
+            Event::Probe { peer } => {
+                let (name, side) = pair(machine, self.at(&peer));
+                let has_failed =
+                    self.links.get(&name).is_some_and(|link| link.is_unacknowledged(side, self.queue.now_us()));
+                self.nodes[machine].members.probed(now, &peer, has_failed);
+            }
             Event::Durable { seq } => {
                 self.nodes[machine].replica.take(machine, seq);
                 self.push(machine, machine, machine, seq);
@@ -239,8 +252,10 @@ impl Cluster {
                 }
                 Order::Accuse { subject, life } => {
                     self.accusations += 1;
+                    let unreachable_us =
+                        self.nodes[machine].members.is_unreachable(&subject).then(|| self.queue.now_us());
                     let subject = self.at(&subject);
-                    self.write(machine, Record::Verdict { subject, life });
+                    self.write(machine, Record::Verdict { subject, life, unreachable_us });
                 }
                 Order::Withdraw { subject } => {
                     let subject = self.at(&subject);
@@ -264,6 +279,17 @@ impl Cluster {
                     self.downs.push(Down { at_us: self.queue.now_us(), by: machine, of });
                 }
                 Order::Changed { .. } | Order::Slept | Order::Held(_) | Order::Remember(_) => {}
+            }
+        }
+        for probe in self.nodes[machine].members.take_probes() {
+            match probe {
+                Probe::Link { peer } => {
+                    self.queue.schedule(self.queue.now_us(), Action::Arrive { machine, event: Event::Probe { peer } });
+                }
+                Probe::Report { to, subject, life } => {
+                    self.send(machine, self.at(&to), Message::Unreachable { subject, life })
+                }
+                other => unreachable!("the model performs every probe, but not {other:?}"),
             }
         }
         let due_ms = self.nodes[machine].members.next_deadline();

@@ -2,6 +2,7 @@
 //! connection closes if data stays unacknowledged for too long. The limits match the real mesh.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use crate::network::Network;
 
@@ -25,12 +26,15 @@ pub struct Delivery {
     pub takes_us: Option<u64>,
     /// Whether the sender receives the acknowledgement in time.
     pub acknowledged: bool,
+    /// The time until the transmission that is acknowledged, or until the sender times out, in µs.
+    pub retransmits_us: u64,
     /// Whether the first transmission arrives, which reveals earlier gaps to the receiver.
     pub at_once: bool,
 }
 
 /// The outcome of sending to a machine that is off.
-pub const UNDELIVERED: Delivery = Delivery { takes_us: None, acknowledged: false, at_once: false };
+pub const UNDELIVERED: Delivery =
+    Delivery { takes_us: None, acknowledged: false, retransmits_us: UNACKNOWLEDGED_US, at_once: false };
 
 /// Draws the outcome of one packet to a machine whose kernel is running.
 pub fn delivery(network: &mut Network, from: usize, to: usize) -> Delivery {
@@ -43,7 +47,7 @@ pub fn delivery(network: &mut Network, from: usize, to: usize) -> Delivery {
                 delivery.at_once = at_us == 0;
             }
             if !network.loses(from) {
-                return Delivery { acknowledged: true, ..delivery };
+                return Delivery { acknowledged: true, retransmits_us: at_us, ..delivery };
             }
         }
         at_us += wait_us;
@@ -96,11 +100,13 @@ struct Side<M> {
     flying: VecDeque<(u64, M)>,
     /// The send time of the last message that arrived without retransmission. It acknowledges all earlier ones.
     acknowledged_us: u64,
+    /// The period in which the oldest unacknowledged message has had a retransmission timeout, in µs.
+    timed_out_us: Range<u64>,
 }
 
 impl<M> Default for Link<M> {
     fn default() -> Self {
-        let side = || Side { flying: VecDeque::new(), acknowledged_us: 0 };
+        let side = || Side { flying: VecDeque::new(), acknowledged_us: 0, timed_out_us: 0..0 };
         Self { epoch: 0, up: false, dialing: false, failures: 0, reported: [false; 2], sides: [side(), side()] }
     }
 }
@@ -118,7 +124,7 @@ impl<M> Link<M> {
         self.up = false;
         for side in &mut self.sides {
             side.flying.clear();
-            side.acknowledged_us = 0;
+            (side.acknowledged_us, side.timed_out_us) = (0, 0..0);
         }
     }
 
@@ -134,6 +140,13 @@ impl<M> Link<M> {
         let side = &mut self.sides[side];
         let arrival_us = delivery.takes_us.map(|us| now_us + us);
         let mut look_us = arrival_us;
+        let (period, until_us) = (&mut side.timed_out_us, now_us + delivery.retransmits_us);
+        // An acknowledgement covers all earlier messages.
+        *period = match now_us < period.end {
+            true if delivery.acknowledged => period.start..period.end.min(until_us),
+            true => period.clone(),
+            false => now_us + RETRANSMIT_US..until_us,
+        };
         if let Some(at_us) = arrival_us.filter(|_| delivery.at_once) {
             side.acknowledged_us = now_us;
             // The receiver now reports the gap, which triggers a fast retransmission.
@@ -152,6 +165,11 @@ impl<M> Link<M> {
         let flying = &mut self.sides[side].flying;
         flying.front().filter(|first| first.0 <= now_us)?;
         flying.pop_front().map(|(_, message)| message)
+    }
+
+    /// Whether this side is retransmitting after a timeout.
+    pub fn is_unacknowledged(&self, side: usize, now_us: u64) -> bool {
+        self.sides[side].timed_out_us.contains(&now_us)
     }
 
     /// Whether a later message acknowledged the one sent at `sent_us`.
@@ -175,12 +193,15 @@ mod tests {
     #[test]
     fn a_stream_is_ordered_and_a_later_packet_triggers_retransmission() {
         let (mut network, mut link) = (Network::new(2, 1, "test"), Link::default());
-        let late = Delivery { takes_us: Some(3_000_000), acknowledged: true, at_once: false };
-        let soon = Delivery { takes_us: Some(200), acknowledged: true, at_once: true };
+        let late =
+            Delivery { takes_us: Some(3_000_000), acknowledged: true, retransmits_us: 3_000_000, at_once: false };
+        let soon = Delivery { takes_us: Some(200), acknowledged: true, retransmits_us: 0, at_once: true };
         assert_eq!(link.send(&mut network, 0, 0, late, 'a'), Some(3_000_000));
         assert_eq!(link.send(&mut network, 0, 10, late, 'b'), Some(3_000_010));
         assert_eq!((link.arrived(0, 500_000), link.is_acknowledged(0, 0)), (None, false));
+        assert!(!link.is_unacknowledged(0, 100_000) && link.is_unacknowledged(0, 500_000));
         let look_us = link.send(&mut network, 0, 1_000_000, soon, 'c').unwrap();
+        assert!(!link.is_unacknowledged(0, 1_000_200));
         assert!(look_us > 1_000_200 && look_us < 1_010_000, "{look_us}");
         assert_eq!(link.arrived(0, 1_000_200), None, "there is a hole before it");
         let mut all = std::iter::from_fn(|| link.arrived(0, look_us));

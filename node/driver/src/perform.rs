@@ -23,7 +23,7 @@ fn scope(apps: Vec<AppId>, machines: bool) -> Scope {
 }
 
 impl Driver {
-    /// Performs the queued effects in order. An immediate result (a signed clock report) goes straight back to the
+    /// Performs the queued effects in order. An immediate result (a signed clock report, a probe) goes straight back to the
     /// brain, and the effects from that are queued last.
     ///
     /// The store gets its jobs last and together, so that it writes them as one batch.
@@ -40,6 +40,11 @@ impl Driver {
                         Output::AwaitRequests { claim, ports } => self.await_requests(claim, ports),
                         Output::Resize { claim, cpu_millis, limits } => {
                             self.ports.tasks.resize(claim, cpu_millis, limits)
+                        }
+                        Output::ProbeLink { peer } => {
+                            let is_unacknowledged = self.ports.network.is_unacknowledged(peer);
+                            outputs
+                                .extend(self.brain.step(clock::now(), Input::LinkProbed { peer, is_unacknowledged }));
                         }
                         Output::Prove { id, peer, address, is_older } => self.prove(id, peer, address, is_older),
                         // The output may hold a secret, so the log does not show it.

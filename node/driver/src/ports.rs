@@ -36,6 +36,10 @@ pub trait Network: Send {
     fn transfer(&self, _id: MoveId, _transfer: Transfer) {}
     /// Replaces the order for this machine's copy of a block volume. Its reports arrive as inputs.
     fn order_copy(&self, _volume: VolumeId, _order: CopyOrder) {}
+    /// Whether the kernel is retransmitting to a member and gets no acknowledgement.
+    fn is_unacknowledged(&self, _peer: PeerId) -> bool {
+        false
+    }
     /// Dials a member at exactly this address. Returns the channel for the result, or `None` if it cannot.
     fn prove(&self, _peer: PeerId, _address: SocketAddr, _is_older: bool) -> Option<oneshot::Receiver<Proof>> {
         None

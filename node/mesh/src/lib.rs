@@ -388,6 +388,13 @@ impl Mesh {
         self.shared.access.reaches_member()
     }
 
+    /// Whether the kernel is retransmitting to a peer on the LAN and gets no acknowledgement. That is never the case
+    /// while the peer's machine is reachable, even if its daemon is frozen or has exited.
+    #[doc(hidden)]
+    pub fn is_unacknowledged(&self, peer: &PeerId) -> bool {
+        self.shared.wires.is_unacknowledged(peer)
+    }
+
     /// Returns the counters since the start.
     pub fn counters(&self) -> MeshCounters {
         self.shared.counters.read()

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -33,6 +33,8 @@ const FAR_UNSENT_BYTES: u32 = 64 << 10;
 const READING_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of consecutive retransmission timeouts at which a connection is stalled.
 const STALL_TIMEOUTS: u8 = 2;
+/// A peer is silent if none of its connections has had an acknowledgement for this long, in ms.
+const SILENT_MS: u32 = 400;
 /// A wait of this many round trips covers four losses in a row, with the doubling delays between them.
 const ROUND_TRIPS: u32 = 24;
 /// No round trip extends a wait beyond this.
@@ -68,6 +70,8 @@ pub(super) struct Wire {
     peer: OnceLock<PeerId>,
     round_trip_us: AtomicU32,
     is_stalled: AtomicBool,
+    /// The descriptor of a socket on the LAN, until it is closed.
+    descriptor: Mutex<Option<RawFd>>,
 }
 
 impl Wire {
@@ -77,6 +81,12 @@ impl Wire {
 
     pub(super) fn is_stalled(&self) -> bool {
         self.is_stalled.load(Relaxed)
+    }
+
+    /// Returns the current statistics, unless the socket is far or closed.
+    fn statistics(&self) -> Option<libc::tcp_info> {
+        // The lock keeps the descriptor open.
+        self.descriptor.lock().expect("the lock is not poisoned").as_ref().map(statistics)
     }
 }
 
@@ -105,6 +115,15 @@ impl Wires {
         self.of(peer).iter().map(|wire| wire.round_trip()).max().unwrap_or_default()
     }
 
+    /// Whether all connections to a peer are silent, and one has had a retransmission timeout. A far connection proves
+    /// nothing, because it may depend on the tunnel's process.
+    pub(super) fn is_unacknowledged(&self, peer: &PeerId) -> bool {
+        let all: Option<Vec<libc::tcp_info>> = self.of(peer).iter().map(|wire| wire.statistics()).collect();
+        all.is_some_and(|all| {
+            all.iter().all(|one| one.tcpi_last_ack_recv >= SILENT_MS) && all.iter().any(|one| one.tcpi_retransmits > 0)
+        })
+    }
+
     pub(super) fn patience(&self, peer: &PeerId, least: Duration) -> Duration {
         patience(least, self.round_trip(peer))
     }
@@ -129,10 +148,11 @@ impl Socket {
     /// and block a write.
     pub(super) fn new(stream: TcpStream, origin: Origin, stalls: mpsc::Sender<PeerId>) -> io::Result<Self> {
         let (local, remote, now) = (stream.local_addr()?.ip(), stream.peer_addr()?, Instant::now());
-        let round_trip_us = AtomicU32::new(statistics(&stream).tcpi_rtt);
+        let round_trip_us = statistics(&stream).tcpi_rtt;
+        let is_far = origin.is_tunnelled || Duration::from_micros(round_trip_us.into()) >= FAR;
+        let (round_trip_us, descriptor) = (round_trip_us.into(), Mutex::new((!is_far).then(|| stream.as_raw_fd())));
         let (peer, is_stalled) = (OnceLock::new(), AtomicBool::new(false));
-        let wire = Arc::new(Wire { origin, remote, since: now, peer, round_trip_us, is_stalled });
-        let is_far = origin.is_tunnelled || wire.round_trip() >= FAR;
+        let wire = Arc::new(Wire { origin, remote, since: now, peer, round_trip_us, is_stalled, descriptor });
         let interval = if is_far { FAR_KEEPALIVE_INTERVAL } else { KEEPALIVE };
         let options = SockRef::from(&stream);
         let set = || {
@@ -191,8 +211,14 @@ impl Socket {
     }
 }
 
+impl Drop for Socket {
+    fn drop(&mut self) {
+        *self.wire.descriptor.lock().expect("the lock is not poisoned") = None;
+    }
+}
+
 /// Returns zeros if the kernel has no statistics.
-fn statistics(stream: &TcpStream) -> libc::tcp_info {
+fn statistics(stream: &impl AsRawFd) -> libc::tcp_info {
     let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: the structure consists of integers, and the kernel writes at most `length` bytes to it.
     unsafe {
@@ -233,6 +259,24 @@ impl AsyncWrite for Socket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_peer_that_reads_nothing_or_has_closed_is_not_unacknowledged() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let origin = Origin { lane: Lane::Main, is_dialled: true, is_tunnelled: false };
+        let socket = Socket::new(stream, origin, mpsc::channel(1).0).unwrap();
+        let (wires, wire, peer) = (Wires::default(), socket.wire.clone(), PeerId([1; 32]));
+        wires.add(peer, &wire);
+        socket.stream.writable().await.unwrap();
+        socket.stream.try_write(b"heartbeat").unwrap();
+        sleep(Duration::from_millis(u64::from(SILENT_MS) + 100)).await;
+        assert!(!wires.is_unacknowledged(&peer));
+        drop(listener);
+        assert!(!wires.is_unacknowledged(&peer));
+        drop(socket);
+        assert!(wire.statistics().is_none() && !wires.is_unacknowledged(&peer));
+    }
 
     #[test]
     fn waits_grow_only_on_slow_links_and_are_bounded() {

@@ -345,6 +345,14 @@ impl Brain {
                 (self.env.confinement.is_forced, self.env.confinement.bug) = (true, bug);
                 Event::Woke
             }
+            Input::Peer { from, message: PeerMessage::Failover(message), .. } => {
+                dispatch::failover_received(&mut self.env, &mut self.agent, from, message);
+                Event::Woke
+            }
+            Input::LinkProbed { peer, is_unacknowledged } => {
+                self.env.peers.link_probed(self.env.cx.now(), &peer, is_unacknowledged);
+                Event::Woke
+            }
             Input::Traffic(samples) => {
                 self.agent.proxy_sampled(&mut self.env, samples);
                 self.steward.resize_by_traffic(&mut self.env);

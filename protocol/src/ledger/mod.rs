@@ -30,6 +30,7 @@ pub mod record;
 pub mod replica;
 pub mod store_op;
 pub mod sync;
+pub(crate) mod verdict;
 
 pub use budget::Budgets;
 pub use document::{ChangeValue, Document, Edit};

@@ -32,6 +32,10 @@ impl Health {
         Self { multiplier: 1, changed_ms: now_ms }
     }
 
+    pub fn is_good(&self) -> bool {
+        self.multiplier == 1
+    }
+
     /// Raises the multiplier after a false suspicion or a pause.
     pub fn worsen(&mut self, now_ms: u64) {
         self.multiplier = MULTIPLIER_MAX.min(self.multiplier + 1);
@@ -74,7 +78,7 @@ impl Membership {
         self.touched.extend(self.alarms.iter().map(|alarm| alarm.1));
         for at in &self.touched {
             if let Some(suspicion) = &mut self.peers[*at as usize].suspicion {
-                suspicion.seen_ms = now.ms;
+                *suspicion = Suspicion::new(suspicion.life, now.ms);
             }
         }
     }
@@ -123,7 +127,7 @@ impl Membership {
         let silent: Vec<u32> = self.watched.iter().filter_map(due).collect();
         for at in silent {
             let peer = &mut self.peers[at as usize];
-            peer.suspicion = Some(Suspicion { life: peer.life, seen_ms: now.ms });
+            peer.suspicion = Some(Suspicion::new(peer.life, now.ms));
             peer.mine = Some(peer.life);
             self.actions.push(Action::Accuse { subject: peer.id, life: peer.life });
             self.touched.insert(at);

@@ -37,7 +37,11 @@ impl Membership {
             peer.life = life;
             // A new incarnation is evidence of life, however it arrived.
             peer.last_seen_ms = now.ms;
-            if peer.mine.is_some() && peer.refuted_soon(now.ms, refute_ms) {
+            let was_false = peer.refuted_soon(now.ms, refute_ms);
+            if was_false && peer.suspicion.is_some_and(|suspicion| suspicion.is_unreachable) {
+                // The heartbeat timeout was not at fault.
+                self.reachability.mark_lossy(now.ms, at);
+            } else if was_false && peer.mine.is_some() {
                 peer.doubted(now.ms);
                 self.health.worsen(now.ms);
             }
@@ -57,6 +61,7 @@ impl Membership {
             self.suspect_ms = 0;
         }
         for at in std::mem::take(&mut self.touched) {
+            let refute_ms = refute_ms - self.refutation_cut_at(at);
             let peer = &mut self.peers[at as usize];
             if peer.mine.is_some_and(|life| life < peer.life || peer.left_ms.is_some()) {
                 peer.mine = None;

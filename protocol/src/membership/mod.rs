@@ -36,6 +36,7 @@
 //! # Submodules
 //!
 //! - `detector`: heartbeat timeouts.
+//! - `reachability`: the short path for a machine whose kernel has stopped answering.
 //! - `peer` and `evaluate`: the evidence about each member, and the state that follows from it.
 //! - `observers` and `links`: who observes whom, and which links to keep.
 //! - `mass_failure`: the mass-failure guard.
@@ -46,6 +47,7 @@ mod links;
 mod mass_failure;
 mod observers;
 mod peer;
+mod reachability;
 #[cfg(test)]
 mod tests;
 
@@ -61,6 +63,8 @@ pub use mass_failure::{Held, Pace};
 use mass_failure::{MassFailureGuard, SavedState};
 use observers::ObserverTable;
 use peer::{Peer, Suspicion};
+pub use reachability::Probe;
+use reachability::Reachability;
 
 /// The parameters of the membership protocol. Durations are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -194,6 +198,7 @@ pub struct Membership {
     links_stale: bool,
     probes: Probes,
     health: Health,
+    reachability: Reachability,
     /// The measured round trips of neighbours, in ms.
     round_trips_ms: BTreeMap<PeerId, u64>,
     /// The longest round trip in the cluster, in ms. It also stands in for those that are not measured.
@@ -245,6 +250,7 @@ impl Membership {
             links_stale: true,
             probes: Probes::new(me, now.ms),
             health: Health::new(now.ms),
+            reachability: Reachability::default(),
             round_trips_ms: BTreeMap::new(),
             slowest_ms: 0,
             woke_ms: now.ms,
@@ -309,7 +315,7 @@ impl Membership {
             match self.down_before.remove(&member.id) {
                 // It was already down before this peer restarted, so it is not a new loss.
                 Some(life) if life >= member.life && at != self.me => {
-                    peer.suspicion = Some(Suspicion { life, seen_ms: now.ms });
+                    peer.suspicion = Some(Suspicion::new(life, now.ms));
                     peer.state = State::Down;
                     self.down.insert(member.id, life);
                 }
@@ -381,7 +387,7 @@ impl Membership {
         let by_me = self.peers[self.me as usize].id == *observer;
         let peer = &mut self.peers[at as usize];
         if peer.suspicion.is_none_or(|suspicion| suspicion.life < life) {
-            peer.suspicion = Some(Suspicion { life, seen_ms: now.ms });
+            peer.suspicion = Some(Suspicion::new(life, now.ms));
             self.touched.insert(at);
         }
         if by_me && peer.mine < Some(life) {
@@ -413,6 +419,7 @@ impl Membership {
     pub fn tick(&mut self, now: Now) -> Vec<Action> {
         self.detect_pause(now);
         self.suspect_silent(now);
+        self.probe_late(now);
         self.evaluate(now);
         self.reassign_observers(now);
         self.review(now);
@@ -430,7 +437,7 @@ impl Membership {
         }
         let evaluate = self.alarms.first().map(|alarm| alarm.0);
         let others = evaluate.into_iter().chain(self.guard.deadline()).chain(self.probe_deadline());
-        others.fold(self.beat_ms.min(self.suspect_ms), u64::min)
+        others.chain(self.reachability.due_ms).fold(self.beat_ms.min(self.suspect_ms), u64::min)
     }
 
     /// The state of a peer.
@@ -556,7 +563,9 @@ impl Membership {
     fn watch(&mut self, now: Now) {
         let before = std::mem::take(&mut self.watched);
         let since = |at: u32| (at, before.get(&at).copied().unwrap_or(now.ms));
-        self.watched = self.draw.observers(self.me).chain(self.draw.observed_by(self.me)).map(since).collect();
+        self.reachability.observed = self.draw.observed_by(self.me).collect();
+        let observed = self.reachability.observed.iter().copied();
+        self.watched = self.draw.observers(self.me).chain(observed).map(since).collect();
         self.suspect_ms = 0;
         self.links_stale = true;
     }

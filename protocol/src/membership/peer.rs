@@ -17,6 +17,14 @@ pub(super) struct Suspicion {
     pub life: u64,
     /// When this peer received it.
     pub seen_ms: u64,
+    /// Whether all observers found the machine unreachable.
+    pub is_unreachable: bool,
+}
+
+impl Suspicion {
+    pub fn new(life: u64, seen_ms: u64) -> Self {
+        Self { life, seen_ms, is_unreachable: false }
+    }
 }
 
 /// A restart that the machine announced.

@@ -337,6 +337,18 @@ impl ServiceSpec {
         self.lost_after_ms.unwrap_or(usual)
     }
 
+    /// Whether the tasks of an unreachable machine are replaced as soon as it is down. The default delay only serves to
+    /// wait for a daemon that is stalled or restarting. Tasks for which a duplicate is costly keep it.
+    pub(crate) fn skips_lost_after(&self) -> bool {
+        let avoids_duplicates = self.guard().is_some() || self.stop_when_isolated_ms.is_some() || self.gang;
+        self.lost_after_ms.is_none() && !self.is_batch() && self.schedule.is_none() && !avoids_duplicates
+    }
+
+    /// Like [`ServiceSpec::lost_after_ms`], for a machine that may be known to be unreachable.
+    pub(crate) fn lost_after_ms_if(&self, is_unreachable: bool) -> u64 {
+        if is_unreachable && self.skips_lost_after() { 0 } else { self.lost_after_ms() }
+    }
+
     /// Validates the placement and scheduling options. Returns the invalid field and an error message.
     pub fn placement_fault(&self) -> Option<(&'static str, String)> {
         if self.priority.unsigned_abs() > PRIORITY_MAX.unsigned_abs() {

@@ -7,7 +7,9 @@ use super::cron::{self, Due};
 use super::overlap::RequestedRuns;
 use super::readiness::Readiness;
 use super::rollout::{self, RolloutInput, RolloutTimers};
-use super::slot::{Outdated, SlotContext, SlotStatus, did_well, end, has_worked, restore, serves, unwanted, was_up_as};
+use super::slot::{
+    Outdated, SlotContext, SlotStatus, did_well, end, has_worked, loss_of, restore, serves, unwanted, was_up_as,
+};
 use super::surplus::stop_surplus;
 use super::{array, gang, ordered, rounds};
 use crate::base::ids::{ClaimId, PeerId};
@@ -27,6 +29,10 @@ const TRIES: u32 = 9;
 pub trait ClusterState {
     /// Whether a machine counts as lost for tasks with this replacement delay.
     fn loss(&self, machine: &PeerId, lost_after_ms: u64) -> Loss;
+    /// Whether all observers of a machine found it unreachable.
+    fn unreachable(&self, _machine: &PeerId) -> bool {
+        false
+    }
     /// The time until which to wait for a machine that was switched off, in monotonic ms.
     fn awaited(&self, machine: &PeerId) -> Option<u64>;
     /// Whether the task is being moved, so that this claim must stop once another one runs.
@@ -368,7 +374,7 @@ fn change(
     plan.progress = progress.cloned();
     plan.watch = watch;
     let is_on = progress.is_some_and(Progress::is_on);
-    let is_lost = |entry: &ClaimEntry| cluster.loss(&entry.owner, spec.lost_after_ms()) == Loss::Lost;
+    let is_lost = |entry: &ClaimEntry| loss_of(cluster, spec, &entry.owner) == Loss::Lost;
     let was = |slot: &Slot| claims.get(&slot.slot).and_then(|entries| was_up_as(spec, entries, is_lost));
     if work.gate.is_some() {
         plan.gated = true;

@@ -36,6 +36,14 @@ pub struct Outdated {
     pub not_before_ms: u64,
 }
 
+/// Whether a service's tasks on a machine are lost.
+pub(super) fn loss_of(cluster: &(impl ClusterState + ?Sized), spec: &ServiceSpec, machine: &PeerId) -> Loss {
+    match cluster.loss(machine, spec.lost_after_ms()) {
+        Loss::Waits { .. } => cluster.loss(machine, spec.lost_after_ms_if(cluster.unreachable(machine))),
+        loss => loss,
+    }
+}
+
 /// The status of a slot.
 pub enum SlotStatus {
     /// A claim has the slot.
@@ -82,7 +90,7 @@ impl<S: ClusterState> SlotContext<'_, S> {
 
     /// Whether a claim has ended or may still be running, that is, it is not on a lost machine.
     fn stands(&self, entry: &ClaimEntry) -> bool {
-        entry.claim.state.has_ended() || self.cluster.loss(&entry.owner, self.spec.lost_after_ms()) != Loss::Lost
+        entry.claim.state.has_ended() || loss_of(self.cluster, self.spec, &entry.owner) != Loss::Lost
     }
 
     fn is_fenced(&self, entry: &ClaimEntry) -> bool {
@@ -97,12 +105,11 @@ impl<S: ClusterState> SlotContext<'_, S> {
             end(entries, StopReason::Duplicate, plan);
             return SlotStatus::Finished;
         }
-        let lost_after_ms = spec.lost_after_ms();
         let mut live: Vec<&ClaimEntry> = Vec::new();
         let mut absent = false;
         let mut lost = Vec::new();
         for entry in entries.iter().filter(|entry| !entry.claim.state.has_ended()) {
-            match self.cluster.loss(&entry.owner, lost_after_ms) {
+            match loss_of(self.cluster, spec, &entry.owner) {
                 // The claim is on another machine with the same name, which has its own slot.
                 loss if self.machine.is_some_and(|machine| machine != entry.owner) => {
                     let ends = loss == Loss::No && entry.claim.state != ClaimState::Stopping;

@@ -7,6 +7,7 @@
 //! [`encode_packed`] writes a frame in a shorter encoding. `features` decides which protocol version an app needs.
 
 pub mod check_in;
+pub mod failover;
 pub(crate) mod features;
 pub mod framework;
 pub mod market;

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::failover::FailoverMessage;
 use super::runs::RunMessage;
 use super::traffic::TrafficMessage;
 use super::{Incoming, Message, receive};
@@ -19,6 +20,7 @@ pub enum PeerMessage {
     Message(Message),
     Traffic(TrafficMessage),
     Run(RunMessage),
+    Failover(FailoverMessage),
 }
 
 /// The result of [`PeerMessage::receive`].
@@ -42,6 +44,7 @@ impl PeerMessage {
             Incoming::Unknown(name) => decode(bytes)
                 .map(PeerMessage::Run)
                 .or_else(|_| decode(bytes).map(PeerMessage::Traffic))
+                .or_else(|_| decode(bytes).map(PeerMessage::Failover))
                 .map_or(PeerIncoming::Unknown(name), PeerIncoming::Message),
         })
     }
@@ -52,6 +55,7 @@ impl PeerMessage {
             PeerMessage::Message(message) => message.kind(),
             PeerMessage::Traffic(message) => message.kind(),
             PeerMessage::Run(message) => message.kind(),
+            PeerMessage::Failover(message) => message.kind(),
         }
     }
 }
@@ -71,6 +75,12 @@ impl From<TrafficMessage> for PeerMessage {
 impl From<RunMessage> for PeerMessage {
     fn from(message: RunMessage) -> Self {
         PeerMessage::Run(message)
+    }
+}
+
+impl From<FailoverMessage> for PeerMessage {
+    fn from(message: FailoverMessage) -> Self {
+        PeerMessage::Failover(message)
     }
 }
 
@@ -99,6 +109,7 @@ mod tests {
             TrafficMessage::Traffic(vec![Default::default()]).into(),
             query.into(),
             hold.into(),
+            FailoverMessage::Unreachable { subject: PeerId([7; 32]), life: 3 }.into(),
             PeerMessage::Run(find),
         ] {
             let bytes = encode(&message);

@@ -239,7 +239,8 @@ impl Block {
     }
 
     pub fn perform(&mut self, peer: u32, outputs: Vec<Output>) {
-        for output in outputs {
+        // This network has no kernels to probe, so heartbeat timeouts detect its failures.
+        for output in outputs.into_iter().filter(|output| !matches!(output, Output::ProbeLink { .. })) {
             if let Output::Peer { to, message } = output {
                 self.send(peer, &to, message);
                 continue;

@@ -112,7 +112,7 @@ fn the_forecast_of_a_loss_matches_the_outcome() {
         assert_eq!(waits.len(), waiting.len(), "SEED={seed}: {waits:?} {waiting:?}");
         assert_eq!(forecast.unmoved, after.iter().filter(|(task, at)| before.get(*task) == Some(at)).count());
         let settled = forecast.settled_ms.unwrap();
-        assert!((2_000..20_000).contains(&settled), "SEED={seed}: {settled} ms");
+        assert!((1_500..20_000).contains(&settled), "SEED={seed}: {settled} ms");
     }
 }
 

@@ -11,6 +11,7 @@ mod disks;
 mod dispatch;
 mod disruption_budgets;
 mod drains;
+mod failover;
 mod fair_share;
 mod floating;
 mod foresee;

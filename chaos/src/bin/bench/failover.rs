@@ -13,6 +13,8 @@ const PEERS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between heartbeats.
 const HEARTBEAT: Duration = Duration::from_secs(1);
+/// The time that a machine stays off after its replacement. An earlier return would mark its links as lossy.
+const BOOT: Duration = Duration::from_secs(4);
 
 /// Repeatedly kills a machine that runs a replica, waits for the replacement, and boots the machine again.
 pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
@@ -47,6 +49,7 @@ pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
         gone.push(death.gone_from_dns.as_secs_f64());
         let of = if steward == Some(victim) { &mut stewards } else { &mut replaced };
         of.push(death.answering.as_secs_f64());
+        sleep(BOOT);
         lab.revive(victim)?;
         for machine in lab.machines() {
             machine.sees(PEERS as u32, TIMEOUT)?;
@@ -55,8 +58,8 @@ pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
     }
     results.add("machine failure → removed from DNS", "s", gone, Target::AtMost(5.0));
     for (samples, what, limit) in [
-        (replaced, "machine failure → replacement responds", 6.6),
-        (stewards, "failure of the steward's machine → replacement responds", 7.5),
+        (replaced, "machine failure → replacement responds", 4.0),
+        (stewards, "failure of the steward's machine → replacement responds", 4.0),
     ] {
         if !samples.is_empty() {
             results.add(what, "s", samples, Target::AtMost(limit));

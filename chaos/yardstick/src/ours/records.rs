@@ -11,6 +11,8 @@ use crate::ledger::Record;
 const EAGER: usize = 3;
 /// The minimum interval between requests for the same gap, in µs.
 const PULL_AGAIN_US: u64 = 300_000;
+/// How long the finding that a machine is unreachable is believed, in µs.
+const UNREACHABLE_US: u64 = 1_500_000;
 
 impl Cluster {
     /// Filters out known records before membership sees them, as the driver does.
@@ -29,6 +31,9 @@ impl Cluster {
             Message::Heartbeat { life } => {
                 let id = self.ids[from];
                 self.nodes[machine].members.heard(now, &id, life);
+            }
+            Message::Unreachable { subject, life } => {
+                self.nodes[machine].members.reported_unreachable(now, &self.ids[from], &subject, life);
             }
             Message::Frame { owner, seq } => {
                 self.nodes[machine].replica.take(owner, seq);
@@ -92,9 +97,12 @@ impl Cluster {
                 let member = Member { id, rack: None, life, restarting_until: None, wall: 0, draining: false };
                 self.nodes[machine].members.upsert(now, member);
             }
-            Record::Verdict { subject, life } => {
-                let subject = self.ids[subject];
-                self.nodes[machine].members.verdict(now, &id, &subject, life);
+            Record::Verdict { subject, life, unreachable_us } => {
+                let (subject, members) = (self.ids[subject], &mut self.nodes[machine].members);
+                match unreachable_us.is_some_and(|us| self.queue.now_us() <= us + UNREACHABLE_US) {
+                    true => members.verdict_unreachable(now, &id, &subject, life),
+                    false => members.verdict(now, &id, &subject, life),
+                }
             }
             Record::Withdrawn { .. } => {}
         }
@@ -105,7 +113,7 @@ impl Cluster {
         let members = &self.nodes[machine].members;
         let matters = match self.log.get(owner, seq) {
             Record::Machine { life } => members.is_relief(&self.ids[owner], life),
-            Record::Verdict { subject, life } => members.is_charge(&self.ids[subject], life),
+            Record::Verdict { subject, life, .. } => members.is_charge(&self.ids[subject], life),
             Record::Withdrawn { .. } => false,
         };
         self.read(machine, owner, seq);

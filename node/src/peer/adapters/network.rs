@@ -119,6 +119,10 @@ impl Network for Net {
         self.transfers.start(id, transfer);
     }
 
+    fn is_unacknowledged(&self, peer: PeerId) -> bool {
+        self.mesh.is_unacknowledged(&peer)
+    }
+
     fn prove(&self, peer: PeerId, address: SocketAddr, is_older: bool) -> Option<oneshot::Receiver<Proof>> {
         let (mesh, (result, receiver)) = (self.mesh.clone(), oneshot::channel());
         self.runtime.spawn(async move { result.send(place::prove(&mesh, peer, address, is_older).await) });

@@ -116,6 +116,21 @@ impl Agent {
         env.cx.send(steward, Message::Prepared(Prepared { task, request, status, after }));
     }
 
+    /// Obtains what a task needs at its steward's request, and earmarks nothing.
+    pub(in crate::brain) fn prefetch(&mut self, env: &mut Env, steward: &PeerId, task: &TaskId) {
+        let document = env.state.documents().get(&task.app).filter(|document| !document.deleted);
+        let Some(service) = document.and_then(|document| document.spec.services.get(&task.service)) else { return };
+        if env.is_plausible_steward(&task.app, steward)
+            && unallowed(&service.container.asks(), &self.bidder.allows).is_none()
+            && !service.container.mounts.has_named()
+            && self.preparations.jobs.len() < PREPARATIONS_MAX
+        {
+            let award = rules::award(env, 0, BidId::default(), &task.app, &task.service, service, Vec::new());
+            let until_ms = env.cx.now().ms + LIFETIME_MS;
+            self.job_for(env, task, &award, until_ms);
+        }
+    }
+
     /// Whether this machine is preparing a task.
     pub(super) fn prepares(&self, task: &TaskId) -> bool {
         self.preparations.tasks.contains_key(task)

@@ -6,12 +6,13 @@ use crate::base::ids::PeerId;
 use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
 use crate::brain::env::{Env, Signal};
-use crate::effect::{Effect, Reply, RequestError};
-use crate::ledger::index::SuspicionRecord;
+use crate::effect::{Effect, Output, Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
-use crate::membership::{self, Action};
+use crate::ledger::verdict::VerdictRecord;
+use crate::membership::{self, Action, Probe};
 use crate::wire::Message;
+use crate::wire::failover::FailoverMessage;
 
 /// The local storage key under which membership keeps its reference set of members.
 pub(in crate::brain) const REMEMBERED: &str = "membership";
@@ -55,14 +56,16 @@ impl Cluster {
             publish_members(env);
         }
         env.announce_round_trips();
-        for command in env.peers.tick(env.cx.now()) {
+        let (commands, probes) = env.peers.tick(env.cx.now(), &env.state);
+        for command in commands {
             match command {
                 Action::Heartbeat { to, life } => {
                     let clock = env.peers.stamp(env.cx.now(), &to);
                     env.cx.send(to, Message::Heartbeat { life, clock });
                 }
                 Action::Accuse { subject, life } => {
-                    let value = encode(&SuspicionRecord { subject, life });
+                    let unreachable_at = env.peers.members().is_unreachable(&subject).then(|| env.majority_now().wall);
+                    let value = encode(&VerdictRecord { subject, life, unreachable_at });
                     env.cx.write(Kind::VERDICT, &subject.hex(), Some(value), Urgency::Now);
                 }
                 Action::Withdraw { subject } => env.cx.write(Kind::VERDICT, &subject.hex(), None, Urgency::Ordinary),
@@ -85,6 +88,12 @@ impl Cluster {
                     let local = Local { key: REMEMBERED.into(), value: Some(bytes) };
                     env.cx.write_local(local, Urgency::Ordinary);
                 }
+            }
+        }
+        for probe in probes {
+            match probe {
+                Probe::Link { peer } => env.cx.emit(Output::ProbeLink { peer }),
+                Probe::Report { to, subject, life } => env.cx.send(to, FailoverMessage::Unreachable { subject, life }),
             }
         }
         self.publish_links(env);

@@ -7,6 +7,7 @@ use crate::brain::env::Env;
 use crate::brain::steward::Steward;
 use crate::brain::{Brain, cluster, gossip, journals};
 use crate::effect::{BadInput, Output};
+use crate::wire::failover::FailoverMessage;
 use crate::wire::traffic::TrafficMessage;
 use crate::wire::{Message, PeerMessage};
 
@@ -96,6 +97,7 @@ impl Brain {
                 match message {
                     PeerMessage::Message(message) => self.received(me, message, true),
                     PeerMessage::Run(message) => self.confined.receive(&mut self.env, me, message),
+                    PeerMessage::Failover(message) => failover_received(&mut self.env, &mut self.agent, me, message),
                     PeerMessage::Traffic(message) => {
                         traffic_received(&mut self.env, &self.agent, &mut self.steward, me, message);
                     }
@@ -107,6 +109,23 @@ impl Brain {
     }
 }
 
+fn is_member(env: &Env, peer: &PeerId) -> bool {
+    env.state.ledger().is_admitted(peer) && !env.state.index().departed.contains_key(peer)
+}
+
+/// Routes a message about a machine that has stopped answering, unless its sender is no member.
+pub(in crate::brain) fn failover_received(env: &mut Env, agent: &mut Agent, from: PeerId, message: FailoverMessage) {
+    if !is_member(env, &from) {
+        return;
+    }
+    match message {
+        FailoverMessage::Unreachable { subject, life } => {
+            env.peers.reported_unreachable(env.cx.now(), &from, &subject, life);
+        }
+        FailoverMessage::Prefetch(task) => agent.prefetch(env, &from, &task),
+    }
+}
+
 /// Routes a message about traffic, unless its sender is no member.
 pub(in crate::brain) fn traffic_received(
     env: &mut Env,
@@ -115,7 +134,7 @@ pub(in crate::brain) fn traffic_received(
     from: PeerId,
     message: TrafficMessage,
 ) {
-    if !env.state.ledger().is_admitted(&from) || env.state.index().departed.contains_key(&from) {
+    if !is_member(env, &from) {
         return;
     }
     match message {

@@ -13,7 +13,7 @@ mod requests;
 use crate::brain::{Brain, agent};
 use crate::event::Event;
 use crate::model::access::Scope;
-pub(super) use messages::traffic_received;
+pub(super) use messages::{failover_received, traffic_received};
 
 /// The user in events about a request that names none.
 const UNNAMED_USER: &str = "an administrator";

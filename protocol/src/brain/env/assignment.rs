@@ -208,7 +208,8 @@ impl Env {
         let before = assignment.former.first().filter(|_| last_ms == now);
         match before.and_then(|(_, eligible)| heaviest(eligible, app.ring())) {
             Some(steward) if self.peers.members().state(&steward) == State::Down => {
-                (now + self.wait_for_all_ms(SUCCESSION_MS, 12)).max(earlier_ms + self.settle_ms())
+                let cut_ms = self.peers.members().refutation_cut_ms(&steward);
+                (now + cut_ms + self.wait_for_all_ms(SUCCESSION_MS, 12)).max(earlier_ms + self.settle_ms())
             }
             _ => now + self.settle_ms(),
         }

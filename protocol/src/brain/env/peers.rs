@@ -10,11 +10,14 @@ use crate::base::ids::PeerId;
 use crate::base::time::Now;
 use crate::brain::context::Context;
 use crate::brain::state::{Applied, State};
-use crate::membership::{self, Action, Member, Membership};
+use crate::membership::{self, Action, Member, Membership, Probe};
 use crate::wire::Stamp;
 
 /// How long after its own start a peer waits for the other machines, in ms.
 const RETURN_MS: u64 = 60_000;
+/// How long the finding that a machine is unreachable is believed, in ms. An older one may come from the other side of
+/// a partition that has just healed.
+const UNREACHABLE_MS: u64 = 1_500;
 
 /// The failure detector and the measurements that belong to it. The component `cluster` drives it.
 #[derive(Debug)]
@@ -93,7 +96,13 @@ impl Peers {
                 self.round_trips.machine_changed(state.index(), &cx.me(), owner);
                 self.round_trips.refresh(state.index(), &mut self.members);
             }
-            Applied::Suspicion { observer, subject, life } => self.members.verdict(now, observer, subject, *life),
+            Applied::Suspicion { observer, subject, life, unreachable_at } => {
+                let age_ms = |at: u64| now.wall.saturating_add_signed(self.clocks.majority_ms(now)).abs_diff(at);
+                match unreachable_at.is_some_and(|at| age_ms(at) <= UNREACHABLE_MS) {
+                    true => self.members.verdict_unreachable(now, observer, subject, *life),
+                    false => self.members.verdict(now, observer, subject, *life),
+                }
+            }
             Applied::Departure { peer, .. } => {
                 self.members.depart(now, peer);
                 self.members.spread_over_sites(state.index().spreads_over_sites());
@@ -102,9 +111,21 @@ impl Peers {
         }
     }
 
-    /// Returns the failure detector's actions that are due.
-    pub fn tick(&mut self, now: Now) -> Vec<Action> {
-        self.members.tick(now)
+    /// Returns the failure detector's actions and probes that are due. An older member would neither report on the
+    /// machines that it observes nor agree on when they are down, so nothing is probed while there is one.
+    pub fn tick(&mut self, now: Now, state: &State) -> (Vec<Action>, Vec<Probe>) {
+        self.members.set_probing(!state.index().has_older_members());
+        (self.members.tick(now), self.members.take_probes())
+    }
+
+    /// Records the result of a probe.
+    pub fn link_probed(&mut self, now: Now, peer: &PeerId, is_unacknowledged: bool) {
+        self.members.probed(now, peer, is_unacknowledged);
+    }
+
+    /// Records that another observer cannot reach a machine.
+    pub fn reported_unreachable(&mut self, now: Now, from: &PeerId, subject: &PeerId, life: u64) {
+        self.members.reported_unreachable(now, from, subject, life);
     }
 
     /// The clocks to send in a heartbeat.

@@ -31,6 +31,7 @@ pub(in crate::brain) enum Applied {
         observer: PeerId,
         subject: PeerId,
         life: u64,
+        unreachable_at: Option<u64>,
     },
     /// A valid admission. `is_new` means that the peer was no member before.
     Admission {

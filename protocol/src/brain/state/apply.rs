@@ -14,8 +14,9 @@ use crate::brain::context::Context;
 use crate::effect::BadInput;
 use crate::ledger::document::DocumentError;
 use crate::ledger::index::namespaces::NamespaceRecord;
-use crate::ledger::index::{DecodedValue, Stewardship, SuspicionRecord};
+use crate::ledger::index::{DecodedValue, Stewardship};
 use crate::ledger::record::{Kind, RecordKey, Stored};
+use crate::ledger::verdict::VerdictRecord;
 use crate::ledger::{ChangeValue, Document};
 use crate::model::disk_use::DiskUse;
 use crate::model::event_log::{EVENTS_MAX, LogName};
@@ -96,8 +97,8 @@ impl State {
             Kind::JOURNAL => self.read_segment(cx, owner, id, bytes),
             Kind::RECEIPT => self.read_receipt(cx, owner, id, bytes),
             Kind::VERDICT => {
-                let SuspicionRecord { subject, life } = typed(cx, owner, bytes)?;
-                Some(Applied::Suspicion { observer: owner, subject, life })
+                let VerdictRecord { subject, life, unreachable_at } = typed(cx, owner, bytes)?;
+                Some(Applied::Suspicion { observer: owner, subject, life, unreachable_at })
             }
             Kind::FLOOR => {
                 self.floor = self.floor.take().max(typed(cx, owner, bytes));

@@ -218,7 +218,8 @@ impl Steward {
         };
         let over_others = !asked.is_empty();
         if asked.is_empty() {
-            let with_data = data_holders(env, app, name, &slots);
+            let mut with_data = data_holders(env, app, name, &slots);
+            with_data.extend(slots.iter().filter_map(|slot| self.standby_of(env, app, name, &slot.slot)));
             let is_preferred = |peer: &PeerId| {
                 with_data.contains(peer) || app.is_framework() && penalties.values().any(|of| of.contains_key(peer))
             };
@@ -303,8 +304,10 @@ impl Steward {
         for out in self.outstanding.values().filter(|out| out.app == *app && out.service == service) {
             *has.entry(out.machine).or_default() += out.award.slots.len() as u32;
         }
-        let lost_after_ms = lost_after_ms(env, app, service);
-        has.retain(|machine, _| env.peers.members().loss(env.cx.now(), machine, lost_after_ms) != Loss::Lost);
+        let loss = |machine: &PeerId, after_ms| env.peers.members().loss(env.cx.now(), machine, after_ms);
+        has.retain(|machine, _| {
+            loss(machine, 0) == Loss::No || loss(machine, lost_after_ms(env, app, service, machine)) != Loss::Lost
+        });
         has
     }
 
@@ -551,9 +554,9 @@ pub(super) fn spread_counts(
 }
 
 /// How long after its machine is marked down a service's task counts as lost, in ms.
-pub(super) fn lost_after_ms(env: &Env, app: &AppId, service: &str) -> u64 {
+pub(super) fn lost_after_ms(env: &Env, app: &AppId, service: &str, machine: &PeerId) -> u64 {
     let spec = env.state.documents().get(app).and_then(|doc| doc.spec.services.get(service));
-    spec.map_or(0, ServiceSpec::lost_after_ms)
+    spec.map_or(0, |spec| spec.lost_after_ms_if(env.peers.members().is_unreachable(machine)))
 }
 
 #[cfg(test)]

@@ -170,7 +170,7 @@ fn retry_ms(env: &Env, machine: &PeerId) -> u64 {
 fn is_lost(env: &Env, out: &Outstanding) -> bool {
     let after_ms = match env.peers.members().state(&out.machine) {
         State::Left => SERVICE_LOST_AFTER_MS,
-        _ => lost_after_ms(env, &out.app, &out.service),
+        _ => lost_after_ms(env, &out.app, &out.service, &out.machine),
     };
     match env.peers.members().loss(env.cx.now(), &out.machine, after_ms) {
         Loss::No => false,

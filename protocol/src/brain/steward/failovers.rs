@@ -1,4 +1,4 @@
-//! Places tasks without delay when their block volume has a new primary.
+//! Places tasks without delay when their block volume has a new primary, or their machine is unreachable.
 
 use super::Steward;
 use crate::base::ids::AppId;
@@ -25,9 +25,11 @@ impl Steward {
     }
 
     /// Places the tasks that have failed over, while a new steward still waits for the claims of the previous one. Only
-    /// the primary can accept such a task, and it refuses a second writer.
+    /// the primary can accept such a task, and it refuses a second writer. The tasks of an unreachable machine are
+    /// placed too: they were running until it died, so the previous steward had no reason to award their slots.
     pub(super) fn follow_failovers(&mut self, env: &mut Env, app: &AppId) {
-        let document = env.state.documents().get(app).filter(|_| !env.state.index().volumes.copies.is_empty());
+        let is_possible = !env.state.index().volumes.copies.is_empty() || env.peers.members().has_unreachable();
+        let document = env.state.documents().get(app).filter(|_| is_possible);
         let Some(document) = document.filter(|document| !document.deleted).cloned() else { return };
         self.drop_settled_awards(env, app);
         for (name, service) in &document.spec.services {
@@ -37,18 +39,22 @@ impl Steward {
                 continue;
             }
             let revision = revision_of(&document, name, service);
-            let is_fenced = |entry: &ClaimEntry| {
-                let claim = &entry.claim;
-                !claim.state.has_ended() && claim.revision == revision && volumes::is_fenced(env, &entry.owner, claim)
+            let can_move = service.skips_lost_after() && !service.container.mounts.has_named();
+            let has_failed = |entry: &ClaimEntry| {
+                let (claim, owner) = (&entry.claim, &entry.owner);
+                let is_unreachable = || can_move && env.peers.members().is_unreachable(owner);
+                !claim.state.has_ended()
+                    && claim.revision == revision
+                    && (volumes::is_fenced(env, owner, claim) || is_unreachable())
             };
             let slots = env.state.index().slots(app, name).into_iter().flatten();
-            let fenced: Vec<&String> =
-                slots.filter(|(_, all)| all.iter().any(is_fenced)).map(|(slot, _)| slot).collect();
-            if fenced.is_empty() {
+            let failed: Vec<&String> =
+                slots.filter(|(_, all)| all.iter().any(has_failed)).map(|(slot, _)| slot).collect();
+            if failed.is_empty() {
                 continue;
             }
             let mut missing = self.plan(env, app, &document.spec, name).missing;
-            missing.retain(|slot| fenced.contains(&&slot.slot));
+            missing.retain(|slot| failed.contains(&&slot.slot));
             if !missing.is_empty() {
                 self.call_for_bids(env, (app, name, service), missing, false, false);
             }

@@ -29,7 +29,7 @@
 //! - `runs`: selects the finished single runs to remove, and postpones their outcomes under load.
 //! - `explain`: reports the reasons for placement decisions.
 //! - `timings`: the durations of auctions and of waits for placement.
-//! - `failovers`: places tasks without delay when their block volume has a new primary.
+//! - `failovers`: places tasks without delay when their block volume has a new primary, or their machine is unreachable.
 //! - `volumes`: holds back the tasks whose volumes are not available yet.
 
 mod auctions;
@@ -158,6 +158,8 @@ struct StewardedApp {
     refusals: BTreeMap<(String, PeerId), u64>,
     /// By service, the replacements that are being prepared.
     preparations: BTreeMap<String, prepare::Preparations>,
+    /// By service, the machine that prepares for the loss of a suspect one.
+    standbys: BTreeMap<String, prepare::Standby>,
     /// By service, the unhealthy task that was stopped last.
     replaced: BTreeMap<String, unhealthy::LastReplaced>,
     /// By service, the recent CPU reports and recommendations.

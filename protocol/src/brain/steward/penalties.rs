@@ -35,6 +35,7 @@ impl Steward {
                     penalties.insert(machine, -1);
                 }
             }
+            let prepared = prepared.or_else(|| self.standby_of(env, app, name, slot));
             if let Some(machine) = prepared.or_else(|| rules::preferred_primary(env, app, name)) {
                 penalties.entry(machine).or_insert(-1);
             }

@@ -476,6 +476,10 @@ impl ClusterState for Surroundings<'_> {
         self.env.peers.members().loss(self.env.cx.now(), machine, lost_after_ms)
     }
 
+    fn unreachable(&self, machine: &PeerId) -> bool {
+        self.env.peers.members().is_unreachable(machine)
+    }
+
     fn awaited(&self, machine: &PeerId) -> Option<u64> {
         self.env.awaited_until(self.env.cx.now().ms, machine)
     }

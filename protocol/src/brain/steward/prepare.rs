@@ -8,10 +8,12 @@
 
 mod candidates;
 mod exchange;
+mod standby;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub(super) use self::standby::Standby;
 use super::Steward;
 use super::migration::Purpose;
 use super::replicas::solicit_for_slot;
@@ -107,6 +109,22 @@ struct Target {
 }
 
 impl Preparation {
+    fn new(owner: PeerId, replaces: ClaimId, slot: Slot, now_ms: u64) -> Self {
+        Self {
+            replaces,
+            owner,
+            slot,
+            target: None,
+            after: Vec::new(),
+            next_ms: now_ms,
+            used_ms: now_ms,
+            rejections: BTreeMap::new(),
+            rounds: 0,
+            obstacle: None,
+            solicitations: 0,
+        }
+    }
+
     fn ready_on(&self) -> Option<PeerId> {
         self.target.filter(|target| target.ready.is_some()).map(|target| target.machine)
     }
@@ -250,19 +268,8 @@ impl Steward {
         let all = stewarded.preparations.entry(name.to_string()).or_default();
         (all.revision, all.planned_ms) = (service.revision(), now);
         for old in &plan.prepare {
-            let one = all.slots.entry(old.slot.slot.clone()).or_insert_with(|| Preparation {
-                replaces: old.claim,
-                owner: old.owner,
-                slot: old.slot.clone(),
-                target: None,
-                after: Vec::new(),
-                next_ms: now,
-                used_ms: now,
-                rejections: BTreeMap::new(),
-                rounds: 0,
-                obstacle: None,
-                solicitations: 0,
-            });
+            let new = || Preparation::new(old.owner, old.claim, old.slot.clone(), now);
+            let one = all.slots.entry(old.slot.slot.clone()).or_insert_with(new);
             // The machine's response was about the resources of another claim.
             if one.replaces != old.claim && one.target.take().is_some() {
                 one.next_ms = now;

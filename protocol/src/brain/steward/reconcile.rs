@@ -83,6 +83,7 @@ impl Steward {
             } else {
                 self.replace_undersized(env, app, &spec, &name, &mut plan);
                 self.advance_preparations(env, app, &spec, &name, &plan);
+                self.prepare_standby(env, app, &spec, &name);
                 self.place_prepared(env, app, &spec, &name, &mut plan);
                 self.replace_unhealthy(env, app, &spec, &name, &mut plan);
             }

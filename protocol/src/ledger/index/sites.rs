@@ -34,7 +34,12 @@ impl LedgerIndex {
 
     /// Whether sites count in the choices that all peers must make alike. They do not while an older peer is a member.
     pub(crate) fn spreads_over_sites(&self) -> bool {
-        self.has_several_sites() && self.site_counts.unaware == 0
+        self.has_several_sites() && !self.has_older_members()
+    }
+
+    /// Whether a member has a protocol below 4.
+    pub(crate) fn has_older_members(&self) -> bool {
+        self.site_counts.unaware > 0
     }
 
     /// The site of a machine. One without a record is in the default site.
