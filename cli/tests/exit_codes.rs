@@ -79,6 +79,23 @@ fn an_unreadable_log_is_a_failure() {
 }
 
 #[test]
+fn the_log_of_a_recent_job_comes_from_the_archive_if_only_its_outcome_is_left() {
+    for (claim, want) in [(None, "archived\n"), (Some("0123"), "one\n")] {
+        let (_dir, peer) = peer(move |request, response| {
+            if request.is("GET", "/v1/tasks") {
+                let more = json!({ "done": true, "claim": claim, "ended_at": jiff::Timestamp::now().to_string() });
+                return response.json(json!({ "tasks": [row("exited", more)] }));
+            }
+            let data = if request.is("GET", "/v1/logs/job/search") { "YXJjaGl2ZWQK" } else { "b25lCg==" };
+            let mut lines = response.lines();
+            lines.line(&output("stdout", data));
+            lines.end();
+        });
+        assert_eq!(invoke(&peer, "logs job"), (0, want.to_string(), String::new()));
+    }
+}
+
+#[test]
 fn deploy_waits_and_reports_pending_tasks() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("shop.yaml");

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use rialto_client::{Client, Part};
 use rialto_operations::logs::Pattern;
-use rialto_protocol::api::LogLine;
+use rialto_protocol::api::{LogLine, TaskRow};
 use tokio::time::{Instant, timeout_at};
 
 use super::resume::LogPosition;
@@ -22,6 +22,23 @@ use crate::whole_lines::{IDLE_MAX, WholeLines};
 
 /// When following, the maximum time to buffer lines while a machine has not sent its backlog.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(2);
+/// For how long after its end a task's output is shown without `--all`.
+const RECENT: SignedDuration = SignedDuration::from_hours(1);
+
+/// Whether `rows` are those of one job, and only the outcome is left of a task that ended recently. Its output is in
+/// the archive of its machine.
+async fn is_partly_archived(client: &Client, name: &str, rows: &[TaskRow]) -> Result<bool, Failure> {
+    let Some(job) = rows.iter().find(|row| row.done) else { return Ok(false) };
+    if rows.iter().any(|row| row.service != job.service) {
+        return Ok(false);
+    }
+    // `rows` has only the latest finished tasks.
+    let all = client.tasks(Some(name), true).await?.data.tasks;
+    let is_recent = |at: &str| at.parse::<Timestamp>().is_ok_and(|at| Timestamp::now().duration_since(at) < RECENT);
+    let is_archived =
+        |row: &TaskRow| row.state == "exited" && row.claim.is_none() && row.ended_at.as_deref().is_some_and(is_recent);
+    Ok(all.iter().all(|row| row.service == job.service) && all.iter().any(is_archived))
+}
 
 pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Failure> {
     let pattern = logs.grep.as_ref().map(|text| Pattern::new(text, logs.ignore_case));
@@ -35,9 +52,9 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     let follows = logs.follow && part.until.is_none_or(|until| until > now);
     let mut printer = Printer { out, many: tasks.len() > 1, timestamps: logs.timestamps, width: 0 };
     let searches = logs.all || pattern.is_some() || part.since.is_some() || part.until.is_some();
-    if searches
-        && !follows
+    if !follows
         && !logs.previous
+        && (searches || is_partly_archived(client, &logs.name, &rows).await?)
         && let Some(exit) = search::search(client, &logs, part, &tasks, &mut printer).await?
     {
         return Ok(exit);
