@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use super::record::{FRAME_BYTES_MAX, Hash, Record};
 use crate::base::ids::PeerId;
 
 /// The size of the token bucket, in bytes.
@@ -95,9 +96,31 @@ impl Budgets {
     }
 }
 
+/// The part of this peer's own budget that it has used, as the other peers count it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OwnBudget {
+    used: u64,
+    at_ms: u64,
+}
+
+impl OwnBudget {
+    /// The bytes that are missing from the full bucket.
+    pub(crate) fn used(self, now_ms: u64) -> u64 {
+        self.used.saturating_sub(now_ms.saturating_sub(self.at_ms).saturating_mul(RATE_BYTES) / 1000)
+    }
+
+    /// Counts a record that is about to be sent. A large one also pays for its hash in the frame.
+    pub(crate) fn spend(&mut self, now_ms: u64, record: &Record) {
+        let hash = if record.size() > FRAME_BYTES_MAX { size_of::<Hash>() as u64 + RECORD_BYTES } else { 0 };
+        let used = self.used(now_ms) + record.size() as u64 + RECORD_BYTES + hash;
+        *self = Self { used: used.min(BURST_BYTES), at_ms: now_ms };
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ledger::record::{Kind, RecordKey, SCHEMA};
     use proptest::prelude::*;
 
     const OWNER: PeerId = PeerId([1; 32]);
@@ -113,6 +136,19 @@ mod tests {
                     taken += bytes as u64;
                 }
                 prop_assert!(taken <= BURST_BYTES + now_ms * RATE_BYTES / 1000);
+            }
+        }
+
+        #[test]
+        fn an_owner_counts_what_its_peers_count(writes in prop::collection::vec((0u64..10, 0usize..16_000), 1..200)) {
+            let (mut own, mut budgets, mut now_ms) = (OwnBudget::default(), Budgets::default(), 0);
+            for (pause, bytes) in writes {
+                now_ms += pause;
+                let key = RecordKey { kind: Kind::CLAIM, id: "1".into() };
+                let record = Record { owner: OWNER, key, seq: 1, stamp: 0, schema: SCHEMA, value: Some(vec![0; bytes]) };
+                own.spend(now_ms, &record);
+                prop_assert!(budgets.spend(now_ms, &OWNER, record.size(), 1, 0));
+                prop_assert_eq!(own.used(now_ms), BURST_BYTES - budgets.accounts[&OWNER].left);
             }
         }
     }

@@ -67,6 +67,7 @@ mod slow_links;
 mod sources;
 mod spare;
 mod standing_forecast;
+mod start_rate;
 mod stored_data;
 mod strict;
 mod subnets;

@@ -5,7 +5,7 @@
 //!
 //! | Bucket | Limits |
 //! |---|---|
-//! | `sustained` | All starts, to a rate within the write budget |
+//! | The write budget | All starts. It counts the bytes of everything that this peer has written |
 //! | `prompt` | Starts while the peer is slow. A task that starts promptly returns its token |
 //! | `crashing` | Starts of services whose tasks have recently failed soon after their start |
 //!
@@ -18,11 +18,16 @@ use std::sync::Arc;
 use super::Agent;
 use crate::base::ids::AppId;
 use crate::brain::env::Env;
+use crate::ledger::budget::BURST_BYTES;
 use crate::model::{Claim, ClaimState};
 use crate::wire::market::{DeclineReason, Solicit, full};
 
-/// The size of each bucket in tasks, and its refill rate in tasks per second.
-const SUSTAINED: (u64, u64) = (10_000, 250);
+/// No task is accepted while this much of the write budget is used, in bytes. The rest is for requests, for the ends of
+/// running tasks, and for peers that receive the records of several seconds at once.
+const STARTS_BYTES_MAX: u64 = BURST_BYTES / 4 * 3;
+/// The part of the write budget that a task is expected to need, in bytes: four versions of its claim, and a tombstone.
+const TASK_BYTES: u64 = 2_500;
+/// The size of each other bucket in tasks, and its refill rate in tasks per second.
 const PROMPT: (u64, u64) = (2_560, 250);
 const CRASHING: (u64, u64) = (200, 50);
 /// The same for the starts of one namespace that may empty the other buckets.
@@ -37,7 +42,7 @@ const CRASH_MS: u64 = 10_000;
 /// How long a service counts as crashing after a crash, in ms.
 const CRASHING_MS: u64 = 30_000;
 
-/// The number of an app's claims that share one record, and so one token of the `sustained` bucket.
+/// The number of an app's claims that share one record, and so one [`TASK_BYTES`].
 fn tasks_per_record(app: &AppId) -> usize {
     if app.is_framework() { crate::ledger::bundle::BUNDLE_CLAIMS_MAX } else { 1 }
 }
@@ -52,6 +57,18 @@ enum Reserve {
     Twice,
 }
 
+impl Reserve {
+    /// The reserved part of a bucket of this size.
+    fn of(self, size: u64) -> u64 {
+        match self {
+            Reserve::None => 0,
+            Reserve::Half => size / RESERVE_SHARE / 2,
+            Reserve::Whole => size / RESERVE_SHARE,
+            Reserve::Twice => 2 * size / RESERVE_SHARE,
+        }
+    }
+}
+
 /// A token bucket, represented by the monotonic time in µs at which it is full again.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket(u64);
@@ -60,13 +77,7 @@ impl Bucket {
     /// The number of tokens that a request may take.
     fn available(self, (size, per_second): (u64, u64), now_ms: u64, reserve: Reserve) -> u64 {
         let missing = self.0.saturating_sub(now_ms * 1_000).div_ceil(1_000_000 / per_second);
-        let reserved = match reserve {
-            Reserve::None => 0,
-            Reserve::Half => size / RESERVE_SHARE / 2,
-            Reserve::Whole => size / RESERVE_SHARE,
-            Reserve::Twice => 2 * size / RESERVE_SHARE,
-        };
-        size.saturating_sub(missing).saturating_sub(reserved)
+        size.saturating_sub(missing).saturating_sub(reserve.of(size))
     }
 
     fn take(&mut self, (_, per_second): (u64, u64), now_ms: u64, count: u64) {
@@ -77,7 +88,6 @@ impl Bucket {
 /// This machine's allowance of task starts.
 #[derive(Debug, Default)]
 pub(super) struct StartRate {
-    sustained: Bucket,
     prompt: Bucket,
     crashing: Bucket,
     /// By namespace. A full bucket has no entry.
@@ -104,9 +114,16 @@ impl StartRate {
         }
     }
 
+    /// The number of an app's tasks that fit into the write budget, of which `used` bytes are gone.
+    fn within_budget(&self, now_ms: u64, used: u64, app: &AppId, reserve: Reserve) -> u64 {
+        let left = STARTS_BYTES_MAX.saturating_sub(used + reserve.of(STARTS_BYTES_MAX));
+        // Tasks that are still starting have most of their writes ahead.
+        let starting = PROMPT.0 - self.prompt.available(PROMPT, now_ms, Reserve::None);
+        (left / TASK_BYTES * tasks_per_record(app) as u64).saturating_sub(starting)
+    }
+
     /// Counts accepted tasks of one revision of a service.
     pub(super) fn accepted(&mut self, now_ms: u64, (app, service, revision): (&AppId, &str, u64), count: usize) {
-        self.sustained.take(SUSTAINED, now_ms, count.div_ceil(tasks_per_record(app)) as u64);
         self.prompt.take(PROMPT, now_ms, count as u64);
         self.quiet.retain(|_, own| own.0 > now_ms * 1_000);
         let own = self.quiet.entry(app.namespace.clone()).or_default();
@@ -138,7 +155,7 @@ impl Agent {
         let reserve = if solicit.need.is_spare() { Reserve::Twice } else { reserve };
         // Open bids may all be awarded. This auction's own bid is repeated, and does not count.
         let bids = || self.bidder.reservations().filter(|bid| bid.auction != solicit.auction);
-        let sustained = rate.sustained.available(SUSTAINED, now_ms, reserve) * tasks_per_record(&solicit.app) as u64;
+        let sustained = rate.within_budget(now_ms, env.cx.writer().budget_used(now_ms), &solicit.app, reserve);
         let general = sustained.min(rate.prompt.available(PROMPT, now_ms, reserve));
         let mut most = general.saturating_sub(bids().map(|bid| u64::from(bid.count)).sum());
         if is_crashing(&solicit.app, &solicit.service) {

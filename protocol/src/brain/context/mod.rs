@@ -22,10 +22,15 @@ use crate::base::injected_bug::{CopyBug, GangBug, InjectedBug, SleepBug};
 use crate::base::time::Now;
 use crate::brain::{Config, later};
 use crate::effect::{BadInput, Effect, Note, Output, Reply};
+use crate::ledger::budget::BURST_BYTES;
 use crate::ledger::record::{Kind, RECORD_BYTES, RecordKey, Signature, Stored, VALUE_BYTES_MAX};
 use crate::ledger::store_op::{Local, StoreOp};
 use crate::wire::PeerMessage;
 pub(super) use writer::Urgency;
+
+/// Requests are refused while this much of the write budget is used, in bytes. Task starts stop earlier. The rest is for
+/// the records that cannot wait.
+const REQUESTS_BYTES_MAX: u64 = BURST_BYTES / 8 * 7;
 
 /// Identity, clock, random numbers and pending output of one brain.
 #[derive(Debug)]
@@ -269,9 +274,9 @@ impl Context {
         self.writer.write(self.now, RecordKey { kind, id: id.into() }, value, urgency);
     }
 
-    /// Whether a namespace has not used up its share of this peer's write budget.
+    /// Whether a namespace has not used up its share of this peer's write budget, and the budget itself has room.
     pub(super) fn may_write(&mut self, namespace: &str) -> bool {
-        self.write_shares.allows(self.now.ms, namespace)
+        self.write_shares.allows(self.now.ms, namespace) && self.writer.budget_used(self.now.ms) < REQUESTS_BYTES_MAX
     }
 
     /// Charges bytes to a namespace's share of the write budget.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::base::ids::PeerId;
 use crate::base::time::Now;
 use crate::effect::Effect;
+use crate::ledger::budget::OwnBudget;
 use crate::ledger::record::{Draft, Frame, Record, RecordKey, SCHEMA, Signature, Stored};
 use crate::ledger::store_op::Local;
 use crate::ledger::sync::Mark;
@@ -68,6 +69,7 @@ pub struct Writer {
     /// The sequence number of the first entry in `heads`, which holds the signature prefixes of this run's writes.
     first: u64,
     heads: VecDeque<u64>,
+    budget: OwnBudget,
 }
 
 #[derive(Debug)]
@@ -106,6 +108,7 @@ impl Writer {
             paused: false,
             first: last + 1,
             heads: VecDeque::new(),
+            budget: OwnBudget::default(),
         }
     }
 
@@ -156,6 +159,11 @@ impl Writer {
     /// The highest sequence number assigned so far.
     pub fn last(&self) -> u64 {
         self.last
+    }
+
+    /// The part of this peer's write budget that its flushes have used, in bytes.
+    pub fn budget_used(&self, now_ms: u64) -> u64 {
+        self.budget.used(now_ms)
     }
 
     /// The monotonic time at which the flush in flight began, in ms.
@@ -243,6 +251,7 @@ impl Writer {
             Arc::new(Record { owner: self.me, key, seq: self.last, stamp, schema: SCHEMA, value })
         });
         let records: Vec<_> = records.collect();
+        records.iter().for_each(|record| self.budget.spend(now.ms, record));
         let drafts = Draft::cut(self.me, self.last - records.len() as u64, records);
         self.commit += 1;
         let held = std::mem::take(&mut self.held);
