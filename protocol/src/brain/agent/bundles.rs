@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::Agent;
+use super::{Agent, history_share};
 use crate::base::ids::{BidId, ClaimId};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
@@ -140,7 +140,9 @@ impl Agent {
         };
         let done: Vec<&Claim> = self.bundles.ended.iter().filter_map(claim).filter(is_acknowledged).collect();
         let surplus = done.len().saturating_sub(KEPT_MAX);
-        let due = done.iter().enumerate().filter(|(at, claim)| *at < surplus || is_old(claim));
+        let beyond_share = history_share::excess(env, done.len());
+        let is_early = |at: usize, claim: &Claim| at < beyond_share && history_share::may_go_early(env, claim);
+        let due = done.iter().enumerate().filter(|(at, claim)| *at < surplus || is_old(claim) || is_early(*at, claim));
         let due: BTreeSet<ClaimId> = due.map(|(_, claim)| claim.id).collect();
         if due.is_empty() {
             return;

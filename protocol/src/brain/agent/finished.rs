@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Agent;
+use super::{Agent, history_share};
 use crate::base::ids::{AppId, ClaimId, TaskId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::{Context, Urgency};
@@ -80,8 +80,8 @@ impl Agent {
         });
     }
 
-    /// Drops finished claims that are old or exceed [`FINISHED_MAX`], except those whose outcome is not in the document
-    /// yet. Returns `false` if a backlog remains.
+    /// Drops finished claims that are old or exceed [`FINISHED_MAX`] or this machine's [share](history_share), except
+    /// those whose outcome is not in the document yet. Returns `false` if a backlog remains.
     fn drop_finished(&mut self, env: &mut Env) -> bool {
         let kept = &self.finished;
         let mut finished: Vec<(u64, ClaimId)> =
@@ -91,12 +91,15 @@ impl Agent {
         let surplus = finished.len().saturating_sub(if forgetful { 0 } else { FINISHED_MAX });
         let is_old = |(ended, _): &(u64, ClaimId)| env.cx.now().wall.saturating_sub(*ended) > FINISHED_MS;
         let old = finished.partition_point(is_old);
-        if surplus > old && !env.state.index().namespaces.is_single() {
+        let beyond_share = history_share::excess(env, finished.len());
+        if surplus.max(beyond_share) > old && !env.state.index().namespaces.is_single() {
             sort_for_eviction(&mut finished[old..], |(_, id)| &kept[id].task.app.namespace);
         }
-        let count = surplus.max(old);
+        let expired = surplus.max(old);
+        let count = expired.max(beyond_share);
         let at_once = (count / CLEANUP_SHARE).max(CLEANUP_MIN);
-        let due = finished[..count].iter().map(|(_, id)| *id);
+        let early = finished[expired..count].iter().filter(|(_, id)| history_share::may_go_early(env, &kept[id]));
+        let due = finished[..expired].iter().chain(early).map(|(_, id)| *id);
         let mut deciding = BTreeMap::new();
         let mut may_drop =
             |claim: &Claim| is_recorded(&env.cx, &env.state, claim) && !shows_last_run(env, claim, &mut deciding);

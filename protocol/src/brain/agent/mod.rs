@@ -4,6 +4,7 @@
 //! - `live_changes`: applies the changes to a service that need no restart.
 //! - `resize`: changes the size of running tasks in place.
 //! - `replicas`: gives each task its own volumes, variables and names, and each volume one writer per slot.
+//! - `history_share`: bounds the finished claims of the whole cluster.
 //! - `start_rate`: limits the rate at which tasks are accepted.
 //! - `offers`: offers freed capacity to pending services in priority order.
 //! - `holds`: keeps freed capacity for a large task or a gang that starves.
@@ -45,6 +46,7 @@ mod finished;
 mod frameworks;
 mod gangs;
 mod global;
+mod history_share;
 mod holds;
 mod isolation;
 mod leases;

@@ -47,9 +47,10 @@ pub(super) const DOUBT_MS: u64 = 3_000;
 
 /// How long a tombstone is kept, in ms.
 const TOMBSTONE_MS: u64 = 3_600_000;
-/// Beyond this many tombstones per member, the oldest are kept for only [`TOMBSTONE_MIN_MS`]. A peer that has missed
-/// them gets a full listing instead, which is about as large.
+/// Beyond this many tombstones per member or in all, the oldest are kept for only [`TOMBSTONE_MIN_MS`]. A peer that has
+/// missed them gets a full listing instead, which is about as large.
 const TOMBSTONES_PER_MEMBER: usize = 1_000;
+const TOMBSTONES_MAX: usize = 30_000;
 const TOMBSTONE_MIN_MS: u64 = 3_000;
 
 /// How long each hop batches clock reports before announcing them, in ms, in a cluster of a hundred or more. In smaller
@@ -182,7 +183,7 @@ impl Gossip {
     }
 
     fn expire_tombstones(&mut self, env: &mut Env) {
-        let most = TOMBSTONES_PER_MEMBER * env.state.ledger().owner_count();
+        let most = TOMBSTONES_MAX.min(TOMBSTONES_PER_MEMBER * env.state.ledger().owner_count());
         let kept_ms = |count: usize| if count > most { TOMBSTONE_MIN_MS } else { TOMBSTONE_MS };
         while let Some((seen, ..)) = self.tombstones.front()
             && seen + kept_ms(self.tombstones.len()) <= env.cx.now().ms

@@ -122,6 +122,8 @@ mod tests {
                 has_compacted |= !compact.ended_runs.earlier.is_empty();
                 prop_assert_eq!(compact.find(&owner, &id), plain.find(&owner, &id));
                 prop_assert_eq!(compact.all_claims().count(), plain.all_claims().count());
+                let finished = plain.all_claims().filter(|entry| entry.claim.state.has_ended()).count();
+                prop_assert_eq!((compact.tallies.finished, plain.tallies.finished), (finished, finished));
                 prop_assert_eq!(compact.apps_with_claims().count(), plain.claims.len());
                 for app in (0..6).map(app) {
                     prop_assert_eq!(compact.services(&app), plain.claims.get(&app).map(Arc::as_ref));

@@ -1,4 +1,5 @@
 //! Counts the claims of each framework template, so that an auction need not read thousands of finished ones.
+//! Also counts the finished claims of all apps.
 
 use std::collections::BTreeMap;
 
@@ -15,25 +16,33 @@ pub(crate) struct Tally {
     pub with_digest: u32,
 }
 
-/// The tallies of all frameworks. Empty ones are left out.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tallies(BTreeMap<AppId, BTreeMap<String, Tally>>);
+pub(crate) struct Tallies {
+    /// The tallies of all frameworks. Empty ones are left out.
+    frameworks: BTreeMap<AppId, BTreeMap<String, Tally>>,
+    /// The number of claims in the cluster that have ended.
+    pub finished: usize,
+}
 
 impl Tallies {
     /// Returns `None` for an app that is not a framework, whose claims are not counted.
     pub(crate) fn of(&self, app: &AppId, service: &str) -> Option<&Tally> {
         static EMPTY: Tally = Tally { live: BTreeMap::new(), failed: 0, with_digest: 0 };
-        app.is_framework().then(|| self.0.get(app).and_then(|services| services.get(service)).unwrap_or(&EMPTY))
+        app.is_framework()
+            .then(|| self.frameworks.get(app).and_then(|services| services.get(service)).unwrap_or(&EMPTY))
     }
 
     /// Adds a claim if `step` is 1, and removes it if `step` is -1.
     pub(super) fn count(&mut self, owner: PeerId, claim: &Claim, step: i32) {
         let (is_live, has_failed) = (!claim.state.has_ended(), claim.state == ClaimState::Failed);
+        if !is_live {
+            self.finished = self.finished.saturating_add_signed(step as isize);
+        }
         let (app, service) = (&claim.task.app, &claim.task.service);
         if !app.is_framework() || !(is_live || has_failed || claim.image_digest.is_some()) {
             return;
         }
-        let services = super::entry(&mut self.0, app);
+        let services = super::entry(&mut self.frameworks, app);
         let tally = super::entry(services, service);
         let add = |count: &mut u32, applies: bool| *count = count.saturating_add_signed(step * i32::from(applies));
         add(tally.live.entry(owner).or_default(), is_live);
@@ -46,7 +55,7 @@ impl Tallies {
             services.remove(service);
         }
         if services.is_empty() {
-            self.0.remove(app);
+            self.frameworks.remove(app);
         }
     }
 }
@@ -70,7 +79,7 @@ mod tests {
             let claim = state.map(|state| Arc::new(Claim { id, task, state, image_digest, ..Claim::default() }));
             index.claim_shared(0, machine, id, claim, None);
             let tally = index.tallies.of(&app, "work").unwrap();
-            (tally.live.get(&machine).copied(), tally.failed, tally.with_digest, index.tallies.0.len())
+            (tally.live.get(&machine).copied(), tally.failed, tally.with_digest, index.tallies.frameworks.len())
         };
         assert_eq!(set(1, Some(ClaimState::Running)), (Some(1), 0, 1, 1));
         assert_eq!(set(2, Some(ClaimState::Accepted)), (Some(2), 0, 1, 1));
