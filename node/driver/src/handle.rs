@@ -1,13 +1,14 @@
 //! The handle through which the API, DNS and mesh admission reach the brain's thread.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::base::time::wait_ms;
 use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::view::View;
 use rialto_protocol::{Brain, Now};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -42,20 +43,39 @@ pub struct Handle {
     /// `None` if the handle was created without the daemon's driver.
     submissions: Option<mpsc::Sender<Submission>>,
     changes: watch::Receiver<Updates>,
-    /// The driver keeps it current, so that a timeout never waits for the brain.
-    pub(crate) round_trip_ms: Arc<AtomicU64>,
+    pub(crate) readings: Arc<Readings>,
+}
+
+/// What a handle knows without waiting for the brain. The driver keeps it current.
+#[derive(Default)]
+pub(crate) struct Readings {
+    round_trip_ms: AtomicU64,
+    confines_runs: AtomicBool,
+}
+
+impl Readings {
+    pub(crate) fn update(&self, view: View<'_>) {
+        self.round_trip_ms.store(view.slowest_round_trip_ms(), Ordering::Relaxed);
+        self.confines_runs.store(view.confines_runs(), Ordering::Relaxed);
+    }
 }
 
 impl Handle {
     /// Creates a handle from the driver's channels.
     pub fn new(calls: mpsc::Sender<Call>, changes: watch::Receiver<Updates>) -> Self {
-        Self { calls, submissions: None, changes, round_trip_ms: Arc::default() }
+        Self { calls, submissions: None, changes, readings: Arc::default() }
     }
 
     /// The longest round trip to another machine, in ms. It is 0 on a LAN.
     #[doc(hidden)]
     pub fn round_trip_ms(&self) -> u64 {
-        self.round_trip_ms.load(Ordering::Relaxed)
+        self.readings.round_trip_ms.load(Ordering::Relaxed)
+    }
+
+    /// The latest value of [`View::confines_runs`].
+    #[doc(hidden)]
+    pub fn confines_runs(&self) -> bool {
+        self.readings.confines_runs.load(Ordering::Relaxed)
     }
 
     /// How long to wait for another machine: `round_trips` of the longest round trip, and at least `least`.

@@ -31,7 +31,6 @@ pub mod updates;
 mod wait;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
@@ -42,7 +41,7 @@ use rialto_protocol::{Brain, Config, Event, Input, Output, Restored};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::handle::{Call, Handle, Submission};
+use crate::handle::{Call, Handle, Readings, Submission};
 use crate::store::{Done, Store, StoreError};
 use crate::updates::Updates;
 
@@ -51,7 +50,7 @@ use pending::Pending;
 use ports::Ports;
 use wait::Waiter;
 
-/// Maximum number of mesh and executor events queued for the brain. Senders wait when the queue is full.
+/// Maximum number of events, and of inputs from the mesh, queued for the brain. Senders wait when a queue is full.
 pub const EVENTS_QUEUED_MAX: usize = 1_024;
 /// Maximum number of requests and reads queued for the brain. Callers wait when the queue is full.
 const CALLS_QUEUED_MAX: usize = 1_024;
@@ -83,16 +82,25 @@ pub struct Channels {
     /// Sends the inputs that are newer than [`Event`]. It holds one, so a free slot shows that the brain has taken it.
     #[doc(hidden)]
     pub inputs: mpsc::Sender<Input>,
+    /// Sends the mesh's events and its newer messages. They share a queue, because a peer's messages must keep their order.
+    #[doc(hidden)]
+    pub mesh: mpsc::Sender<Input>,
     receivers: Receivers,
 }
 
 /// The driver's ends of the channels.
 struct Receivers {
+    queues: Queues,
+    changes: watch::Sender<Updates>,
+}
+
+/// The queues from which the driver takes input.
+struct Queues {
     inputs: mpsc::Receiver<Input>,
+    mesh: mpsc::Receiver<Input>,
     events: mpsc::Receiver<Event>,
     calls: mpsc::Receiver<Call>,
     submissions: mpsc::Receiver<Submission>,
-    changes: watch::Sender<Updates>,
 }
 
 impl Channels {
@@ -102,9 +110,16 @@ impl Channels {
         let (changes, changes_seen) = watch::channel(Updates::default());
         let (inputs, inputs_in) = mpsc::channel(1);
         let (submissions, submissions_in) = mpsc::channel(CALLS_QUEUED_MAX);
-        let receivers =
-            Receivers { inputs: inputs_in, events: events_in, calls: calls_in, submissions: submissions_in, changes };
-        Self { handle: Handle::new(calls, changes_seen).submitting_to(submissions), events, inputs, receivers }
+        let (mesh, mesh_in) = mpsc::channel(EVENTS_QUEUED_MAX);
+        let queues = Queues {
+            inputs: inputs_in,
+            mesh: mesh_in,
+            events: events_in,
+            calls: calls_in,
+            submissions: submissions_in,
+        };
+        let receivers = Receivers { queues, changes };
+        Self { handle: Handle::new(calls, changes_seen).submitting_to(submissions), events, inputs, mesh, receivers }
     }
 
     /// Starts the brain on its thread. The returned channel yields the reason why it ended. If the channel closes
@@ -120,7 +135,7 @@ impl Channels {
         let (ended, has_ended) = tokio::sync::oneshot::channel();
         let (done, done_in) = mpsc::unbounded_channel();
         let writer = store.start(ports.sign.clone(), done);
-        let (receivers, round_trip_ms) = (self.receivers, self.handle.round_trip_ms.clone());
+        let (receivers, readings) = (self.receivers, self.handle.readings.clone());
         let runtime = tokio::runtime::Handle::try_current().ok();
         std::thread::Builder::new()
             .name("brain".into())
@@ -137,16 +152,9 @@ impl Channels {
                     outputs: first,
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
-                    round_trip_ms,
+                    readings,
                 };
-                let why = driver.run(
-                    receivers.inputs,
-                    receivers.events,
-                    receivers.calls,
-                    receivers.submissions,
-                    done_in,
-                    stop,
-                );
+                let why = driver.run(receivers.queues, done_in, stop);
                 // Flush the store before reporting the end.
                 drop(driver);
                 let _ = ended.send(why);
@@ -173,42 +181,34 @@ struct Driver {
     outputs: Vec<Output>,
     pending: Pending,
     changes: Changes,
-    /// The longest round trip, which the handles read.
-    round_trip_ms: Arc<AtomicU64>,
+    readings: Arc<Readings>,
 }
 
 impl Driver {
-    fn run(
-        &mut self,
-        mut inputs: mpsc::Receiver<Input>,
-        mut events: mpsc::Receiver<Event>,
-        mut calls: mpsc::Receiver<Call>,
-        mut submissions: mpsc::Receiver<Submission>,
-        mut done: mpsc::UnboundedReceiver<Done>,
-        stop: CancellationToken,
-    ) -> Ended {
+    fn run(&mut self, mut queues: Queues, mut done: mpsc::UnboundedReceiver<Done>, stop: CancellationToken) -> Ended {
         if let Err(end) = self.perform() {
             return end;
         }
         let waiter = Waiter::new();
         loop {
-            self.round_trip_ms.store(self.brain.view(clock::now()).slowest_round_trip_ms(), Ordering::Relaxed);
+            self.readings.update(self.brain.view(clock::now()));
             let timeout = self.timeout();
             let input = async {
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => return Err(Ended::Stopped),
                     report = done.recv() => self.on_durable(report.unwrap_or_else(writer_is_gone))?,
-                    Some(submission) = submissions.recv() => self.on_submission(submission),
+                    Some(submission) = queues.submissions.recv() => self.on_submission(submission),
                     Some(result) = self.awaited.next() => result.into_iter().for_each(|input| self.take(input)),
-                    Some(input) = inputs.recv() => self.outputs.append(&mut self.brain.step_queued(clock::now(), input)),
-                    Some(event) = events.recv() => self.on_event(event),
-                    Some(call) = calls.recv() => self.on_call(call),
+                    Some(input) = queues.inputs.recv() => self.take(input),
+                    Some(input) = queues.mesh.recv() => self.on_mesh(input),
+                    Some(event) = queues.events.recv() => self.on_event(event),
+                    Some(call) = queues.calls.recv() => self.on_call(call),
                 }
                 Ok(())
             };
             let taken = waiter.wait(timeout, input).unwrap_or(Ok(()));
-            let drained = taken.and_then(|()| self.drain(&mut events, &mut calls, &mut done));
+            let drained = taken.and_then(|()| self.drain(&mut queues, &mut done));
             if drained.is_ok() && self.brain.next_deadline().is_some_and(|at| at <= clock::now().ms) {
                 self.wake();
             }
@@ -228,20 +228,18 @@ impl Driver {
     }
 
     /// Drains the queues round-robin, so that none starves another.
-    fn drain(
-        &mut self,
-        events: &mut mpsc::Receiver<Event>,
-        calls: &mut mpsc::Receiver<Call>,
-        done: &mut mpsc::UnboundedReceiver<Done>,
-    ) -> Result<(), Ended> {
+    fn drain(&mut self, queues: &mut Queues, done: &mut mpsc::UnboundedReceiver<Done>) -> Result<(), Ended> {
+        let Queues { mesh, events, calls, submissions, .. } = queues;
         let mut performed_at = Instant::now();
         for _ in 0..BATCH_MAX / TURN_MAX {
             for report in turn(|| done.try_recv().ok()) {
                 self.on_durable(report)?;
             }
+            turn(|| mesh.try_recv().ok()).for_each(|input| self.on_mesh(input));
             turn(|| events.try_recv().ok()).for_each(|event| self.on_event(event));
             turn(|| calls.try_recv().ok()).for_each(|call| self.on_call(call));
-            if done.is_empty() && events.is_empty() && calls.is_empty() {
+            turn(|| submissions.try_recv().ok()).for_each(|submission| self.on_submission(submission));
+            if done.is_empty() && mesh.is_empty() && events.is_empty() && calls.is_empty() && submissions.is_empty() {
                 break;
             }
             if performed_at.elapsed() >= EFFECTS_WAIT {
@@ -259,6 +257,13 @@ impl Driver {
             Done::Failed(error) => return Err(Ended::StoreFailed(error)),
         }
         Ok(())
+    }
+
+    fn on_mesh(&mut self, input: Input) {
+        match input {
+            Input::Event(event) => self.on_event(event),
+            newer => self.take(newer),
+        }
     }
 
     /// Handles an event. A duplicate message is not verified but is still delivered, because it shows which links are
@@ -296,7 +301,7 @@ impl Driver {
 
     fn on_submission(&mut self, (request, answer): Submission) {
         if let Some(id) = self.pending.add(answer) {
-            self.outputs.append(&mut self.brain.step_queued(clock::now(), Input::Request { id, request }));
+            self.take(Input::Request { id, request });
         }
     }
 

@@ -1,6 +1,7 @@
 //! The mesh's counters, and rate limits that keep a misbehaving peer from flooding the log.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -74,26 +75,26 @@ pub struct Flow {
     pub bytes: u64,
 }
 
-/// Counts the traffic in one direction.
-#[derive(Default)]
-pub(super) struct Traffic([(Counter, Counter); Message::KINDS.len()]);
+/// Counts the messages and bytes in one direction, by kind. It starts with the kinds of [`Message`].
+pub(super) struct Traffic(Mutex<Vec<Flow>>);
+
+impl Default for Traffic {
+    fn default() -> Self {
+        Self(Mutex::new(Message::KINDS.map(|kind| Flow { kind, messages: 0, bytes: 0 }).into()))
+    }
+}
 
 impl Traffic {
     pub(super) fn add(&self, kind: &'static str, bytes: usize) {
-        if let Some((messages, all)) = Message::KINDS.iter().position(|one| *one == kind).map(|at| &self.0[at]) {
-            messages.add(1);
-            all.add(bytes as u64);
+        let (mut flows, bytes) = (self.0.lock().expect("the lock is not poisoned"), bytes as u64);
+        match flows.iter_mut().find(|flow| flow.kind == kind) {
+            Some(flow) => (flow.messages, flow.bytes) = (flow.messages + 1, flow.bytes + bytes),
+            None => flows.push(Flow { kind, messages: 1, bytes }),
         }
     }
 
     pub(super) fn read(&self) -> Vec<Flow> {
-        let each = Message::KINDS.iter().zip(&self.0);
-        let flow = |(kind, (messages, bytes)): (&&'static str, &(Counter, Counter))| Flow {
-            kind,
-            messages: messages.0.load(Ordering::Relaxed),
-            bytes: bytes.0.load(Ordering::Relaxed),
-        };
-        each.map(flow).collect()
+        self.0.lock().expect("the lock is not poisoned").clone()
     }
 }
 

@@ -76,7 +76,10 @@ async fn messages(
                 shared.incoming.add(message.kind(), bytes.len() + HEADER_BYTES);
                 shared.emit(MeshEvent::Message { from, message }).await;
             }
-            PeerIncoming::Message(message) => shared.emit(MeshNotice::Newer { from, message }).await,
+            PeerIncoming::Message(message) => {
+                shared.incoming.add(message.kind(), bytes.len() + HEADER_BYTES);
+                shared.emit(MeshNotice::Newer { from, message }).await;
+            }
             PeerIncoming::Unknown(name) => {
                 shared.counters.unknown.add(1);
                 if shared.log_limits.unknown.allows() {

@@ -329,7 +329,7 @@ impl Peer {
             events: events.clone(),
             counters: counters.clone(),
         };
-        let brain_inputs = driver.inputs.clone();
+        let (brain_inputs, from_mesh) = (driver.inputs.clone(), driver.mesh.clone());
         let ended = driver.start(brain, restored, store, ports, stop.clone());
 
         // The brain must get the machine's description before any other input. Do not wait for durability: a restarted
@@ -453,7 +453,7 @@ impl Peer {
         tokio::spawn(adapters::network::carry(
             mesh.clone(),
             mesh_events,
-            (brain_events.clone(), brain_inputs.clone()),
+            from_mesh,
             handle.clone(),
             router.clone(),
             locks.clone(),

@@ -29,9 +29,6 @@ use crate::peer::services::locks::Locks;
 use crate::peer::services::place;
 use crate::peer::services::volume_moves::Transfers;
 
-/// The maximum number of newer messages that wait for the brain. Their senders repeat what matters.
-const NEWER_QUEUED_MAX: usize = 1_024;
-
 /// Opens streams to other peers' APIs.
 pub struct Opener(pub Mesh, pub Handle);
 
@@ -140,7 +137,7 @@ impl Network for Net {
 pub async fn carry(
     mesh: Mesh,
     mut mesh_events: mpsc::Receiver<MeshNotice>,
-    (events, inputs): (mpsc::Sender<Event>, mpsc::Sender<Input>),
+    brain: mpsc::Sender<Input>,
     handle: Handle,
     router: Router,
     locks: Option<Locks>,
@@ -152,24 +149,14 @@ pub async fn carry(
         let handle = reader.clone();
         async move { handle.read(move |brain, now| brain.view(now).invitation_route(&id)).await.flatten() }.boxed()
     }));
-    // The brain takes one input at a time, and heartbeats must not wait behind them.
-    let (newer, mut queued) = mpsc::channel(NEWER_QUEUED_MAX);
-    tokio::spawn(async move {
-        while let Some(input) = queued.recv().await
-            && inputs.send(input).await.is_ok()
-        {}
-    });
     while let Some(event) = mesh_events.recv().await {
-        let event = match event {
-            MeshNotice::Event(MeshEvent::Link { peer, up }) => Event::Link { peer, up },
+        let input = match event {
+            MeshNotice::Event(MeshEvent::Link { peer, up }) => Event::Link { peer, up }.into(),
             MeshNotice::Event(MeshEvent::Message { from, message }) => {
-                Event::Received { from, message, verified: false }
+                Event::Received { from, message, verified: false }.into()
             }
-            MeshNotice::Newer { from, message } => {
-                // Such messages carry no signatures.
-                let _ = newer.try_send(Input::Peer { from, message, verified: true });
-                continue;
-            }
+            // Such messages carry no signatures.
+            MeshNotice::Newer { from, message } => Input::Peer { from, message, verified: true },
             MeshNotice::Event(MeshEvent::ApiStream { from, stream }) => {
                 let (handle, router, closing) = (handle.clone(), router.clone(), closing.clone());
                 tokio::spawn(async move {
@@ -225,7 +212,7 @@ pub async fn carry(
             _ => continue,
         };
         // Sending fails only after the brain has stopped, which ends the peer.
-        if events.send(event).await.is_err() {
+        if brain.send(input).await.is_err() {
             return;
         }
     }
