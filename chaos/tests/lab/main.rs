@@ -18,6 +18,7 @@ mod lab_clones;
 mod lab_commands;
 mod lab_compose_habits;
 mod lab_compose_options;
+mod lab_confined_runs;
 mod lab_container_access;
 mod lab_corruption;
 mod lab_dashboard;

@@ -25,6 +25,7 @@
 //! | `shared` | The handlers' access to the brain, confined to the caller's namespace |
 //! | `pools` | The capacity that namespaces share |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
+//! | `confined_runs` | Lookups of the single runs that only other peers hold |
 //! | `compose` | Plans and deploys of uploaded Compose files |
 //! | `sources` | Apps that follow a Git repository |
 //! | `routing` | The routes of apps, their settings and their certificates |
@@ -59,6 +60,7 @@ pub mod backup;
 pub mod certificates;
 mod cluster;
 mod compose;
+mod confined_runs;
 mod dashboard;
 mod dependents;
 mod docker;
@@ -260,6 +262,7 @@ struct Api {
     proxy: Option<Proxy>,
     recent_traffic: routing::recent::Samples,
     watches: Watches,
+    listings: confined_runs::Listings,
     terminals: tasks::terminal::Terminals,
     meter: usage::Meter,
     disk_meter: usage::DiskMeter,
@@ -369,6 +372,7 @@ pub fn router_with(setup: Setup) -> Router {
         proxy,
         recent_traffic: Default::default(),
         watches,
+        listings: Default::default(),
         terminals: Default::default(),
         meter: usage::Meter::default(),
         disk_meter: Default::default(),

@@ -35,6 +35,12 @@ export function path(parts, ...values) {
   return String.raw({ raw: parts }, ...values.map(encodeURIComponent));
 }
 
+/** Returns the queries of a polled list of apps or tasks. Only the first makes the peer ask all machines for runs. */
+export function listingQueries() {
+  let count = 0;
+  return () => ({ cached: count++ > 0 || null });
+}
+
 /** Returns a new value for the `change` field of a request. */
 export function changeId() {
   return [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");

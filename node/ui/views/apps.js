@@ -1,6 +1,6 @@
 // The list of apps.
 
-import { api, path } from "../core/api.js";
+import { api, listingQueries, path } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, listed } from "../core/format.js";
 import { icon } from "../core/icons.js";
@@ -42,9 +42,11 @@ export function apps({ root, signal }) {
       { title: "Ports", class: "wide", cell: (row) => portChips(row.services.flatMap(({ spec }) => spec.ports ?? [])) },
     ],
   });
+  const nextQuery = listingQueries();
   const load = async () => {
+    const options = { query: nextQuery(), signal };
     /** @type {[Api.Apps, Api.Tasks]} */
-    const [all, { tasks }] = await Promise.all([api.get("/v1/apps", { signal }), api.get("/v1/tasks", { signal })]);
+    const [all, { tasks }] = await Promise.all([api.get("/v1/apps", options), api.get("/v1/tasks", options)]);
     const byApp = Map.groupBy(tasks, (row) => row.app);
     return all.apps.map((app) => ({ app, ...summarizeApp(app, byApp.get(app.app) ?? [], all.failed_runs) }));
   };

@@ -94,7 +94,10 @@ export function images({ root, signal }) {
   });
   const load = async () => {
     /** @type {[Api.Images, Api.Apps]} */
-    const [stored, { apps }] = await Promise.all([api.get("/v1/images", { signal }), api.get("/v1/apps", { signal })]);
+    const [stored, { apps }] = await Promise.all([
+      api.get("/v1/images", { signal }),
+      api.get("/v1/apps", { query: { cached: true }, signal }),
+    ]);
     const users = apps.flatMap(({ app, spec }) =>
       Object.entries(spec.services ?? {}).map(([name, service]) => ({ name: `${app}/${name}`, service })),
     );

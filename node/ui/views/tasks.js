@@ -1,6 +1,6 @@
 // The list of tasks.
 
-import { api } from "../core/api.js";
+import { api, listingQueries } from "../core/api.js";
 import { count, sentence } from "../core/format.js";
 import { live } from "../core/live.js";
 import { setQuery } from "../core/router.js";
@@ -26,8 +26,9 @@ export function tasks({ root, query, signal }) {
     setQuery({ state: name === "all" ? null : name });
     view.redraw();
   };
+  const nextQuery = listingQueries();
   /** @type {() => Promise<Api.CountedTasks>} */
-  const load = () => api.get("/v1/tasks", { signal });
+  const load = () => api.get("/v1/tasks", { query: nextQuery(), signal });
   const view = live(root, signal, load, ({ tasks: attempts, remarks, spare }) => {
     const rows = current(attempts);
     const fits = SELECTIONS.find(([name]) => name === selected)?.[2] ?? (() => true);

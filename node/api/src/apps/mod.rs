@@ -52,7 +52,15 @@ use validate::{check_app_name, check_replicas, check_service_name, check_spec};
 /// The pseudo-image that runs the host's own programs. Every machine has it.
 pub const HOST: &str = "host";
 
-pub async fn list(api: Shared) -> Result<Json<Envelope<AppList>>, Problem> {
+// The route has always ignored unknown parameters.
+#[derive(Deserialize, JsonSchema)]
+pub struct ListOptions {
+    /// Asks no other machine for its confined runs. Use it for polling.
+    #[serde(default, deserialize_with = "switch", rename = "cached")]
+    _cached: bool,
+}
+
+pub async fn list(api: Shared, _: Options<ListOptions>) -> Result<Json<Envelope<AppList>>, Problem> {
     api.answer(|view| Ok(view.app_list())).await
 }
 

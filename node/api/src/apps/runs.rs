@@ -46,7 +46,11 @@ pub async fn run(
     let (spec, remarks) = api.resolved(&app, spec, false, &mut Default::default()).await?;
     let spec = api.with_architectures(&app, spec).await?;
     // Start watching before the deploy, to recognize the claims of an earlier app with the same name.
-    let (placeable, watcher) = tokio::join!(check_placeable(&api, spec), api.watch(&app));
+    let watching = async {
+        api.fetch_runs(&app).await;
+        api.watch(&app).await
+    };
+    let (placeable, watcher) = tokio::join!(check_placeable(&api, spec), watching);
     let spec = placeable.map_err(|problem| remarks.into_iter().fold(problem, Problem::hint))?;
     let (watcher, named) = (watcher?, app.clone());
     if watcher.seen.app.is_some() && !api.read(move |view| view.has_change(&named, &change)).await? {

@@ -195,6 +195,7 @@ pub async fn store(
 
 /// Pins the images, and makes the checks of a deploy before anything is changed.
 pub async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> {
+    api.fetch_runs(&loaded.app).await;
     if loaded.is_unchanged {
         return Ok(());
     }

@@ -18,6 +18,7 @@ use axum::Router;
 use axum::http::Method;
 use axum::middleware::from_fn_with_state;
 
+use super::confined_runs::{Lookup, fetch_first};
 use super::http::authorize::Rules;
 use super::{Shared, locks};
 pub(super) use route::Route;
@@ -33,6 +34,9 @@ pub(super) fn build(api: &Shared) -> (Router<Shared>, Rules) {
     for Route { method, path, rule, is_at_voter, mut handler, .. } in all() {
         if is_at_voter {
             handler = handler.route_layer(from_fn_with_state(api.clone(), locks::proxy::proxy_to_voter));
+        }
+        if let Some(lookup) = Lookup::of(&method, path) {
+            handler = handler.route_layer(from_fn_with_state((api.clone(), lookup), fetch_first));
         }
         router = router.route(path, handler);
         rules.insert(method, path, rule);

@@ -63,13 +63,16 @@ pub struct ListOptions {
     /// Lists all retained tasks.
     #[serde(default, deserialize_with = "switch")]
     all: bool,
+    /// Asks no other machine for its confined runs. Use it for polling.
+    #[serde(default, deserialize_with = "switch", rename = "cached")]
+    _cached: bool,
 }
 
 pub async fn list(
     api: Shared,
     Options(options): Options<ListOptions>,
 ) -> Result<Json<Envelope<CountedTasks>>, Problem> {
-    let ListOptions { app, service, slot, all } = options;
+    let ListOptions { app, service, slot, all, .. } = options;
     if service.is_some() && app.is_none() || slot.is_some() && service.is_none() {
         return Err(Problem::invalid("`service` requires `app`, and `slot` requires `service`").at("query"));
     }

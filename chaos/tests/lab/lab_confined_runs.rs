@@ -1,0 +1,229 @@
+//! Confined runs in a large, busy cluster, as a user sees them at the peers that do not hold them.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::time::{Duration, Instant};
+
+use rialto_chaos::netns::{Lab, Machine, until};
+use rialto_client::{Client, Endpoint, RunBody, Wait, new_change};
+use rialto_protocol::api::{TaskRow, Tasks};
+use rialto_protocol::model::{AppSpec, OnLost, Resources, Restart, ServiceSpec};
+use tokio::runtime::Runtime;
+
+use crate::{TIMEOUT, cluster_of, in_namespace};
+
+/// The cluster still confines runs after the loss of one machine.
+const MACHINES: usize = 18;
+const VICTIM: usize = MACHINES - 1;
+const RUNS: usize = 300;
+/// Replicated runs that make the cluster confine all others: a burst, and then one at this interval.
+const BURST: usize = 480;
+const INTERVAL: Duration = Duration::from_millis(200);
+
+fn client(machine: &Machine) -> Client {
+    Client::new(vec![Endpoint::Socket(machine.socket())], None)
+}
+
+fn runtime() -> Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+/// A single run whose task prints `text`.
+fn spec(replicas: u32, text: &str) -> AppSpec {
+    let service = ServiceSpec {
+        image: "host".into(),
+        command: vec!["echo".into(), text.into()],
+        replicas,
+        restart: Restart::No,
+        on_lost: OnLost::Retry(0),
+        reservations: Resources::of(10, 1 << 20),
+        ..Default::default()
+    };
+    AppSpec { services: [("run".to_owned(), service)].into(), single_run: true }
+}
+
+/// Deploys runs without a task, which are never confined, until the result is dropped.
+fn keep_busy(machine: &Machine) -> Sender<()> {
+    machine.done(&["namespace", "create", "load", "--allow", "image=host"]).unwrap();
+    let (client, runtime) = (client(machine).with_namespace("load"), runtime());
+    let deploy = move |number: usize| {
+        runtime.block_on(client.deploy(&format!("load-{number}"), spec(0, ""), false, new_change())).map(drop)
+    };
+    (0..BURST).try_for_each(&deploy).unwrap();
+    let (stop, stopped) = mpsc::channel();
+    std::thread::spawn(move || {
+        let (mut number, mut due) = (BURST, Instant::now());
+        while stopped.recv_timeout(due.saturating_duration_since(Instant::now())) == Err(RecvTimeoutError::Timeout) {
+            // A failure only makes the cluster less busy.
+            let _ = deploy(number);
+            (number, due) = (number + 1, due + INTERVAL);
+        }
+    });
+    stop
+}
+
+/// The tasks that a peer knows without asking another.
+fn cached(machine: &Machine, query: &str) -> Vec<TaskRow> {
+    machine.api::<Tasks>(&format!("/v1/tasks?cached=true&all=true{query}")).unwrap().tasks
+}
+
+/// A machine whose peer does not know a run.
+fn stranger<'a>(lab: &'a Lab, query: &str) -> &'a Machine {
+    let found = lab.machines()[..VICTIM].iter().find(|machine| cached(machine, query).is_empty());
+    found.unwrap_or_else(|| panic!("every peer knows the run of {query}"))
+}
+
+/// Finishes a run that prints its name, and returns a machine whose peer does not know it.
+fn stranger_to_new_run<'a>(lab: &'a Lab, name: &str) -> &'a Machine {
+    let output = lab.machine(1).done(&["run", "--name", name, "host", "--", "echo", name]).unwrap();
+    assert_eq!(output.stdout.trim(), name);
+    stranger(lab, &format!("&app={name}"))
+}
+
+fn lookups_sent(machine: &Machine) -> f64 {
+    let metrics = machine.metrics().unwrap();
+    let of_lookups =
+        |name: &str| name.starts_with("rialto_link_messages") && name.contains("sent") && name.contains("find_runs");
+    metrics.iter().filter(|(name, _)| of_lookups(name)).map(|(_, count)| count).sum()
+}
+
+#[test]
+#[ignore = "runs 18 peers and 300 containers; `make soak` runs it"]
+fn confined_runs_work_at_every_peer_and_survive_a_machine() {
+    let Some((_permit, mut lab)) = cluster_of(MACHINES, MACHINES) else { return };
+    let _busy = keep_busy(lab.machine(0));
+    many_runs_end_although_a_machine_dies(&mut lab);
+    only_a_listing_asks_all_machines(&lab);
+    commands_find_a_finished_run(&lab);
+    commands_find_a_running_task(&lab);
+    a_namespace_with_a_run_is_not_empty(&lab);
+    a_restarted_peer_keeps_its_runs(&mut lab);
+    for machine in lab.machines() {
+        let log = machine.log();
+        assert!(!log.contains("panicked") && !log.contains("rejected input"), "{}: {log}", machine.name());
+    }
+}
+
+fn many_runs_end_although_a_machine_dies(lab: &mut Lab) {
+    let (clients, runtime): (Vec<Client>, _) = (lab.machines()[..VICTIM].iter().map(client).collect(), runtime());
+    let name = |number: usize| format!("many-{number}");
+    for number in 0..RUNS {
+        if number == RUNS * 2 / 3 {
+            lab.die(VICTIM).unwrap();
+        }
+        let body = RunBody { change: new_change().hex(), app: name(number), spec: spec(1, &name(number)) };
+        runtime.block_on(clients[number % VICTIM].start(&body)).unwrap();
+    }
+    let mut knowers: BTreeMap<String, usize> = BTreeMap::new();
+    for row in lab.machines()[..VICTIM].iter().flat_map(|machine| cached(machine, "")) {
+        *knowers.entry(row.app).or_default() += 1;
+    }
+    let confined = knowers.values().filter(|count| **count <= MACHINES / 2).count();
+    assert!(confined > RUNS / 2, "{knowers:?}");
+
+    let (victim, mut lost) = (lab.machine(VICTIM).name(), 0);
+    for number in 0..RUNS {
+        let (name, client) = (name(number), &clients[(number + 7) % VICTIM]);
+        let rows = runtime.block_on(client.wait(&name, Wait::Finished, 2 * TIMEOUT));
+        let rows = rows.unwrap_or_else(|error| panic!("{name}: {error}")).data.tasks;
+        let is_lost = |row: &TaskRow| row.lost && row.machine.as_deref() == Some(victim);
+        assert!(matches!(&rows[..], [row] if row.exit_code == Some(0) || is_lost(row)), "{name}: {rows:?}");
+        lost += usize::from(rows[0].exit_code.is_none());
+    }
+    println!("{confined} of {RUNS} runs were confined, and {lost} were lost with {victim}");
+}
+
+fn only_a_listing_asks_all_machines(lab: &Lab) {
+    let machine = lab.machine(2);
+    let before = lookups_sent(machine);
+    machine.status().unwrap();
+    for path in ["/v1/overview", "/v1/apps?cached=true", "/v1/tasks?cached=true", "/v1/usage"] {
+        machine.api::<serde_json::Value>(path).unwrap();
+    }
+    assert_eq!(lookups_sent(machine), before);
+    until("a complete listing", TIMEOUT, || {
+        let rows: Vec<TaskRow> = machine.json(&["ps", "--all"]).unwrap();
+        if rows.len() == RUNS { Ok(()) } else { Err(format!("{} tasks", rows.len())) }
+    })
+    .unwrap();
+    assert!(lookups_sent(machine) > before);
+}
+
+fn commands_find_a_finished_run(lab: &Lab) {
+    for command in ["ps", "logs", "explain", "history", "events", "inspect"] {
+        let name = format!("for-{command}");
+        let output = stranger_to_new_run(lab, &name).done(&[command, &name]).unwrap();
+        let expected = if command == "history" { "deployed" } else { &name };
+        assert!(output.stdout.contains(expected), "{output:?}");
+    }
+    stranger_to_new_run(lab, "awaited").done(&["wait", "awaited"]).unwrap();
+    let output = stranger_to_new_run(lab, "listed").done(&["app", "ls", "--all"]).unwrap();
+    assert!(output.stdout.contains("many-0"), "{output:?}");
+
+    let machine = stranger_to_new_run(lab, "by-claim");
+    let claim = cached(lab.machine(1), "&app=by-claim").remove(0).claim.unwrap();
+    crate::wait_for_output("the claim's log", machine, &["logs", &claim[..12]], |output| output.stdout == "by-claim\n");
+
+    let output = stranger_to_new_run(lab, "taken").cli(&["run", "--name", "taken", "host", "true"]).unwrap();
+    assert!(output.code != 0 && output.stderr.contains("already exists"), "{output:?}");
+
+    let (machine, runtime) = (stranger_to_new_run(lab, "changed"), runtime());
+    let first = runtime.block_on(client(lab.machine(1)).app("changed")).unwrap().data;
+    let second = runtime.block_on(client(machine).deploy("changed", spec(1, "again"), false, new_change()));
+    assert_eq!(second.unwrap().data.generation, first.generation);
+
+    stranger_to_new_run(lab, "removed").done(&["rm", "removed"]).unwrap();
+    for machine in &lab.machines()[..VICTIM] {
+        crate::wait_for_output("the removal", machine, &["inspect", "removed"], |output| output.code != 0);
+    }
+}
+
+fn commands_find_a_running_task(lab: &Lab) {
+    let start = |name: &str| {
+        lab.machine(3)
+            .done(&["run", "-d", "--name", name, "host", "--", "sh", "-c", "echo up; exec sleep 600"])
+            .unwrap();
+        lab.machine(3).done(&["wait", "--until", "running", name]).unwrap();
+        stranger(lab, &format!("&app={name}"))
+    };
+    assert_eq!(start("entered").done(&["exec", "entered", "--", "echo", "in"]).unwrap().stdout, "in\n");
+    let output = start("measured").done(&["stats", "measured"]).unwrap();
+    assert!(output.stdout.contains("measured.run.1"), "{output:?}");
+
+    start("stopped").done(&["rm", "stopped"]).unwrap();
+    let has_ended = |rows: &[TaskRow]| crate::live(rows, "stopped").is_empty();
+    lab.machine(3).ps_until("the task's end", TIMEOUT, has_ended).unwrap();
+
+    // A task that lasts moves to the ledger.
+    start("lasting");
+    for machine in &lab.machines()[..VICTIM] {
+        let is_known = || crate::exactly(&cached(machine, "&app=lasting"), "lasting", 1);
+        until("the publication", TIMEOUT, || is_known().then_some(()).ok_or(machine.name().into())).unwrap();
+    }
+}
+
+fn a_namespace_with_a_run_is_not_empty(lab: &Lab) {
+    lab.machine(4).done(&["namespace", "create", "team", "--allow", "image=host"]).unwrap();
+    for machine in &lab.machines()[..VICTIM] {
+        crate::wait_for_output("the namespace", machine, &["--namespace", "team", "ps"], |output| output.code == 0);
+    }
+    in_namespace(lab.machine(4), "team", &["run", "--name", "theirs", "host", "true"]).ok().unwrap();
+    let machine = stranger(lab, "&namespace=team");
+    assert_ne!(machine.cli(&["logs", "theirs"]).unwrap().code, 0, "the run belongs to another namespace");
+    let output = machine.cli(&["namespace", "rm", "team"]).unwrap();
+    assert!(output.code != 0 && output.stderr.contains("app theirs"), "{output:?}");
+}
+
+fn a_restarted_peer_keeps_its_runs(lab: &mut Lab) {
+    let own = |machine: &Machine| {
+        let rows = cached(machine, "").into_iter();
+        let rows = rows.filter(|row| row.app.starts_with("many-") && row.machine.as_deref() == Some(machine.name()));
+        rows.map(|row| (row.task, row.claim, row.exit_code)).collect::<std::collections::BTreeSet<_>>()
+    };
+    let index = (1..VICTIM).max_by_key(|index| own(lab.machine(*index)).len()).unwrap();
+    let before = own(lab.machine(index));
+    lab.machine_mut(index).kill_peer();
+    lab.machine_mut(index).start(&[]).unwrap();
+    assert!(!before.is_empty());
+    assert_eq!(own(lab.machine(index)), before);
+}
