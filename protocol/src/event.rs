@@ -160,7 +160,7 @@ pub enum ClientRequest {
         change: crate::model::floating::FloatingChange,
     },
     /// Fetches the [confined runs](crate::view::View::confines_runs) with this name, or else the latest ones, so that
-    /// views show them. Without a namespace, it covers all. The reply is [`crate::effect::Reply::Done`].
+    /// views show them. Without a namespace, it lists those of all namespaces. The reply is [`crate::effect::Reply::Done`].
     FetchRuns {
         namespace: Option<String>,
         name: Option<String>,

@@ -497,13 +497,13 @@ impl Brain {
         self.deliver_changes();
         self.steward.tick(&mut self.env, &mut self.retention, &mut self.journals);
         self.deliver_changes();
-        self.confined.tick(&mut self.env, &mut self.agent);
+        self.confined.tick(&mut self.env, &mut self.agent, &mut self.retention);
         self.deliver_changes();
         self.requests.tick(&mut self.env.cx);
         if self.env.cx.is_flush_due() {
             self.agent.write_bundles(&mut self.env);
             self.journals.write_journals(&mut self.env);
-            Confined::write_runs(&mut self.env);
+            self.confined.write_runs(&mut self.env);
         }
         self.env.cx.flush(self.env.peers.members().live_count());
         self.env.cx.emit_all(self.env.dirty.take_notification());

@@ -98,6 +98,10 @@ fn hold(env: &mut Env, from: PeerId, state: &RunState, round: Option<u64>, is_ol
         run.stage = Stage::Confined;
         run.add_holder(me);
     }
+    if before == Some(Stage::Borrowed) {
+        // The steward has ignored the run so far.
+        env.announce_change(env.state.document_change(app.clone(), is_old));
+    }
     // A client waits for the copies of a new run.
     if merge(env, state, is_old) || is_new {
         env.save_run(app, if is_new { Urgency::Now } else { Urgency::Ordinary });
@@ -190,6 +194,14 @@ pub(super) fn ask_if_due(env: &mut Env, app: &AppId) -> Option<u64> {
         return Some(now_ms);
     }
     Some(due_ms)
+}
+
+/// Sends a state once, without a request for confirmation.
+pub(super) fn tell(env: &mut Env, peers: &[PeerId], run: &Arc<RunState>) {
+    let me = env.cx.me();
+    for peer in peers.iter().filter(|peer| **peer != me) {
+        env.cx.send(*peer, RunMessage::HoldRun { run: run.clone(), round: None, is_old: true });
+    }
 }
 
 /// Sends the confirmations and states that are due, once the run is durable. Returns the next monotonic time for it.

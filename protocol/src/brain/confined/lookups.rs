@@ -103,7 +103,9 @@ impl Lookup {
 
 impl Confined {
     /// Fetches the runs with a name, or else the latest runs, and then responds to the request.
-    pub(in crate::brain) fn fetch(&mut self, env: &mut Env, request: u64, selection: Selection) {
+    pub(in crate::brain) fn fetch(&mut self, env: &mut Env, request: u64, (namespace, name): Selection) {
+        let name = name.filter(|_| namespace.is_some());
+        let selection = (namespace, name);
         let (me, now_ms) = (env.cx.me(), env.cx.now().ms);
         let mut unasked: Vec<PeerId> = match &selection {
             _ if !env.confines_runs() => Vec::new(),

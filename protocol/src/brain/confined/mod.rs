@@ -13,6 +13,7 @@ mod lookups;
 mod records;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use self::lookups::Lookups;
 use crate::base::codec::{decode, encode};
@@ -21,10 +22,12 @@ use crate::base::injected_bug::ConfinementBug;
 use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
 use crate::brain::env::{Env, Signal};
+use crate::brain::retention::Retention;
 use crate::brain::state::{Applied, ConfinedRun, Stage, Value};
 use crate::brain::timers::Timers;
 use crate::ledger::store_op::Local;
 use crate::membership::State;
+use crate::wire::runs::RunState;
 
 /// The prefix of the local keys under which runs are stored.
 const KEY_PREFIX: &str = "run/";
@@ -49,6 +52,8 @@ pub(super) struct Confined {
     /// The finished runs, and the published or expired ones, oldest first.
     finished: VecDeque<AppId>,
     closed: VecDeque<AppId>,
+    /// The runs in the commit in flight that have a task on this machine, as that commit stores them.
+    starting: Vec<Arc<RunState>>,
     lookups: Lookups,
 }
 
@@ -98,10 +103,18 @@ impl Confined {
         env.state.confined_mut().touched.extend(apps);
     }
 
-    pub(super) fn tick(&mut self, env: &mut Env, agent: &mut Agent) {
+    pub(super) fn tick(&mut self, env: &mut Env, agent: &mut Agent, retention: &mut Retention) {
         self.lookups.tick(env);
         let mut due = std::mem::take(&mut env.state.confined_mut().touched);
         due.extend(self.timers.take_due(env.cx.now().ms));
+        // A holder that was cut off has published a run that has expired here. All peers must agree that it is gone.
+        let is_revived = |app: &&AppId| {
+            env.state.confined().stage(app) == Some(Stage::Expired)
+                && records::is_in_ledger(env, app)
+                && !env.state.index().evictions.contains(app)
+        };
+        let revived: Vec<AppId> = due.iter().filter(is_revived).cloned().collect();
+        retention.remove_runs(env, &revived, true);
         for app in due {
             self.timers.cancel(&app);
             let review_ms = self.review(env, agent, &app);
@@ -122,6 +135,7 @@ impl Confined {
             || records::is_in_ledger(env, app);
         match stage {
             Stage::Borrowed if env.cx.now().ms < kept_until_ms && !is_inherited && !must_publish => Some(kept_until_ms),
+            Stage::Borrowed if run.ended_at.is_some() && !must_publish => self.expire(env, agent, app),
             Stage::Borrowed => {
                 records::remove(env, agent, app);
                 None
@@ -165,6 +179,10 @@ impl Confined {
     }
 
     fn publish(&mut self, env: &mut Env, app: &AppId) -> Option<u64> {
+        // A new steward must know the claims before it gets the run from the ledger, or it would place the task again.
+        let (state, mut highest) = (Arc::new(env.state.run_state(app, env.cx.me())), env.holders_for(app));
+        highest.retain(|peer| !state.holders.contains(peer));
+        exchange::tell(env, &highest, &state);
         self.close(env, app, Stage::Published)?.unconfirmed.clear();
         records::publish(env, app);
         env.dirty.mark_app(app.clone());
@@ -198,26 +216,38 @@ impl Confined {
     }
 
     /// Writes the runs that have changed. Call it right before a flush.
-    pub(super) fn write_runs(env: &mut Env) {
+    pub(super) fn write_runs(&mut self, env: &mut Env) {
+        let saving = std::mem::take(&mut env.state.confined_mut().unsaved);
+        let running = saving.iter().filter(|app| !records::own_live_claims(env, app).is_empty());
+        self.starting = running.map(|app| Arc::new(env.state.run_state(app, env.cx.me()))).collect();
         let confined = env.state.confined_mut();
-        confined.saving = std::mem::take(&mut confined.unsaved);
+        confined.saving = saving;
         let mut apps = std::mem::take(&mut confined.outdated);
         apps.extend(confined.saving.iter().cloned());
         if env.confinement.bug == Some(ConfinementBug::StoreNothing) {
             return;
         }
         for app in apps {
-            let value = env.state.confined().get(&app).filter(|run| run.stage != Stage::Borrowed).map(encode);
-            env.cx.write_local(Local { key: format!("{KEY_PREFIX}{app}"), value }, Urgency::Now);
+            if env.state.confined().stage(&app) != Some(Stage::Borrowed) {
+                let value = env.state.confined().get(&app).map(encode);
+                env.cx.write_local(Local { key: format!("{KEY_PREFIX}{app}"), value }, Urgency::Now);
+            }
         }
     }
 
     /// Handles a durable commit. The next tick sends the messages that waited for it.
-    pub(super) fn committed(env: &mut Env) {
+    pub(super) fn committed(&mut self, env: &mut Env) {
+        // This commit may have started a task, so its claim cannot wait for the next one.
+        for state in std::mem::take(&mut self.starting) {
+            let confined = env.state.confined();
+            if confined.unsaved.contains(&state.app) && confined.stage(&state.app) == Some(Stage::Confined) {
+                exchange::tell(env, &state.holders, &state);
+            }
+        }
         for app in std::mem::take(&mut env.state.confined_mut().saving) {
             let confined = env.state.confined_mut();
             confined.touch(&app);
-            if confined.is_durable(&app) && confined.stage(&app) != Some(Stage::Published) {
+            if confined.is_durable(&app) {
                 env.signal(Signal::RunHeld { app, by: env.cx.me() });
             }
         }

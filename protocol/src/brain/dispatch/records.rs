@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
-use crate::brain::confined::Confined;
 use crate::brain::state::Value;
 use crate::brain::{Brain, Restored, gossip};
 use crate::effect::BadInput;
@@ -115,7 +114,7 @@ impl Brain {
         self.env.cx.emit_all(durable.held);
         self.gossip.track_tombstones(&self.env.cx, &durable.stored);
         self.requests.handle_durable(&mut self.env, &self.gossip, &durable.stored);
-        Confined::committed(&mut self.env);
+        self.confined.committed(&mut self.env);
         self.cluster.reply_to_admitted(&mut self.env);
         self.journals.journals_committed(&mut self.env, &self.gossip);
         self.steward.wake_gangs(&self.env.cx);

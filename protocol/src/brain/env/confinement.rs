@@ -28,6 +28,8 @@ const AHEAD_MS_MAX: u64 = 600_000;
 const SPEC_BYTES_MAX: usize = 8 << 10;
 /// The number of holders that are ranked by the run's ID, starting with its steward, and that are ranked by its name.
 const HOLDERS_EACH: usize = 2;
+/// The rankings may name the same peers, but a change needs this many copies.
+const HOLDERS_MIN: usize = 3;
 /// An announcement of confined runs is renewed after the first time, and lasts for the second, in ms.
 const ANNOUNCEMENT_MS: (u64, u64) = (600_000, 7_200_000);
 
@@ -77,7 +79,13 @@ impl Env {
         }
         let (holders, incarnation) = (self.holders_for(app), self.state.incarnation(&app.namespace));
         let run = self.state.confined_mut().open(app, Stage::Confined, incarnation, self.cx.now());
-        holders.into_iter().for_each(|peer| _ = run.add_holder(peer));
+        holders.into_iter().chain([self.cx.me()]).for_each(|peer| _ = run.add_holder(peer));
+        let mut others = self.peers.members().live();
+        while run.holders.len() < HOLDERS_MIN
+            && let Some(peer) = others.next()
+        {
+            run.add_holder(peer);
+        }
     }
 
     fn is_busy_for(&self, app: &AppId) -> bool {

@@ -40,7 +40,7 @@ use crate::effect::{Effect, Reply, RequestError};
 use crate::ledger::budget::{CHANGED_BYTES_MAX, HELD_BYTES_MAX};
 use crate::ledger::change::change_id;
 use crate::ledger::document::{ChangeValue, EditorId};
-use crate::ledger::record::{Kind, Stored, VALUE_BYTES_MAX};
+use crate::ledger::record::{Kind, RecordKey, Stored, VALUE_BYTES_MAX};
 use crate::ledger::{Document, Edit};
 use crate::model::access::Scope;
 use crate::model::{AppSpec, ServiceSpec};
@@ -342,7 +342,8 @@ impl Requests {
     pub(super) fn handle_run_held(&mut self, env: &Env, app: &AppId, by: PeerId) {
         let me = env.cx.me();
         for pending in self.pending.iter_mut().filter(|pending| pending.app == *app) {
-            if by == me && pending.copies == 0 {
+            let is_writing = || env.cx.writer().is_writing(&RecordKey { kind: Kind::CHANGE, id: pending.id.clone() });
+            if by == me && pending.copies == 0 && !is_writing() {
                 pending.copies = 1;
                 pending.asked = env.state.confined().get(app).map(|run| run.unconfirmed.clone()).unwrap_or_default();
             } else if pending.asked.contains(&by) {
