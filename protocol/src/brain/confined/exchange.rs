@@ -11,7 +11,7 @@ use crate::base::codec::decode;
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::context::Urgency;
 use crate::brain::env::{Env, Signal};
-use crate::brain::state::{Stage, Value, app_of_change};
+use crate::brain::state::{ConfinedRun, Stage, Value, app_of_change};
 use crate::effect::BadInput;
 use crate::ledger::record::{FRAME_BYTES_MAX, Kind, Record};
 use crate::membership::State;
@@ -81,7 +81,10 @@ fn is_valid(state: &RunState) -> bool {
 /// Stores another holder's state, and confirms it once it is durable.
 fn hold(env: &mut Env, from: PeerId, state: &RunState, round: Option<u64>, is_old: bool) {
     let (me, app) = (env.cx.me(), &state.app);
-    if env.state.has_forgotten(app) || state.incarnation < env.state.incarnation(&app.namespace) {
+    // A lookup may have borrowed an outdated copy of a run that has expired here.
+    let has_expired = |run: &ConfinedRun| run.stage == Stage::Borrowed && run.ended_at.is_some();
+    let is_gone = env.state.has_forgotten(app) || env.state.confined().get(app).is_some_and(has_expired);
+    if is_gone || state.incarnation < env.state.incarnation(&app.namespace) {
         let more = Some(Arc::new(RunState { app: app.clone(), is_gone: true, ..RunState::default() }));
         return round.into_iter().for_each(|round| {
             env.cx.send(from, RunMessage::RunHeld { app: app.clone(), round, more: more.clone() });

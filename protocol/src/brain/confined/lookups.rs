@@ -2,11 +2,12 @@
 //!
 //! A lookup of a name asks the few peers that rank highest for it. If the run is unfinished, they make this peer a
 //! holder, and it follows the run to its end. A listing asks every peer, and borrows the results for a short time.
+//! When the ranking changes, a finished run gets a new holder, so that a lookup still finds it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::exchange::{RUNS_MAX, merge};
-use super::{Confined, has_finished};
+use super::{Confined, HOLDERS_MAX, has_finished};
 use crate::base::ids::{AppId, PeerId, rendezvous};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
@@ -30,6 +31,8 @@ const LISTED_EACH_MIN: usize = 4;
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// How long a borrowed run is kept, in ms: if it is unfinished, and if it has finished.
 const BORROWED_MS: (u64, u64) = (10_000, 60_000);
+/// The delay after a change of the ranking until finished runs get new holders, in ms. Other peers then know of it too.
+const HANDOVER_MS: u64 = 3_000;
 /// The maximum number of lookups, and of the requests that wait for one.
 const LOOKUPS_MAX: usize = 4_096;
 
@@ -52,11 +55,14 @@ struct Lookup {
 pub(super) struct Lookups {
     open: BTreeMap<u64, Lookup>,
     last_token: u64,
+    /// The monotonic times of the last change of the ranking that this peer has noticed, and of the next handover, in ms.
+    ranked_ms: u64,
+    handover_ms: Option<u64>,
 }
 
 impl Lookups {
     pub(super) fn deadline(&self) -> Option<u64> {
-        self.open.values().map(|lookup| lookup.due_ms).min()
+        self.open.values().map(|lookup| lookup.due_ms).chain(self.handover_ms).min()
     }
 
     pub(super) fn tick(&mut self, env: &mut Env) {
@@ -119,7 +125,7 @@ impl Confined {
         if unasked.is_empty() {
             return reply(env, request, Ok(Reply::Done));
         }
-        let Lookups { open, last_token } = &mut self.lookups;
+        let Lookups { open, last_token, .. } = &mut self.lookups;
         let is_full = open.len() >= LOOKUPS_MAX;
         match open.values_mut().find(|lookup| lookup.selection == selection) {
             Some(lookup) if lookup.requests.is_empty() => reply(env, request, Ok(Reply::Done)),
@@ -131,6 +137,17 @@ impl Confined {
                 open.insert(*last_token, Lookup { selection, requests, unasked, asked, due_ms: now_ms });
             }
             _ => reply(env, request, Err(RequestError::Busy)),
+        }
+    }
+
+    /// Calls [`keep_findable`] for all finished runs, shortly after the ranking has changed.
+    pub(super) fn follow_ranking(&mut self, env: &mut Env) {
+        let (now_ms, changed_ms, lookups) = (env.cx.now().ms, env.assignment.changed_ms(), &mut self.lookups);
+        if std::mem::replace(&mut lookups.ranked_ms, changed_ms) != changed_ms && !self.finished.is_empty() {
+            lookups.handover_ms.get_or_insert(now_ms + HANDOVER_MS);
+        }
+        if lookups.handover_ms.take_if(|due_ms| *due_ms <= now_ms).is_some() {
+            self.finished.iter().for_each(|app| keep_findable(env, app));
         }
     }
 
@@ -175,6 +192,23 @@ impl Confined {
         }
         runs
     }
+}
+
+/// Sends a finished run to the peer that ranks highest for its name, if a lookup would ask none of its holders.
+pub(super) fn keep_findable(env: &mut Env, app: &AppId) {
+    let is_due =
+        |run: &ConfinedRun| run.stage == Stage::Confined && run.holders.len() < HOLDERS_MAX && lists(env, app, run);
+    if !env.state.confined().get(app).is_some_and(is_due) {
+        return;
+    }
+    let (asked, confined) = (env.ranked_by_name(&app.namespace, &app.name, ASKED_FOR_NAME), env.state.confined_mut());
+    let run = confined.get_mut(app).filter(|run| asked.iter().all(|peer| !run.holders.contains(peer)));
+    let (Some(run), Some(highest)) = (run, asked.first()) else { return };
+    run.add_holder(*highest);
+    run.unconfirmed.push(*highest);
+    (run.progress.sends, run.progress.send_ms) = (0, 0);
+    confined.outdated.insert(app.clone());
+    confined.touch(app);
 }
 
 /// Whether this peer is the one live holder that includes a run in listings.

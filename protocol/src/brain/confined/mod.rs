@@ -105,6 +105,7 @@ impl Confined {
 
     pub(super) fn tick(&mut self, env: &mut Env, agent: &mut Agent, retention: &mut Retention) {
         self.lookups.tick(env);
+        self.follow_ranking(env);
         let mut due = std::mem::take(&mut env.state.confined_mut().touched);
         due.extend(self.timers.take_due(env.cx.now().ms));
         // A holder that was cut off has published a run that has expired here. All peers must agree that it is gone.
@@ -167,6 +168,7 @@ impl Confined {
         let (wall, kept_ms) = (env.majority_now().wall, FINISHED_MS.min(env.cx.config().forget_after_ms));
         let run = env.state.confined_mut().get_mut(app)?;
         let (is_new, is_surplus) = (run.ended_at.is_none(), run.progress.is_surplus);
+        let is_outranked = run.progress.since_ms <= env.assignment.changed_ms();
         let left_ms = kept_ms.saturating_sub(wall.abs_diff(*run.ended_at.get_or_insert(wall)));
         if std::mem::take(&mut run.progress.is_doubted) {
             env.dirty.touch(app.clone());
@@ -174,6 +176,9 @@ impl Confined {
         if is_new {
             env.state.confined_mut().outdated.insert(app.clone());
             enqueue(env, &mut self.finished, FINISHED_MAX, app, |stage| stage == Stage::Confined);
+        }
+        if is_new && is_outranked {
+            lookups::keep_findable(env, app);
         }
         if left_ms == 0 || is_surplus { self.expire(env, agent, app) } else { Some(now.ms + left_ms) }
     }

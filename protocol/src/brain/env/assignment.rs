@@ -72,6 +72,11 @@ impl Assignment {
         self.until_ms
     }
 
+    /// The monotonic time of the last change of the eligible set, in ms.
+    pub fn changed_ms(&self) -> u64 {
+        self.changed_ms.0
+    }
+
     /// Whether the eligible set must be recomputed.
     pub fn is_stale(&self, now_ms: u64) -> bool {
         self.stale || self.until_ms <= now_ms
