@@ -3,7 +3,7 @@
 # make deb          a Debian package of them in target/deb (ARCH=arm64 cross-builds)
 # make demo         three machines in network namespaces, an app, a machine failure and the replacement (KEEP=1 keeps them)
 #
-# make check        the inner loop: format, lint, unit tests and 50 simulator seeds
+# make check        the inner loop: format, lint, unit tests and the simulator's first seeds
 # make test         everything that a change must pass; CI runs this
 # make lab          only the lab tests
 # make examples     the examples on real peers
@@ -75,7 +75,7 @@ demo: setup-demo
 	$(TARGET_DIR)/demo/demo $(if $(KEEP),--keep)
 
 check: setup
-	SEEDS=1..50 scripts/test format lint fast-unit seeds
+	scripts/test format lint fast-unit seeds
 
 test: setup
 	scripts/test
@@ -128,6 +128,8 @@ model: setup
 soak: upgrade package-test guest guest-hosts guest-volumes faults model
 	$(MAKE) fuzz FUZZ_SECONDS=600
 	@scripts/setup soak
+	RIALTO_FULL_TESTS=1 SEEDS=1..200 PEERS=3..10 scripts/test build unit simulator
+	RIALTO_FULL_TESTS=1 cargo test --workspace --test lab lab_openapi::
 	$(call release,yardstick sim locks-sim)
 	RIALTO_MUTATIONS=1000000 cargo test --workspace --test compose -- mutations --nocapture
 	RIALTO_COMPOSE_SEEDS=1..5000 cargo test --workspace --test compose_oracle generated

@@ -1,4 +1,4 @@
-//! Reports tests that cannot run on this machine.
+//! Reports tests that cannot run on this machine, and selects the size of a test.
 //!
 //! The Rust test harness has no "skipped" result, so a test that returns early counts as passed. Such a test calls [`skip`]
 //! first. The skip is printed and appended to the file named by `RIALTO_SKIP_LOG`, from which `scripts/test` counts it.
@@ -15,7 +15,7 @@ use std::os::unix::fs::MetadataExt;
 /// Panics if the variable `CI` is set, because a CI machine must be able to run every test.
 #[track_caller]
 pub fn skip(reason: impl Display) {
-    assert!(!is_ci(), "a test may not be skipped in CI: {reason}");
+    assert!(!is_set("CI"), "a test may not be skipped in CI: {reason}");
     skip_without_external_data(reason);
 }
 
@@ -72,8 +72,13 @@ pub fn browser_script(name: &str) -> Option<std::process::Command> {
     Some(command)
 }
 
-fn is_ci() -> bool {
-    std::env::var("CI").is_ok_and(|value| !matches!(value.as_str(), "" | "0" | "false"))
+/// Selects a test's number of seeds or repetitions: `full` if `RIALTO_FULL_TESTS` is set, as in `make soak`, or else `quick`.
+pub fn quick_or_full<T>(quick: T, full: T) -> T {
+    if is_set("RIALTO_FULL_TESTS") { full } else { quick }
+}
+
+fn is_set(variable: &str) -> bool {
+    std::env::var(variable).is_ok_and(|value| !matches!(value.as_str(), "" | "0" | "false"))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use rialto_locks_sim::linearizability::{Verdict, check};
 use rialto_locks_sim::{FaultKind, Settings, run, run_without_faults};
 use rialto_sim::SimRng;
 use rialto_sim::network::Distance;
+use rialto_test_support::quick_or_full;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 fn settings(seed: u64) -> Settings {
@@ -14,9 +15,9 @@ fn settings(seed: u64) -> Settings {
 }
 
 #[test]
-fn sixty_seeds_violate_no_invariant() {
+fn the_first_seeds_violate_no_invariant() {
     let (mut repairs, mut rested) = (0, 0);
-    for seed in 1..=60 {
+    for seed in 1..=quick_or_full(12, 60) {
         let outcome = run(settings(seed));
         repairs += outcome.repairs;
         rested += u32::from(outcome.has_rested);
@@ -24,8 +25,8 @@ fn sixty_seeds_violate_no_invariant() {
         assert!(outcome.grants > 0 && outcome.acts > 100 && outcome.undecided == 0, "SEED={seed}: {outcome:?}");
         assert!(outcome.voters >= 3 && outcome.terms > 1, "SEED={seed}: {outcome:?}");
     }
-    assert!(repairs >= 5, "only {repairs} corrupt stores were repaired");
-    assert!(rested >= 5, "only {rested} groups rested");
+    assert!(repairs >= quick_or_full(2, 5), "only {repairs} corrupt stores were repaired");
+    assert!(rested >= quick_or_full(1, 5), "only {rested} groups rested");
 }
 
 #[test]
@@ -55,13 +56,15 @@ fn bugs_that_common_faults_expose_are_detected() {
 /// Two bugs need rare faults: a paused leader that missed its successor, and machines that lose acknowledged writes.
 #[test]
 fn bugs_that_need_rare_faults_are_detected() {
-    for (plant, only) in
-        [(InjectedBug::BlindRenewal, FaultKind::Stray), (InjectedBug::HastyPromise, FaultKind::Blackout)]
+    // Each search starts at a seed that is known to expose the bug.
+    for (plant, only, first) in
+        [(InjectedBug::BlindRenewal, FaultKind::Stray, 28), (InjectedBug::HastyPromise, FaultKind::Blackout, 1)]
     {
         let only = Some(only);
-        let broken =
-            |plant, most| (1..=most).any(|seed| !run(Settings { plant, only, ..settings(seed) }).broken.is_empty());
-        assert!(!broken(None, 30), "{only:?} causes a violation without an injected bug");
+        let broken = |plant, seeds| {
+            (first..first + seeds).any(|seed| !run(Settings { plant, only, ..settings(seed) }).broken.is_empty())
+        };
+        assert!(!broken(None, quick_or_full(3, 30)), "{only:?} causes a violation without an injected bug");
         // An unconfirmed renewal causes a violation in about one seed in sixty.
         let panics = std::panic::catch_unwind(|| broken(Some(plant), 300));
         assert!(panics.unwrap_or(true), "{plant:?} was not detected");

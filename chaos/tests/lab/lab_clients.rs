@@ -194,6 +194,7 @@ fn query(lab: &Lab, from: usize, at: usize, sql: &str) -> Result<String, String>
 }
 
 #[test]
+#[ignore = "initialises PostgreSQL and waits for a lease to expire; make soak runs it"]
 fn patroni_fails_over() {
     let Some(programs) = postgres_programs() else {
         return rialto_test_support::skip("PostgreSQL is not installed (scripts/setup)");

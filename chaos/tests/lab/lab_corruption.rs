@@ -19,7 +19,7 @@ use crate::{TIMEOUT, app_file, live, permit};
 const ETCD: &str = "127.0.0.1:2379";
 const API: &str = "127.0.0.1:7401";
 /// The number of random flips in `make test`.
-const FLIPS: u64 = 12;
+const FLIPS: u64 = 3;
 /// A value in the app's environment.
 const MARKER: &str = "database-db1";
 /// The size of a database page.

@@ -109,6 +109,7 @@ fn follows(lab: &Lab, slot: u32, key: &str, wanted: &str) {
 }
 
 #[test]
+#[ignore = "builds a large image from Debian's packages; make examples runs it"]
 fn postgres_keeps_its_rows() {
     const PASSWORD: &str = "thirty-six-tea-chests";
     let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };

@@ -54,6 +54,7 @@ fn timed_a_failed_stewards_task_is_replaced() {
 }
 
 #[test]
+#[ignore = "waits for the default hold of a minute; make soak runs it"]
 fn the_last_of_three_machines_keeps_working() {
     let Some((_permit, mut lab)) = three_with_web() else { return };
     lab.die(1).unwrap();

@@ -57,6 +57,7 @@ fn every_response_matches_the_description() {
     let mut command = beside_peer(&lab, &token, &tools.join("schemathesis"));
     command.args(["--config-file", &format!("{CLIENTS}/schemathesis.toml")]);
     command.args(["run", "--no-color", &format!("http://{ADDRESS}/v1/openapi.json")]);
+    command.args(["--max-examples", rialto_test_support::quick_or_full("3", "10")]);
     command.args(["--header", &format!("Authorization: Bearer {token}")]);
     succeed(command.env("SCHEMATHESIS_HOOKS", format!("{CLIENTS}/schemathesis_hooks.py")));
 

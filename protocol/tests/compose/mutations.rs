@@ -185,11 +185,11 @@ fn misled(text: String, seeds: &[String], rng: &mut Rng) -> String {
     lines.join("\n")
 }
 
-/// Runs 10,000 files by default. `RIALTO_MUTATIONS` sets the count, and `RIALTO_SEED` the seed.
+/// Runs 1,500 files by default. `RIALTO_MUTATIONS` sets the count, and `RIALTO_SEED` the seed.
 #[test]
 fn no_damage_makes_the_reader_panic() {
     let number = |name: &str, usual: u64| std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(usual);
-    let (count, seed) = (number("RIALTO_MUTATIONS", 10_000), number("RIALTO_SEED", 4711));
+    let (count, seed) = (number("RIALTO_MUTATIONS", 1_500), number("RIALTO_SEED", 4711));
     println!("seed {seed}");
     let (seeds, mut rng) = (seeds(), Rng(seed.max(1)));
     let (mut read, mut refused) = (0u64, 0u64);

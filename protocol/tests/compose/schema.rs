@@ -234,9 +234,11 @@ fn files_that_the_schema_rejects_are_rejected() {
     let mut found = Vec::new();
     places(&whole, &[], &mut found);
     let (mut refused, mut missed) = (0, Vec::new());
-    for place in &found {
+    // A quick run makes every fourth change, starting with another one at each place.
+    let step = rialto_test_support::quick_or_full(4, 1);
+    for (nth, place) in found.iter().enumerate() {
         let before = at(&mut whole.clone(), place).clone();
-        for change in changes(&before) {
+        for change in changes(&before).into_iter().skip(nth % step).step_by(step) {
             // Compose removes the duplicates of these lists before it applies the schema.
             let is_longer = |list: &Vec<Value>| before.as_array().is_some_and(|before| list.len() > before.len());
             let is_merged = place.last().is_some_and(|key| DEDUPLICATED.split(' ').any(|known| known == key));
@@ -255,6 +257,6 @@ fn files_that_the_schema_rejects_are_rejected() {
             }
         }
     }
-    assert!(refused > 500, "{refused} files were refused by the schema");
+    assert!(refused > rialto_test_support::quick_or_full(100, 500), "{refused} files were refused by the schema");
     assert!(missed.is_empty(), "{} of {refused} are taken:\n{}", missed.len(), missed.join("\n"));
 }

@@ -23,7 +23,7 @@ fn check_seeds(seeds: impl Iterator<Item = u64>, trace: bool) {
 
 #[test]
 fn no_task_is_lost_left_behind_or_started_twice_under_random_faults() {
-    check_seeds(1..=24, false);
+    check_seeds(1..=rialto_test_support::quick_or_full(8, 24), false);
 }
 
 /// `SEED=n` replays one seed with a trace, and `SEEDS=a..b` runs a range.

@@ -21,7 +21,7 @@ fn check_seeds(seeds: impl Iterator<Item = u64>, trace: bool) {
 #[test]
 fn hard_limits_hold_and_are_reached_under_random_faults() {
     // Seed 858 found a successor that started without rights after a reboot, and 1086 a stale entry in the queue.
-    check_seeds((1..=34).chain([858, 1_086]), false);
+    check_seeds((1..=rialto_test_support::quick_or_full(8, 34)).chain([858, 1_086]), false);
     let is_caught =
         |seed| run(seed, InjectedBug::named("spend-undrawn"), false).iter().any(|one| one.promise == HARD_LIMIT);
     assert!((1..=36).any(is_caught));

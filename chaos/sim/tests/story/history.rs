@@ -87,7 +87,7 @@ fn runs_beyond_the_limit_are_evicted_and_never_start_again() {
 #[test]
 fn a_run_whose_outcome_is_postponed_survives_the_loss_of_any_machine() {
     const RUNS: usize = 900;
-    for lost in 0..3 {
+    for lost in 0..rialto_test_support::quick_or_full(1, 3) {
         let mut cluster = TestCluster::new(lost as u64 + 1, 3);
         // At 600 runs per second, all three stewards are busy.
         for number in 0..RUNS {

@@ -11,6 +11,7 @@ use rialto_protocol::wire::{PROTOCOL, PROTOCOL_MIN};
 use rialto_sim::faults::Plan;
 use rialto_sim::injected_bug::INJECTED_BUGS;
 use rialto_sim::{Outcome, Scenario, Settings, World, run};
+use rialto_test_support::quick_or_full;
 
 /// Each injected bug must be detected within this many seeds, starting at the next constant.
 const BUG_SEEDS_MAX: u64 = 40;
@@ -54,7 +55,7 @@ fn settings(seed: u64) -> Settings {
 
 #[test]
 fn a_seed_is_deterministic() {
-    for machines in [3, 10] {
+    for machines in quick_or_full(vec![4], vec![3, 10]) {
         let once: Outcome = run(&Settings { machines, ..settings(7) });
         let again = run(&Settings { machines, ..settings(7) });
         assert_eq!(once.trace_hash, again.trace_hash);
@@ -66,7 +67,7 @@ fn a_seed_is_deterministic() {
 #[test]
 fn every_scenario_passes() {
     for name in rialto_sim::scenario::names() {
-        for seed in 1..=3 {
+        for seed in 1..=quick_or_full(1, 3) {
             let scenario = Scenario::named(name).unwrap();
             let machines = scenario.peers.unwrap_or(10);
             let outcome = run(&Settings { machines, scenario: Some(scenario), ..settings(seed) });
@@ -78,7 +79,7 @@ fn every_scenario_passes() {
 #[test]
 fn clusters_of_one_two_three_and_five_hold_their_invariants() {
     for machines in [1, 2, 3, 5] {
-        for seed in 1..=5 {
+        for seed in 1..=quick_or_full(1, 5) {
             let outcome = run(&Settings { machines, ..settings(seed) });
             assert_eq!(outcome.violations, [], "{machines} machines, SEED={seed}");
         }
@@ -118,13 +119,25 @@ fn injected_bugs_are_detected_second_half() {
 
 /// Asserts for every second injected bug that its invariant detects it, on a seed that passes without the bug.
 fn every_other_is_found(first: usize) {
-    let plants = INJECTED_BUGS.iter().skip(first).step_by(2);
+    let is_selected = |name, invariant| quick_or_full(representative(invariant) == Some(name), true);
+    let plants = INJECTED_BUGS.iter().filter(|(name, _, invariant, _)| is_selected(*name, *invariant));
+    let plants = plants.skip(first).step_by(2);
     let wrong: Vec<String> = plants.filter_map(|plant| found(plant).err()).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// The one bug of an invariant that a quick run injects. Bugs with equal seeds share the run without a bug.
+fn representative(invariant: &str) -> Option<&'static str> {
+    let bugs = INJECTED_BUGS.iter().filter(|bug| bug.2 == invariant);
+    bugs.map(|bug| bug.0).min_by_key(|name| first_seed(name))
+}
+
+fn first_seed(name: &str) -> u64 {
+    RARE_BUG_SEED_FIRST.iter().find(|(bug, _)| *bug == name).map_or(BUG_SEED_FIRST, |(_, seed)| *seed)
+}
+
 fn found((name, plant, invariant, _): &(&str, rialto_sim::InjectedBug, &str, &str)) -> Result<(), String> {
-    let first_seed = RARE_BUG_SEED_FIRST.iter().find(|(bug, _)| bug == name).map_or(BUG_SEED_FIRST, |(_, seed)| *seed);
+    let first_seed = first_seed(name);
     for seed in (first_seed..).take(BUG_SEEDS_MAX as usize) {
         let with_bug = run(&Settings { plant: Some(*plant), ..settings(seed) });
         if with_bug.violations.first().is_some_and(|violation| violation.promise == *invariant) {

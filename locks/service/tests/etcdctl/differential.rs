@@ -384,7 +384,7 @@ async fn random_requests_get_the_same_responses() {
     let Some(mut pair) = Pair::new().await else { return };
     // The script covers the default key space.
     pair.rialto.listeners = pair.rialto.serving(&rialto_locks::KeySpace::of("team", 0)).await.listeners;
-    let seeds: u64 = std::env::var("ETCD_SEEDS").map_or(4, |seeds| seeds.parse().expect("ETCD_SEEDS is a number"));
+    let seeds: u64 = std::env::var("ETCD_SEEDS").map_or(2, |seeds| seeds.parse().expect("ETCD_SEEDS is a number"));
     for seed in 1..=seeds {
         let (from, mut generator) = (pair.revision + 1, Generator { state: seed, revision: 0 });
         for _ in 0..REQUESTS_PER_SEED {

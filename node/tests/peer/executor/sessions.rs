@@ -4,7 +4,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use super::support::session::{Session, command, exec, with, words};
-use super::support::{GRACE_MS, Peer, containers_run, exited, has_ended, host, script};
+use super::support::{GRACE_MS, PATIENCE, Peer, containers_run, exited, has_ended, host, script};
 use rialto_protocol::api::session::{Exec, Frame, Open, Size};
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::Container;
@@ -397,10 +397,10 @@ async fn stop_signal_pre_stop_and_grace_period_are_applied() {
     assert!(exited(128 + 9)(&peer.ended(claim).await));
     assert!((300..3_000).contains(&(began.elapsed().as_millis() as u64)));
     // The task still ends if the daemon dies while stopping it.
-    let claim = peer.start(script("trap '' TERM; echo up; while :; do sleep 0.05; done"));
+    let claim = peer.start(script("trap 'echo told' TERM; echo up; while :; do sleep 0.05; done"));
     peer.line(claim, "up").await;
-    peer.stop(claim, 600);
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    peer.stop(claim, 3_000);
+    peer.line(claim, "told").await;
     let found = peer.restart().await;
     if !found.iter().any(|(of, report)| *of == claim && has_ended(report)) {
         assert!(exited(128 + 9)(&peer.ended(claim).await));
@@ -420,11 +420,18 @@ async fn resource_usage_is_measured_and_limited() {
     peer.line(claim, "up").await;
     let sessions = peer.executor().sessions().unwrap();
     let first = sessions.usage().await.pop().unwrap();
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    let second = sessions.usage().await.pop().unwrap();
+    let has_computed = async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            let usage = sessions.usage().await.pop().unwrap();
+            if usage.cpu_us > first.cpu_us + 50_000 {
+                break usage;
+            }
+        }
+    };
+    let second = timeout(PATIENCE, has_computed).await.expect("the task's CPU time grows");
     assert_eq!((second.claim, second.memory_limit_bytes), (claim, Some(256 << 20)));
     assert!(second.memory_bytes > 19_000_000, "{second:?}");
-    assert!(second.cpu_us > first.cpu_us + 50_000, "{first:?} {second:?}");
     assert!(second.pids >= 1 && second.at > first.at);
     peer.stop(claim, 0);
     peer.ended(claim).await;
@@ -449,14 +456,14 @@ async fn resource_usage_is_measured_and_limited() {
 
 /// Some tasks are killed and some are entered. Any leftover fails the test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_hundred_starts_and_stops_leave_nothing() {
+async fn repeated_starts_and_stops_leave_nothing() {
     if !containers_run() {
         return;
     }
     let mut peer = Peer::new().await;
     let descriptors = || std::fs::read_dir("/proc/self/fd").unwrap().count();
     let mut after_first = 0;
-    for at in 0..500 {
+    for at in 0..rialto_test_support::quick_or_full(105, 500) {
         let claim = peer.start(with(host(&["sleep", "600"]), |c| c.init = at % 3 == 0));
         peer.running(claim).await;
         if at % 5 == 0 {

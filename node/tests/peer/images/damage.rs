@@ -55,7 +55,7 @@ fn flip(file: &Path, bit: usize) {
 }
 
 #[tokio::test]
-async fn a_thousand_random_bit_flips_are_repaired_and_never_served() {
+async fn random_bit_flips_are_repaired_and_never_served() {
     if !require_root() {
         return;
     }
@@ -76,7 +76,7 @@ async fn a_thousand_random_bit_flips_are_repaired_and_never_served() {
         state ^= state << 17;
         (state >> 16) as usize
     };
-    for round in 0..1_000 {
+    for round in 0..rialto_test_support::quick_or_full(200, 1_000) {
         let (file, bit) = (original.keys().nth(random() % original.len()).unwrap(), random());
         let case = format!("bit {bit} of {}", file.display());
         flip(file, bit);

@@ -232,7 +232,7 @@ fn decompression_bombs_are_rejected() {
     let path = "d/".repeat(ENTRIES_MAX as usize) + "f";
     let deep = Layer::new().entry(EntryType::GNULongName, "l", 0, 0, path.as_bytes(), None).file("f", b"");
     let cases: Vec<(&str, Vec<u8>, &str)> = vec![
-        ("one large file", bomb(header(EntryType::Regular, "a", 64 << 20), 64 << 20), "more bytes"),
+        ("one large file", bomb(header(EntryType::Regular, "a", 2 * BYTES_MAX), 2 * BYTES_MAX as usize), "more bytes"),
         ("bytes behind the end", bomb(Layer::new().file("a", b"x").done(), 16 << 20), "more bytes"),
         ("more entries than may be", many(ENTRIES_MAX + 1), "more entries"),
         ("more dirs than may be, by one path", deep.done(), "more entries"),
@@ -275,8 +275,8 @@ fn decompression_bombs_are_rejected() {
         })
         .collect();
     refused("three layers of entries", &Layout::new().image(&layers, json!({})).archive(), "more entries");
-    // The archive itself is a gigabyte compressed to a megabyte and contains no image.
-    refused("zeros", &zeros(1 << 30), "oci-layout");
+    // The archive itself expands a thousandfold and contains no image.
+    refused("zeros", &zeros(rialto_test_support::quick_or_full(64 << 20, 1 << 30)), "oci-layout");
 }
 
 /// The blob matches its digest, but the image's configuration names a different layer.

@@ -167,7 +167,8 @@ async fn ten_peers_cost_the_registry_one_pull() {
     }
     let noise = |seed: u64| {
         let mut state = seed | 1;
-        let bytes: Vec<u8> = (0..400_000)
+        // A layer exceeds the download's write buffer, so peers also stream it before it is complete.
+        let bytes: Vec<u8> = (0..150_000)
             .map(|_| {
                 state ^= state << 13;
                 state ^= state >> 7;

@@ -371,7 +371,7 @@ fn the_oldest_requested_runs_are_dropped() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(rialto_test_support::quick_or_full(16, 64)))]
 
     /// Three peers edit and exchange changes in any order. Incremental decoding matches decoding the whole document,
     /// and all peers agree.

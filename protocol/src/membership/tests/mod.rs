@@ -39,14 +39,14 @@ fn mass_failures_are_detected_in_a_few_rounds() {
 
 #[test]
 fn ninety_failures_of_a_hundred_are_detected_in_four_rounds() {
-    for seed in 1..=3 {
+    for seed in 1..=rialto_test_support::quick_or_full(1, 3) {
         found_within(4, 100, 10, seed);
     }
 }
 
 #[test]
 fn no_live_peer_goes_down_when_a_third_of_the_links_are_cut() {
-    for (count, seeds) in [(10, 10), (30, 4), (60, 1)] {
+    for (count, seeds) in rialto_test_support::quick_or_full(vec![(10, 3), (30, 1)], vec![(10, 10), (30, 4), (60, 1)]) {
         for seed in 1..=seeds {
             let mut world = settled(count, seed);
             for one in 0..count {
@@ -209,7 +209,7 @@ fn a_single_failure_is_lost_within_eight_seconds() {
 
 #[test]
 fn peers_converge_after_random_faults() {
-    for seed in 1..=40 {
+    for seed in 1..=rialto_test_support::quick_or_full(8, 40) {
         let count = 3 + (seed % 8) as usize;
         let mut world = settled(count, seed);
         for _ in 0..25 {

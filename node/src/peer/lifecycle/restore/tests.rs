@@ -161,11 +161,12 @@ fn assert_same_apps(before: &View<'_>, after: &View<'_>, count: usize) {
 }
 
 #[test]
-fn a_thousand_apps_come_back_with_their_history() {
-    let source = Source::with_apps(1_000);
+fn many_apps_come_back_with_their_history() {
+    let apps = rialto_test_support::quick_or_full(100, 1_000);
+    let source = Source::with_apps(apps);
     let site = Site::new(&sealed(&source.backup()));
     site.restore().unwrap();
-    assert_same_apps(&source.brain.view(source.now), &site.brain().0.view(NOW), 1_000);
+    assert_same_apps(&source.brain.view(source.now), &site.brain().0.view(NOW), apps);
 }
 
 #[test]

@@ -5,7 +5,7 @@ pub mod session;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rialto_node::executor::deadlines::Deadlines;
 use rialto_node::executor::images::{Fetch, Images};
@@ -19,6 +19,8 @@ use rialto_protocol::model::TaskSpec;
 use tokio::sync::mpsc;
 
 pub const GRACE_MS: u64 = 5_000;
+/// The limit on a wait that asserts no latency. It is generous, because other tests share the machine.
+pub const PATIENCE: Duration = Duration::from_secs(60);
 const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// Returns whether containers can run here, and records a skip if not.
@@ -158,7 +160,7 @@ impl Peer {
     }
 
     pub async fn next_event(&mut self) -> ExecutorEvent {
-        tokio::time::timeout(Duration::from_secs(20), self.events.recv()).await.expect("in time").expect("an executor")
+        tokio::time::timeout(PATIENCE, self.events.recv()).await.expect("in time").expect("an executor")
     }
 
     /// Waits for a matching report of `claim`. Other reports are skipped, but exits of other tasks are kept for later.
@@ -208,17 +210,21 @@ impl Peer {
         text_of(&outputs, Stream::Stdout) + &text_of(&outputs, Stream::Stderr)
     }
 
-    /// Waits for a line of a running task.
+    /// Waits for a line of a task, and then until the daemon knows that the task has started.
     pub async fn line(&self, claim: ClaimId, wanted: &str) {
         use futures::StreamExt;
         let follow = self.executor().logs().unwrap().follow(claim, None, ANY_TIME);
         let mut follow = std::pin::pin!(follow);
         let mut seen = String::new();
         while !seen.contains(wanted) {
-            let next = tokio::time::timeout(Duration::from_secs(10), follow.next()).await;
+            let next = tokio::time::timeout(PATIENCE, follow.next()).await;
             let output = next.expect("in time").unwrap_or_else(|| panic!("it wrote only {seen:?}"));
             seen += &text(&[output.unwrap()]);
         }
+        // The shim logs the output before it reports the start. Until then, the daemon refuses sessions and has no usage.
+        let sessions = self.executor().sessions().unwrap();
+        let has_started = || sessions.network(claim).is_ok() || !self.dir(claim).join("control.sock").exists();
+        eventually("the daemon learns of the start", has_started).await;
     }
 
     pub fn dir(&self, claim: ClaimId) -> PathBuf {
@@ -237,7 +243,7 @@ impl Peer {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), gone).await.expect("in time");
+        tokio::time::timeout(PATIENCE, gone).await.expect("in time");
     }
 
     /// The process id of the shim of a running task.
@@ -282,7 +288,8 @@ impl Peer {
             (cgroups, processes, mounts)
         };
         // The shim cleans up after it has reported the exit.
-        for _ in 0..200 {
+        let began = Instant::now();
+        while began.elapsed() < PATIENCE {
             if clean() == (false, false, false) {
                 return;
             }
@@ -400,7 +407,7 @@ pub async fn eventually(what: &str, is_met: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), met).await.expect(what);
+    tokio::time::timeout(PATIENCE, met).await.expect(what);
 }
 
 /// Removes a cgroup and its descendants, unless they have processes.

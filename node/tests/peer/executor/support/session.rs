@@ -1,7 +1,5 @@
 //! A test client for sessions with running containers.
 
-use std::time::Duration;
-
 use rialto_protocol::api::session::{Decoder, Exec, Frame, Open};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::{Container, TaskSpec};
@@ -9,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::Peer;
+use super::{PATIENCE, Peer};
 
 /// The output and result of a session.
 #[derive(Debug, Default)]
@@ -61,7 +59,7 @@ impl Session {
                 return true;
             }
             let mut buffer = vec![0; 64 << 10];
-            let read = timeout(Duration::from_secs(10), self.stream.read(&mut buffer)).await;
+            let read = timeout(PATIENCE, self.stream.read(&mut buffer)).await;
             match read.unwrap_or_else(|_| panic!("nothing more came after {:?}", self.outcome)).unwrap() {
                 0 => return false,
                 count => self.decoder.push(&buffer[..count]),
