@@ -1,8 +1,13 @@
 //! `size`: runs many production brains in one process, starting from a generated ledger.
 //!
 //! It prints the traffic per peer when idle and under load, the cost of events, the size of the ledger, and the time
-//! that one record takes to reach all peers.
+//! that one record takes to reach all peers. With `--short`, it measures single peers under a load of short tasks.
 
+mod heap;
+mod meter;
+mod short_tasks;
+
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
@@ -15,11 +20,6 @@ use rialto_sim::size::initial_state::service;
 use rialto_sim::size::large_cluster::WALL_MS;
 use rialto_sim::size::tally::Cost;
 use rialto_sim::size::{InitialState, LargeCluster, Tally};
-
-/// One core frees the allocations of another millions of times per second.
-#[cfg(target_os = "linux")]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
 #[command(about = "Measure the traffic and CPU cost of a large simulated Rialto cluster in one process", version)]
@@ -48,6 +48,17 @@ struct Args {
     /// Instead of the other phases, partition the cluster in half for this many seconds and time the recovery.
     #[arg(long)]
     split: Option<u64>,
+    /// Instead of the idle and load phases, run short tasks in these stages, such as `0:30,2:60`. A rate is in
+    /// placements per second and peer.
+    #[arg(long, value_name = "RATE:SECONDS", value_delimiter = ',', value_parser = short_tasks::parse_stage)]
+    #[arg(conflicts_with = "split")]
+    short: Vec<short_tasks::Stage>,
+    /// Deploy the short tasks as jobs of this many tasks, instead of single runs.
+    #[arg(long, value_name = "TASKS", requires = "short", value_parser = clap::value_parser!(u32).range(1..))]
+    jobs: Option<u32>,
+    /// Interval between the reports on short tasks, in simulated seconds.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    every: u64,
     /// Random seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -56,7 +67,7 @@ struct Args {
     kinds: bool,
 }
 
-fn main() {
+fn main() -> ExitCode {
     let args = Args::parse();
     println!("{} peers, {} tasks, seed {}", args.peers, args.tasks, args.seed);
     let began = Instant::now();
@@ -64,6 +75,9 @@ fn main() {
     initial.vitals_every_ms = 40 * args.peers as u64;
     let bytes: usize = initial.records.iter().map(|one| one.record.size()).sum();
     println!("ledger: {} records, {} bytes", initial.records.len(), bytes);
+    if !args.short.is_empty() {
+        return short_tasks::run(&args, initial);
+    }
     let mut cluster = LargeCluster::new(args.seed, &initial, |at| {
         if (at + 1).is_multiple_of(1_000) {
             eprintln!("{} peers have started, {:.0} s", at + 1, began.elapsed().as_secs_f64());
@@ -72,7 +86,8 @@ fn main() {
     drop(initial);
     println!("started in {:.1} s, {} MiB resident", began.elapsed().as_secs_f64(), resident_mib());
     if let Some(seconds) = args.split {
-        return split(&mut cluster, &args, seconds);
+        split(&mut cluster, &args, seconds);
+        return ExitCode::SUCCESS;
     }
     phase(&mut cluster, &args, "settling", args.settle, |_, _| {});
     phase(&mut cluster, &args, "idle", args.idle, |_, _| {});
@@ -105,6 +120,7 @@ fn main() {
     }
     spread(&mut cluster, &args, &mut rng);
     println!("{} MiB resident, {:.0} s in total", resident_mib(), began.elapsed().as_secs_f64());
+    ExitCode::SUCCESS
 }
 
 /// Counts the running claims in one peer's view.
