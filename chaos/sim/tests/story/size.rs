@@ -1,6 +1,7 @@
 //! Tests the scaling properties of gossip, on peers that start from a generated ledger.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 
 use rialto_protocol::base::ids::{ChangeId, PeerId};
 use rialto_protocol::event::Request;
@@ -8,11 +9,12 @@ use rialto_protocol::ledger::budget::{BURST_BYTES, RATE_BYTES};
 use rialto_protocol::ledger::record::{
     Draft, Entry, FRAME_RECORDS_MAX, Frame, Hash, Kind, Record, RecordKey, SCHEMA, Signature,
 };
-use rialto_protocol::model::AppSpec;
-use rialto_protocol::wire::Message;
+use rialto_protocol::model::{AppSpec, Restart, ServiceSpec};
+use rialto_protocol::wire::{Message, PeerMessage};
+use rialto_protocol::{Brain, Input, Now, Output};
 use rialto_sim::size::initial_state::service;
 use rialto_sim::size::large_cluster::WALL_MS;
-use rialto_sim::size::{InitialState, LargeCluster, Tally};
+use rialto_sim::size::{Driver, InitialState, LargeCluster, Tally};
 
 fn cluster(peers: usize) -> LargeCluster {
     LargeCluster::new(1, &InitialState::new(1, peers, peers * 5, WALL_MS), |_| {})
@@ -226,4 +228,38 @@ fn a_peer_restored_from_a_snapshot_retires_when_it_sees_its_later_records() {
     cluster.inject(4, 3, Message::Frame(frame(own, next, 10)));
     cluster.run_for(5_000);
     assert!(cluster.retired.contains(&2) && cluster.retired.len() == 1);
+}
+
+/// Collects the machines that its peer asks for bids.
+#[derive(Clone, Debug, Default)]
+struct Solicited(Arc<Mutex<BTreeSet<PeerId>>>);
+
+impl Driver for Solicited {
+    fn step(&mut self, brain: &mut Brain, now: Now, input: Input) -> Vec<Output> {
+        let outputs = brain.step(now, input);
+        for output in &outputs {
+            if let Output::Peer { to, message: PeerMessage::Message(Message::Solicit(_)) } = output {
+                self.0.lock().unwrap().insert(*to);
+            }
+        }
+        outputs
+    }
+}
+
+/// The ledger does not show these runs, so it cannot tell a steward which machines the others have filled.
+#[test]
+fn the_auctions_of_confined_runs_spread_over_all_machines() {
+    let (initial, solicited) = (InitialState::new(1, 80, 0, WALL_MS), Solicited::default());
+    let mut cluster = LargeCluster::with_drivers(1, &initial, |_| Box::new(solicited.clone()));
+    cluster.tell(0, 0, Input::ConfineRuns(None));
+    cluster.run_for(8_000);
+    for nth in 0..60 {
+        let run = ServiceSpec { restart: Restart::No, ports: Vec::new(), ..service(1) };
+        let spec = AppSpec { services: [("run".to_string(), run)].into(), single_run: true };
+        let (change, app) = (ChangeId([nth; 16]), format!("run{nth}"));
+        cluster.ask(0, Request::Deploy { change, author: "ops".into(), app, spec });
+    }
+    cluster.run_for(1_000);
+    let machines = solicited.0.lock().unwrap().len();
+    assert!(machines >= 70, "{machines} of 80 machines were asked");
 }

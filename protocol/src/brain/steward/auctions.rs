@@ -22,7 +22,7 @@ use crate::brain::rules::holds::Holds;
 use crate::brain::rules::{self, HOST_IMAGE};
 use crate::brain::volumes;
 use crate::market::auction::{
-    ASKED_MAX, Auction, BIDS_MS, Candidate, choose, cost_by, summary, wanted, wanted_for_all,
+    ASKED_MAX, Auction, BIDS_MS, Candidate, WANTED, choose, cost_by, summary, wanted, wanted_for_all,
 };
 use crate::market::penalties::decide_with;
 use crate::market::reasons::FilterReason;
@@ -39,6 +39,8 @@ use crate::wire::market::{Bid, Decline, DeclineReason, Offer, Release, Slot, Sol
 const RETRY_MAX_MS: u64 = 10_000;
 /// A machine is the last choice if its clock report is older than both this and three report intervals, in ms.
 const STALE_MS: u64 = 60_000;
+/// The number of machines with room among which the auction of a confined run chooses.
+const SAMPLED: usize = 4 * WANTED;
 
 /// An auction that has just asked these machines and will ask no others.
 pub(super) fn new_auction(
@@ -156,10 +158,16 @@ impl Steward {
         let fails_on = |peer: &PeerId| {
             penalties.len() == slots.len() && penalties.values().all(|of| of.get(peer).is_some_and(|count| *count > 0))
         };
+        // The ledger shows no confined run, so all stewards would ask the same emptiest machines. Such a run considers
+        // only the machines that follow a random one, which also keeps its cost independent of the cluster's size.
+        let (first, mut sought) = match env.state.is_confined(app) {
+            true => ((env.cx.draw() % env.peers.members().live_count().max(1) as u64) as usize, SAMPLED),
+            false => (0, usize::MAX),
+        };
         let holds = Holds::of(env);
-        let mut candidates = Vec::new();
+        let mut candidates: Vec<Candidate> = Vec::new();
         let mut unmet: Option<String> = None;
-        for peer in env.peers.members().live() {
+        for peer in env.peers.members().live().skip(first).chain(env.peers.members().live().take(first)) {
             let Some(machine) = env.state.index().machines.get(&peer) else { continue };
             match rules::passed_over(env, app, &peer, machine, service, has.get(&peer).copied().unwrap_or(0)) {
                 None => {}
@@ -196,6 +204,10 @@ impl Steward {
                     || vitals.is_none_or(|heard| env.cx.now().ms.saturating_sub(heard.read_ms) > stale_ms),
                 ..Candidate::of(peer, &machine.capacity, with_hold.as_ref().unwrap_or(used), &need, most)
             });
+            sought -= usize::from(candidates.last().is_some_and(|last| last.fits > 0 && !last.stale));
+            if sought == 0 {
+                break;
+            }
         }
         let together = service.gang && together;
         if !candidates.is_empty()
