@@ -9,6 +9,9 @@ use super::{LabError, Machine, Result, http, processes, run_within};
 
 /// The polling interval. It resolves one-second targets without loading a busy host.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The time after which a wait polls the CLI less often, and the longest pause that it then adds.
+const LONG_WAIT: Duration = Duration::from_secs(2);
+const ADDED_PAUSE_MAX: Duration = Duration::from_millis(150);
 /// The timeout for one probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -26,6 +29,19 @@ pub fn until<T>(
             Err(seen) if began.elapsed() >= limit => return Err(LabError::Late { what: what.into(), limit, seen }),
             Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
+    }
+}
+
+/// Adds a pause to the failures of a probe that starts the CLI. Polling an unoptimised CLI otherwise takes half a core.
+fn paced<T, E>(mut probe: impl FnMut() -> std::result::Result<T, E>) -> impl FnMut() -> std::result::Result<T, E> {
+    let began = Instant::now();
+    move || {
+        let probed = Instant::now();
+        let found = probe();
+        if found.is_err() && began.elapsed() > LONG_WAIT {
+            std::thread::sleep(ADDED_PAUSE_MAX.min(2 * probed.elapsed()));
+        }
+        found
     }
 }
 
@@ -47,7 +63,7 @@ impl Machine {
             Ok(status) => Err(format!("{} alive", status.machines_alive)),
             Err(error) => Err(error.to_string()),
         };
-        Ok(until(&what, limit, probe)?.1)
+        Ok(until(&what, limit, paced(probe))?.1)
     }
 
     /// The tasks that this peer lists, except those on machines marked down, whose state is stale.
@@ -66,11 +82,12 @@ impl Machine {
         limit: Duration,
         wanted: impl Fn(&[TaskRow]) -> bool,
     ) -> Result<(Vec<TaskRow>, Duration)> {
-        until(&format!("{what}, seen by {}", self.name()), limit, || match self.tasks() {
+        let probe = || match self.tasks() {
             Ok(rows) if wanted(&rows) => Ok(rows),
             Ok(rows) => Err(table(&rows)),
             Err(error) => Err(error.to_string()),
-        })
+        };
+        until(&format!("{what}, seen by {}", self.name()), limit, paced(probe))
     }
 
     /// Queries this machine's DNS. Returns the response code and the sorted data of the answer section.
