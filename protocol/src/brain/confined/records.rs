@@ -87,6 +87,10 @@ pub(super) fn discard(env: &mut Env, agent: &mut Agent, app: &AppId) {
 pub(super) fn remove(env: &mut Env, agent: &mut Agent, app: &AppId) {
     discard(env, agent, app);
     env.state.confined_mut().remove(app);
+    if env.state.confined().outdated.contains(app) {
+        // An idle peer has no other reason for a commit.
+        env.cx.promise_write(Urgency::Ordinary);
+    }
 }
 
 /// This machine's claims of a run that have not ended.

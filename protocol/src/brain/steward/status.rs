@@ -126,8 +126,9 @@ impl Steward {
             .collect();
         let cursors = stewarded.cursors.clone();
         let record = Stewardship { revisions, restarts: BTreeMap::new(), rollouts, pending, cursors };
-        // A single run with nothing pending needs no stewardship record.
-        let worth_it = !record.pending.is_empty() || !record.cursors.is_empty() || !spec.single_run;
+        // A single run with nothing pending needs no stewardship record. A removed run has an empty spec.
+        let is_run = spec.single_run || env.state.is_confined(app);
+        let worth_it = !record.pending.is_empty() || !record.cursors.is_empty() || !is_run;
         if stewarded.record.as_ref() == Some(&record) || (stewarded.record.is_none() && !worth_it) {
             return;
         }
