@@ -1,5 +1,6 @@
 //! Tests that the retained state does not grow with the amount of finished work.
 
+use rialto_protocol::Input;
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
@@ -82,6 +83,18 @@ fn runs_beyond_the_limit_are_evicted_and_never_start_again() {
         assert_eq!(stored(&cluster, at, Kind::CHANGE).0, 2 * 2 * KEPT);
     }
     assert_eq!(started(&cluster), before, "nothing ran again");
+}
+
+#[test]
+fn a_cluster_that_confines_runs_keeps_replicated_ones_for_fifteen_minutes() {
+    let mut cluster = TestCluster::new(1, 3);
+    cluster.world.tell(1, Input::ConfineRuns(None));
+    submit(&mut cluster, 0..2);
+    cluster.run(14 * MINUTE_MS);
+    assert!(cluster.view(0).confines_runs() && cluster.view(0).app("run-0").is_some());
+    cluster.run(3 * MINUTE_MS);
+    assert!(cluster.view(0).app("run-0").is_none());
+    assert_eq!(started(&cluster), 2);
 }
 
 #[test]

@@ -18,6 +18,8 @@ use crate::steward::array;
 
 /// A single run is removed this long after it has finished, in ms.
 const SINGLE_RUN_MS: u64 = 3_600_000;
+/// The same while the cluster confines runs. It still replicates two a second, and each takes 35 kB on every peer.
+const BUSY_SINGLE_RUN_MS: u64 = 900_000;
 /// Maximum number of finished single runs kept.
 const SINGLE_RUNS_MAX: usize = 1_000;
 /// How long runs may exceed that number, so that they are removed in batches, in ms.
@@ -157,7 +159,8 @@ impl Steward {
     /// Removes the single runs that finished long ago or exceed the limit.
     pub(super) fn remove_old_runs(&mut self, env: &mut Env, retention: &mut Retention) {
         // Use this peer's own clock for the age, because the machine's may be wrong.
-        let (now, kept_ms) = (env.cx.now().ms, SINGLE_RUN_MS.min(env.cx.config().forget_after_ms));
+        let kept_ms = if env.confines_runs() { BUSY_SINGLE_RUN_MS } else { SINGLE_RUN_MS };
+        let (now, kept_ms) = (env.cx.now().ms, kept_ms.min(env.cx.config().forget_after_ms));
         let mut finished: Vec<(u64, &AppId, bool, &StewardedApp)> = Vec::new();
         for (app, stewarded) in &mut self.stewarded {
             let Some(last) = stewarded.ended_at else { continue };
