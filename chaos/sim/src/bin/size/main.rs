@@ -56,6 +56,9 @@ struct Args {
     /// Deploy the short tasks as jobs of this many tasks, instead of single runs.
     #[arg(long, value_name = "TASKS", requires = "short", value_parser = clap::value_parser!(u32).range(1..))]
     jobs: Option<u32>,
+    /// Confine every single run, whatever the rate and the cluster's size.
+    #[arg(long, requires = "short", conflicts_with = "jobs")]
+    confine: bool,
     /// Interval between the reports on short tasks, in simulated seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     every: u64,

@@ -130,6 +130,9 @@ pub fn run(args: &Args, initial: InitialState) -> ExitCode {
         Box::new(Observer { peer, seen: sender.clone(), meter })
     });
     drop(initial);
+    if args.confine {
+        (0..args.peers).for_each(|peer| cluster.tell(peer, 0, Input::ConfineRuns(None)));
+    }
     cluster.run_for(args.settle * 500);
     (args.peers - UNINVOLVED..args.peers).for_each(|peer| cluster.ask(peer, Request::Drain { on: true }));
     cluster.run_for(args.settle * 500);
