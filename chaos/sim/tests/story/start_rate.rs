@@ -158,7 +158,7 @@ impl NullCluster {
 
 /// The clients offer the rate that three real peers reach before any limit applies.
 #[test]
-#[ignore = "simulates 100,000 runs, which takes several minutes"]
+#[ignore = "simulates 100,000 runs, which takes more than six minutes"]
 fn the_rate_of_single_runs_stays_level() {
     const RUNS: usize = 100_000;
     const OFFERED_PER_S: usize = 1_250;
@@ -176,11 +176,16 @@ fn the_rate_of_single_runs_stays_level() {
         cluster.step();
         if cluster.started >= ends_ms.len() * RUNS / 10 {
             ends_ms.push(cluster.ms);
+            println!("{} runs after {} ms", cluster.started, cluster.ms - began_ms);
         }
         assert!(cluster.ms < began_ms + 600_000, "only {} runs have started", cluster.started);
     }
     let rates: Vec<u64> = ends_ms.windows(2).map(|ends| RUNS as u64 * 100 / (ends[1] - ends[0])).collect();
     let (bytes, records) = cluster.written;
-    println!("runs per second in each tenth: {rates:?}; {} bytes in {:.1} records per run", bytes / RUNS, records as f64 / RUNS as f64);
+    println!(
+        "runs per second in each tenth: {rates:?}; {} bytes in {:.1} records per run",
+        bytes / RUNS,
+        records as f64 / RUNS as f64
+    );
     assert!(rates[0] >= 1_200 && rates[9] * 10 >= rates[0] * 9, "{rates:?}");
 }
