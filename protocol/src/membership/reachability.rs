@@ -26,7 +26,7 @@ const REPORT_MS: u64 = 500;
 /// The number of observers that a machine needs. A single one could itself be cut off.
 const OBSERVERS_MIN: usize = 2;
 /// The time that an unreachable machine has to refute, in ms. It covers TCP's next retransmission.
-const REFUTE_MS: u64 = 750;
+const REFUTE_MS: u64 = 1_000;
 /// How long a link counts as lossy after it has recovered from a failed probe, in ms.
 const LOSSY_MS: u64 = 60_000;
 

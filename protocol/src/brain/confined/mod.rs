@@ -38,7 +38,7 @@ const HOLDERS_MAX: usize = 16;
 const RECORDS_MAX: usize = 24;
 /// How long a finished run is kept in ms, and how many are kept.
 const FINISHED_MS: u64 = 3_600_000;
-const FINISHED_MAX: usize = 5_000;
+const FINISHED_MAX: usize = 2_500;
 /// The same for the entries of published and expired runs.
 const CLOSED_MS: u64 = 600_000;
 const CLOSED_MAX: usize = 20_000;
