@@ -477,7 +477,7 @@ fn old_tasks_are_restored_while_a_new_revision_waits_for_its_dependency() {
     cluster.deploy("shop", vec![("migrate", batch(1, &["fail", "3"])), ("web", web("2"))]);
     cluster.run(10_000);
     cluster.world.crash(3, true);
-    cluster.run(3_000);
+    cluster.run(1_000);
     assert!(cluster.of_version("1") < 4, "some were there");
     cluster.wait("the first again", 60_000, |cluster| cluster.of_version("1") == 4);
     // A drain also moves the old tasks elsewhere.
