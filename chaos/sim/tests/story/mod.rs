@@ -5,6 +5,7 @@ mod awards;
 mod backup;
 mod certificates;
 mod clones;
+mod confined;
 mod corruption;
 mod disk_quotas;
 mod disks;

@@ -1,0 +1,242 @@
+//! A cluster that confines its single runs, and the queries that the stories and the trial share.
+
+use std::ops::{Deref, DerefMut};
+
+use rialto_protocol::Input;
+use rialto_protocol::api::TaskRow;
+use rialto_protocol::base::codec::decode;
+use rialto_protocol::base::ids::{AppId, ChangeId};
+use rialto_protocol::base::injected_bug::ConfinementBug;
+use rialto_protocol::effect::{Reply, RequestError};
+use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::ledger::record::Kind;
+use rialto_protocol::model::access::{Role, Scope};
+use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::{AppSpec, OnLost, Restart, ServiceSpec};
+use rialto_protocol::view::TaskFilter;
+use rialto_sim::invariants::confined::{KEY_PREFIX, StoredRun};
+use rialto_sim::invariants::history;
+use rialto_sim::test_cluster::{TestCluster, service};
+use rialto_sim::{SimRng, World};
+
+/// How long a finished run is kept, and then its entry, in ms.
+pub const KEPT_MS: u64 = 150_000;
+
+/// A task without retries that succeeds after `ms`.
+pub fn task(ms: u64) -> ServiceSpec {
+    let command = vec!["sleep".into(), ms.to_string()];
+    ServiceSpec { command, restart: Restart::No, on_lost: OnLost::Retry(0), ..service(1, 10) }
+}
+
+/// A single run. Its change ID follows from its namespace and name, so a second request is a retry.
+#[derive(Clone, Debug)]
+pub struct Run {
+    pub app: AppId,
+    pub task: ServiceSpec,
+}
+
+impl Run {
+    pub fn new(name: &str, task: ServiceSpec) -> Self {
+        Self::in_namespace(NAMESPACE, name, task)
+    }
+
+    pub fn in_namespace(namespace: &str, name: &str, task: ServiceSpec) -> Self {
+        let mut run = Self { app: AppId { namespace: namespace.into(), name: name.into(), generation: 0 }, task };
+        run.app.generation = AppId::draw_generation(&run.change("deploy"));
+        run
+    }
+
+    fn change(&self, action: &str) -> ChangeId {
+        ChangeId(SimRng::new(0, &format!("{action} {}/{}", self.app.namespace, self.app.name)).bytes())
+    }
+
+    fn scoped(&self, request: Request) -> ClientRequest {
+        let scope = Scope::new(&self.app.namespace, "ada", Role::Admin);
+        Request::Scoped { scope, request: Box::new(request) }.into()
+    }
+
+    pub fn deploy(&self) -> ClientRequest {
+        let spec = AppSpec { services: [("run".into(), self.task.clone())].into(), single_run: true };
+        let (change, author, app) = (self.change("deploy"), "ada".into(), self.app.name.clone());
+        self.scoped(Request::Deploy { change, author, app, spec })
+    }
+
+    pub fn scale(&self, replicas: u32) -> ClientRequest {
+        let (change, author, app) = (self.change("scale"), "ada".into(), self.app.name.clone());
+        self.scoped(Request::Scale { change, author, app, service: None, replicas })
+    }
+
+    pub fn remove(&self) -> ClientRequest {
+        self.scoped(Request::Remove { change: self.change("remove"), author: "ada".into(), app: self.app.name.clone() })
+    }
+
+    pub fn lookup(&self) -> ClientRequest {
+        ClientRequest::FetchRuns { namespace: Some(self.app.namespace.clone()), name: Some(self.app.name.clone()) }
+    }
+}
+
+pub fn listing(namespace: Option<&str>) -> ClientRequest {
+    ClientRequest::FetchRuns { namespace: namespace.map(String::from), name: None }
+}
+
+/// A [`TestCluster`] whose peers get the same setting at each start.
+pub struct Cluster {
+    inner: TestCluster,
+    /// Whether the peers confine runs whatever their rate.
+    is_forced: bool,
+    bug: Option<ConfinementBug>,
+}
+
+impl Deref for Cluster {
+    type Target = TestCluster;
+
+    fn deref(&self) -> &TestCluster {
+        &self.inner
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut TestCluster {
+        &mut self.inner
+    }
+}
+
+impl Cluster {
+    /// Eight peers that confine every run that allows it.
+    pub fn new(seed: u64) -> Self {
+        Self::of(World::new(seed, 8), true, None)
+    }
+
+    pub fn of(mut world: World, is_forced: bool, bug: Option<ConfinementBug>) -> Self {
+        world.forget_after_ms = KEPT_MS;
+        world.gather();
+        let mut cluster = Self { inner: TestCluster::of(world), is_forced, bug };
+        cluster.start_all();
+        cluster
+    }
+
+    pub fn machines(&self) -> std::ops::Range<usize> {
+        0..self.world.machines.len()
+    }
+
+    pub fn up(&self) -> Vec<usize> {
+        self.machines().filter(|at| self.world.machines[*at].answers()).collect()
+    }
+
+    pub fn start(&mut self, at: usize) {
+        self.world.start(at);
+        if self.is_forced {
+            self.inner.world.tell(at, Input::ConfineRuns(self.bug));
+        }
+    }
+
+    pub fn start_all(&mut self) {
+        self.machines().for_each(|at| self.start(at));
+    }
+
+    /// Takes a machine down for good.
+    pub fn kill(&mut self, at: usize) {
+        self.world.crash(at, true);
+        self.world.machines[at].dead = true;
+    }
+
+    /// Runs in steps of a millisecond until a condition holds.
+    pub fn step_until(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) {
+        let until_ms = self.world.now_ms() + 120_000;
+        while !is_so(self) {
+            assert!(self.world.now_ms() < until_ms, "{what}: not within two minutes");
+            self.run(1);
+        }
+    }
+
+    /// Sends a request, and runs until its response.
+    pub fn call(&mut self, at: usize, request: ClientRequest) -> Result<Reply, RequestError> {
+        self.world.answers.clear();
+        self.world.submit(at, 0, request);
+        self.step_until("the response", |cluster| !cluster.world.answers.is_empty());
+        self.world.answers.pop_front().unwrap().reply
+    }
+
+    /// Looks a run up and then changes it, as the API does. Returns the number of copies, or 0 for a known change.
+    pub fn change(&mut self, at: usize, run: &Run, request: ClientRequest) -> u32 {
+        self.call(at, run.lookup()).unwrap();
+        match self.call(at, request) {
+            Ok(Reply::Changed { copies, changed, .. }) => copies * u32::from(changed),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn submit(&mut self, at: usize, run: &Run) -> u32 {
+        self.change(at, run, run.deploy())
+    }
+
+    /// The entry of a run on a machine's disk.
+    pub fn stored(&self, at: usize, run: &Run) -> Option<StoredRun> {
+        let value = self.world.machines[at].disk.local.get(&format!("{KEY_PREFIX}{}", run.app))?;
+        Some(decode(value).unwrap())
+    }
+
+    /// The machines whose disks have a run in this stage.
+    pub fn in_stage(&self, run: &Run, stage: &str) -> Vec<usize> {
+        self.machines().filter(|at| self.stored(*at, run).is_some_and(|stored| stored.stage == stage)).collect()
+    }
+
+    pub fn holders(&self, run: &Run) -> Vec<usize> {
+        self.in_stage(run, "confined")
+    }
+
+    /// A running peer that has no entry for a run.
+    pub fn outsider(&self, run: &Run) -> usize {
+        let is_outside = |at: &usize| self.stored(*at, run).is_none() && self.rows(*at, run).is_empty();
+        self.up().into_iter().find(is_outside).expect("some peer is no holder")
+    }
+
+    /// Counts the changes, claims and events in a machine's ledger.
+    pub fn replicated(&self, at: usize) -> usize {
+        let records = self.world.machines[at].disk.records.values().map(|stored| &stored.record);
+        records
+            .filter(|one| one.value.is_some() && [Kind::CHANGE, Kind::CLAIM, Kind::EVENT].contains(&one.key.kind))
+            .count()
+    }
+
+    /// The rows of a run's tasks in one peer's view.
+    pub fn rows(&self, at: usize, run: &Run) -> Vec<TaskRow> {
+        let filter = TaskFilter { app: Some(run.app.name.clone()), all: true, ..TaskFilter::default() };
+        self.view(at).in_namespace(&run.app.namespace).tasks(&filter)
+    }
+
+    /// The row with a run's outcome in one peer's view.
+    pub fn outcome(&self, at: usize, run: &Run) -> Option<TaskRow> {
+        self.rows(at, run).into_iter().find(|row| row.done)
+    }
+
+    /// The outcome that a client gets at one peer.
+    pub fn fetch_outcome(&mut self, at: usize, run: &Run) -> Option<TaskRow> {
+        self.call(at, run.lookup()).unwrap();
+        self.outcome(at, run)
+    }
+
+    /// The containers that were created for a run.
+    pub fn containers_of(&self, run: &Run) -> Vec<&history::Run> {
+        self.world.promises.history.all().filter(|(task, _)| task.app == run.app).flat_map(|(_, all)| all).collect()
+    }
+
+    /// Waits for a run's first container, and returns its machine.
+    pub fn machine_of(&mut self, run: &Run) -> usize {
+        self.step_until("the start", |cluster| !cluster.containers_of(run).is_empty());
+        self.containers_of(run)[0].machine
+    }
+
+    /// Describes what the running peers still keep of single runs outside the ledger, or show of any run.
+    pub fn remains(&self) -> Vec<String> {
+        let of_machine = |at: usize| {
+            let (machine, view) = (&self.world.machines[at], self.view(at));
+            let keys = machine.disk.local.keys().filter(|key| key.starts_with(KEY_PREFIX) || key.starts_with("task/"));
+            let namespaces = view.namespaces().map(|one| one.name.as_str()).chain([NAMESPACE]);
+            let apps = namespaces.flat_map(|name| self.view(at).in_namespace(name).apps());
+            let all: Vec<String> = keys.cloned().chain(apps.map(|app| app.app)).collect();
+            all.into_iter().map(move |what| format!("m{at}: {what}"))
+        };
+        self.up().into_iter().flat_map(of_machine).collect()
+    }
+}
