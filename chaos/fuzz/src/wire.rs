@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use rialto_locks::wire::{Body, Envelope, Request};
-use rialto_protocol::wire::{self, Incoming, Message};
+use rialto_protocol::wire::failover::FailoverMessage;
+use rialto_protocol::wire::runs::RunMessage;
+use rialto_protocol::wire::traffic::TrafficMessage;
+use rialto_protocol::wire::{self, Incoming, Message, PeerIncoming, PeerMessage};
 use rialto_sim::test_cluster::{TestCluster, service};
 
 /// The number of seeds for each kind of message.
@@ -15,8 +18,9 @@ pub fn check(bytes: &[u8]) -> bool {
         assert_eq!(Envelope::decode(&envelope.encode()).ok(), Some(envelope));
         return true;
     }
-    let Ok(Incoming::Message(message)) = wire::receive(bytes) else { return false };
-    assert_eq!(wire::receive(&wire::encode(&message)).ok(), Some(Incoming::Message(message.clone())));
+    let Ok(PeerIncoming::Message(message)) = PeerMessage::receive(bytes) else { return false };
+    assert_eq!(PeerMessage::receive(&wire::encode(&message)).ok(), Some(PeerIncoming::Message(message.clone())));
+    let PeerMessage::Message(message) = message else { return true };
     let records = match &message {
         Message::Frame(frame) if frame.is_sound() => {
             assert!(frame.stored().iter().all(|record| record.signed() == frame.signed()), "a proof is wrong");
@@ -58,5 +62,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
     cluster.run(5_000);
     let bodies = [Body::Raft(vec![8, 1]), Body::Ask { id: 1, ask: Request::Renew(7) }, Body::Gone { index: 3 }];
     let envelopes = bodies.map(|body| Envelope { epoch: 1, body }.encode());
-    std::mem::take(&mut *sent()).into_values().flatten().chain(envelopes).collect()
+    let newer: [PeerMessage; 4] = [
+        RunMessage::HoldRun { run: Default::default(), round: Some(1), is_old: false }.into(),
+        RunMessage::FindRuns { token: 1, namespace: Some("default".into()), name: None }.into(),
+        TrafficMessage::Traffic(vec![Default::default()]).into(),
+        FailoverMessage::Prefetch(Default::default()).into(),
+    ];
+    let newer = newer.iter().map(wire::encode);
+    std::mem::take(&mut *sent()).into_values().flatten().chain(envelopes).chain(newer).collect()
 }
