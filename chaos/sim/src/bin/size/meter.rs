@@ -52,7 +52,7 @@ pub struct Meter {
 impl Meter {
     pub fn open(&mut self, config: Config, restored: &Restored, now: Now) -> (Brain, Vec<Output>) {
         let (brain, outputs) = charge(&mut self.heap_bytes, || {
-            let records = decode(&encode(&restored.records)).expect("records decode");
+            let records = restored.records.iter().map(|one| decode(&encode(one)).expect("a record decodes")).collect();
             let restored = Restored { records, owners: restored.owners.clone(), local: restored.local.clone() };
             Brain::open(config, restored, now)
         });
