@@ -231,9 +231,9 @@ impl Trial {
         if client.remove_ms.is_none() && outcome.is_none() && (is_durable || exists) {
             return fail("has no outcome");
         }
-        if client.is_removed && exists && self.lost.is_empty()
-            || client.remove_ms.is_some() && !client.is_removed && exists
-        {
+        // An acknowledged removal may have had its only copies on the lost machines.
+        let may_exist = client.remove_ms.is_none() || client.is_removed && !self.lost.is_empty();
+        if exists && !may_exist {
             return fail("is not removed");
         }
         let has_succeeded = containers.iter().any(|one| matches!(one.ended, Some((_, Some(0)))));
@@ -296,12 +296,12 @@ impl Trial {
 }
 
 fn try_seeds(seeds: std::ops::RangeInclusive<u64>) {
-    let failure = |seed: u64| {
-        let text = Trial::new(seed, true).run().err()?;
-        Some(format!("seed {seed}: {text}\n  without confinement: {:?}", Trial::new(seed, false).run()))
+    let fails = |seed: &u64| {
+        let result = Trial::new(*seed, true).run();
+        println!("seed {seed}: {result:?}");
+        result.inspect_err(|_| println!("  without confinement: {:?}", Trial::new(*seed, false).run())).is_err()
     };
-    let failures: Vec<String> = seeds.filter_map(failure).collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert_eq!(seeds.filter(fails).collect::<Vec<_>>(), [0; 0], "these seeds failed");
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn random_runs_keep_their_guarantees_under_faults() {
 #[test]
 #[ignore = "run by make soak"]
 fn random_runs_keep_their_guarantees_for_many_seeds() {
-    let seeds = std::env::var("RIALTO_CONFINED_SEEDS").unwrap_or("5..300".into());
+    let seeds = std::env::var("RIALTO_CONFINED_SEEDS").unwrap_or("1..200".into());
     let (first, last) = seeds.split_once("..").expect("RIALTO_CONFINED_SEEDS is FIRST..LAST");
     try_seeds(first.parse().unwrap()..=last.parse().unwrap());
 }
