@@ -1,8 +1,6 @@
 //! Confined runs in a large, busy cluster, as a user sees them at the peers that do not hold them.
 
 use std::collections::BTreeMap;
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::time::{Duration, Instant};
 
 use rialto_chaos::netns::{Lab, Machine, until};
 use rialto_client::{Client, Endpoint, RunBody, Wait, new_change};
@@ -10,15 +8,14 @@ use rialto_protocol::api::{TaskRow, Tasks};
 use rialto_protocol::model::{AppSpec, OnLost, Resources, Restart, ServiceSpec};
 use tokio::runtime::Runtime;
 
-use crate::{TIMEOUT, cluster_of, in_namespace};
+use crate::{TIMEOUT, in_namespace, permit};
 
 /// The cluster still confines runs after the loss of one machine.
-const MACHINES: usize = 18;
+const MACHINES: usize = 17;
 const VICTIM: usize = MACHINES - 1;
 const RUNS: usize = 300;
-/// Replicated runs that make the cluster confine all others: a burst, and then one at this interval.
-const BURST: usize = 480;
-const INTERVAL: Duration = Duration::from_millis(200);
+/// After this many replicated runs without a task, a peer confines all runs that it accepts for eight minutes.
+const BURST: usize = 2_400;
 
 fn client(machine: &Machine) -> Client {
     Client::new(vec![Endpoint::Socket(machine.socket())], None)
@@ -42,24 +39,21 @@ fn spec(replicas: u32, text: &str) -> AppSpec {
     AppSpec { services: [("run".to_owned(), service)].into(), single_run: true }
 }
 
-/// Deploys runs without a task, which are never confined, until the result is dropped.
-fn keep_busy(machine: &Machine) -> Sender<()> {
-    machine.done(&["namespace", "create", "load", "--allow", "image=host"]).unwrap();
-    let (client, runtime) = (client(machine).with_namespace("load"), runtime());
-    let deploy = move |number: usize| {
-        runtime.block_on(client.deploy(&format!("load-{number}"), spec(0, ""), false, new_change())).map(drop)
-    };
-    (0..BURST).try_for_each(&deploy).unwrap();
-    let (stop, stopped) = mpsc::channel();
-    std::thread::spawn(move || {
-        let (mut number, mut due) = (BURST, Instant::now());
-        while stopped.recv_timeout(due.saturating_duration_since(Instant::now())) == Err(RecvTimeoutError::Timeout) {
-            // A failure only makes the cluster less busy.
-            let _ = deploy(number);
-            (number, due) = (number + 1, due + INTERVAL);
-        }
-    });
-    stop
+/// Makes the first peer busy, and then lets the others join. They fetch its runs in batches, which costs far less.
+fn found_busy_cluster(lab: &mut Lab) {
+    lab.found_with(1).unwrap();
+    lab.machine(0).done(&["namespace", "create", "load", "--allow", "image=host"]).unwrap();
+    let (client, runtime) = (client(lab.machine(0)).with_namespace("load"), runtime());
+    for number in 0..BURST {
+        runtime.block_on(client.deploy(&format!("load-{number}"), spec(0, ""), false, new_change())).unwrap();
+    }
+    let token = lab.machine(0).invite(&["--uses", &MACHINES.to_string()]).unwrap();
+    for index in 1..MACHINES {
+        lab.machine_mut(index).start(&["--join", &token]).unwrap();
+    }
+    for machine in lab.machines() {
+        machine.sees(MACHINES as u32, 2 * TIMEOUT).unwrap();
+    }
 }
 
 /// The tasks that a peer knows without asking another.
@@ -75,7 +69,7 @@ fn stranger<'a>(lab: &'a Lab, query: &str) -> &'a Machine {
 
 /// Finishes a run that prints its name, and returns a machine whose peer does not know it.
 fn stranger_to_new_run<'a>(lab: &'a Lab, name: &str) -> &'a Machine {
-    let output = lab.machine(1).done(&["run", "--name", name, "host", "--", "echo", name]).unwrap();
+    let output = lab.machine(0).done(&["run", "--name", name, "host", "--", "echo", name]).unwrap();
     assert_eq!(output.stdout.trim(), name);
     stranger(lab, &format!("&app={name}"))
 }
@@ -88,10 +82,11 @@ fn lookups_sent(machine: &Machine) -> f64 {
 }
 
 #[test]
-#[ignore = "runs 18 peers and 300 containers; `make soak` runs it"]
+#[ignore = "runs 17 peers and 300 containers; `make soak` runs it"]
 fn confined_runs_work_at_every_peer_and_survive_a_machine() {
-    let Some((_permit, mut lab)) = cluster_of(MACHINES, MACHINES) else { return };
-    let _busy = keep_busy(lab.machine(0));
+    let Some(_permit) = permit() else { return };
+    let mut lab = Lab::new(MACHINES).unwrap();
+    found_busy_cluster(&mut lab);
     many_runs_end_although_a_machine_dies(&mut lab);
     only_a_listing_asks_all_machines(&lab);
     commands_find_a_finished_run(&lab);
@@ -112,7 +107,7 @@ fn many_runs_end_although_a_machine_dies(lab: &mut Lab) {
             lab.die(VICTIM).unwrap();
         }
         let body = RunBody { change: new_change().hex(), app: name(number), spec: spec(1, &name(number)) };
-        runtime.block_on(clients[number % VICTIM].start(&body)).unwrap();
+        runtime.block_on(clients[0].start(&body)).unwrap();
     }
     let mut knowers: BTreeMap<String, usize> = BTreeMap::new();
     for row in lab.machines()[..VICTIM].iter().flat_map(|machine| cached(machine, "")) {
@@ -123,7 +118,7 @@ fn many_runs_end_although_a_machine_dies(lab: &mut Lab) {
 
     let (victim, mut lost) = (lab.machine(VICTIM).name(), 0);
     for number in 0..RUNS {
-        let (name, client) = (name(number), &clients[(number + 7) % VICTIM]);
+        let (name, client) = (name(number), &clients[number % VICTIM]);
         let rows = runtime.block_on(client.wait(&name, Wait::Finished, 2 * TIMEOUT));
         let rows = rows.unwrap_or_else(|error| panic!("{name}: {error}")).data.tasks;
         let is_lost = |row: &TaskRow| row.lost && row.machine.as_deref() == Some(victim);
@@ -161,14 +156,14 @@ fn commands_find_a_finished_run(lab: &Lab) {
     assert!(output.stdout.contains("many-0"), "{output:?}");
 
     let machine = stranger_to_new_run(lab, "by-claim");
-    let claim = cached(lab.machine(1), "&app=by-claim").remove(0).claim.unwrap();
+    let claim = cached(lab.machine(0), "&app=by-claim").remove(0).claim.unwrap();
     crate::wait_for_output("the claim's log", machine, &["logs", &claim[..12]], |output| output.stdout == "by-claim\n");
 
     let output = stranger_to_new_run(lab, "taken").cli(&["run", "--name", "taken", "host", "true"]).unwrap();
     assert!(output.code != 0 && output.stderr.contains("already exists"), "{output:?}");
 
     let (machine, runtime) = (stranger_to_new_run(lab, "changed"), runtime());
-    let first = runtime.block_on(client(lab.machine(1)).app("changed")).unwrap().data;
+    let first = runtime.block_on(client(lab.machine(0)).app("changed")).unwrap().data;
     let second = runtime.block_on(client(machine).deploy("changed", spec(1, "again"), false, new_change()));
     assert_eq!(second.unwrap().data.generation, first.generation);
 
@@ -180,10 +175,10 @@ fn commands_find_a_finished_run(lab: &Lab) {
 
 fn commands_find_a_running_task(lab: &Lab) {
     let start = |name: &str| {
-        lab.machine(3)
+        lab.machine(0)
             .done(&["run", "-d", "--name", name, "host", "--", "sh", "-c", "echo up; exec sleep 600"])
             .unwrap();
-        lab.machine(3).done(&["wait", "--until", "running", name]).unwrap();
+        lab.machine(0).done(&["wait", "--until", "running", name]).unwrap();
         stranger(lab, &format!("&app={name}"))
     };
     assert_eq!(start("entered").done(&["exec", "entered", "--", "echo", "in"]).unwrap().stdout, "in\n");
@@ -192,7 +187,7 @@ fn commands_find_a_running_task(lab: &Lab) {
 
     start("stopped").done(&["rm", "stopped"]).unwrap();
     let has_ended = |rows: &[TaskRow]| crate::live(rows, "stopped").is_empty();
-    lab.machine(3).ps_until("the task's end", TIMEOUT, has_ended).unwrap();
+    lab.machine(0).ps_until("the task's end", TIMEOUT, has_ended).unwrap();
 
     // A task that lasts moves to the ledger.
     start("lasting");
@@ -203,11 +198,11 @@ fn commands_find_a_running_task(lab: &Lab) {
 }
 
 fn a_namespace_with_a_run_is_not_empty(lab: &Lab) {
-    lab.machine(4).done(&["namespace", "create", "team", "--allow", "image=host"]).unwrap();
+    lab.machine(0).done(&["namespace", "create", "team", "--allow", "image=host"]).unwrap();
     for machine in &lab.machines()[..VICTIM] {
         crate::wait_for_output("the namespace", machine, &["--namespace", "team", "ps"], |output| output.code == 0);
     }
-    in_namespace(lab.machine(4), "team", &["run", "--name", "theirs", "host", "true"]).ok().unwrap();
+    in_namespace(lab.machine(0), "team", &["run", "--name", "theirs", "host", "true"]).ok().unwrap();
     let machine = stranger(lab, "&namespace=team");
     assert_ne!(machine.cli(&["logs", "theirs"]).unwrap().code, 0, "the run belongs to another namespace");
     let output = machine.cli(&["namespace", "rm", "team"]).unwrap();
