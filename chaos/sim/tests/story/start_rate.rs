@@ -128,12 +128,12 @@ impl NullPeer {
     }
 }
 
-/// The peer submits, stewards and runs a third of 100,000 runs. The clients offer a third of the 1,250 runs per second that
+/// The peer submits, stewards and runs every run. The clients offer a third of the 1,250 runs per second that
 /// three real peers reach before any limit applies.
 #[test]
 #[ignore = "takes more than a minute"]
 fn the_rate_of_single_runs_stays_level() {
-    const RUNS: usize = 33_340;
+    const RUNS: usize = 30_000;
     const OFFERED_PER_S: u64 = 417;
     const IN_FLIGHT: usize = 11;
     let mut peer = NullPeer::new();
