@@ -13,7 +13,7 @@ use crate::{TIMEOUT, in_namespace, permit};
 /// The cluster still confines runs after the loss of one machine.
 const MACHINES: usize = 17;
 const VICTIM: usize = MACHINES - 1;
-const RUNS: usize = 300;
+const RUNS: usize = 60;
 /// After this many replicated runs without a task, a peer confines all runs that it accepts for eight minutes.
 const BURST: usize = 2_400;
 
@@ -82,7 +82,7 @@ fn lookups_sent(machine: &Machine) -> f64 {
 }
 
 #[test]
-#[ignore = "runs 17 peers and 300 containers; `make soak` runs it"]
+#[ignore = "runs 17 peers; `make soak` runs it"]
 fn confined_runs_work_at_every_peer_and_survive_a_machine() {
     let Some(_permit) = permit() else { return };
     let mut lab = Lab::new(MACHINES).unwrap();
@@ -95,7 +95,7 @@ fn confined_runs_work_at_every_peer_and_survive_a_machine() {
     a_restarted_peer_keeps_its_runs(&mut lab);
     for machine in lab.machines() {
         let log = machine.log();
-        assert!(!log.contains("panicked") && !log.contains("rejected input"), "{}: {log}", machine.name());
+        assert!(!log.contains("panicked") && !log.contains("malformed"), "{}: {log}", machine.name());
     }
 }
 
