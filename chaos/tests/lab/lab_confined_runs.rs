@@ -148,7 +148,7 @@ fn commands_find_a_finished_run(lab: &Lab) {
     for command in ["ps", "logs", "explain", "history", "events", "inspect"] {
         let name = format!("for-{command}");
         let output = stranger_to_new_run(lab, &name).done(&[command, &name]).unwrap();
-        let expected = if command == "history" { "deployed" } else { &name };
+        let expected = if command == "history" { "deploy" } else { &name };
         assert!(output.stdout.contains(expected), "{output:?}");
     }
     stranger_to_new_run(lab, "awaited").done(&["wait", "awaited"]).unwrap();
@@ -182,7 +182,7 @@ fn commands_find_a_running_task(lab: &Lab) {
         stranger(lab, &format!("&app={name}"))
     };
     assert_eq!(start("entered").done(&["exec", "entered", "--", "echo", "in"]).unwrap().stdout, "in\n");
-    let output = start("measured").done(&["stats", "measured"]).unwrap();
+    let output = start("measured").done(&["stats", "--no-stream", "measured"]).unwrap();
     assert!(output.stdout.contains("measured.run.1"), "{output:?}");
 
     start("stopped").done(&["rm", "stopped"]).unwrap();
