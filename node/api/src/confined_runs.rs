@@ -25,6 +25,8 @@ use crate::{Api, Shared};
 const PAUSE_PER_MACHINE: Duration = Duration::from_millis(5);
 /// The longest such pause. The brain keeps an unfinished run of a listing for longer.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// After this time, the brain no longer responds with a listing that has ended.
+const REUSE_MAX: Duration = Duration::from_millis(1_200);
 /// The lengths of a claim's ID and of its accepted prefixes.
 const CLAIM_DIGITS: std::ops::RangeInclusive<usize> = 8..=32;
 
@@ -89,7 +91,12 @@ async fn fetch_for(state: &Shared, lookup: Lookup, parts: &mut Parts) -> Option<
     let (_, name) = parameters.first()?;
     match lookup {
         Lookup::Namespace if namespace_fault(name).is_some() => {}
-        Lookup::Namespace => submit(&api, name, None).await,
+        Lookup::Namespace => {
+            // The first listing may have begun before the latest run, and a removal must not miss that run.
+            submit(&api, name, None).await;
+            tokio::time::sleep(REUSE_MAX).await;
+            submit(&api, name, None).await;
+        }
         Lookup::Task if is_claim_id(name) => api.fetch_run_of_claim(name).await,
         _ => api.fetch_runs(name.split('.').next()?).await,
     }
