@@ -54,8 +54,6 @@ fn found_busy_cluster(lab: &mut Lab) {
     for machine in lab.machines() {
         machine.sees(MACHINES as u32, 2 * TIMEOUT).unwrap();
     }
-    // Peers can disagree on whether a machine that started less than a minute ago may be a steward.
-    std::thread::sleep(std::time::Duration::from_secs(65));
 }
 
 /// The tasks that a peer knows without asking another.

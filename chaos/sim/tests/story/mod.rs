@@ -69,6 +69,7 @@ mod sources;
 mod spare;
 mod standing_forecast;
 mod start_rate;
+mod stewards;
 mod stored_data;
 mod strict;
 mod subnets;

@@ -19,6 +19,8 @@ const MATURE_MS: u64 = 60_000;
 /// Peers that started within this time of the oldest become eligible together, in ms. Otherwise the oldest would
 /// steward everything first, and apps would move again as each other peer matured.
 const COHORT_MS: u64 = 15_000;
+/// A higher age has no further effect on eligibility, in ms.
+pub(in crate::brain) const MATURITY_MS_MAX: u64 = MATURE_MS + COHORT_MS;
 /// Clock differences below this are ignored, in ms.
 pub(in crate::brain) const CLOCK_TOLERANCE_MS: u64 = 1_000;
 /// How long other peers may still use the previous set of eligible peers after it changes, in ms. A peer that became an
@@ -38,6 +40,17 @@ const UNCACHED_MAX: usize = 32;
 
 /// The eligible peers with their ring positions.
 type Eligible = Arc<Vec<(PeerId, u64)>>;
+
+/// A machine's current incarnation.
+struct Life {
+    peer: PeerId,
+    /// Its age by that machine's own clock, in ms. Until the machine's clock report arrives, this peer's clock is used,
+    /// or a peer that has just started would consider itself the only steward.
+    age_ms: u64,
+    /// Its start by the majority's clocks, as the machine states it. Ages would not do for comparing two machines: they
+    /// include the delays of reports, so peers would disagree on the cohort for a whole minute.
+    began: u64,
+}
 
 /// The peers that are eligible as stewards. Clones share memory.
 #[derive(Clone, Debug)]
@@ -152,30 +165,29 @@ impl Assignment {
     }
 }
 
-/// The age of a machine's incarnation when its clock shows `wall`, in ms. It is capped where it stops affecting
-/// eligibility.
+/// The age of a machine's incarnation when its clock shows `wall`, in ms. It is capped at [`MATURITY_MS_MAX`].
 pub(in crate::brain) fn maturity_ms(machine: &Machine, wall: u64) -> u64 {
-    wall.saturating_sub(machine.life_since).min(MATURE_MS + COHORT_MS)
+    wall.saturating_sub(machine.life_since).min(MATURITY_MS_MAX)
 }
 
 impl Env {
     /// Recomputes the eligible peers, and falls back to all live peers if there are none. Returns whether the set
     /// changed.
     pub(in crate::brain) fn find_eligible(&mut self) -> bool {
-        let mut ages = Vec::new();
+        let (mut lives, wall) = (Vec::new(), self.majority_now().wall);
         for peer in self.peers.members().live() {
             let Some(machine) = self.state.index().machines.get(&peer) else { continue };
             // A peer that has announced a restart does not respond until it is back.
             if machine.draining || machine.restarting_until.is_some() {
                 continue;
             }
-            ages.push((peer, self.age_ms(&peer, machine)));
+            lives.push(self.life_of(peer, machine, wall));
         }
-        let oldest = ages.iter().map(|(_, age)| *age).max().unwrap_or(0);
-        let ripe = MATURE_MS.min(oldest.saturating_sub(COHORT_MS));
-        let young_ms = ages.iter().filter(|(_, age)| *age < ripe).map(|(_, age)| MATURE_MS - age).min();
+        let first = lives.iter().map(|life| life.began).min().unwrap_or(0);
+        let is_ripe = |life: &&Life| life.age_ms >= MATURE_MS || life.began - first <= COHORT_MS;
+        let young_ms = lives.iter().filter(|life| !is_ripe(life)).map(|life| MATURE_MS - life.age_ms).min();
         let mut eligible: Vec<(PeerId, u64)> =
-            ages.iter().filter(|(_, age)| *age >= ripe).map(|(peer, _)| (*peer, peer.ring())).collect();
+            lives.iter().filter(is_ripe).map(|life| (life.peer, life.peer.ring())).collect();
         if eligible.is_empty() {
             eligible.extend(self.peers.members().live().map(|peer| (peer, peer.ring())));
         }
@@ -220,12 +232,16 @@ impl Env {
         }
     }
 
-    /// The age of a machine's incarnation, in ms. It uses that machine's own clock, so that all peers agree. Until its
-    /// clock report arrives, this peer's clock is used, or a peer that has just started would consider itself the only
-    /// steward.
-    fn age_ms(&self, peer: &PeerId, machine: &Machine) -> u64 {
-        let heard = self.state.index().vitals.get(peer).filter(|_| *peer != self.cx.me());
-        heard.map_or(self.cx.now().wall, |heard| heard.wall(self.cx.now().ms)).saturating_sub(machine.life_since)
+    /// Describes a machine's incarnation. `wall` is the time by the majority's clocks.
+    fn life_of(&self, peer: PeerId, machine: &Machine, wall: u64) -> Life {
+        let (now, report) = (self.cx.now(), self.state.index().vitals.get(&peer));
+        let shows = report.filter(|_| peer != self.cx.me()).map_or(now.wall, |heard| heard.wall(now.ms));
+        let age_ms = shows.saturating_sub(machine.life_since);
+        let ahead_ms = report.and_then(|heard| heard.signed.vitals.ahead_ms).unwrap_or(0);
+        let stated = machine.life_since.saturating_add_signed(ahead_ms.saturating_neg());
+        // A machine may not know yet that its clock is wrong.
+        let estimated = wall.saturating_sub(age_ms);
+        Life { peer, age_ms, began: if stated.abs_diff(estimated) <= COHORT_MS { stated } else { estimated } }
     }
 
     /// The steward of an app: the eligible peer with the highest rendezvous weight.

@@ -37,7 +37,7 @@ use crate::ledger::record::RecordKey;
 use crate::membership::Membership;
 use crate::model::Machine;
 use crate::model::certificate::Inspection;
-pub(super) use assignment::{CLOCK_TOLERANCE_MS, maturity_ms};
+pub(super) use assignment::{CLOCK_TOLERANCE_MS, MATURITY_MS_MAX, maturity_ms};
 pub(super) use changes::{Change, Signal};
 pub(super) use clocks::CLOCKS_AGREE_MS;
 pub(super) use peers::Peers;

@@ -11,7 +11,7 @@ use crate::base::ids::{PeerId, PeerIx};
 use crate::base::time::Now;
 use crate::brain::agent::Agent;
 use crate::brain::context::Context;
-use crate::brain::env::{CLOCK_TOLERANCE_MS, Env, Peers, maturity_ms};
+use crate::brain::env::{CLOCK_TOLERANCE_MS, Env, MATURITY_MS_MAX, Peers, maturity_ms};
 use crate::brain::state::State;
 use crate::effect::{BadInput, Effect};
 use crate::ledger::clock_report::SignedClockReport;
@@ -225,15 +225,18 @@ impl Gossip {
         let owner = signed.owner;
         // Batching delays differ between one report and the next.
         let late_ms = 2 * gather_ms(env.peers.members().live_count());
-        let (shows, is_disk_full) = (signed.vitals.at, signed.vitals.is_disk_full());
+        let (shows, ahead_ms, is_disk_full) = (signed.vitals.at, signed.vitals.ahead_ms, signed.vitals.is_disk_full());
         let before = env.state.record_clock_report(owner, ReceivedClockReport { signed, read_ms: env.cx.now().ms });
         if before.as_ref().is_some_and(|before| before.signed.vitals.is_disk_full()) != is_disk_full {
             env.dirty.notify_machines();
         }
+        let has_new_offset = before.as_ref().and_then(|before| before.signed.vitals.ahead_ms) != ahead_ms;
         let believed = before.map_or(env.cx.now().wall, |heard| heard.wall(env.cx.now().ms));
         // A clock change alters the apparent age of the machine's incarnation, which can change the steward assignment.
-        if let Some(machine) = env.state.index().machines.get(&owner)
-            && maturity_ms(machine, shows).abs_diff(maturity_ms(machine, believed)) > CLOCK_TOLERANCE_MS + late_ms
+        let Some(machine) = env.state.index().machines.get(&owner) else { return };
+        let maturity = maturity_ms(machine, shows);
+        if maturity.abs_diff(maturity_ms(machine, believed)) > CLOCK_TOLERANCE_MS + late_ms
+            || has_new_offset && maturity < MATURITY_MS_MAX
         {
             env.assignment.members_changed();
         }
