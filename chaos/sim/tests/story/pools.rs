@@ -4,7 +4,7 @@ use rialto_protocol::event::Request;
 use rialto_protocol::model::machine_pool::{PoolChange, PoolSpec};
 use rialto_protocol::model::namespace::Namespace;
 use rialto_protocol::model::options::Tier;
-use rialto_protocol::model::resources::{CPU_MILLIS, GPU_SHARE, GPUS};
+use rialto_protocol::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_SHARE, GPUS};
 use rialto_protocol::model::volume::{Named, VolumeMount};
 use rialto_protocol::model::{Mode, OnLost, Resources, Restart, ServiceSpec, Singleton};
 use rialto_protocol::view::explain::Subject;
@@ -208,6 +208,16 @@ fn a_volume_keeps_its_machine_even_when_that_is_down() {
     story.cluster.scale("db", 0);
     story.cluster.world.depart(machine);
     story.wait(30_000, |story| story.machines().is_empty());
+}
+
+#[test]
+fn a_task_with_a_block_volume_grows_a_pool() {
+    let mut story = Story::new(7, 3, 3);
+    story.update(|spec| spec.shape.resources.set(DISK_BYTES, 100 << 30));
+    let mut db = service(1, 1_000);
+    rialto_sim::mirrors::mount(&mut db, "data", 1);
+    story.start("db", db);
+    assert_eq!(story.pools.cloud.created, 1);
 }
 
 #[test]

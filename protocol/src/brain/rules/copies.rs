@@ -27,6 +27,8 @@ pub(in crate::brain) fn unfit_for_copies(
     service: &ServiceSpec,
 ) -> Option<DeclineReason> {
     volumes::declared_blocks(service).next()?;
+    // A pool asks about a machine that does not exist yet.
+    env.state.index().machines.get(peer)?;
     let reason = env.state.lacks_copy_support(peer)?;
     // A replica keeps a plain volume that could not be converted.
     let is_new = |name: &Named| match name.stored(app).split_once("{{") {
