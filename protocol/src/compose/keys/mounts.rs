@@ -94,7 +94,7 @@ pub const DRIVER_OPTIONS: Level = Level {
         ),
         supported("o", Text, "mount options, such as `addr=SERVER,nfsvers=4`; with `bind`, the device is a host path"),
         supported("device", Text, "`:/EXPORT`, `//SERVER/SHARE`, a block device or a host path"),
-        ignored("size", Text, "volumes have no size limit"),
+        ignored("size", Text, "`x-rialto.size` limits a volume with `copies`"),
     ],
 };
 
