@@ -14,10 +14,8 @@ impl Image {
     fn change(&self, request: Request, done: Done) {
         self.0.step(|state| state.request(request, Waiter::Change(done)));
     }
-}
 
-impl Device for Image {
-    fn read(&self, offset: u64, length: usize, done: ReadDone) {
+    fn read_now(&self, offset: u64, length: usize, done: ReadDone) {
         let (mut buffer, padding) = aligned(length);
         buffer.resize(padding + length, 0);
         match self.0.engine.reader(offset, length).map(|reader| reader.read(offset, &mut buffer[padding..])) {
@@ -26,6 +24,13 @@ impl Device for Image {
                 self.0.step(|state| state.request(Request::Read { snapshot: None, offset, length }, Waiter::Read(done)))
             }
         }
+    }
+}
+
+impl Device for Image {
+    fn read(&self, offset: u64, length: usize, done: ReadDone) {
+        let image = Self(self.0);
+        self.0.readers.run(move || image.read_now(offset, length, done));
     }
 
     fn write(&self, offset: u64, data: &[u8], done: Done) {

@@ -1,12 +1,13 @@
 //! `rialtod volume DIR PEER SIZE CGROUP`: the process of one copy. It outlives the daemon.
 //!
 //! The thread that receives an event also steps the state machine and carries out its outputs, so a request changes
-//! threads only to wait for a sync.
+//! threads only to wait for a sync, or for the disk beside another read.
 //!
 //! | Module | Threads | Purpose |
 //! |---|---|---|
 //! | `engine` | The timer, one for flushes and one for checkpoints | The state machine and its outputs |
 //! | `device` | Those of the front end | Reads, writes and flushes |
+//! | `readers` | Up to 15, on demand | Reads that overlap |
 //! | `links`, `link`, `identity` | Two for each link | Connections to the other copies |
 //! | `front` | One | The mount and its users |
 //! | `server` | One, and one for each connection | The control socket |
@@ -23,6 +24,7 @@ mod links;
 mod memory;
 mod outbox;
 mod protection;
+mod readers;
 mod reports;
 mod server;
 mod watchdog;
@@ -48,6 +50,7 @@ use front::Front;
 use identity::Identity;
 use links::Links;
 use outbox::Outbox;
+use readers::Readers;
 
 const STACK_BYTES: usize = 1 << 20;
 
@@ -57,6 +60,7 @@ struct Driver {
     engine: Engine,
     links: Links,
     front: Front,
+    readers: Readers,
     outbox: Arc<Outbox>,
 }
 
@@ -96,8 +100,8 @@ fn run(layout: Layout, peer: PeerId, size: u64, cgroup: &str) -> io::Result<std:
     let identity = Identity::open(&layout.dir())?;
     outbox.reports(|reports| reports.set_fingerprint(identity.fingerprint()));
     let engine = Engine::new(peer, store, u64::from_le_bytes(random()?))?;
-    let (links, front) = (Links::new(peer, identity), Front::new(&layout));
-    let copy: &'static Driver = Box::leak(Box::new(Driver { layout, engine, links, front, outbox }));
+    let (links, front, readers) = (Links::new(peer, identity), Front::new(&layout), Readers::new());
+    let copy: &'static Driver = Box::leak(Box::new(Driver { layout, engine, links, front, readers, outbox }));
     spawn("volume-flush", || copy.run_syncs(true))?;
     spawn("volume-settle", || copy.run_syncs(false))?;
     spawn("volume-front", || copy.run_front())?;
