@@ -14,8 +14,8 @@ use super::{AppSpec, Container, OnLost, Resources, Restart, ServiceSpec, TaskOpt
 /// Ends when its input closes, or has been silent for two minutes. The task therefore ends with the daemon that uses it.
 const WAIT: &str = r#"while [ -n "$(timeout 120 head -c 1)" ]; do :; done"#;
 /// The reservation is small, so that a backup fits beside the tasks that it protects. It also sets the share of a busy
-/// CPU, and with less restic could not derive its key in time.
-const CPU_MILLIS: u64 = 100;
+/// CPU: half that of a task without a reservation. With much less, restic could not derive its key in time.
+const CPU_MILLIS: u64 = 50;
 const MEMORY_BYTES: u64 = 16 << 20;
 
 /// Marks the task in which a peer runs restic. Users cannot give such a task another specification.
