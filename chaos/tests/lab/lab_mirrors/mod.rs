@@ -2,13 +2,15 @@
 
 mod databases;
 mod faults;
+mod power;
+mod pressure;
 
 use std::time::{Duration, Instant};
 
-use rialto_chaos::netns::{Lab, until};
+use rialto_chaos::netns::{Lab, can_mirror, until};
 use rialto_protocol::api::{Envelope, Locks, MIRROR_DEGRADED};
 
-use crate::{mirroring_cluster_of, wait_for_output};
+use crate::{mirroring_cluster_of, permit, wait_for_output};
 use databases::{Databases, VOLUMES};
 
 /// The index of the machine outside the cluster.
@@ -36,9 +38,13 @@ fn settle(lab: &Lab) -> usize {
     lab.index_of(&primary).unwrap()
 }
 
-/// Kills the databases' machine under load `count` times, and prints how long PostgreSQL was away.
 fn kill_the_primary(count: u32) {
-    let Some((_permit, mut lab)) = mirroring_cluster_of(3, 4) else { return };
+    let Some((_permit, lab)) = mirroring_cluster_of(3, 4) else { return };
+    lose_the_primary(lab, count, |lab, victim| lab.die(victim).unwrap(), |lab, victim| lab.revive(victim).unwrap());
+}
+
+/// Takes the databases' machine down under load `count` times, and prints how long PostgreSQL was away.
+fn lose_the_primary(mut lab: Lab, count: u32, take_down: fn(&mut Lab, usize), bring_back: fn(&mut Lab, usize)) {
     let Some(databases) = Databases::deploy(&lab) else { return };
     let (mut outages, mut commits) = (Vec::new(), [0; 2]);
     for round in 1..=count {
@@ -48,7 +54,7 @@ fn kill_the_primary(count: u32) {
         // The kills fall on different moments of the databases' work.
         std::thread::sleep(Duration::from_millis(u64::from(round) * 137 % 1000));
         let began = Instant::now();
-        lab.die(victim).unwrap();
+        take_down(&mut lab, victim);
         let acknowledged = load.stop();
         let write = format!("insert into acks values ({round}, 0) on conflict do nothing");
         let write =
@@ -61,7 +67,7 @@ fn kill_the_primary(count: u32) {
 
         lab.machine(at).mirror_until(VOLUMES[0], PATIENCE, |mirror| mirror.state == MIRROR_DEGRADED).unwrap();
         wait_for_output("a warning", lab.machine(at), &["status"], |out| out.stdout.contains("bank/data is degraded"));
-        lab.revive(victim).unwrap();
+        bring_back(&mut lab, victim);
     }
     databases.amcheck(&lab, settle(&lab));
     outages.sort();
@@ -78,5 +84,26 @@ fn databases_survive_their_machines() {
 #[test]
 #[ignore = "takes half an hour; `make soak` runs it"]
 fn databases_survive_a_hundred_kills() {
-    kill_the_primary(std::env::var("RIALTO_KILLS").map_or(100, |count| count.parse().unwrap()));
+    kill_the_primary(kills_or(100));
+}
+
+/// All machines lose their unflushed writes, and the primary's stays away. The second copy must have every commit.
+#[test]
+#[ignore = "takes a quarter of an hour; `make soak` runs it"]
+fn databases_survive_power_losses() {
+    let supported = can_mirror().map_err(rialto_test_support::skip_without_external_data).ok();
+    let Some(_permit) = supported.and_then(|()| permit()) else { return };
+    let mut lab = Lab::new(OUTSIDE + 1).unwrap();
+    lab.machines()[..OUTSIDE].iter().for_each(power::mount_disk);
+    lab.found_with(OUTSIDE).unwrap();
+    power::assert_cuts_are_real(&mut lab, 1);
+    let cut_all = |lab: &mut Lab, victim: usize| {
+        power::cut(lab, &[0, 1, 2]);
+        (0..OUTSIDE).filter(|at| *at != victim).for_each(|at| power::restore(lab, at));
+    };
+    lose_the_primary(lab, kills_or(20), cut_all, power::restore);
+}
+
+fn kills_or(default: u32) -> u32 {
+    std::env::var("RIALTO_KILLS").map_or(default, |count| count.parse().unwrap())
 }
