@@ -273,7 +273,8 @@ impl ConnectionHandler for Handler {
                         self.stalled = true;
                         OpenError::Unreachable("stream negotiation timed out".into())
                     }
-                    StreamUpgradeError::Io(error) => OpenError::Unreachable(error.to_string()),
+                    // The dropped request reports a broken connection.
+                    StreamUpgradeError::Io(_) => return,
                     StreamUpgradeError::Apply(never) => match never {},
                 };
                 let _ = request.reply.send(Err(error));

@@ -9,7 +9,7 @@ use libp2p::{Stream, noise};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -34,6 +34,10 @@ const ADDRESSES_MAX: usize = 16;
 const LOCKS_WAIT: Duration = Duration::from_secs(1);
 /// How long an API stream waits for its own connection before it takes the main one: this long, or as many round trips.
 const BULK_WAIT: (Duration, u32) = (Duration::from_millis(250), 8);
+/// The pauses before an API stream is opened again after its connection broke. A connection that the other peer gave up,
+/// as in a partition, breaks only at its next use. The pause lets the swarm remove it, so that the next attempt dials.
+const REOPEN_PAUSES: [Duration; 3] =
+    [Duration::from_millis(10), Duration::from_millis(100), Duration::from_millis(500)];
 
 /// A command for the swarm's task.
 pub(super) enum Command {
@@ -144,12 +148,20 @@ impl Shared {
         kind: StreamKind,
         given: &[String],
     ) -> Result<(Stream, Lifeline), OpenError> {
-        let (reply, answer) = oneshot::channel();
-        let addresses = self.addresses(&peer, given);
-        let open = Command::Open { peer, lane, addresses, request: OpenRequest { kind, reply } };
-        self.commands.send(open).await.map_err(|_| OpenError::Stopped)?;
-        // Dialling and negotiation have their own timeouts. The reply is dropped if the connection closes meanwhile.
-        answer.await.unwrap_or_else(|_| Err(OpenError::Unreachable("the connection was lost".into())))
+        // Links and the lock group have retries of their own.
+        let mut pauses = REOPEN_PAUSES.iter().filter(|_| kind == StreamKind::Api);
+        loop {
+            let (reply, answer) = oneshot::channel();
+            let addresses = self.addresses(&peer, given);
+            let open = Command::Open { peer, lane, addresses, request: OpenRequest { kind, reply } };
+            self.commands.send(open).await.map_err(|_| OpenError::Stopped)?;
+            // Dialling and negotiation have their own timeouts. The reply is dropped if the connection breaks meanwhile.
+            match (answer.await, pauses.next()) {
+                (Ok(opened), _) => return opened,
+                (Err(_), Some(pause)) => sleep(*pause).await,
+                (Err(_), None) => return Err(OpenError::Unreachable("the connection was lost".into())),
+            }
+        }
     }
 
     /// Connects to an address, and returns the authenticated key of the peer there.

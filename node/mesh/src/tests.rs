@@ -167,3 +167,29 @@ async fn a_relay_forwards_only_open_invitations_and_never_sees_the_request() {
     assert_eq!((inviter.mesh.counters().hello_admitted, relay.mesh.counters().hello_admitted), (1, 0));
     assert!(inviter.mesh.shared.wires.of(&joiner.peer).is_empty(), "the joining machine gets no other stream");
 }
+
+#[tokio::test]
+async fn a_stream_opens_although_the_other_peer_has_given_up_the_connection() {
+    let (one, two) = (node(1).await, node(2).await);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (addresses, target) = ([listener.local_addr().unwrap().to_string()], two.address);
+    let ((cut, is_cut), (severed, is_severed)) = (tokio::sync::oneshot::channel(), tokio::sync::oneshot::channel());
+    let proxy = tokio::spawn(async move {
+        let ((mut near, _), mut far) = (listener.accept().await.unwrap(), TcpStream::connect(target).await.unwrap());
+        tokio::select! {
+            _ = tokio::io::copy_bidirectional(&mut near, &mut far) => panic!("the connection ended early"),
+            _ = is_cut => drop(far),
+        }
+        // As after a partition, the near side learns of the loss only when it opens the next stream.
+        severed.send(()).unwrap();
+        let _ = near.read(&mut [0]).await;
+        drop(near);
+        let ((mut near, _), mut far) = (listener.accept().await.unwrap(), TcpStream::connect(target).await.unwrap());
+        let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+    });
+    let _first = soon(one.mesh.open(two.peer, &addresses)).await.unwrap();
+    cut.send(()).unwrap();
+    is_severed.await.unwrap();
+    soon(one.mesh.open(two.peer, &addresses)).await.expect("the second connection carries the stream");
+    proxy.abort();
+}
