@@ -1,5 +1,6 @@
 //! The handle through which the API, DNS and mesh admission reach the brain's thread.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,6 +32,18 @@ pub enum Call {
     Read(ReadFn),
     /// A watcher's read. Its cost delays the next change notification.
     Watch(ReadFn),
+}
+
+/// A reader's result, of any type.
+type Reading = Box<dyn Any + Send>;
+type Reader = Box<dyn FnOnce(&Brain, Now) -> Reading + Send>;
+
+fn erase<T: Send + 'static>(reader: impl FnOnce(&Brain, Now) -> T + Send + 'static) -> Reader {
+    Box::new(move |brain, now| Box::new(reader(brain, now)))
+}
+
+fn restore<T: 'static>(reading: Reading) -> T {
+    *reading.downcast().expect("a reading has the type that its reader returns")
 }
 
 /// A request that [`Call`], which is closed, cannot carry.
@@ -122,19 +135,16 @@ impl Handle {
 
     /// Runs a closure on the brain's thread. Returns `None` if the peer is shutting down.
     pub async fn read<T: Send + 'static>(&self, reader: impl FnOnce(&Brain, Now) -> T + Send + 'static) -> Option<T> {
-        self.reader(reader, Call::Read).await
+        self.run(erase(reader), Call::Read).await.map(restore)
     }
 
     /// Like [`Handle::read`], for callers that read again after every change.
     pub async fn watch<T: Send + 'static>(&self, reader: impl FnOnce(&Brain, Now) -> T + Send + 'static) -> Option<T> {
-        self.reader(reader, Call::Watch).await
+        self.run(erase(reader), Call::Watch).await.map(restore)
     }
 
-    async fn reader<T: Send + 'static>(
-        &self,
-        reader: impl FnOnce(&Brain, Now) -> T + Send + 'static,
-        kind: impl FnOnce(ReadFn) -> Call,
-    ) -> Option<T> {
+    /// This function is not generic, because it would be compiled again for each of hundreds of readers.
+    async fn run(&self, reader: Reader, kind: fn(ReadFn) -> Call) -> Option<Reading> {
         let (answer, answered) = oneshot::channel();
         let reader = Box::new(move |brain: &Brain, now: Now| drop(answer.send(reader(brain, now))));
         self.calls.send(kind(reader)).await.ok()?;

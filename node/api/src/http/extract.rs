@@ -60,7 +60,7 @@ pub fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     check_size(bytes).map_err(|error| Problem::invalid(format!("invalid JSON body: {error}")).at("body"))?;
     let mut unknown = None;
     let mut json = serde_json::Deserializer::from_slice(bytes);
-    let value = serde_ignored::deserialize(&mut json, |path| _ = unknown.get_or_insert_with(|| path.to_string()));
+    let value = serde_ignored::deserialize(&mut json, keep_first(&mut unknown));
     let value = value.and_then(|value| json.end().map(|()| value)).map_err(|error| {
         let place = format!("body:{}:{}", error.line(), error.column());
         Problem::invalid(format!("invalid JSON body: {error}")).at(place)
@@ -69,6 +69,11 @@ pub fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
         Some(path) => Err(Problem::invalid(format!("unknown field `{path}`")).at(path)),
         None => Ok(value),
     }
+}
+
+/// A closure inside [`read_json`] would have another type for each `T`, and all nested parsers would be compiled again.
+fn keep_first(first: &mut Option<String>) -> impl FnMut(serde_ignored::Path<'_>) {
+    |path| _ = first.get_or_insert_with(|| path.to_string())
 }
 
 /// Rejects a body that announces more than `bytes_max` bytes. Returns the most that it can have.
