@@ -181,6 +181,7 @@ async fn a_stream_opens_although_the_other_peer_has_given_up_the_connection() {
             _ = is_cut => drop(far),
         }
         // As after a partition, the near side learns of the loss only when it opens the next stream.
+        let _ = timeout(Duration::from_millis(300), tokio::io::copy(&mut near, &mut tokio::io::sink())).await;
         severed.send(()).unwrap();
         let _ = near.read(&mut [0]).await;
         drop(near);
