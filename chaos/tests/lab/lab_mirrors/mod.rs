@@ -1,5 +1,6 @@
 //! Databases on mirrored volumes keep every acknowledged commit when their machine dies.
 
+mod blocks;
 mod databases;
 mod faults;
 mod power;
@@ -7,10 +8,10 @@ mod pressure;
 
 use std::time::{Duration, Instant};
 
-use rialto_chaos::netns::{Lab, can_mirror, until};
+use rialto_chaos::netns::{Lab, until};
 use rialto_protocol::api::{Envelope, Locks, MIRROR_DEGRADED};
 
-use crate::{mirroring_cluster_of, permit, wait_for_output};
+use crate::{mirroring_cluster_of, wait_for_output};
 use databases::{Databases, VOLUMES};
 
 /// The index of the machine outside the cluster.
@@ -91,12 +92,7 @@ fn databases_survive_a_hundred_kills() {
 #[test]
 #[ignore = "takes a quarter of an hour; `make soak` runs it"]
 fn databases_survive_power_losses() {
-    let supported = can_mirror().map_err(rialto_test_support::skip_without_external_data).ok();
-    let Some(_permit) = supported.and_then(|()| permit()) else { return };
-    let mut lab = Lab::new(OUTSIDE + 1).unwrap();
-    lab.machines()[..OUTSIDE].iter().for_each(power::mount_disk);
-    lab.found_with(OUTSIDE).unwrap();
-    power::assert_cuts_are_real(&mut lab, 1);
+    let Some((_permit, lab)) = power::cluster(1) else { return };
     let cut_all = |lab: &mut Lab, victim: usize| {
         power::cut(lab, &[0, 1, 2]);
         (0..OUTSIDE).filter(|at| *at != victim).for_each(|at| power::restore(lab, at));

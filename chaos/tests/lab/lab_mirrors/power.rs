@@ -7,9 +7,10 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
-use rialto_chaos::netns::{Lab, Machine, run, run_within, until};
+use rialto_chaos::netns::{Lab, Machine, can_mirror, run, run_within, until};
 
 use super::PATIENCE;
+use crate::{Permit, permit};
 
 /// From `linux/ext4.h`.
 const GOING_FLAGS_NOLOGFLUSH: u32 = 2;
@@ -33,8 +34,18 @@ fn shell(machine: &Machine, script: &str) {
     run_within(&mut shell, PATIENCE).unwrap().ok().unwrap();
 }
 
+/// Starts a cluster of three machines on such disks, and `outsiders` further machines without a peer.
+pub fn cluster(outsiders: usize) -> Option<(Permit, Lab)> {
+    can_mirror().map_err(rialto_test_support::skip_without_external_data).ok()?;
+    let (permit, mut lab) = (permit()?, Lab::new(3 + outsiders).unwrap());
+    lab.machines()[..3].iter().for_each(mount_disk);
+    lab.found_with(3).unwrap();
+    assert_cuts_are_real(&mut lab, 1);
+    Some((permit, lab))
+}
+
 /// Mounts a booted machine's disk, and creates it first if necessary.
-pub fn mount_disk(machine: &Machine) {
+fn mount_disk(machine: &Machine) {
     let platter = path(machine, "platter");
     let is_released = || match run("losetup", &["--associated", platter.to_str().unwrap()]).unwrap().stdout {
         devices if devices.trim().is_empty() => Ok(()),
@@ -59,13 +70,19 @@ pub fn cut(lab: &mut Lab, machines: &[usize]) {
 }
 
 pub fn restore(lab: &mut Lab, at: usize) {
+    restore_after(lab, at, "true");
+}
+
+/// Boots a machine, and runs a script beside its data directory before its peer starts.
+pub fn restore_after(lab: &mut Lab, at: usize, script: &str) {
     lab.boot(at).unwrap();
     mount_disk(lab.machine(at));
+    shell(lab.machine(at), script);
     lab.machine_mut(at).start(&[]).unwrap();
 }
 
 /// Asserts that a cut keeps a flushed write and drops an unflushed one, even a direct one.
-pub fn assert_cuts_are_real(lab: &mut Lab, at: usize) {
+fn assert_cuts_are_real(lab: &mut Lab, at: usize) {
     // The peer flushes the whole disk now and then.
     let is_dropped = || {
         shell(lab.machine(at), "yes flushed | head -c 4096 >disk/canary; sync disk/canary disk");
