@@ -5,11 +5,11 @@ use std::fs;
 use std::time::Duration;
 
 use etcd_client::GetOptions;
-use rialto_chaos::netns::{Lab, REPLICAS, until};
+use rialto_chaos::netns::{Lab, REPLICAS, WEB, run_within, until};
 use rialto_protocol::api::App;
 
 use super::PEERS;
-use super::workload::{DATABASE, Workload, etcd, first_marker};
+use super::workload::{DATABASE, REQUEST_TIMEOUT, Workload, etcd, first_marker};
 use crate::exactly;
 
 /// The timeout until a cluster without faults has converged.
@@ -21,7 +21,8 @@ pub fn all(lab: &Lab, workload: &Workload) {
         std::thread::sleep(Duration::from_millis(500));
         processes(workload)?;
         (0..PEERS).try_for_each(|at| peer(lab, at, workload).map_err(|fault| format!("m{}: {fault}", at + 1)))?;
-        volume(lab, workload)
+        volume(lab, workload)?;
+        workload.mirror.as_ref().map_or(Ok(()), |mirror| mirror.check(lab))
     };
     if let Err(error) = until("convergence", CONVERGENCE_TIMEOUT, converged) {
         let show = |command: &str| lab.machine(0).cli(&[command]).map(|output| output.stdout + &output.stderr);
@@ -58,6 +59,7 @@ fn peer(lab: &Lab, at: usize, workload: &Workload) -> Result<(), String> {
     if !exactly(&tasks, "shop", REPLICAS) {
         return Err("the tasks of shop differ".into());
     }
+    route(lab, at)?;
     for (number, desired) in &workload.apps {
         let name = format!("app{number}");
         let app: App = machine.api(&format!("/v1/apps/{name}")).map_err(|error| error.to_string())?;
@@ -72,6 +74,19 @@ fn peer(lab: &Lab, at: usize, workload: &Workload) -> Result<(), String> {
     // A linearizable read that lacks an acknowledged write is a fault at once.
     assert_eq!(workload.keys.difference(&intact).next(), None, "{} lost an etcd key", machine.name());
     Ok(())
+}
+
+/// Checks that a machine reaches every replica of the web app, and serves its route with a trusted certificate.
+fn route(lab: &Lab, at: usize) -> Result<(), String> {
+    let (machine, root) = (lab.machine(at), lab.folder().join("root.pem"));
+    let serves = || {
+        machine.serves(WEB, REPLICAS, REQUEST_TIMEOUT)?;
+        fs::write(&root, machine.done(&["route", "root"])?.stdout).unwrap();
+        let mut curl = machine.inside("curl");
+        curl.args(["-fsS", "--noproxy", "*", "--connect-to", "::127.0.0.1:", "https://shop.localhost", "--cacert"]);
+        run_within(curl.arg(&root), REQUEST_TIMEOUT)?.ok()
+    };
+    serves().map(drop).map_err(|error| error.to_string())
 }
 
 /// Checks that the database has only ever written to one volume.

@@ -5,10 +5,12 @@
 //!
 //! - `faults` injects and ends the faults.
 //! - `workload` makes the changes and remembers those that were acknowledged.
+//! - `mirror` does the same for a mirrored volume.
 //! - `checks` compares the cluster and its processes with that record.
 
 mod checks;
 mod faults;
+mod mirror;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -24,6 +26,8 @@ use workload::Workload;
 const PEERS: usize = 5;
 /// The index of the machine that receives clones.
 const SPARE: usize = PEERS;
+/// The tasks of these machines reach all others through the tunnel.
+const ENCRYPTED: [usize; 2] = [3, 4];
 const ETCD: &str = "127.0.0.1:2379";
 
 fn setting(name: &str) -> Option<u64> {
@@ -41,6 +45,7 @@ fn random_faults_lose_nothing_and_leave_exactly_the_desired_tasks() {
 
     let mut lab = Lab::new(PEERS + 1).unwrap();
     lab.set_flags(&["--etcd", ETCD]);
+    ENCRYPTED.into_iter().for_each(|at| lab.machine_mut(at).set_flags(&["--encrypt", "always"]));
     (0..PEERS).for_each(|machine| faults::give_own_disk(&mut lab, machine));
     lab.found_with(PEERS).unwrap();
     let mut workload = Workload::start(&lab);

@@ -4,17 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use etcd_client::{Client, Error};
-use rialto_chaos::netns::{Lab, run_within, until};
+use rialto_chaos::netns::{Lab, example, run_within, until};
 use rialto_sim::rng::SimRng;
 
 use super::ETCD;
+use super::mirror::Mirror;
 use crate::app_file;
 
 const APPS: usize = 6;
 /// The app that keeps a volume.
 pub const DATABASE: usize = 0;
+/// The app whose tasks are spare.
+const SPARE_TIER: usize = 1;
 /// The timeout of a request. A request to a faulty peer may never be answered.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeout until a cluster without faults accepts a change.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -30,6 +33,7 @@ pub struct Workload {
     pub apps: BTreeMap<usize, App>,
     /// The etcd keys whose writes were acknowledged. Each key's value is the key itself.
     pub keys: BTreeSet<String>,
+    pub mirror: Option<Mirror>,
     /// The apps that were changed in this round. Each is changed once, so that no two changes conflict.
     changed: BTreeSet<usize>,
     /// The apps whose change was not acknowledged. It may or may not have taken effect.
@@ -60,13 +64,15 @@ pub fn etcd<T: Send>(
 }
 
 impl Workload {
-    /// Deploys all apps and `examples/web`, which adds an image to the state.
+    /// Deploys all apps and `examples/web`, which adds an image and a route to the state.
     pub fn start(lab: &Lab) -> Self {
         lab.import_web(0).unwrap();
-        lab.deploy_web(1).unwrap();
+        let [app, route] = ["web/compose.yaml", "web/route.yaml"].map(|file| example(file).display().to_string());
+        lab.machine(1).done(&["deploy", "-f", &app, "-f", &route]).unwrap();
         let mut workload = Self {
             apps: (0..APPS).map(|app| (app, App { marker: first_marker() + app as u64, replicas: 1 })).collect(),
             keys: BTreeSet::new(),
+            mirror: Mirror::deploy(lab),
             changed: BTreeSet::new(),
             unacknowledged: (0..APPS).collect(),
             next_marker: first_marker() + APPS as u64,
@@ -77,7 +83,7 @@ impl Workload {
         workload
     }
 
-    /// Changes two apps and writes two keys, each at one of the machines in `at`.
+    /// Changes two apps and writes two keys and two mirrored files, each at one of the machines in `at`.
     pub fn change(&mut self, lab: &Lab, rng: &mut SimRng, at: &[usize]) {
         for _ in 0..2 {
             self.next_marker += 1;
@@ -92,6 +98,9 @@ impl Workload {
             let key = format!("soak/{}", self.next_marker);
             let put = etcd(lab, *rng.pick(at).unwrap(), async |client| client.put(&*key, &*key, None).await);
             self.keys.extend(put.is_ok().then_some(key));
+            if let Some(mirror) = &mut self.mirror {
+                mirror.write(lab, *rng.pick(at).unwrap(), self.next_marker);
+            }
         }
     }
 
@@ -106,13 +115,14 @@ impl Workload {
     fn deploy(&mut self, lab: &Lab, at: usize, app: usize) -> Result<(), String> {
         let App { marker, replicas } = self.apps[&app];
         // The database appends its marker to a file in its volume.
-        let (script, mount, volume) = match app {
+        let (script, options, volume) = match app {
             DATABASE => (format!("echo {marker} >>/data/rows; "), ", volumes: ['data:/data']", "volumes: {data: {}}"),
+            SPARE_TIER => (String::new(), ", x-rialto: {tier: spare}", ""),
             _ => (String::new(), "", ""),
         };
         let service = format!(
             "image: host, command: [sh, -c, '{script}exec sleep {marker}'], stop_grace_period: 1s, deploy: {{replicas: \
-             {replicas}}}{mount}"
+             {replicas}}}{options}"
         );
         let file = app_file(lab, "soak", &format!("name: app{app}\nservices: {{s: {{{service}}}}}\n{volume}"));
         let mut command = lab.machine(at).cli_command(&["deploy", "--detach", "-f", &file.to_string_lossy()]);
@@ -123,6 +133,9 @@ impl Workload {
 
     pub fn summary(&self) -> String {
         let Self { acknowledged, failed, keys, .. } = self;
-        format!("{acknowledged} deploys and {} etcd writes were acknowledged; {failed} deploys failed", keys.len())
+        let (keys, files) = (keys.len(), self.mirror.as_ref().map_or(0, |mirror| mirror.files.len()));
+        format!(
+            "{acknowledged} deploys, {keys} etcd writes and {files} mirrored files were acknowledged; {failed} deploys failed"
+        )
     }
 }
