@@ -72,7 +72,7 @@ fn write_during(lab: &mut Lab, at: usize, generation: u32, fault: impl FnOnce(&m
 }
 
 #[test]
-#[ignore = "takes ten minutes; `make soak` runs it"]
+#[ignore = "takes five minutes; `make soak` runs it"]
 fn flushed_blocks_survive_partitions_restarts_and_power_losses() {
     let Some((_permit, mut lab)) = power::cluster(0) else { return };
     let file = app_file(&lab, "blocks", APP);
