@@ -319,9 +319,17 @@ mod tests {
 
     use super::*;
 
+    /// The socket keeps the kernel from giving its port to another test. It never listens, because a process that another
+    /// test forks would keep a closed listener open for a moment.
+    fn free_port() -> (std::net::TcpListener, u16) {
+        let socket = std::net::TcpListener::from(bind_all(SockType::Stream, 0, Sharing::None).unwrap());
+        let port = socket.local_addr().unwrap().port();
+        (socket, port)
+    }
+
     #[tokio::test]
     async fn a_free_port_is_held_and_a_taken_port_is_reported() {
-        let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
+        let (_reserved, free) = free_port();
         let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let taken_port = taken.local_addr().unwrap().port();
         let port = |number: u16| HostPorts::one(number, "tcp");
@@ -330,7 +338,8 @@ mod tests {
         published_ports.open(&wanted, &[]).await;
         assert_eq!(published_ports.held(), BTreeSet::from([port(free)]));
         assert!(published_ports.troubles()[0].contains(&taken_port.to_string()), "{:?}", published_ports.troubles());
-        drop(taken);
+        // Unlike closing, this also ends the listener in a forked process.
+        socket::shutdown(taken.as_raw_fd(), socket::Shutdown::Both).unwrap();
         published_ports.open(&wanted, &[]).await;
         assert!(published_ports.troubles().is_empty());
         published_ports.open(&PortMap::new(), &[]).await;
@@ -339,7 +348,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_without_tasks_gives_way_to_the_proxy() {
-        let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
+        let (_reserved, free) = free_port();
         let wanted = BTreeMap::from([(HostPorts::one(free, "tcp"), Tasks::new())]);
         let mut published_ports = PublishedPorts::new(Departures::default(), RoundTrip::default());
         published_ports.open(&wanted, &[]).await;
