@@ -2,7 +2,7 @@
 
 mod program;
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 use std::sync::{Mutex, mpsc};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use program::fake::Peer;
 use program::{invoke, output, output_at, peer, rialto, row};
+use rialto_protocol::api::session::Frame;
 use serde_json::{Value, json};
 
 /// A timeout that no passing test reaches.
@@ -46,6 +47,30 @@ fn a_run_exits_with_its_tasks_code() {
         let (_dir, peer) = running(end);
         assert_eq!(invoke(&peer, "run host true"), (code, "out\n".into(), said.into()));
     }
+}
+
+#[test]
+fn output_that_also_reaches_the_input_session_is_printed_once() {
+    let (tell, heard) = mpsc::channel();
+    let heard = Mutex::new(heard);
+    let (_dir, peer) = peer(move |request, response| {
+        if request.is("POST", "/v1/runs") {
+            let mut lines = response.lines();
+            lines.line(&json!({ "state": row("running", json!({})) }));
+            heard.lock().unwrap().recv_timeout(TIMEOUT).unwrap();
+            lines.line(&output("stdout", "b3V0Cg=="));
+            lines.line(&json!({ "state": row("exited", json!({ "exit_code": 0 })) }));
+            return lines.end();
+        }
+        let mut session = response.session();
+        for frame in [Frame::Output(b"out\n".to_vec()), Frame::Ended(0)] {
+            session.write_all(&frame.encode()).unwrap();
+        }
+        // The client closes the connection once it has read everything.
+        let _ = session.read_to_end(&mut Vec::new());
+        tell.send(()).unwrap();
+    });
+    assert_eq!(invoke(&peer, "run -i host cat"), (0, "out\n".into(), String::new()));
 }
 
 #[test]

@@ -37,7 +37,7 @@ pub async fn exec(client: &Client, exec: args::Exec) -> Result<Exit, Failure> {
     let (reader, writer) = client.session(&exec.task, open).await?;
     let _raw = (exec.tty && exec.interactive).then(Raw::begin).transpose()?;
     let mut input = exec.interactive.then(terminal::input);
-    relay(reader, writer, &mut input, exec.tty, None, Signals::new(exec.tty)?).await
+    relay(reader, writer, &mut input, exec.tty, None, Signals::new(exec.tty)?, pass).await
 }
 
 /// Fails if the flags `-it` are given without a terminal.
@@ -63,7 +63,7 @@ pub async fn attach(client: &Client, attach: Attach) -> Result<Exit, Failure> {
     });
     let _raw = (tty && there && reads).then(Raw::begin).transpose()?;
     let mut input = reads.then(terminal::input);
-    relay(reader, writer, &mut input, tty && there, Some(DETACH), Signals::new(tty && there)?).await
+    relay(reader, writer, &mut input, tty && there, Some(DETACH), Signals::new(tty && there)?, pass).await
 }
 
 /// The maximum number of queued signal and resize frames. Further ones are dropped.
@@ -92,7 +92,8 @@ fn spawn_writer(mut writer: SessionWriter) -> (mpsc::Sender<Frame>, mpsc::Sender
     (control, input)
 }
 
-/// Relays data in both directions until one side ends. `input` becomes `None` at its end.
+/// Relays data in both directions until one side ends. `input` becomes `None` at its end. `print` gets each chunk of
+/// output with the name of its stream.
 pub async fn relay(
     mut reader: SessionReader,
     writer: SessionWriter,
@@ -100,6 +101,7 @@ pub async fn relay(
     tty: bool,
     detach: Option<[u8; 2]>,
     mut signals: Signals,
+    print: fn(&str, &[u8]) -> io::Result<()>,
 ) -> Result<Exit, Failure> {
     let mut resized = signal(SignalKind::window_change())?;
     let (control, inputs) = spawn_writer(writer);
@@ -107,8 +109,8 @@ pub async fn relay(
     loop {
         tokio::select! {
             frame = reader.hear() => match frame? {
-                Some(Frame::Output(bytes)) => pass("stdout", &bytes)?,
-                Some(Frame::ErrorOutput(bytes)) => pass("stderr", &bytes)?,
+                Some(Frame::Output(bytes)) => print("stdout", &bytes)?,
+                Some(Frame::ErrorOutput(bytes)) => print("stderr", &bytes)?,
                 Some(Frame::Ended(code)) => return Ok(Exit::Task(u8::try_from(code).unwrap_or(u8::MAX))),
                 Some(Frame::Failed(failed)) => return Err(Failure::new(exit::of_code(failed.code), failed.message)),
                 Some(_) => {}

@@ -23,7 +23,8 @@ pub async fn feed(client: &Client, task: &str, tty: bool) -> Result<Exit, Failur
         let (reader, writer) =
             client.session(task, Open::Attach { input: true, size: tty.then(terminal::size) }).await?;
         let _raw = tty.then(Raw::begin).transpose()?;
-        relay(reader, writer, &mut input, tty, Some(DETACH), Signals::none()).await
+        // The session carries output until the shim has read its first frame. The log has that output too.
+        relay(reader, writer, &mut input, tty, Some(DETACH), Signals::none(), |_, _| Ok(())).await
     };
     match relayed.await {
         Ok(Exit::Done) => {
