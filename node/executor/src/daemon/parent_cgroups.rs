@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rialto_node_base::sys::cgroup::Hierarchies;
+use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 /// How long the parents stay after a task's end.
@@ -26,10 +27,15 @@ impl ParentCgroups {
         Self { hierarchies, children, timer: Mutex::default() }
     }
 
-    /// Restarts the timer. Call it within a Tokio runtime.
-    pub fn task_ended(&self) {
+    /// Hold the result while a shim is watched. Dropping it restarts the timer, even if the watch is cancelled.
+    pub fn watch(&self) -> Watch<'_> {
+        Watch(self)
+    }
+
+    fn restart_timer(&self) {
+        let Ok(runtime) = Handle::try_current() else { return };
         let (hierarchies, children) = (self.hierarchies.clone(), self.children.clone());
-        let timer = tokio::spawn(async move {
+        let timer = runtime.spawn(async move {
             tokio::time::sleep(KEPT).await;
             tokio::task::spawn_blocking(move || children.iter().for_each(|child| hierarchies.remove_parents(child)));
         });
@@ -39,6 +45,14 @@ impl ParentCgroups {
     /// Removes the parents at once, unless a task uses them.
     pub fn remove(&self) {
         self.children.iter().for_each(|child| self.hierarchies.remove_parents(child));
+    }
+}
+
+pub(super) struct Watch<'a>(&'a ParentCgroups);
+
+impl Drop for Watch<'_> {
+    fn drop(&mut self) {
+        self.0.restart_timer();
     }
 }
 

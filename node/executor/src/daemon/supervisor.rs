@@ -332,6 +332,7 @@ impl Supervisor {
         mut stop_requests: watch::Receiver<StopRequest>,
         mut permit: Option<Permit>,
     ) {
+        let _watch = self.parent_cgroups.watch();
         let mut stuck_at: Option<Instant> = None;
         let plan = self.dir(claim).read_plan().ok();
         // Steps may take long, and must not hold up the starts of other tasks.
@@ -450,7 +451,6 @@ impl Supervisor {
         self.end(claim, &exit, &stop_requests).await;
         // While this connection is open, the shim leaves the parent cgroups to the daemon.
         let _ = timeout(STUCK_TIMEOUT, async { while let Ok(Some(_)) = shim.receive().await {} }).await;
-        self.parent_cgroups.task_ended();
     }
 
     /// Sends the report of a task's start, if it has been delayed.
