@@ -33,14 +33,6 @@ impl<'a> View<'a> {
         self.brain.index().pools.get(name)
     }
 
-    /// The name of the pool that created a machine.
-    pub fn pool_of(&self, peer: &PeerId) -> Option<&'a str> {
-        let index = self.brain.index();
-        let invitation = index.admissions.get(peer)?.1.invitation?;
-        let pool = index.pools.iter().find(|pool| pool.spec.machine_of()(&invitation).is_some())?;
-        Some(&pool.spec.name)
-    }
-
     /// The machine that should control all pools, if there are any. Peers may disagree for a moment, which is safe.
     pub fn pool_controller(&self) -> Option<PeerId> {
         let index = self.brain.index();

@@ -2,7 +2,7 @@
 //!
 //! Every change to these results is reported as a change of the machines.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use super::View;
 use crate::base::ids::PeerId;
@@ -87,13 +87,6 @@ impl<'a> View<'a> {
     /// Whether this machine must start the tunnel. A running one should also stay while a pair is undecided.
     pub fn needs_tunnel(&self) -> bool {
         self.brain.index().needs_tunnel(self.brain.me(), |peer| self.brain.members().state(peer) <= State::Suspect)
-    }
-
-    /// The address that leads to a member through the tunnel, if the pair is encrypted or switching.
-    pub fn gateway_of(&self, peer: &PeerId) -> Option<Ipv4Addr> {
-        let me = self.brain.me();
-        let is_tunnelled = *peer != me && self.pair_mode(&me, peer).uses_tunnel();
-        self.owned_subnet(peer).filter(|_| is_tunnelled).map(|subnet| subnet.gateway())
     }
 
     /// The members that are reachable and willing to relay, public ones first. It includes this machine, and those
