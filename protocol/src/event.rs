@@ -161,6 +161,9 @@ pub enum ClientRequest {
     },
     /// Fetches the [confined runs](crate::view::View::confines_runs) with this name, or else the latest ones, so that
     /// views show them. Without a namespace, it lists those of all namespaces. The reply is [`crate::effect::Reply::Done`].
+    ///
+    /// It fetches the confined claims of jobs and frameworks in the same way, and the name may be that of a service or a
+    /// task. The peer then receives the app's new claims for 15 seconds.
     FetchRuns {
         namespace: Option<String>,
         name: Option<String>,

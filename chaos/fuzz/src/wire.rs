@@ -62,8 +62,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
     cluster.run(5_000);
     let bodies = [Body::Raft(vec![8, 1]), Body::Ask { id: 1, ask: Request::Renew(7) }, Body::Gone { index: 3 }];
     let envelopes = bodies.map(|body| Envelope { epoch: 1, body }.encode());
-    let newer: [PeerMessage; 4] = [
+    let newer: [PeerMessage; 6] = [
         RunMessage::HoldRun { run: Default::default(), round: Some(1), is_old: false }.into(),
+        RunMessage::HoldClaims { claims: vec![Default::default()] }.into(),
+        RunMessage::FindClaims { token: 1, app: Default::default(), part: Some("main.1".into()), limit: 9 }.into(),
         RunMessage::FindRuns { token: 1, namespace: Some("default".into()), name: None }.into(),
         TrafficMessage::Traffic(vec![Default::default()]).into(),
         FailoverMessage::Prefetch(Default::default()).into(),

@@ -1,6 +1,7 @@
-//! Confined runs in a large, busy cluster, as a user sees them at the peers that do not hold them.
+//! Confined runs and claims in a large, busy cluster, as a user sees them at the peers that do not hold them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, Machine, until};
 use rialto_client::{Client, Endpoint, RunBody, Wait, new_change};
@@ -39,14 +40,22 @@ fn spec(replicas: u32, text: &str) -> AppSpec {
     AppSpec { services: [("run".to_owned(), service)].into(), single_run: true }
 }
 
+/// Submits runs without a task. Each counts against the rate of the ledger at the peers that are members.
+fn make_busy(machine: &Machine, runs: usize) {
+    machine.done(&["namespace", "create", "load", "--allow", "image=host"]).unwrap();
+    let submit = |first: usize| {
+        let (client, runtime) = (client(machine).with_namespace("load"), runtime());
+        for number in (first..runs).step_by(8) {
+            runtime.block_on(client.deploy(&format!("load-{number}"), spec(0, ""), false, new_change())).unwrap();
+        }
+    };
+    std::thread::scope(|scope| (0..8).for_each(|first| _ = scope.spawn(move || submit(first))));
+}
+
 /// Makes the first peer busy, and then lets the others join. They fetch its runs in batches, which costs far less.
 fn found_busy_cluster(lab: &mut Lab) {
     lab.found_with(1).unwrap();
-    lab.machine(0).done(&["namespace", "create", "load", "--allow", "image=host"]).unwrap();
-    let (client, runtime) = (client(lab.machine(0)).with_namespace("load"), runtime());
-    for number in 0..BURST {
-        runtime.block_on(client.deploy(&format!("load-{number}"), spec(0, ""), false, new_change())).unwrap();
-    }
+    make_busy(lab.machine(0), BURST);
     let token = lab.machine(0).invite(&["--uses", &MACHINES.to_string()]).unwrap();
     for index in 1..MACHINES {
         lab.machine_mut(index).start(&["--join", &token]).unwrap();
@@ -213,7 +222,7 @@ fn a_restarted_peer_keeps_its_runs(lab: &mut Lab) {
     let own = |machine: &Machine| {
         let rows = cached(machine, "").into_iter();
         let rows = rows.filter(|row| row.app.starts_with("many-") && row.machine.as_deref() == Some(machine.name()));
-        rows.map(|row| (row.task, row.claim, row.exit_code)).collect::<std::collections::BTreeSet<_>>()
+        rows.map(|row| (row.task, row.claim, row.exit_code)).collect::<BTreeSet<_>>()
     };
     let index = (1..VICTIM).max_by_key(|index| own(lab.machine(*index)).len()).unwrap();
     let before = own(lab.machine(index));
@@ -221,4 +230,64 @@ fn a_restarted_peer_keeps_its_runs(lab: &mut Lab) {
     lab.machine_mut(index).start(&[]).unwrap();
     assert!(!before.is_empty());
     assert_eq!(own(lab.machine(index)), before);
+}
+
+const TASKS: usize = 200;
+
+#[test]
+#[ignore = "runs 17 peers; `make soak` runs it"]
+fn a_job_with_confined_claims_works_at_every_peer_and_survives_a_machine() {
+    let Some((_permit, mut lab)) = crate::cluster_of(MACHINES, MACHINES) else { return };
+    make_busy(lab.machine(0), BURST / 2);
+    let text = format!(
+        "name: sweep\nservices:\n  work:\n    image: host\n    command: [sh, -c, 'echo piece-$$RIALTO_TASK_INDEX']\n    \
+         deploy: {{resources: {{reservations: {{cpus: '0.01', memory: 8m}}}}}}\n    x-rialto: {{count: {TASKS}, parallelism: 10}}\n"
+    );
+    let file = crate::app_file(&lab, "sweep", &text);
+    lab.machine(0).done(&["deploy", "--detach", "-f", file.to_str().unwrap()]).unwrap();
+    let mut follow = crate::at_most(10 * TIMEOUT, &lab.machine(0).cli_command(&["logs", "--follow", "sweep"]));
+    let follower = std::thread::spawn(move || follow.output().unwrap());
+    let finished = |machine: &Machine| cached(machine, "&app=sweep").into_iter().filter(|row| row.done).count();
+    let has_finished = |lab: &Lab, count: usize| {
+        until("the outcomes", 10 * TIMEOUT, || {
+            std::thread::sleep(Duration::from_secs(2));
+            Some(finished(lab.machine(0))).filter(|done| *done >= count).ok_or("too few".into())
+        })
+        .unwrap()
+    };
+    has_finished(&lab, TASKS / 2);
+    let steward = crate::steward(&lab, 0, "sweep");
+    let victim = (1..MACHINES).find(|index| lab.machine(*index).name() == steward).unwrap_or(VICTIM);
+    lab.die(victim).unwrap();
+    has_finished(&lab, TASKS);
+
+    let survivors = || (0..MACHINES).filter(|index| *index != victim).map(|index| lab.machine(index));
+    let unclaimed = |machine: &Machine| -> Vec<TaskRow> {
+        let is_elsewhere = |row: &TaskRow| row.machine.as_deref() != Some(lab.machine(victim).name());
+        cached(machine, "&app=sweep").into_iter().filter(|row| row.claim.is_none() && is_elsewhere(row)).collect()
+    };
+    let machine = survivors().max_by_key(|machine| unclaimed(machine).len()).unwrap();
+    let confined = unclaimed(machine);
+    println!("{} of {TASKS} claims never reached {}", confined.len(), machine.name());
+    assert!(confined.len() > TASKS / 3);
+    let TaskRow { task, slot, .. } = &confined[0];
+    assert_eq!(machine.done(&["logs", task]).unwrap().stdout, format!("piece-{slot}\n"));
+    let rows: Vec<TaskRow> = machine.json(&["ps", "--all", "sweep"]).unwrap();
+    assert_eq!(rows.iter().filter(|row| row.done && row.exit_code == Some(0)).count(), TASKS);
+    assert_eq!(unclaimed(machine), []);
+
+    let followed = String::from_utf8(follower.join().unwrap().stdout).unwrap();
+    for row in &confined {
+        assert!(followed.lines().any(|line| line.ends_with(&format!("piece-{}", row.slot))), "{row:?}");
+    }
+
+    // No task that had finished on a surviving machine has run again.
+    let mut ran = BTreeSet::new();
+    for machine in survivors() {
+        let is_own = |row: &TaskRow| row.machine.as_deref() == Some(machine.name()) && row.claim.is_some();
+        for row in cached(machine, "&app=sweep").into_iter().filter(is_own) {
+            assert!(ran.insert(row.slot.clone()), "{row:?}");
+        }
+        assert!(!machine.log().contains("panicked") && !machine.log().contains("malformed"), "{}", machine.log());
+    }
 }

@@ -1,7 +1,7 @@
-//! Fetches the confined runs that a request concerns, so that its handler finds them in this peer's view.
+//! Fetches the confined runs and claims that a request concerns, so that its handler finds them in this peer's view.
 //!
-//! A busy cluster keeps short single runs at a few peers. A lookup of a name asks three peers, and a listing asks all.
-//! If a lookup fails, the handler responds with what this peer knows.
+//! A busy cluster keeps short tasks at a few peers. A lookup of a name asks those peers, and a listing asks all. If a
+//! lookup fails, the handler responds with what this peer knows.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,14 +12,15 @@ use axum::http::Method;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
+use rialto_node_driver::handle::Handle;
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::namespace::namespace_fault;
 use serde::Deserialize;
 
+use crate::Shared;
 use crate::apps::validate::check_app_name;
 use crate::http::extract::switch;
 use crate::http::principal::Identity;
-use crate::{Api, Shared};
 
 /// The pause between two listings of a namespace, for each machine. It bounds the messages that a polling client causes.
 const PAUSE_PER_MACHINE: Duration = Duration::from_millis(5);
@@ -27,6 +28,8 @@ const PAUSE_PER_MACHINE: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// After this time, the brain no longer responds with a listing that has ended.
 const REUSE_MAX: Duration = Duration::from_millis(1_200);
+/// No task has a longer name, in bytes.
+const NAME_BYTES_MAX: usize = 512;
 /// The lengths of a claim's ID and of its accepted prefixes.
 const CLAIM_DIGITS: std::ops::RangeInclusive<usize> = 8..=32;
 
@@ -93,12 +96,12 @@ async fn fetch_for(state: &Shared, lookup: Lookup, parts: &mut Parts) -> Option<
         Lookup::Namespace if namespace_fault(name).is_some() => {}
         Lookup::Namespace => {
             // The first listing may have begun before the latest run, and a removal must not miss that run.
-            submit(&api, name, None).await;
+            submit(&api.handle, name, None).await;
             tokio::time::sleep(REUSE_MAX).await;
-            submit(&api, name, None).await;
+            submit(&api.handle, name, None).await;
         }
         Lookup::Task if is_claim_id(name) => api.fetch_run_of_claim(name).await,
-        _ => api.fetch_runs(name.split('.').next()?).await,
+        _ => api.fetch_runs(name).await,
     }
     Some(())
 }
@@ -107,18 +110,19 @@ fn is_claim_id(name: &str) -> bool {
     CLAIM_DIGITS.contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-async fn submit(api: &Api, namespace: &str, name: Option<&str>) {
+pub(crate) async fn submit(handle: &Handle, namespace: &str, name: Option<&str>) {
     let request = ClientRequest::FetchRuns { namespace: Some(namespace.into()), name: name.map(Into::into) };
-    if let Err(error) = api.handle.submit(request).await {
+    if let Err(error) = handle.submit(request).await {
         tracing::debug!(%error, namespace, name, "cannot look up confined runs");
     }
 }
 
 impl Shared {
-    /// Fetches the runs with this name. This peer then follows an unfinished one to its end.
-    pub(crate) async fn fetch_runs(&self, app: &str) {
-        if self.handle.confines_runs() && check_app_name(app).is_ok() {
-            submit(self, self.namespace(), Some(app)).await;
+    /// Fetches the runs or claims of an app, a service or a task. This peer then follows an unfinished run to its end.
+    pub(crate) async fn fetch_runs(&self, name: &str) {
+        let app = name.split_once('.').map_or(name, |(app, _)| app);
+        if self.handle.confines_runs() && check_app_name(app).is_ok() && name.len() <= NAME_BYTES_MAX {
+            submit(&self.handle, self.namespace(), Some(name)).await;
         }
     }
 
@@ -129,7 +133,7 @@ impl Shared {
         let mut next = slot.lock().await;
         if *next <= Instant::now() {
             let machines = self.read(|view| view.members_seen()).await.unwrap_or(0);
-            submit(self, self.namespace(), None).await;
+            submit(&self.handle, self.namespace(), None).await;
             *next = Instant::now() + PAUSE_MAX.min(PAUSE_PER_MACHINE * machines);
         }
     }

@@ -313,12 +313,14 @@ struct Shared {
     peers: Arc<dyn Peers>,
     /// The request's entry in the audit log.
     trail: audit::Trail,
+    /// Whether another peer has sent the request.
+    is_for_peer: bool,
 }
 
 impl Shared {
     fn new(api: Arc<Api>, caller: Arc<Caller>) -> Self {
         let peers = Arc::new(OnBehalf { peers: api.peers.clone(), caller: caller.clone() });
-        Self { images: api.images.clone(), api, caller, peers, trail: audit::Trail::default() }
+        Self { images: api.images.clone(), api, caller, peers, trail: audit::Trail::default(), is_for_peer: false }
     }
 
     /// Selects the image store of the caller's namespace.
@@ -350,7 +352,8 @@ impl FromRequestParts<Shared> for Shared {
     async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
         let caller = parts.extensions.get::<Arc<Caller>>().unwrap_or(&shared.caller);
         let trail = audit::Trail::of(&parts.extensions);
-        Shared { trail, ..Shared::new(shared.api.clone(), caller.clone()) }.with_own_images()
+        let is_for_peer = matches!(parts.extensions.get(), Some(http::principal::Identity::Peer(_)));
+        Shared { trail, is_for_peer, ..Shared::new(shared.api.clone(), caller.clone()) }.with_own_images()
     }
 }
 

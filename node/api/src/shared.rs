@@ -60,7 +60,8 @@ impl Shared {
 
     /// Subscribes to an app of the caller's namespace.
     pub(super) async fn watch(&self, app: &str) -> Result<Watcher, Problem> {
-        self.watches.watch(self.namespace(), app).await.ok_or_else(Problem::going_down)
+        // Another peer asks only about this machine's tasks. A lookup would make every such machine follow the whole app.
+        self.watches.watch(self.namespace(), app, !self.is_for_peer).await.ok_or_else(Problem::going_down)
     }
 
     /// Reserves a slot for a streaming or waiting request.

@@ -136,6 +136,10 @@ pub enum ConfinementBug {
     StoreNothing,
     /// A holder forgets a finished run although another holder is away.
     ForgetAbsentHolders,
+    /// A new steward places tasks before the machines have published their confined claims.
+    PlaceEarly,
+    /// A holder keeps the confined claims of a dead machine to itself.
+    RelayNothing,
 }
 
 /// A bug in the summaries of services' use.

@@ -19,7 +19,7 @@
 //! | `agent` | this machine's bids, claims and tasks |
 //! | `resources` | requests for namespaces, volumes and secrets, and this machine's subnet |
 //! | `retention` | evictions and garbage collection of removed apps |
-//! | `confined` | the short single runs that only a few peers hold |
+//! | `confined` | the short single runs and claims that only a few peers hold |
 //! | `gossip` | broadcast of records, anti-entropy and clock reports |
 //! | `repair` | the sequence numbers that were skipped after a damaged ledger was fetched from other peers |
 //! | `cluster` | heartbeats, admission, removal, tokens and this machine's record |
@@ -334,7 +334,7 @@ impl Brain {
                 Event::Woke
             }
             Input::Peer { from, message: PeerMessage::Run(message), .. } => {
-                self.confined.receive(&mut self.env, from, message);
+                self.confined.receive(&mut self.env, &mut self.agent, from, message);
                 Event::Woke
             }
             Input::Request { id, request: ClientRequest::FetchRuns { namespace, name } } => {

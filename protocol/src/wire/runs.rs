@@ -1,13 +1,17 @@
-//! The messages with which the holders of a confined run exchange its records. They need protocol 4.
+//! The messages that carry confined runs and confined claims. They need protocol 4.
 //!
-//! The records are not signed. Their sender is a member, and they can describe nothing but one single run.
+//! Their contents are not signed. The sender is a member, and it can describe nothing but single runs and claims.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::ids::{AppId, PeerId};
+use crate::base::ids::{AppId, BidId, PeerId};
 use crate::ledger::record::Record;
+use crate::model::Claim;
+
+/// A claim with its machine.
+pub type OwnedClaim = (PeerId, Arc<Claim>);
 
 /// Everything that one peer knows about a confined run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,34 +27,35 @@ pub struct RunState {
     pub is_gone: bool,
 }
 
-/// A message about confined runs.
+/// A message about confined runs or claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum RunMessage {
     /// Asks the receiver to store a run. Without a `round`, it need not respond. `is_old` means that a steward may have
     /// acted on the run.
-    HoldRun {
-        run: Arc<RunState>,
-        round: Option<u64>,
-        is_old: bool,
-    },
+    HoldRun { run: Arc<RunState>, round: Option<u64>, is_old: bool },
     /// Confirms that the run is durable. `more` is the sender's state, if it has anything that the request lacked.
-    RunHeld {
-        app: AppId,
-        round: u64,
-        more: Option<Arc<RunState>>,
-    },
+    RunHeld { app: AppId, round: u64, more: Option<Arc<RunState>> },
     /// Asks for the runs with a name, or else for the latest runs. Without a namespace, it covers all of them.
-    FindRuns {
-        token: u64,
-        namespace: Option<String>,
-        name: Option<String>,
-    },
+    FindRuns { token: u64, namespace: Option<String>, name: Option<String> },
     RunsFound {
         token: u64,
         runs: Vec<RunState>,
+        /// Confined claims of jobs and frameworks.
+        claims: Vec<OwnedClaim>,
     },
+    /// Precedes an award whose claims may stay out of the ledger.
+    ConfineClaims { bid: BidId },
+    /// The sender's own confined claims, which the receiver holds until their tasks' results are in the ledger.
+    HoldClaims { claims: Vec<Arc<Claim>> },
+    /// Confined claims for a peer that follows their app, or that may become its steward.
+    CopyClaims { claims: Vec<OwnedClaim> },
+    /// Asks a machine to write these claims of its own to the ledger.
+    PublishClaims { claims: Vec<Arc<Claim>> },
+    /// Asks for at most `limit` confined claims of an app. `part` selects a service, a task or a framework's task ID.
+    /// The response is [`RunMessage::RunsFound`]. The app's steward also sends the claims that change afterwards.
+    FindClaims { token: u64, app: AppId, part: Option<String>, limit: u32 },
 }
 
 impl RunMessage {
@@ -60,6 +65,11 @@ impl RunMessage {
             Self::RunHeld { .. } => "run_held",
             Self::FindRuns { .. } => "find_runs",
             Self::RunsFound { .. } => "runs_found",
+            Self::ConfineClaims { .. } => "confine_claims",
+            Self::HoldClaims { .. } => "hold_claims",
+            Self::CopyClaims { .. } => "copy_claims",
+            Self::PublishClaims { .. } => "publish_claims",
+            Self::FindClaims { .. } => "find_claims",
         }
     }
 }

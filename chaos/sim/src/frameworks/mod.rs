@@ -8,4 +8,4 @@ mod driver;
 mod trial;
 
 pub(crate) use driver::Driver;
-pub use trial::run;
+pub use trial::{run, run_confined};

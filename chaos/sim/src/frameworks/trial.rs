@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rialto_protocol::Input;
 use rialto_protocol::base::ids::AppId;
 use rialto_protocol::framework::TaskState;
 use rialto_protocol::model::app::NAMESPACE;
@@ -29,6 +30,8 @@ struct Trial {
     driver: Driver,
     rng: SimRng,
     has_partitions: bool,
+    /// Whether the peers confine claims as in a large, busy cluster.
+    confines: bool,
     /// The machine that is down or paused, with the time of its return in ms. There is one at a time.
     absent: Option<(usize, u64)>,
     /// The machines that have been absent.
@@ -37,13 +40,23 @@ struct Trial {
 
 /// Runs one seed on a new cluster of 3 to 6 machines. Returns the violations.
 pub fn run(seed: u64, plant: Option<InjectedBug>, trace: bool) -> Vec<Violation> {
+    run_with(seed, plant, trace, false)
+}
+
+/// Like [`run`], with the claims of short tasks confined.
+pub fn run_confined(seed: u64, trace: bool) -> Vec<Violation> {
+    run_with(seed, None, trace, true)
+}
+
+fn run_with(seed: u64, plant: Option<InjectedBug>, trace: bool, confines: bool) -> Vec<Violation> {
     let mut rng = SimRng::new(seed, "framework trial");
     let mut world = World::new(seed, 3 + (seed % 4) as usize);
     (world.plant, world.trace.print, world.minority_hold_ms) = (plant, trace, Some(3_000));
     world.machines.iter_mut().for_each(|machine| machine.wall_offset_ms = rng.below(3_000) as i64);
     world.gather();
     let (driver, has_partitions) = (Driver::new(seed), seed.is_multiple_of(3));
-    let mut trial = Trial { world, driver, rng, has_partitions, absent: None, were_absent: BTreeSet::new() };
+    let mut trial = Trial { world, driver, rng, has_partitions, confines, absent: None, were_absent: BTreeSet::new() };
+    (0..trial.world.machines.len()).for_each(|machine| trial.confine(machine));
     for _ in 0..STEPS {
         trial.step();
     }
@@ -57,12 +70,19 @@ pub fn run(seed: u64, plant: Option<InjectedBug>, trace: bool) -> Vec<Violation>
 }
 
 impl Trial {
+    fn confine(&mut self, machine: usize) {
+        if self.confines {
+            self.world.tell(machine, Input::ConfineRuns(None));
+        }
+    }
+
     fn pass(&mut self, ms: u64) {
         let until_ms = self.world.now_ms() + ms;
         while self.world.now_ms() < until_ms {
             self.world.run_until(until_ms.min(self.world.now_ms() + POLL_MS));
             if let Some((machine, _)) = self.absent.take_if(|(_, back_ms)| *back_ms <= self.world.now_ms()) {
                 self.world.start(machine);
+                self.confine(machine);
             }
             self.driver.poll(&mut self.world);
         }

@@ -1,4 +1,4 @@
-//! Reads the confined runs on a disk. Their claims are not in the ledger, and the same invariants apply to them.
+//! Reads the confined runs and claims on a disk. The invariants for the ledger's claims apply to them too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,8 @@ use crate::executor::VirtualExecutor;
 
 /// The prefix of the local keys under which a peer stores its confined runs.
 pub const KEY_PREFIX: &str = "run/";
+/// The same for a machine's confined claims of jobs and frameworks.
+pub const CLAIM_PREFIX: &str = "claim/";
 
 /// A confined run on a holder's disk.
 #[derive(Debug, Default, Deserialize)]
@@ -31,7 +33,7 @@ pub struct StoredRun {
 pub(super) type ConfinedClaims = BTreeMap<(usize, String), Vec<Arc<str>>>;
 
 impl Invariants {
-    /// Checks a machine's own claims in a local value that has become durable, if that is a confined run.
+    /// Checks a machine's own claims in a local value that has become durable, if that is a confined run or claim.
     pub(crate) fn local_durable(
         &mut self,
         at_ms: u64,
@@ -39,6 +41,13 @@ impl Invariants {
         local: &Local,
         executor: &VirtualExecutor,
     ) {
+        // A deletion says nothing: it follows the claim's end, or accompanies its publication.
+        if let Some((id, value)) = local.key.strip_prefix(CLAIM_PREFIX).zip(local.value.as_deref()) {
+            return match decode::<Claim>(value) {
+                Ok(claim) => self.claim_durable(at_ms, by, &id.into(), Some(claim), executor),
+                Err(_) => self.broken(BRAIN, at_ms, format!("m{} wrote a claim that cannot be decoded", by.0)),
+            };
+        }
         if !local.key.starts_with(KEY_PREFIX) {
             return;
         }

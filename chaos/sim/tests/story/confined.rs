@@ -1,11 +1,14 @@
-//! Tests confined runs: single runs whose records only a few holders have.
+//! Tests confined runs, which are single runs whose records only a few holders have, and confined claims.
 //!
+//! - `jobs`, `frameworks`: the confined claims of their tasks.
 //! - `fixture`: the cluster and the runs.
 //! - `faults`: the loss and the return of holders.
 //! - `trial`: random runs under random faults.
 
 mod faults;
 mod fixture;
+mod frameworks;
+mod jobs;
 mod trial;
 
 use rialto_protocol::base::codec::encode;

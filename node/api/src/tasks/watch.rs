@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::updates::Scope;
@@ -19,8 +20,13 @@ use rialto_protocol::view::{ClaimAt, TaskFilter, View};
 use rialto_protocol::{Brain, Now};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 use super::progress::{has_ended, is_wanted};
+use crate::confined_runs;
+
+/// The interval at which watched apps are looked up again. Their confined claims stop arriving soon after a lookup.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A snapshot of one app.
 #[derive(Clone, Debug, Default)]
@@ -87,6 +93,8 @@ struct Inner {
     handle: Handle,
     /// By qualified app name.
     apps: Mutex<BTreeMap<String, watch::Sender<Latest>>>,
+    /// The apps that this peer looks up, each while a watcher holds its mark.
+    followed: Mutex<BTreeMap<String, Weak<()>>>,
     snapshots: Arc<AtomicU64>,
     /// Notified when a watcher is added.
     subscribed: Notify,
@@ -98,6 +106,7 @@ pub struct Watcher {
     /// The latest snapshot received.
     pub seen: Arc<AppSnapshot>,
     latest: watch::Receiver<Latest>,
+    _mark: Option<Arc<()>>,
 }
 
 impl Watcher {
@@ -118,15 +127,24 @@ impl Watcher {
 impl Watches {
     /// Starts the task that takes the snapshots.
     pub fn new(handle: Handle) -> Self {
-        let inner = Inner { handle, apps: Mutex::default(), snapshots: Arc::default(), subscribed: Notify::new() };
+        let (apps, followed) = Default::default();
+        let inner = Inner { handle, apps, followed, snapshots: Arc::default(), subscribed: Notify::new() };
         let inner = Arc::new(inner);
         let task = tokio::spawn(inner.clone().run()).abort_handle();
         Self { inner, task }
     }
 
     /// Subscribes to an app, or to a name from [`scope_of`]. Returns `None` if the peer is shutting down.
-    pub async fn watch(&self, namespace: &str, app: &str) -> Option<Watcher> {
+    /// With `follows`, the snapshots also have the confined claims of other machines.
+    pub async fn watch(&self, namespace: &str, app: &str, follows: bool) -> Option<Watcher> {
         let app = qualify(namespace, app);
+        let _mark = follows.then(|| {
+            let mut followed = self.inner.followed.lock().expect("the lock is not poisoned");
+            let entry = followed.entry(app.clone()).or_default();
+            let mark = entry.upgrade().unwrap_or_default();
+            *entry = Arc::downgrade(&mark);
+            mark
+        });
         let latest = {
             let mut apps = self.inner.apps.lock().expect("the lock is not poisoned");
             let sender = apps.entry(app.clone()).or_insert_with(|| watch::channel(None).0);
@@ -135,7 +153,7 @@ impl Watches {
         self.inner.subscribed.notify_one();
         // This one-time read uses `read` instead of `watch`, so that it does not delay change notifications.
         let mut snapshots = self.inner.handle.read(self.inner.snapshot_reader(vec![app])).await?;
-        snapshots.pop().map(|seen| Watcher { seen: Arc::new(seen), latest })
+        snapshots.pop().map(|seen| Watcher { seen: Arc::new(seen), latest, _mark })
     }
 }
 
@@ -158,8 +176,13 @@ impl Inner {
 
     async fn run(self: Arc<Self>) {
         let mut changes = self.handle.changes();
-        let mut last_count = 0;
+        let (mut last_count, mut lookup_at) = (0, Instant::now());
         loop {
+            self.followed.lock().expect("the lock is not poisoned").retain(|_, mark| mark.strong_count() > 0);
+            if self.handle.confines_runs() && lookup_at <= Instant::now() {
+                lookup_at = Instant::now() + LOOKUP_INTERVAL;
+                self.look_up_followed();
+            }
             let (scope, count) = {
                 let updates = changes.borrow_and_update();
                 (updates.since(last_count), updates.count())
@@ -173,11 +196,22 @@ impl Inner {
             tokio::select! {
                 // A new watcher has its own first snapshot and needs only later changes.
                 () = self.subscribed.notified() => {}
+                () = tokio::time::sleep_until(lookup_at), if !idle && self.handle.confines_runs() => {}
                 changed = changes.changed(), if !idle => if changed.is_err() { break },
             }
         }
         // Closing the channels notifies the remaining watchers of the shutdown.
         self.apps.lock().expect("the lock is not poisoned").clear();
+    }
+
+    fn look_up_followed(&self) {
+        for stored in self.followed.lock().expect("the lock is not poisoned").keys() {
+            let (handle, stored) = (self.handle.clone(), stored.clone());
+            tokio::spawn(async move {
+                let (namespace, name) = unqualify(&stored);
+                confined_runs::submit(&handle, namespace, Some(name)).await;
+            });
+        }
     }
 
     /// Returns whether there are no watchers, and the watched apps that `scope` affects.

@@ -1,6 +1,7 @@
 //! Stores this machine's claims for frameworks in bundles, and drops them once they are acknowledged.
 //!
-//! A claim takes effect in the index at once. Its bundle is encoded once per commit, however often it changed.
+//! A claim takes effect in the index at once. Its bundle is encoded once per commit, however often it changed. A confined
+//! claim is in no bundle, but is dropped in the same way.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -47,7 +48,22 @@ pub(super) struct Bundles {
 impl Bundles {
     pub(super) fn deadline(&self) -> Option<u64> {
         let interval_ms = if self.ended.len() > KEPT_MAX { BUSY_CLEANUP_MS } else { CLEANUP_MS };
-        (!self.members.is_empty()).then_some(self.cleaned_ms + interval_ms)
+        (!self.members.is_empty() || !self.ended.is_empty()).then_some(self.cleaned_ms + interval_ms)
+    }
+
+    /// Queues a claim for cleanup when it ends. Call it before this version is applied.
+    pub(super) fn note_end(&mut self, env: &Env, claim: &Claim) {
+        let before = env.state.index().claim_of(&env.cx.me(), &claim.id);
+        if claim.state.has_ended() && before.is_none_or(|before| !before.state.has_ended()) {
+            self.ended.push_back(claim.id);
+        }
+    }
+
+    /// Has the next commit write the bundle of a claim that has been applied.
+    pub(super) fn write(&mut self, env: &mut Env, claim: &Claim, urgency: Urgency) {
+        let index = self.index_of.get(&claim.id).copied().unwrap_or_else(|| self.add(claim));
+        self.changed.insert(index);
+        env.cx.promise_write(urgency);
     }
 
     fn add(&mut self, claim: &Claim) -> u32 {
@@ -82,24 +98,11 @@ impl Agent {
         bundles.index_of = bundles.members.iter().flat_map(|(index, ids)| ids.iter().map(|id| (*id, *index))).collect();
         bundles.next = bundles.members.keys().next_back().map_or(0, |last| last.saturating_add(1));
         bundles.free = (0..bundles.next).filter(|index| !bundles.members.contains_key(index)).collect();
-        let claims = bundles.index_of.keys().filter_map(|id| env.state.index().claim_of(&me, id));
+        let claims = env.state.index().claims_of(&me).filter(|claim| claim.task.app.is_framework());
         let mut ended: Vec<_> =
             claims.filter(|claim| claim.state.has_ended()).map(|one| (one.ended_at, one.id)).collect();
         ended.sort_unstable();
         bundles.ended = ended.into_iter().map(|(_, id)| id).collect();
-    }
-
-    pub(super) fn write_bundled_claim(&mut self, env: &mut Env, claim: &Claim, urgency: Urgency) {
-        let (me, bundles) = (env.cx.me(), &mut self.bundles);
-        let index = bundles.index_of.get(&claim.id).copied().unwrap_or_else(|| bundles.add(claim));
-        bundles.changed.insert(index);
-        if claim.state.has_ended()
-            && env.state.index().claim_of(&me, &claim.id).is_none_or(|old| !old.state.has_ended())
-        {
-            bundles.ended.push_back(claim.id);
-        }
-        env.apply_own_claim(claim.id, Some(Arc::new(claim.clone())));
-        env.cx.promise_write(urgency);
     }
 
     /// Replaces a version of a bundle that was lost with the ledger, once no unknown container can be running.
@@ -150,6 +153,7 @@ impl Agent {
         self.bundles.ended.retain(|id| !due.contains(id));
         for id in due {
             self.bundles.remove(&id);
+            env.end_confinement(&id);
             self.bidder.forget(&id);
             env.apply_own_claim(id, None);
             env.cx.emit(Effect::Forget { claim: id });
@@ -161,7 +165,7 @@ impl Agent {
     fn review_unknown_frameworks(&mut self, env: &mut Env) {
         let now = env.cx.now().ms;
         let (before, mut due) = (std::mem::take(&mut self.bundles.unknown), Vec::new());
-        for mine in self.bundles.index_of.keys().filter_map(|id| self.bidder.claims.get(id)) {
+        for mine in self.bidder.claims.values().filter(|mine| mine.claim.task.app.is_framework()) {
             if !env.state.journals().contains_key(&mine.claim.task.app) {
                 let since_ms = before.get(&mine.claim.id).copied().unwrap_or(now);
                 self.bundles.unknown.insert(mine.claim.id, since_ms);

@@ -165,6 +165,13 @@ impl Agent {
         let (auction, bid) = (award.auction, award.bid);
         let nack = |reason| Message::Verdict(AwardResult { auction, bid, answer: Err(reason) });
         if let Some(claims) = self.bidder.claims_of(&bid).cloned() {
+            for (_, id) in &claims {
+                // A framework's new leader repeats the awards whose claims it lacks.
+                let has_ended = self.claim(id).is_some_and(|claim| claim.state.has_ended());
+                if env.own_claims.stewards.get(id).is_some_and(|steward| *steward != from || has_ended) {
+                    self.publish_claim(env, id);
+                }
+            }
             let answer = Message::Verdict(AwardResult { auction, bid, answer: Ok(claims) });
             return env.cx.hold(Effect::Send { to: from, message: answer });
         }
@@ -216,7 +223,14 @@ impl Agent {
         // The offer was accepted, so further capacity may be offered immediately.
         self.offered.remove(&(award.app.clone(), award.service.clone()));
         let started: Vec<ClaimId> = records.iter().map(|(claim, _)| claim.id).collect();
+        // A new steward waits for confined claims only if the announcement of confinement has reached it.
+        let confines =
+            env.own_claims.take_announcement(&bid) && env.confines_runs() && !env.has_quota(&award.app.namespace);
         for (claim, spec) in records {
+            // Only a record carries the number of restarts.
+            if confines && rules::restarts(env, &env.cx.me(), &claim) == 0 {
+                env.confine_claim(claim.id, from);
+            }
             self.end_preparation(&claim.task);
             let local = Local { key: spec_key(&claim.id), value: Some(encode(&spec)) };
             env.cx.write_local(local, Urgency::Now);

@@ -108,7 +108,11 @@ impl Agent {
             if let Some(claim) = self.finished.remove(id) {
                 self.bidder.forget_award(&claim);
             }
-            env.write_and_apply(Kind::CLAIM, &id.hex(), None, Urgency::Ordinary);
+            if env.end_confinement(id) {
+                env.apply_own_claim(*id, None);
+            } else {
+                env.write_and_apply(Kind::CLAIM, &id.hex(), None, Urgency::Ordinary);
+            }
             env.cx.emit(Effect::Forget { claim: *id });
         }
         due.len() < at_once

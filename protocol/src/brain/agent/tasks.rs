@@ -47,12 +47,43 @@ impl Agent {
     }
 
     pub(in crate::brain) fn write_claim(&mut self, env: &mut Env, claim: &Claim, urgency: Urgency) {
-        if claim.task.app.is_framework() {
-            return self.write_bundled_claim(env, claim, urgency);
+        let (claim, is_framework) = (Arc::new(claim.clone()), claim.task.app.is_framework());
+        if is_framework {
+            self.bundles.note_end(env, &claim);
         }
-        env.apply_own_claim(claim.id, Some(Arc::new(claim.clone())));
-        let value = rules::encode_claim(env, claim);
+        env.apply_own_claim(claim.id, Some(claim.clone()));
+        if env.write_confined_claim(&claim, urgency) {
+            return;
+        }
+        if is_framework {
+            return self.bundles.write(env, &claim, urgency);
+        }
+        let value = rules::encode_claim(env, &claim);
         env.write_for_app(&claim.task.app, Kind::CLAIM, &claim.id.hex(), value, urgency);
+    }
+
+    /// Moves one of this machine's claims to the ledger, if it is confined.
+    pub(in crate::brain) fn publish_claim(&mut self, env: &mut Env, id: &ClaimId) {
+        if let Some(claim) = self.claim(id).filter(|_| env.own_claims.contains(id)).cloned() {
+            env.end_confinement(id);
+            self.write_claim(env, &claim, Urgency::Now);
+        }
+    }
+
+    /// Ends a claim that other peers attribute to this machine, but that its disk has lost. No task would end it.
+    pub(in crate::brain) fn end_if_unknown(&mut self, env: &mut Env, claim: &Claim) {
+        if self.claim(&claim.id).is_some() || self.may_have_stray(&claim.id) {
+            return;
+        }
+        let mut claim = claim.clone();
+        if !claim.state.has_ended() {
+            claim.state = ClaimState::Failed;
+            claim.started_at.get_or_insert(claim.accepted_at);
+            claim.ended_at = Some(env.cx.now().wall);
+            claim.reason = Some("its machine lost the record of it".into());
+        }
+        self.restore_finished(claim.clone());
+        self.write_claim(env, &claim, Urgency::Now);
     }
 
     /// Applies the executor's report about a task.
@@ -185,9 +216,13 @@ impl Agent {
             (state, Some(code)) => format!("{} with code {code}", state.word()),
             (state, None) => state.word().to_string(),
         };
-        // A framework gets its own events, and its successful tasks would flood the log.
-        if !claim.task.app.is_framework() || claim.exit_code != Some(0) {
-            env.note_in(&claim.task.app.namespace, claim.state.word(), claim.task.to_string(), text);
+        let (namespace, what) = (&claim.task.app.namespace, claim.state.word());
+        if claim.task.app.is_framework() && claim.exit_code == Some(0) {
+            // A framework gets its own events, and its successful tasks would flood the log.
+        } else if env.stays_confined(claim) {
+            env.note_here_in(namespace, what, &claim.task.to_string(), text);
+        } else {
+            env.note_in(namespace, what, claim.task.to_string(), text);
         }
         freed.iter().for_each(|successor| self.start_if_due(&mut env.cx, &env.state, successor));
         if !claim.task.app.is_framework() {

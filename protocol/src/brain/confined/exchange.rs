@@ -6,9 +6,11 @@
 
 use std::sync::Arc;
 
+use super::claims::is_confinable;
 use super::{Confined, HOLDERS_MAX, RECORDS_MAX};
 use crate::base::codec::decode;
 use crate::base::ids::{AppId, PeerId};
+use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
 use crate::brain::env::{Env, Signal};
 use crate::brain::state::{ConfinedRun, Stage, Value, app_of_change};
@@ -31,15 +33,21 @@ const DOUBTING_ASKS: u32 = 3;
 pub(super) const RUNS_MAX: usize = 100_000;
 
 impl Confined {
-    pub(in crate::brain) fn receive(&mut self, env: &mut Env, from: PeerId, message: RunMessage) {
+    pub(in crate::brain) fn receive(&mut self, env: &mut Env, agent: &mut Agent, from: PeerId, message: RunMessage) {
         if !env.state.ledger().is_admitted(&from) || env.state.index().departed.contains_key(&from) {
             return;
         }
         let is_valid = match &message {
             RunMessage::HoldRun { run, .. } => is_valid(run),
             RunMessage::RunHeld { app, more, .. } => more.iter().all(|run| run.app == *app && is_valid(run)),
-            RunMessage::FindRuns { .. } => true,
-            RunMessage::RunsFound { runs, .. } => runs.iter().all(is_valid),
+            RunMessage::FindRuns { .. } | RunMessage::FindClaims { .. } | RunMessage::ConfineClaims { .. } => true,
+            RunMessage::RunsFound { runs, claims, .. } => {
+                runs.iter().all(is_valid) && claims.iter().all(|(_, claim)| is_confinable(claim))
+            }
+            RunMessage::CopyClaims { claims } => claims.iter().all(|(_, claim)| is_confinable(claim)),
+            RunMessage::HoldClaims { claims } | RunMessage::PublishClaims { claims } => {
+                claims.iter().all(|claim| is_confinable(claim))
+            }
         };
         if !is_valid {
             return env.cx.report(Some(from), BadInput::Malformed);
@@ -49,9 +57,31 @@ impl Confined {
             RunMessage::RunHeld { app, round, more } => confirmed(env, from, app, round, more.as_deref()),
             RunMessage::FindRuns { token, namespace, name } => {
                 let runs = self.find(env, from, namespace.as_deref(), name.as_deref());
-                env.cx.send(from, RunMessage::RunsFound { token, runs });
+                let claims = if name.is_none() { self.claims.listed(env, namespace.as_deref()) } else { Vec::new() };
+                env.cx.send(from, RunMessage::RunsFound { token, runs, claims });
             }
-            RunMessage::RunsFound { token, runs } => self.lookups.found(env, from, token, &runs),
+            RunMessage::FindClaims { token, app, part, limit } => {
+                let claims = self.claims.find(env, from, &app, part.as_deref(), limit as usize);
+                env.cx.send(from, RunMessage::RunsFound { token, runs: Vec::new(), claims });
+            }
+            RunMessage::RunsFound { token, runs, claims } => {
+                if self.lookups.found(env, from, token, &runs) {
+                    self.copies.borrow(env, claims);
+                }
+            }
+            RunMessage::ConfineClaims { bid } => env.own_claims.announce(bid),
+            RunMessage::HoldClaims { claims } => {
+                let claims: Vec<_> = claims.into_iter().map(|claim| (from, claim)).collect();
+                self.claims.tell_followers(env, &claims);
+                self.copies.hold(env, claims);
+            }
+            RunMessage::CopyClaims { claims } => self.copies.borrow(env, claims),
+            RunMessage::PublishClaims { claims } => {
+                for claim in claims {
+                    agent.publish_claim(env, &claim.id);
+                    agent.end_if_unknown(env, &claim);
+                }
+            }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Confined runs: short single runs whose records only a few peers hold. See `docs/design/scale.md`.
+//! Short work whose records only a few peers hold: single runs, and the claims of jobs and frameworks. See
+//! `docs/design/scale.md`.
 //!
 //! The *holders* of a run are the peer that accepted it, its steward and the next in rank, two peers that are ranked by
 //! its name, and its machine. They apply its records like those of the ledger, so the steward and the agent work as for
@@ -6,8 +7,12 @@
 //!
 //! - `exchange`: sends a run to its holders, and merges what they send.
 //! - `records`: moves a run's records to the ledger, or drops them.
-//! - `lookups`: fetches runs from their holders for a client.
+//! - `claims`: sends this machine's confined claims to their holders, and publishes them when they are overdue.
+//! - `claim_copies`: keeps the confined claims of other machines.
+//! - `lookups`: fetches runs and claims from their holders for a client.
 
+mod claim_copies;
+mod claims;
 mod exchange;
 mod lookups;
 mod records;
@@ -15,13 +20,15 @@ mod records;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use self::claim_copies::ClaimCopies;
+use self::claims::Claims;
 use self::lookups::Lookups;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::AppId;
 use crate::base::injected_bug::ConfinementBug;
 use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
-use crate::brain::env::{Env, Signal};
+use crate::brain::env::{Env, PUBLISH_MS, Signal};
 use crate::brain::retention::Retention;
 use crate::brain::state::{Applied, ConfinedRun, Stage, Value};
 use crate::brain::timers::Timers;
@@ -31,8 +38,6 @@ use crate::wire::runs::RunState;
 
 /// The prefix of the local keys under which runs are stored.
 const KEY_PREFIX: &str = "run/";
-/// A machine publishes a run whose task has not ended after this time, in ms.
-const PUBLISH_MS: u64 = 10_000;
 /// A run with more holders or records than this is published.
 const HOLDERS_MAX: usize = 16;
 const RECORDS_MAX: usize = 24;
@@ -55,16 +60,20 @@ pub(super) struct Confined {
     /// The runs in the commit in flight that have a task on this machine, as that commit stores them.
     starting: Vec<Arc<RunState>>,
     lookups: Lookups,
+    claims: Claims,
+    copies: ClaimCopies,
 }
 
 impl Confined {
     pub(super) fn deadline(&self, env: &Env) -> Option<u64> {
         let now = (!env.state.confined().touched.is_empty()).then_some(env.cx.now().ms);
-        [now, self.timers.next(), self.lookups.deadline()].into_iter().flatten().min()
+        let claims = [Claims::deadline(env), self.copies.deadline()];
+        [now, self.timers.next(), self.lookups.deadline()].into_iter().chain(claims).flatten().min()
     }
 
-    /// Applies the runs on this peer's disk. Call it before the agent restores its claims.
+    /// Applies the runs and claims on this peer's disk. Call it before the agent restores its claims.
     pub(super) fn restore(&mut self, env: &mut Env, local: &BTreeMap<String, Vec<u8>>) {
+        env.restore_confined_claims(local);
         let stored = local.iter().filter_map(|(key, value)| {
             Some((AppId::from_text(key.strip_prefix(KEY_PREFIX)?)?, decode::<ConfinedRun>(value).ok()?))
         });
@@ -99,11 +108,16 @@ impl Confined {
             Applied::Evicted { runs } => return runs.iter().for_each(|app| env.state.confined_mut().touch(app)),
             _ => return,
         };
+        if namespace.is_none_or(|namespace| env.has_quota(namespace)) {
+            claims::publish_soon(env, namespace);
+        }
         let apps: Vec<AppId> = env.state.confined().select(namespace, None).map(|(app, _)| app.clone()).collect();
         env.state.confined_mut().touched.extend(apps);
     }
 
     pub(super) fn tick(&mut self, env: &mut Env, agent: &mut Agent, retention: &mut Retention) {
+        claims::publish_overdue(env, agent);
+        self.copies.tick(env);
         self.lookups.tick(env);
         self.follow_ranking(env);
         let mut due = std::mem::take(&mut env.state.confined_mut().touched);
@@ -222,6 +236,7 @@ impl Confined {
 
     /// Writes the runs that have changed. Call it right before a flush.
     pub(super) fn write_runs(&mut self, env: &mut Env) {
+        self.claims.begin_commit(env);
         let saving = std::mem::take(&mut env.state.confined_mut().unsaved);
         let running = saving.iter().filter(|app| !records::own_live_claims(env, app).is_empty());
         self.starting = running.map(|app| Arc::new(env.state.run_state(app, env.cx.me()))).collect();
@@ -242,6 +257,7 @@ impl Confined {
 
     /// Handles a durable commit. The next tick sends the messages that waited for it.
     pub(super) fn committed(&mut self, env: &mut Env) {
+        self.claims.committed(env);
         // This commit may have started a task, so its claim cannot wait for the next one.
         for state in std::mem::take(&mut self.starting) {
             let confined = env.state.confined();

@@ -11,7 +11,7 @@ use crate::brain::state::Value;
 use crate::ledger::ChangeValue;
 use crate::ledger::change::{DUPLICATE_MARK, with_origin};
 use crate::ledger::record::{Kind, Record, RecordKey};
-use crate::model::{Claim, ClaimState};
+use crate::model::Claim;
 use crate::wire::StopReason;
 
 /// Whether the ledger has a change of this run, which means that some holder has published it.
@@ -108,19 +108,7 @@ pub(super) fn stop_own_claims(env: &mut Env, agent: &mut Agent, app: &AppId) -> 
     !own_live_claims(env, app).is_empty()
 }
 
-/// Ends the claims that other holders attribute to this machine, but that its disk has lost. No task would end them.
+/// Ends the claims of a run that this machine's disk has lost.
 pub(super) fn end_unknown_claims(env: &mut Env, agent: &mut Agent, app: &AppId) {
-    for claim in own_live_claims(env, app) {
-        if agent.claim(&claim.id).is_none() && !agent.may_have_stray(&claim.id) {
-            let claim = Claim {
-                state: ClaimState::Failed,
-                started_at: claim.started_at.or(Some(claim.accepted_at)),
-                ended_at: Some(env.cx.now().wall),
-                reason: Some("its machine lost the record of it".into()),
-                ..Claim::clone(&claim)
-            };
-            agent.restore_finished(claim.clone());
-            agent.write_claim(env, &claim, Urgency::Now);
-        }
-    }
+    own_live_claims(env, app).iter().for_each(|claim| agent.end_if_unknown(env, claim));
 }

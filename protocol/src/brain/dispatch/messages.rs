@@ -96,7 +96,7 @@ impl Brain {
                 let Output::Peer { message, .. } = output else { continue };
                 match message {
                     PeerMessage::Message(message) => self.received(me, message, true),
-                    PeerMessage::Run(message) => self.confined.receive(&mut self.env, me, message),
+                    PeerMessage::Run(message) => self.confined.receive(&mut self.env, &mut self.agent, me, message),
                     PeerMessage::Failover(message) => failover_received(&mut self.env, &mut self.agent, me, message),
                     PeerMessage::Traffic(message) => {
                         traffic_received(&mut self.env, &self.agent, &mut self.steward, me, message);

@@ -1,4 +1,4 @@
-//! Decides which single runs stay out of the ledger, and routes this peer's records of an app accordingly.
+//! Decides which single runs and claims stay out of the ledger, and routes this peer's records of an app accordingly.
 //!
 //! The component `confined` does the rest.
 
@@ -6,20 +6,24 @@ use std::sync::Arc;
 
 use super::Env;
 use crate::base::codec::encode;
-use crate::base::ids::{AppId, PeerId};
+use crate::base::ids::{AppId, BidId, PeerId};
 use crate::base::injected_bug::ConfinementBug;
 use crate::brain::context::Urgency;
-use crate::brain::state::Stage;
+use crate::brain::state::{Applied, Stage};
 use crate::ledger::record::{Kind, Record, RecordKey, SCHEMA};
-use crate::model::{AppSpec, Mode, ServiceSpec};
+use crate::model::{AppSpec, Claim, Condition, Mode, OnLost, ServiceSpec, port_variable};
 use crate::placement::score::Demand;
 use crate::wire::PROTOCOL_POOL;
 use crate::wire::runs::RunMessage;
 
+/// A machine publishes a confined run or claim that has no recorded result after this time, in ms.
+pub(in crate::brain) const PUBLISH_MS: u64 = 10_000;
 /// In a smaller cluster, a run's holders would be too large a part of all peers to save anything.
 const MEMBERS_MIN: usize = 16;
 /// The whole cluster replicates one change of a single run in this time, in ms. A run has two.
 const CHANGE_MS: u64 = 250;
+/// The same for one task of a job or a framework.
+const TASK_MS: u64 = 100;
 /// A burst may get this far ahead of that rate, in ms. Over the same time again, the confined share rises to all runs.
 const BURST_MS: u64 = 50_000;
 /// The most that a burst counts against later runs, in ms.
@@ -33,12 +37,12 @@ const HOLDERS_MIN: usize = 3;
 /// An announcement of confined runs is renewed after the first time, and lasts for the second, in ms.
 const ANNOUNCEMENT_MS: (u64, u64) = (600_000, 7_200_000);
 
-/// The rate at which single runs enter the ledger. All peers see the same records, so they agree on it without a message.
+/// The rate at which batch work enters the ledger. All peers see the same records, so they agree on it without a message.
 #[derive(Debug, Default)]
 pub(in crate::brain) struct Confinement {
     /// The monotonic time at which the allowed rate catches up with the changes so far, in ms.
     caught_up_ms: u64,
-    /// The simulator confines runs whatever their rate and the cluster's size.
+    /// The simulator confines runs and claims whatever their rate and the cluster's size.
     pub is_forced: bool,
     pub bug: Option<ConfinementBug>,
 }
@@ -46,36 +50,38 @@ pub(in crate::brain) struct Confinement {
 /// Whether no other machine needs to know a task in order to reach it, count it or keep its data.
 fn is_self_contained(service: &ServiceSpec) -> bool {
     let options = service.container.options();
-    let is_one_task = service.is_batch()
-        && service.mode == Mode::Replicated
-        && service.replicas == 1
-        && service.schedule.is_none()
-        && service.guard().is_none()
-        && !service.gang;
-    let is_unreachable = service.ports.is_empty()
+    let is_independent =
+        service.mode == Mode::Replicated && service.schedule.is_none() && service.guard().is_none() && !service.gang;
+    let is_unreachable = port_variable::entries(&service.ports).is_empty()
         && service.networks.is_empty()
         && service.membership.is_default()
-        && service.address.is_none()
         && service.api.is_none()
         && service.options().routes.is_empty();
     let is_plain = options.base_service.is_none() && options.backup.is_none() && options.provider.is_none();
     let is_uncounted = !service.is_spare() && !Demand::of(&service.need()).wants_gpus();
-    is_one_task && is_unreachable && is_plain && is_uncounted && service.container.mounts.is_none()
+    is_independent && is_unreachable && is_plain && is_uncounted && service.container.mounts.volumes.is_empty()
+}
+
+/// Whether the claims of a deployed app may be confined. Its tasks must not need each other while they run. They must
+/// also be repeatable after a loss, because the holders keep their copies only in memory.
+pub(in crate::brain) fn is_plain_job(spec: &AppSpec) -> bool {
+    let is_plain = |service: &ServiceSpec| {
+        service.is_batch()
+            && is_self_contained(service)
+            && !service.container.network.sidecar
+            && service.depends_on.values().all(|condition| *condition == Condition::ServiceCompletedSuccessfully)
+            && service.on_lost == OnLost::Replace
+            && service.lost_after_ms.is_none()
+    };
+    !spec.single_run && spec.services.values().all(is_plain)
 }
 
 impl Env {
     /// Confines a new single run if the cluster is large and busy, and the run allows it.
     pub(in crate::brain) fn confine_if_busy(&mut self, app: &AppId, spec: &AppSpec) {
-        if !app.is_drawn() || !(self.confinement.is_forced || self.is_busy_for(app)) || !self.may_confine(app, spec) {
+        let is_wanted = app.is_drawn() && self.is_busy(app.generation.into()) && self.may_confine(app, spec);
+        if !is_wanted || !self.announce_confinement() {
             return;
-        }
-        let has_floor = self.state.floor().is_some_and(|floor| floor.protocol >= PROTOCOL_POOL);
-        if !has_floor && self.require_protocol(PROTOCOL_POOL, "confining single runs").is_err() {
-            return;
-        }
-        let wall = self.majority_now().wall;
-        if self.state.confined().announced_at.is_none_or(|at| wall.saturating_sub(at) > ANNOUNCEMENT_MS.0) {
-            self.write_and_apply(Kind::CONFINEMENT, "", Some(encode(&wall)), Urgency::Now);
         }
         let (holders, incarnation) = (self.holders_for(app), self.state.incarnation(&app.namespace));
         let run = self.state.confined_mut().open(app, Stage::Confined, incarnation, self.cx.now());
@@ -88,21 +94,73 @@ impl Env {
         }
     }
 
-    fn is_busy_for(&self, app: &AppId) -> bool {
+    /// Lets a machine confine the claims of the award that follows. The caller has checked the app's spec.
+    pub(in crate::brain) fn confine_award(&mut self, machine: PeerId, bid: BidId) {
+        if self.is_busy(u32::from_le_bytes(bid.0.as_chunks().0[0]).into()) && self.announce_confinement() {
+            self.cx.send(machine, RunMessage::ConfineClaims { bid });
+        }
+    }
+
+    /// Makes all peers look for work outside the ledger. Returns `false` if an older member rules that out.
+    fn announce_confinement(&mut self) -> bool {
+        let has_floor = self.state.floor().is_some_and(|floor| floor.protocol >= PROTOCOL_POOL);
+        if !has_floor && self.require_protocol(PROTOCOL_POOL, "confining short tasks").is_err() {
+            return false;
+        }
+        let wall = self.majority_now().wall;
+        if self.state.confined().announced_at.is_none_or(|at| wall.saturating_sub(at) > ANNOUNCEMENT_MS.0) {
+            self.write_and_apply(Kind::CONFINEMENT, "", Some(encode(&wall)), Urgency::Now);
+        }
+        true
+    }
+
+    /// Whether batch work exceeds the rate that the ledger takes. A hard threshold would let all peers replicate their
+    /// work in the same moment, so a `random` number raises it. With 0, the result is whether any work is confined.
+    fn is_busy(&self, random: u64) -> bool {
         let ahead_ms = self.confinement.caught_up_ms.saturating_sub(self.cx.now().ms);
-        // A hard threshold would let all peers replicate their runs in the same moment.
-        let allowed_ms = BURST_MS + u64::from(app.generation) % BURST_MS;
-        ahead_ms > allowed_ms && self.peers.members().live_count() >= MEMBERS_MIN
+        self.confinement.is_forced
+            || ahead_ms > BURST_MS + random % BURST_MS && self.peers.members().live_count() >= MEMBERS_MIN
     }
 
     fn may_confine(&self, app: &AppId, spec: &AppSpec) -> bool {
-        // Fair share must count every task while another namespace waits.
-        let is_contended = self.state.index().queues.namespaces().any(|other| *other != app.namespace);
+        let is_one_task =
+            |service: &ServiceSpec| service.is_batch() && service.replicas == 1 && service.container.mounts.is_none();
         spec.services.len() == 1
-            && spec.services.values().all(is_self_contained)
-            && !self.has_quota(&app.namespace)
-            && !is_contended
+            && spec.services.values().all(|service| is_self_contained(service) && is_one_task(service))
+            && !self.counts_tasks_of(&app.namespace)
             && encode(spec).len() <= SPEC_BYTES_MAX
+    }
+
+    /// Whether the cluster is busy enough to confine claims, and their namespace allows it.
+    pub(in crate::brain) fn wants_confined_claims(&self, app: &AppId) -> bool {
+        self.is_busy(0) && !self.counts_tasks_of(&app.namespace)
+    }
+
+    /// Whether other peers need every claim of a namespace: for its quota, for fair share while another namespace waits,
+    /// or to size a machine pool while any task waits.
+    fn counts_tasks_of(&self, namespace: &str) -> bool {
+        let index = self.state.index();
+        let has_pools = || index.pools.iter().next().is_some();
+        self.has_quota(namespace) || index.queues.namespaces().any(|waiting| *waiting != namespace || has_pools())
+    }
+
+    /// Whether the claims of a framework's template may be confined. A driver in the cluster must know their addresses.
+    pub(in crate::brain) fn is_plain_template(&self, app: &AppId, service: &ServiceSpec) -> bool {
+        self.state.table(app).is_some_and(|table| table.session().driver.is_none()) && is_self_contained(service)
+    }
+
+    /// Whether machines may have claims of a deployed app or a framework that are not in the ledger.
+    pub(in crate::brain) fn may_have_confined_claims(&self, app: &AppId) -> bool {
+        let document = || self.state.documents().get(app);
+        self.confines_runs()
+            && (app.is_framework() || document().is_some_and(|one| !one.deleted && is_plain_job(&one.spec)))
+    }
+
+    /// How much longer than usual a new steward waits, in ms. By then, the claims that the previous steward had
+    /// confined are in the ledger, or their results are. A framework's journal names its claims, so it need not wait.
+    pub(in crate::brain) fn confined_settling_ms(&self, app: &AppId) -> u64 {
+        let waits = !app.is_framework() && self.confinement.bug != Some(ConfinementBug::PlaceEarly);
+        if waits && self.may_have_confined_claims(app) { PUBLISH_MS } else { 0 }
     }
 
     /// Whether a namespace has a limit or a guarantee, against which every peer counts its tasks.
@@ -113,11 +171,32 @@ impl Env {
 
     /// Counts a change of a single run that has entered the ledger.
     pub(in crate::brain) fn count_replicated(&mut self) {
-        let (now_ms, caught_up_ms) = (self.cx.now().ms, &mut self.confinement.caught_up_ms);
-        *caught_up_ms = (now_ms.max(*caught_up_ms) + CHANGE_MS).min(now_ms + AHEAD_MS_MAX);
+        self.count_ms(CHANGE_MS);
     }
 
-    /// Whether other peers may hold runs that are not in the ledger.
+    /// Counts the batch work in a record that another peer has just written.
+    pub(super) fn count_pushed(&mut self, applied: &Applied) {
+        if matches!(applied, Applied::Document { app, .. } if app.is_drawn()) {
+            self.count_replicated();
+        }
+        let new = applied.claims().iter().filter(|change| change.before.is_none());
+        let tasks = new.filter(|change| change.after.as_ref().is_some_and(|claim| self.is_batch_task(claim))).count();
+        self.count_ms(TASK_MS * tasks as u64);
+    }
+
+    fn is_batch_task(&self, claim: &Claim) -> bool {
+        let app = &claim.task.app;
+        // A claim can arrive before its document. Most such claims belong to jobs, because those are the most frequent.
+        let service = || self.state.documents().get(app).and_then(|one| one.spec.services.get(&claim.task.service));
+        app.is_framework() || !app.is_drawn() && service().is_none_or(ServiceSpec::is_batch)
+    }
+
+    fn count_ms(&mut self, ms: u64) {
+        let (now_ms, caught_up_ms) = (self.cx.now().ms, &mut self.confinement.caught_up_ms);
+        *caught_up_ms = (now_ms.max(*caught_up_ms) + ms).min(now_ms + AHEAD_MS_MAX);
+    }
+
+    /// Whether other peers may hold runs or claims that are not in the ledger.
     pub(crate) fn confines_runs(&self) -> bool {
         let announced_at = self.state.confined().announced_at;
         announced_at.is_some_and(|at| self.majority_now().wall.saturating_sub(at) < ANNOUNCEMENT_MS.1)

@@ -8,7 +8,8 @@
 //! - `peers`, `clocks`: which machines are alive, and how their clocks compare.
 //! - `round_trips`: how long to wait for each machine.
 //! - `assignment`: which peer stewards each app.
-//! - `confinement`: which single runs stay out of the ledger.
+//! - `confinement`: which single runs and claims stay out of the ledger.
+//! - `own_claims`: stores this machine's confined claims.
 //! - `shares`: each namespace's allocation and share of the cluster.
 //! - `event_log`: writes each app's events to a ring of records and expires old ones.
 //! - `versions`: refuses features that older members would misread.
@@ -18,6 +19,7 @@ mod changes;
 mod clocks;
 mod confinement;
 mod event_log;
+mod own_claims;
 mod peers;
 mod records;
 mod round_trips;
@@ -40,6 +42,7 @@ use crate::model::certificate::Inspection;
 pub(super) use assignment::{CLOCK_TOLERANCE_MS, MATURITY_MS_MAX, maturity_ms};
 pub(super) use changes::{Change, Signal};
 pub(super) use clocks::CLOCKS_AGREE_MS;
+pub(super) use confinement::{PUBLISH_MS, is_plain_job};
 pub(super) use peers::Peers;
 
 /// What every component works with.
@@ -52,6 +55,7 @@ pub(crate) struct Env {
     pub(super) assignment: Assignment,
     pub(super) standing: Standing,
     pub(super) confinement: confinement::Confinement,
+    pub(super) own_claims: own_claims::OwnClaims,
     /// The only voter of the lock group, as the driver has reported it.
     pub(crate) sole_voter: Option<PeerId>,
     /// What the daemon has found in the secrets with certificates, by their stored names.
@@ -82,6 +86,7 @@ impl Env {
             assignment: Assignment::new(cx.now()),
             standing: Standing::default(),
             confinement: Default::default(),
+            own_claims: Default::default(),
             sole_voter: None,
             inspections: BTreeMap::new(),
             accounts: None,

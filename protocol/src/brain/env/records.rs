@@ -21,8 +21,8 @@ impl Env {
             self.signal(Signal::Liveness { owner, key: key.clone(), from });
         }
         let is_pushed = from.is_some() && !self.state.is_syncing();
-        if is_pushed && matches!(&applied, Applied::Document { app, .. } if app.is_drawn()) {
-            self.count_replicated();
+        if is_pushed {
+            self.count_pushed(&applied);
         }
         match applied {
             Applied::Admission { peer, is_new: true } => {
@@ -57,7 +57,12 @@ impl Env {
 
     /// Applies one of this peer's claims, or its deletion. The caller writes the record.
     pub(in crate::brain) fn apply_own_claim(&mut self, id: ClaimId, claim: Option<Arc<Claim>>) {
-        let change = self.state.apply_claim(&self.cx, self.cx.me(), id, claim, None);
+        self.apply_claim(self.cx.me(), id, claim);
+    }
+
+    /// Applies a claim, or its deletion, without a record.
+    pub(in crate::brain) fn apply_claim(&mut self, owner: PeerId, id: ClaimId, claim: Option<Arc<Claim>>) {
+        let change = self.state.apply_claim(&self.cx, owner, id, claim, None);
         self.announce_change(Applied::Claim(change));
     }
 

@@ -38,6 +38,7 @@ impl State {
         record: Option<&Stored>,
     ) -> ClaimChange {
         let before = self.index.claim_of(&owner, &id).cloned();
+        self.confined.copies.remove(&(owner, id));
         let shared = record.filter(|_| self.shared).map(|stored| &stored.posting);
         let app = self.index.claim_shared(cx.now().ms, owner, id, after.clone(), shared);
         app.iter().for_each(|app| self.confined.touch(app));

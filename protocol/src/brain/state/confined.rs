@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::base::ids::{AppId, PeerId};
+use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::ledger::record::{Kind, Record, RecordKey};
 use crate::wire::runs::RunState;
@@ -105,6 +105,8 @@ pub(in crate::brain) struct ConfinedRuns {
     pub outdated: BTreeSet<AppId>,
     /// When a peer last announced that it confines runs, in ms since the Unix epoch.
     pub announced_at: Option<u64>,
+    /// The confined claims of other machines that the index has. A version from the ledger ends an entry.
+    pub copies: BTreeSet<(PeerId, ClaimId)>,
 }
 
 impl ConfinedRuns {

@@ -125,7 +125,8 @@ impl State {
         let dropped = before.into_iter().flatten().filter(|id| !ids.contains(id));
         let mut changes: Vec<ClaimChange> = dropped.map(|id| self.apply_claim(cx, owner, id, None, None)).collect();
         for claim in claims {
-            if self.index.claim_of(&owner, &claim.id).is_none_or(|held| **held != claim) {
+            let is_published = self.confined.copies.contains(&(owner, claim.id));
+            if is_published || self.index.claim_of(&owner, &claim.id).is_none_or(|held| **held != claim) {
                 changes.push(self.apply_claim(cx, owner, claim.id, Some(Arc::new(claim)), None));
             }
         }

@@ -22,7 +22,7 @@ use crate::brain::rules::holds::Holds;
 use crate::brain::rules::{self, HOST_IMAGE};
 use crate::brain::volumes;
 use crate::market::auction::{
-    ASKED_MAX, Auction, BIDS_MS, Candidate, WANTED, choose, cost_by, summary, wanted, wanted_for_all,
+    ASKED_MAX, Auction, BIDS_MS, Candidate, choose, cost_by, summary, wanted, wanted_for_all,
 };
 use crate::market::penalties::decide_with;
 use crate::market::reasons::FilterReason;
@@ -39,8 +39,8 @@ use crate::wire::market::{Bid, Decline, DeclineReason, Offer, Release, Slot, Sol
 const RETRY_MAX_MS: u64 = 10_000;
 /// A machine is the last choice if its clock report is older than both this and three report intervals, in ms.
 const STALE_MS: u64 = 60_000;
-/// The number of machines with room among which the auction of a confined run chooses.
-const SAMPLED: usize = 4 * WANTED;
+/// An auction of confined work chooses among this many machines with room for each bid that it wants.
+const SAMPLED_PER_BID: usize = 4;
 
 /// An auction that has just asked these machines and will ask no others.
 pub(super) fn new_auction(
@@ -158,10 +158,13 @@ impl Steward {
         let fails_on = |peer: &PeerId| {
             penalties.len() == slots.len() && penalties.values().all(|of| of.get(peer).is_some_and(|count| *count > 0))
         };
-        // The ledger shows no confined run, so all stewards would ask the same emptiest machines. Such a run considers
+        // The ledger shows no confined work, so all stewards would ask the same emptiest machines. Such work considers
         // only the machines that follow a random one, which also keeps its cost independent of the cluster's size.
-        let (first, mut sought) = match env.state.is_confined(app) {
-            true => ((env.cx.draw() % env.peers.members().live_count().max(1) as u64) as usize, SAMPLED),
+        let (first, mut sought) = match env.state.is_confined(app) || self.confines_claims(env, (app, name, service)) {
+            true => {
+                let first = env.cx.draw() % env.peers.members().live_count().max(1) as u64;
+                (first as usize, SAMPLED_PER_BID * wanted(slots.len() as u32, &need))
+            }
             false => (0, usize::MAX),
         };
         let holds = Holds::of(env);

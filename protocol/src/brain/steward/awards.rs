@@ -6,7 +6,7 @@ use super::Steward;
 use super::auctions::lost_after_ms;
 use super::frameworks::framework_award_answered;
 use super::status::log_placement;
-use crate::base::ids::{AppId, BidId, PeerId};
+use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::brain::env::Env;
 use crate::brain::journals::Journals;
 use crate::brain::{rules, volumes};
@@ -39,6 +39,9 @@ impl Steward {
     ) {
         self.note_placement(env, app, service, &machine);
         let mut award = Award { gang, ..rules::award(env, auction, bid, app, service, spec, slots) };
+        if self.confines_claims(env, (app, service, spec)) {
+            env.confine_award(machine, bid);
+        }
         if app.is_framework() {
             return self.award_framework_tasks(env, journals, machine, award);
         }
@@ -134,8 +137,15 @@ impl Steward {
     /// Drops the outstanding awards whose claims have arrived or whose machine is lost.
     pub(super) fn drop_settled_awards(&mut self, env: &Env, app: &AppId) {
         let seen = |out: &Outstanding| {
-            let claims = out.claims.as_ref();
-            claims.is_some_and(|claims| claims.iter().all(|(_, id)| env.state.index().find(&out.machine, id).is_some()))
+            // A finished claim may have been dropped before the others of its award arrived.
+            let is_recorded = |slot: &str| {
+                let outcome = env.state.documents().get(app).and_then(|document| document.outcome(&out.service, slot));
+                outcome.is_some_and(|outcome| outcome.revision == out.award.revision)
+            };
+            let is_seen = |(slot, id): &(String, ClaimId)| {
+                env.state.index().find(&out.machine, id).is_some() || is_recorded(slot)
+            };
+            out.claims.as_ref().is_some_and(|claims| claims.iter().all(is_seen))
         };
         let done: Vec<BidId> = self
             .outstanding

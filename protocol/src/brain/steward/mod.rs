@@ -6,6 +6,7 @@
 //! - `auctions`: solicits bids and decides auctions.
 //! - `far_bids`: waits for the bids of far machines.
 //! - `awards`: sends awards and tracks them until their claims arrive.
+//! - `confinement`: selects the awards whose claims stay out of the ledger.
 //! - `quota`: keeps a namespace within its limit, and plans preemptions for its guarantee and fair share.
 //! - `holds`: has machines keep freed capacity for a large task or a gang that starves.
 //! - `disk`: holds back the tasks that a disk quota forbids.
@@ -36,6 +37,7 @@ mod auctions;
 mod autoscale;
 mod awards;
 mod batching;
+mod confinement;
 mod dependencies;
 mod disk;
 mod explain;
@@ -141,6 +143,7 @@ struct StewardedApp {
     reconciled_ms: u64,
     /// For a framework, its recent load.
     batching: batching::Batching,
+    confinable: confinement::Confinable,
     /// The app's place in the queue for reconciliation.
     place: Option<Place>,
     /// The stop commands of the current reconciliation.
@@ -429,6 +432,7 @@ impl Steward {
 
     pub(super) fn observe(&mut self, env: &mut Env, applied: &Applied) {
         self.task_ended |= applied.claims().iter().any(ClaimChange::frees_resources);
+        applied.claims().iter().for_each(|change| self.note_duration(change));
         match applied {
             Applied::Document { app, is_old: true, .. } => drop(self.synced.insert(app.clone())),
             // A machine that has prevailed over its clone never writes the claims that the clone accepted.

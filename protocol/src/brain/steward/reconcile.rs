@@ -37,7 +37,7 @@ impl Steward {
         let size = app_size(env, app);
         let Some(document) = env.state.documents().get(app) else { return };
         let Some(stewarded) = self.stewarded.get_mut(app) else { return };
-        if let Some(until) = stewarded.settle_until {
+        if let Some(until) = stewarded.settle_until.map(|until| until + env.confined_settling_ms(app)) {
             if now.ms < until {
                 self.timers.schedule(app, until);
                 return self.follow_failovers(env, app);

@@ -14,7 +14,8 @@ use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::{AppSpec, OnLost, Restart, ServiceSpec};
 use rialto_protocol::view::TaskFilter;
-use rialto_sim::invariants::confined::{KEY_PREFIX, StoredRun};
+use rialto_protocol::view::snapshot::claims_in;
+use rialto_sim::invariants::confined::{CLAIM_PREFIX, KEY_PREFIX, StoredRun};
 use rialto_sim::invariants::history;
 use rialto_sim::test_cluster::{TestCluster, service};
 use rialto_sim::{SimRng, World};
@@ -73,6 +74,16 @@ impl Run {
     pub fn lookup(&self) -> ClientRequest {
         ClientRequest::FetchRuns { namespace: Some(self.app.namespace.clone()), name: Some(self.app.name.clone()) }
     }
+}
+
+/// A job of `count` tasks that succeed after `ms`.
+pub fn job(count: u32, ms: u64) -> ServiceSpec {
+    ServiceSpec { replicas: count, on_lost: OnLost::Replace, ..task(ms) }
+}
+
+/// The lookup of an app, a service or a task of the default namespace.
+pub fn lookup(name: &str) -> ClientRequest {
+    ClientRequest::FetchRuns { namespace: Some(NAMESPACE.into()), name: Some(name.into()) }
 }
 
 pub fn listing(namespace: Option<&str>) -> ClientRequest {
@@ -199,6 +210,28 @@ impl Cluster {
             .count()
     }
 
+    /// Has a short run announce confinement. Machines confine no claim before that.
+    pub fn announce(&mut self) {
+        self.submit(0, &Run::new("first", task(1)));
+        self.run(2_000);
+    }
+
+    /// Counts the claims in a machine's ledger, including those in bundles.
+    pub fn replicated_claims(&self, at: usize) -> usize {
+        self.world.machines[at].disk.records.values().map(|stored| claims_in(stored).len()).sum()
+    }
+
+    /// Counts the confined claims on all disks.
+    pub fn confined_claims(&self) -> usize {
+        let keys = self.world.machines.iter().flat_map(|machine| machine.disk.local.keys());
+        keys.filter(|key| key.starts_with(CLAIM_PREFIX)).count()
+    }
+
+    /// The rows of a job's or a framework's tasks in one peer's view.
+    pub fn tasks(&self, at: usize, app: &str) -> Vec<TaskRow> {
+        self.view(at).tasks(&TaskFilter { app: Some(app.into()), all: true, ..TaskFilter::default() })
+    }
+
     /// The rows of a run's tasks in one peer's view.
     pub fn rows(&self, at: usize, run: &Run) -> Vec<TaskRow> {
         let filter = TaskFilter { app: Some(run.app.name.clone()), all: true, ..TaskFilter::default() };
@@ -234,7 +267,8 @@ impl Cluster {
             let keys = machine.disk.local.keys().filter(|key| key.starts_with(KEY_PREFIX) || key.starts_with("task/"));
             let namespaces = view.namespaces().map(|one| one.name.as_str()).chain([NAMESPACE]);
             let apps = namespaces.flat_map(|name| self.view(at).in_namespace(name).apps());
-            let all: Vec<String> = keys.cloned().chain(apps.map(|app| app.app)).collect();
+            let runs = apps.map(|app| app.app).filter(|app| !app.starts_with("job-"));
+            let all: Vec<String> = keys.cloned().chain(runs).collect();
             all.into_iter().map(move |what| format!("m{at}: {what}"))
         };
         self.up().into_iter().flat_map(of_machine).collect()

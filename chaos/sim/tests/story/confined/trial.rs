@@ -1,15 +1,17 @@
-//! Random runs under random faults. `RIALTO_CONFINED_SEEDS=FIRST..LAST` selects the seeds of the ignored test.
+//! Random runs and jobs under random faults. `RIALTO_CONFINED_SEEDS=FIRST..LAST` selects the seeds of the ignored test.
 //!
 //! A failure also reports what the same seed does without confinement.
 
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::effect::{Reply, RequestError};
-use rialto_protocol::event::ClientRequest;
+use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::model::namespace::Quota;
-use rialto_protocol::model::{OnLost, Restart, ServiceSpec};
+use rialto_protocol::model::{AppSpec, Batch, OnLost, Restart, ServiceSpec};
+use rialto_sim::invariants::history;
 use rialto_sim::network::NetworkConditions;
 use rialto_sim::{SimRng, World};
 
-use super::fixture::{Cluster, KEPT_MS, Run, listing, task};
+use super::fixture::{Cluster, KEPT_MS, Run, job, listing, lookup, task};
 
 /// The duration of the faults and of one step, and the time after them within which every run finishes, in ms.
 const FAULTS_MS: u64 = 30_000;
@@ -17,7 +19,9 @@ const STEP_MS: u64 = 20;
 const SETTLE_MS: u64 = 100_000;
 /// A client tries another peer after this time, in ms.
 const PATIENCE_MS: u64 = 4_000;
-/// The limit for the mean number of messages about one run.
+/// A machine that fails within this time after a task's end may not have told anyone, in ms.
+const REPORT_MS: u64 = 300;
+/// The limit for the mean number of messages about one run or task.
 const MESSAGES_MAX: usize = 400;
 
 /// The faults of a seed. Each level includes the earlier ones.
@@ -54,6 +58,10 @@ struct Trial {
     rng: SimRng,
     level: Level,
     clients: Vec<Client>,
+    /// The name and the number of tasks of each job.
+    jobs: Vec<(String, u32)>,
+    /// When each machine stopped, in ms.
+    failures: Vec<(u64, usize)>,
     tickets: u64,
     /// When each machine that is down starts again, in ms.
     returns: Vec<(u64, usize)>,
@@ -68,7 +76,8 @@ impl Trial {
         cluster.set_quota("blue", Quota::default());
         cluster.world.network.captured = Some(Vec::new());
         let level = [Level::Calm, Level::Restarts, Level::Losses, Level::Delays, Level::Partitions][seed as usize % 5];
-        Self { cluster, rng, level, clients: vec![], tickets: 0, returns: vec![], lost: vec![], calm_ms: 0 }
+        let (clients, jobs, failures) = (vec![], vec![], vec![]);
+        Self { cluster, rng, level, clients, jobs, failures, tickets: 0, returns: vec![], lost: vec![], calm_ms: 0 }
     }
 
     fn pass(&mut self, ms: u64) -> Result<(), String> {
@@ -109,6 +118,43 @@ impl Trial {
             is_removed: false,
             is_retried: false,
         });
+    }
+
+    fn add_job(&mut self) {
+        let (name, count) = (format!("job-{}", self.jobs.len()), self.rng.between(1, 24) as u32);
+        let ms = if self.rng.chance(0.1) { self.rng.between(8_000, 12_000) } else { self.rng.exponential(1_000) };
+        let batch =
+            Batch { parallelism: if ms < 2_000 { self.rng.between(4, 12) as u32 } else { 0 }, ..Batch::default() };
+        let spec =
+            AppSpec { services: [("main".into(), ServiceSpec { batch, ..job(count, ms) })].into(), single_run: false };
+        let request =
+            Request::Deploy { change: ChangeId(self.rng.bytes()), author: "ada".into(), app: name.clone(), spec };
+        if let Some(at) = self.any_peer() {
+            self.send(at, request.into());
+            self.jobs.push((name, count));
+        }
+    }
+
+    /// Checks that a job has finished unless its deploy was lost, and that no task ran again without a cause.
+    fn check_job(&mut self, number: usize) -> Result<(), String> {
+        let (at, (name, count)) = (self.any_peer().unwrap(), &self.jobs[number]);
+        let rows = self.cluster.tasks(at, name);
+        let done = rows.iter().filter(|row| row.done && row.exit_code == Some(0)).count();
+        if self.cluster.view(at).app(name).is_some() && done != *count as usize {
+            return Err(format!("{name} has {done} of {count} outcomes at m{at}: {rows:?}"));
+        }
+        let history = self.cluster.world.promises.history.all().filter(|(task, _)| task.app.name == *name);
+        for (task, runs) in history.filter(|_| self.level < Level::Delays) {
+            let is_lost = |run: &history::Run| {
+                let ended_ms = run.ended.map_or(u64::MAX - REPORT_MS, |(ms, _)| ms);
+                let has_failed = |(ms, at): &(u64, usize)| *at == run.machine && *ms <= ended_ms + REPORT_MS;
+                self.level == Level::Losses && self.failures.iter().any(has_failed)
+            };
+            if !runs[..runs.len() - 1].iter().all(is_lost) {
+                return Err(format!("{task} ran again: {runs:?}; failures: {:?}", self.failures));
+            }
+        }
+        Ok(())
     }
 
     fn send(&mut self, at: usize, request: ClientRequest) -> u64 {
@@ -154,7 +200,8 @@ impl Trial {
 
     fn browse(&mut self) {
         let request = match self.rng.pick(&self.clients[self.clients.len().saturating_sub(5)..]) {
-            Some(client) if self.rng.chance(0.7) => client.run.lookup(),
+            Some(client) if self.rng.chance(0.5) => client.run.lookup(),
+            _ if self.rng.chance(0.5) => lookup(&format!("job-{}", self.jobs.len().saturating_sub(1))),
             _ => listing(self.rng.chance(0.5).then_some("blue")),
         };
         self.any_peer().into_iter().for_each(|at| _ = self.send(at, request.clone()));
@@ -162,6 +209,7 @@ impl Trial {
 
     fn take_down(&mut self, at: usize, power: bool, ms: u64) {
         self.cluster.world.crash(at, power);
+        self.failures.push((self.cluster.world.now_ms(), at));
         self.returns.push((self.cluster.world.now_ms() + ms, at));
     }
 
@@ -179,6 +227,7 @@ impl Trial {
             }
             5 | 6 if self.level >= Level::Losses && self.lost.len() < 2 => {
                 self.cluster.kill(at);
+                self.failures.push((now_ms, at));
                 self.lost.push(at);
             }
             7 | 8 if self.level >= Level::Delays => self.cluster.world.pause(at, ms),
@@ -255,6 +304,7 @@ impl Trial {
                 0..4 => self.add_run(),
                 4..6 => self.browse(),
                 6 => self.disturb(),
+                7 => self.add_job(),
                 _ => {}
             }
             self.step(STEP_MS)?;
@@ -262,9 +312,11 @@ impl Trial {
         self.calm_ms = 0;
         (0..SETTLE_MS / 200).try_for_each(|_| self.step(200))?;
         let messages = self.cluster.world.network.captured.take().unwrap_or_default().len();
-        if messages > MESSAGES_MAX * self.clients.len() {
-            return Err(format!("{messages} messages for {} runs", self.clients.len()));
+        let tasks = self.clients.len() + self.jobs.iter().map(|(_, count)| *count as usize).sum::<usize>();
+        if messages > MESSAGES_MAX * tasks {
+            return Err(format!("{messages} messages for {tasks} tasks"));
         }
+        (0..self.jobs.len()).try_for_each(|number| self.check_job(number))?;
         (0..self.clients.len()).try_for_each(|number| self.check_run(number))?;
         self.check_end()
     }
@@ -274,7 +326,12 @@ impl Trial {
         let starts = |trial: &Self| -> Vec<usize> {
             trial.clients.iter().map(|client| trial.cluster.containers_of(&client.run).len()).collect()
         };
-        let before = starts(&self);
+        let job_starts =
+            |trial: &Self| -> usize { trial.jobs.iter().map(|(name, _)| trial.cluster.starts(name)).sum() };
+        let at = self.any_peer().unwrap();
+        // A lost machine may hold the only copy of a deploy.
+        self.jobs.retain(|(name, _)| self.cluster.view(at).app(name).is_some());
+        let (before, jobs_before) = (starts(&self), job_starts(&self));
         self.pass(2 * KEPT_MS + 30_000)?;
         for at in std::mem::take(&mut self.lost) {
             self.cluster.world.machines[at].dead = false;
@@ -289,6 +346,9 @@ impl Trial {
             if after > before && before > 0 && !client.is_retried {
                 return Err(format!("{} started again: {:?}", client.run.app, self.cluster.containers_of(&client.run)));
             }
+        }
+        if job_starts(&self) > jobs_before {
+            return Err("a finished job started a task".into());
         }
         let remains = self.cluster.remains();
         if remains.is_empty() { Ok(()) } else { Err(format!("something remains: {remains:?}")) }
@@ -312,7 +372,11 @@ fn random_runs_keep_their_guarantees_under_faults() {
 #[test]
 #[ignore = "run by make soak"]
 fn random_runs_keep_their_guarantees_for_many_seeds() {
+    try_seeds(soak_seeds());
+}
+
+pub fn soak_seeds() -> std::ops::RangeInclusive<u64> {
     let seeds = std::env::var("RIALTO_CONFINED_SEEDS").unwrap_or("1..200".into());
     let (first, last) = seeds.split_once("..").expect("RIALTO_CONFINED_SEEDS is FIRST..LAST");
-    try_seeds(first.parse().unwrap()..=last.parse().unwrap());
+    first.parse().unwrap()..=last.parse().unwrap()
 }
