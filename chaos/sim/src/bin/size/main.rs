@@ -3,6 +3,7 @@
 //! It prints the traffic per peer when idle and under load, the cost of events, the size of the ledger, and the time
 //! that one record takes to reach all peers. With `--short`, it measures single peers under a load of short tasks.
 
+mod framework;
 mod heap;
 mod meter;
 mod short_tasks;
@@ -56,8 +57,14 @@ struct Args {
     /// Deploy the short tasks as jobs of this many tasks, instead of single runs.
     #[arg(long, value_name = "TASKS", requires = "short", value_parser = clap::value_parser!(u32).range(1..))]
     jobs: Option<u32>,
-    /// Confine every single run, whatever the rate and the cluster's size.
+    /// Deploy the short tasks as jobs that last a whole period. Each starts 20 tasks a second.
     #[arg(long, requires = "short", conflicts_with = "jobs")]
+    arrays: bool,
+    /// Submit the short tasks through one framework.
+    #[arg(long, requires = "short", conflicts_with_all = ["jobs", "arrays"])]
+    framework: bool,
+    /// Confine every short task, whatever the rate and the cluster's size.
+    #[arg(long, requires = "short")]
     confine: bool,
     /// Interval between the reports on short tasks, in simulated seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]

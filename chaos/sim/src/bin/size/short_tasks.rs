@@ -12,12 +12,13 @@ use rialto_protocol::base::ids::{ChangeId, ClaimId, TaskId};
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::event::{ClientRequest, Request, TaskReport};
 use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::{AppSpec, Restart, ServiceSpec};
+use rialto_protocol::model::{AppSpec, Batch, Restart, ServiceSpec};
 use rialto_protocol::{Brain, Config, Effect, Event, Input, Now, Output, Restored};
 use rialto_sim::SimRng;
 use rialto_sim::size::initial_state::service;
 use rialto_sim::size::{Driver, InitialState, LargeCluster};
 
+use crate::framework::Framework;
 use crate::meter::{Meter, Usage};
 use crate::{Args, cpu_seconds, resident_mib};
 
@@ -26,6 +27,8 @@ const ORDINARY: usize = 4;
 const UNINVOLVED: usize = 2;
 /// The range of a task's duration, in ms.
 const TASK_MS: (u64, u64) = (2_000, 4_000);
+/// The number of tasks that one array starts in a second.
+const ARRAY_RATE: u64 = 20;
 /// The interval at which the clients act, in ms.
 const POLL_MS: u64 = 5;
 /// How long the last tasks may take to start, in ms.
@@ -108,6 +111,8 @@ struct Load<'a> {
     seen: Receiver<Seen>,
     meters: Vec<Arc<Mutex<Meter>>>,
     rng: SimRng,
+    framework: Option<Framework>,
+    tasks: u64,
     apps: u64,
     acknowledged: u64,
     /// How often each task has started, by the name of its app and its slot.
@@ -136,6 +141,7 @@ pub fn run(args: &Args, initial: InitialState) -> ExitCode {
     cluster.run_for(args.settle * 500);
     (args.peers - UNINVOLVED..args.peers).for_each(|peer| cluster.ask(peer, Request::Drain { on: true }));
     cluster.run_for(args.settle * 500);
+    let framework = args.framework.then(|| Framework::open(&mut cluster, PREFIX));
     cluster.take_sent_bytes();
     meters.iter().for_each(|meter| lock(meter).usage = Usage::default());
     let mut load = Load {
@@ -144,6 +150,8 @@ pub fn run(args: &Args, initial: InitialState) -> ExitCode {
         seen,
         meters,
         rng: SimRng::new(args.seed, "short tasks"),
+        framework,
+        tasks: 0,
         apps: 0,
         acknowledged: 0,
         starts: HashMap::new(),
@@ -162,7 +170,14 @@ impl Load<'_> {
     /// Submits apps at random times, and reports at regular intervals.
     fn run_stage(&mut self, Stage { rate, seconds }: Stage) {
         let apps_per_second = rate * self.args.peers as f64 / f64::from(self.tasks_per_app());
-        let gap_us = (rate > 0.0).then(|| (1e6 / apps_per_second).clamp(1.0, 1e15) as u64);
+        if self.args.arrays {
+            let parallelism = ARRAY_RATE * (TASK_MS.0 + TASK_MS.1) / 2_000;
+            for _ in 0..(apps_per_second / ARRAY_RATE as f64).ceil() as u64 {
+                let (peer, app) = self.next_app();
+                self.deploy(peer, app, (ARRAY_RATE * seconds) as u32, parallelism as u32);
+            }
+        }
+        let gap_us = (rate > 0.0 && !self.args.arrays).then(|| (1e6 / apps_per_second).clamp(1.0, 1e15) as u64);
         let mut next_us = self.cluster.now_ms() * 1000;
         for from in (0..seconds).step_by(self.args.every as usize) {
             let length = self.args.every.min(seconds - from);
@@ -177,25 +192,36 @@ impl Load<'_> {
         }
     }
 
-    /// Sends a new app to a random peer. Like the API, it first looks up the name of a single run.
-    fn submit(&mut self) {
-        let peer = self.rng.below((self.args.peers - UNINVOLVED) as u64) as usize;
-        let app = self.apps;
+    /// Returns a random peer and the number of a new app.
+    fn next_app(&mut self) -> (usize, u64) {
         self.apps += 1;
+        (self.rng.below((self.args.peers - UNINVOLVED) as u64) as usize, self.apps - 1)
+    }
+
+    /// Submits a framework's task, or else a new app. Like the API, it first looks up the name of a single run.
+    fn submit(&mut self) {
+        if let Some(framework) = &mut self.framework {
+            self.tasks += 1;
+            return framework.queue(self.tasks);
+        }
+        let (peer, app) = self.next_app();
         if self.args.jobs.is_none() && self.cluster.brain(peer).view(self.cluster.now()).confines_runs() {
             let (namespace, name) = (Some(NAMESPACE.into()), Some(format!("{PREFIX}{app}")));
             let request = ClientRequest::FetchRuns { namespace, name };
             self.cluster.tell(peer, 0, Input::Request { id: FIRST_REQUEST + 2 * app, request });
         } else {
-            self.deploy(peer, app);
+            self.deploy(peer, app, self.tasks_per_app(), 0);
         }
     }
 
-    fn deploy(&mut self, peer: usize, app: u64) {
+    fn deploy(&mut self, peer: usize, app: u64, tasks: u32, parallelism: u32) {
+        self.tasks += u64::from(tasks);
         // Peers keep one copy of equal specs, so each command differs.
         let command = vec!["convert".into(), format!("input/{app}")];
-        let work = ServiceSpec { command, restart: Restart::No, ports: Vec::new(), ..service(self.tasks_per_app()) };
-        let spec = AppSpec { services: [("run".to_string(), work)].into(), single_run: self.args.jobs.is_none() };
+        let batch = Batch { parallelism, ..Batch::default() };
+        let work = ServiceSpec { command, batch, restart: Restart::No, ports: Vec::new(), ..service(tasks) };
+        let single_run = self.args.jobs.is_none() && !self.args.arrays;
+        let spec = AppSpec { services: [("run".to_string(), work)].into(), single_run };
         let change = ChangeId(self.rng.bytes());
         let request = Request::Deploy { change, author: "ops".into(), app: format!("{PREFIX}{app}"), spec };
         self.cluster.tell(peer, 0, Event::Request { id: FIRST_REQUEST + 2 * app + 1, request }.into());
@@ -203,6 +229,7 @@ impl Load<'_> {
 
     /// Advances the cluster by one interval, and reacts to its outputs.
     fn advance(&mut self) {
+        self.framework.iter_mut().for_each(|framework| framework.poll(&mut self.cluster));
         self.cluster.run_for(POLL_MS);
         while let Ok(seen) = self.seen.try_recv() {
             match seen {
@@ -216,7 +243,7 @@ impl Load<'_> {
                 }
                 Seen::Reply { error: Some(error), .. } => *self.errors.entry(error.to_string()).or_default() += 1,
                 Seen::Reply { peer, request, .. } if request.is_multiple_of(2) => {
-                    self.deploy(peer, (request - FIRST_REQUEST) / 2);
+                    self.deploy(peer, (request - FIRST_REQUEST) / 2, 1, 0);
                 }
                 Seen::Reply { .. } => self.acknowledged += 1,
             }
@@ -271,12 +298,12 @@ impl Load<'_> {
 
     /// Lets the last tasks start and end, and checks the starts.
     fn finish(mut self) -> ExitCode {
-        let tasks = self.apps * u64::from(self.tasks_per_app());
         let until_ms = self.cluster.now_ms() + LAST_START_MS;
-        while (self.starts.len() as u64) < tasks && self.cluster.now_ms() < until_ms {
+        while (self.starts.len() as u64) < self.tasks.max(self.apps) && self.cluster.now_ms() < until_ms {
             self.advance();
         }
         (0..(TASK_MS.1 + 1_000) / POLL_MS).for_each(|_| self.advance());
+        let tasks = self.tasks.max(self.apps);
         let once = self.starts.values().filter(|starts| **starts == 1).count() as u64;
         println!(
             "{once} of {tasks} tasks started exactly once, {} more often; {} of {} apps acknowledged; errors {:?}; \
