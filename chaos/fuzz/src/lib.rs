@@ -7,6 +7,9 @@ mod compose;
 mod dns;
 mod etcd_json;
 mod layer;
+mod mirror;
+mod probe;
+mod proxy;
 mod session;
 mod token;
 mod tunnel;
@@ -24,7 +27,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 12] = [
     Target { name: "wire", check: wire::check, seeds: wire::seeds },
     Target { name: "session", check: session::check, seeds: session::seeds },
     Target { name: "token", check: token::check, seeds: token::seeds },
@@ -34,6 +37,9 @@ pub const TARGETS: [Target; 9] = [
     Target { name: "layer", check: layer::check, seeds: layer::seeds },
     Target { name: "etcd-json", check: etcd_json::check, seeds: etcd_json::seeds },
     Target { name: "tunnel", check: tunnel::check, seeds: tunnel::seeds },
+    Target { name: "probe", check: probe::check, seeds: probe::seeds },
+    Target { name: "mirror", check: mirror::check, seeds: mirror::seeds },
+    Target { name: "proxy", check: proxy::check, seeds: proxy::seeds },
 ];
 
 #[cfg(test)]

@@ -9,6 +9,8 @@ use crate::{Fault, Verdict, World};
 
 /// The most that a copy may queue on one link.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
+/// The capacity of each disk after a forged frame.
+const FORGED_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Default)]
 pub(crate) struct Network {
@@ -57,6 +59,12 @@ impl World {
         } else {
             Ok(())
         }
+    }
+
+    /// Sends any frame on a machine's links, as a faulty copy would. The disks get a limit, which bounds a forged size.
+    pub fn forge(&mut self, from: usize, frame: &Frame) -> Verdict {
+        self.machines.iter().for_each(|machine| machine.disk.set_capacity(Some(FORGED_BYTES_MAX)));
+        self.links_of(from).into_iter().try_for_each(|link| self.send(from, link, frame.clone()))
     }
 
     /// Returns the other end, and the time until it receives what is sent now.

@@ -17,6 +17,8 @@ mod http;
 mod process;
 pub mod table;
 
+#[doc(hidden)]
+pub use http::fuzz_entry;
 pub use process::proxy_main;
 
 /// Locks a mutex. A panic ends only one connection, so the others go on with the value.

@@ -10,6 +10,7 @@ mod client;
 mod connect;
 mod forward;
 mod framing;
+pub mod fuzz_entry;
 mod headers;
 mod link;
 mod path;
