@@ -14,6 +14,7 @@ mod grep;
 mod history;
 mod holds;
 mod idle;
+mod image;
 mod mirror;
 mod namespaces;
 mod nomad;
@@ -43,6 +44,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Parser;
+use clap::builder::PossibleValuesParser;
 use rialto_chaos::netns::{Binaries, Lab, can_build, clear_on_interrupt, sweep};
 
 use results::Results;
@@ -52,12 +54,14 @@ const PARTS: &[&str] = &[
     "run",
     "start",
     "mounts",
+    "running",
     "place",
     "stream",
     "history",
     "revisions",
     "graph",
     "ship",
+    "image",
     "move",
     "mirror",
     "proxy",
@@ -93,10 +97,8 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, start, mounts, place, stream, history, revisions, graph, ship, move, mirror, proxy, tunnel, rest,
-    /// grep, crowd, death, exit, revoke, source, names, tenants, namespaces, reclaim, holds, spare, spare-no-unit,
-    /// surges, replay, python, framework, framework-memory, forward, pool, nomad, nomad-death.
-    #[arg(long, value_delimiter = ',')]
+    /// Run only these parts.
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(PARTS))]
     only: Vec<String>,
     /// The number of tasks in batches [default: 100,000 in the part framework, 1,000,000 in framework-memory].
     #[arg(long, value_name = "N")]
@@ -113,8 +115,8 @@ struct Arguments {
     /// The duration of each run in the parts mirror, proxy, tunnel and spare.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// The directory of `rialtod` and `rialto` for the parts mounts, mirror, proxy, tunnel, spare and surges [default: that of
-    /// this program].
+    /// The directory of `rialtod` and `rialto` for the parts mounts, running, image, mirror, proxy, tunnel, spare and surges
+    /// [default: that of this program].
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
     /// The trace of the part replay, which is skipped without it. Each row has a job's ID, `cpu` or `memory`, and its use
@@ -156,9 +158,6 @@ fn find_program(program: &str) -> Option<PathBuf> {
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    if let Some(unknown) = arguments.only.iter().find(|only| !PARTS.contains(&only.as_str())) {
-        bail!("unknown part {unknown}; choose from: {}", PARTS.join(", "));
-    }
     clear_on_interrupt()?;
     sweep();
     if let Err(reason) = can_build() {
@@ -173,6 +172,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("mounts") {
         starts::measure_mounts(&mut results, || arguments.equip(Lab::new(starts::PEERS)?), arguments.samples(2, 10))?;
+    }
+    if arguments.wants("running") {
+        starts::measure_running(&mut results, arguments.equip(Lab::new(starts::PEERS)?)?, arguments.samples(2, 5))?;
     }
     if arguments.wants("place") {
         placement::measure(&mut results, arguments.samples(3, 20))?;
@@ -191,6 +193,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("ship") {
         shipping::measure(&mut results, arguments.samples(1, 5))?;
+    }
+    if arguments.wants("image") {
+        image::measure(&mut results, arguments.equip(Lab::new(image::PEERS + 1)?)?, arguments.samples(200, 1_000))?;
     }
     if arguments.wants("move") {
         volume_move::measure(&mut results, arguments.samples(1, 5))?;

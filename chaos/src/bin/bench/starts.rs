@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use rialto_chaos::netns::{Lab, Machine};
 use rialto_client::{Wait, new_change};
 use rialto_protocol::api::TaskRow;
-use rialto_protocol::model::Range;
+use rialto_protocol::model::{Range, Resources, Restart};
 
 use crate::crun::Crun;
 use crate::placement::{client, spec};
@@ -14,6 +14,7 @@ use crate::results::{Results, Target};
 
 pub const PEERS: usize = 3;
 const MOUNTS: usize = 900;
+const RUNNING: u32 = 1_000;
 const TASKS: u32 = 100;
 const LIMIT: Duration = Duration::from_secs(120);
 /// The time in which the peers remove a job's links and files. That work must not slow down the next measurement.
@@ -62,6 +63,34 @@ pub fn measure_mounts(results: &mut Results, lab: impl Fn() -> Result<Lab>, samp
     let ratios = (0..=samples).map(|round| Ok(time(&crowded, round)? / time(&bare, round)?));
     let ratios = ratios.collect::<Result<Vec<f64>>>()?.split_off(1);
     results.add(format!("100 tasks beside {MOUNTS} mounts, over a bare host"), "×", ratios, Target::AtMost(1.2));
+    Ok(())
+}
+
+/// Runs the same job before and after many other tasks have started. Those share the kernel with any other lab, so the
+/// rounds cannot alternate.
+pub fn measure_running(results: &mut Results, mut lab: Lab, samples: usize) -> Result<()> {
+    lab.found_with(PEERS)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let times = |name: &str| -> Result<Vec<f64>> {
+        let time = |round: usize| -> Result<f64> {
+            std::thread::sleep(SETTLE);
+            Ok(runtime.block_on(run_job(lab.machine(round % PEERS), &format!("{name}-{round}")))?.as_secs_f64())
+        };
+        Ok((0..=samples).map(time).collect::<Result<Vec<f64>>>()?.split_off(1))
+    };
+    let bare = times("bare")?;
+    let mut sleepers = spec(RUNNING, false);
+    for service in sleepers.services.values_mut() {
+        service.command = vec!["sleep".into(), "3600".into()];
+        (service.restart, service.reservations) = (Restart::Always, Resources::of(1, 1 << 20));
+    }
+    let (client, began) = (client(lab.machine(0)), Instant::now());
+    runtime.block_on(client.deploy("sleepers", sleepers, false, new_change()))?;
+    runtime.block_on(client.wait("sleepers", Wait::Running, 5 * LIMIT)).context("waiting for the other tasks")?;
+    results.add(format!("{RUNNING} tasks, until all run"), "s", vec![began.elapsed().as_secs_f64()], Target::None);
+    let ratios = times("crowded")?.iter().zip(&bare).map(|(crowded, bare)| crowded / bare).collect();
+    results.add("100 tasks on a bare host", "s", bare, Target::None);
+    results.add(format!("100 tasks beside {RUNNING} running ones, over a bare host"), "×", ratios, Target::AtMost(1.2));
     Ok(())
 }
 
