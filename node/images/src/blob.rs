@@ -6,7 +6,8 @@ use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
 
 use rialto_protocol::base::ids::{hex, unhex};
-use sha2::{Digest as _, Sha256};
+// On processors without SHA instructions, `ring` is twice as fast as `sha2`.
+use ring::digest::{self, Context, SHA256};
 
 use super::ImageError;
 
@@ -31,7 +32,11 @@ impl Digest {
 
     /// Computes the digest of `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
-        Self(Sha256::digest(bytes).into())
+        Self::computed(digest::digest(&SHA256, bytes))
+    }
+
+    fn computed(digest: digest::Digest) -> Self {
+        Self(digest.as_ref().try_into().expect("a SHA-256 digest has 32 bytes"))
     }
 
     /// Returns the digest's position on the hash ring: its first eight bytes.
@@ -60,18 +65,18 @@ impl fmt::Debug for Digest {
 /// Counts and hashes the bytes that are read or written through it.
 pub struct Hashing<T> {
     pub inner: T,
-    hash: Sha256,
+    hash: Context,
     pub bytes: u64,
 }
 
 impl<T> Hashing<T> {
     pub fn new(inner: T) -> Self {
-        Self { inner, hash: Sha256::new(), bytes: 0 }
+        Self { inner, hash: Context::new(&SHA256), bytes: 0 }
     }
 
     /// Returns the digest of all bytes so far.
     pub fn digest(&self) -> Digest {
-        Digest(self.hash.clone().finalize().into())
+        Digest::computed(self.hash.clone().finish())
     }
 }
 

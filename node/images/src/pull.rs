@@ -153,7 +153,8 @@ impl Images {
         if bytes > self.0.bounds.0 {
             return Err(super::too_large(self.0.bounds.0));
         }
-        if !self.has_blob(&blob.digest) {
+        let is_stored = self.has_blob(&blob.digest);
+        if !is_stored {
             if self.endpoints(&Reference::parse(name)?, true)?.is_empty() {
                 return Err(ImageError::Missing(
                     "the blob is not on this machine, and the image has no registry".into(),
@@ -172,7 +173,9 @@ impl Images {
             let sources = Sources::new(&images, &name, &[], &(), Purpose::Task).await?;
             images.obtain(&wanted, &sources, &Progress::default()).await
         });
-        Ok(self.verifying(blob.digest.clone(), super::follow::follow(self.clone(), blob, fetching)))
+        let data = super::follow::follow(self.clone(), blob.clone(), fetching);
+        // A download verifies the blob once for all the peers that follow it.
+        Ok(if is_stored { self.verifying(blob.digest, data) } else { data })
     }
 
     pub(super) fn pulling(&self, name: &str) -> Arc<Pull> {

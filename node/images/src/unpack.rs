@@ -6,7 +6,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ffi::{CString, OsStr};
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufReader, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -28,6 +28,7 @@ use super::tar_entries::{self, TarEntry};
 
 /// The most bytes of directory paths to keep in memory while unpacking an image.
 const PATH_BYTES_MAX: u64 = 256 << 20;
+const BUFFER_BYTES: usize = 128 << 10;
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// The overlayfs equivalent of `OPAQUE`.
@@ -108,11 +109,12 @@ pub fn layer(
 ) -> Result<Option<Unpacked>, ImageError> {
     fs::create_dir(root)?;
     let root = File::open(root)?.into();
-    let layer = Layer { root, budget, below, needs_below: Cell::new(false), implied: RefCell::default() };
+    let buffer = RefCell::new(vec![0; BUFFER_BYTES]);
+    let layer = Layer { root, budget, below, needs_below: Cell::new(false), implied: RefCell::default(), buffer };
     fchmod(&layer.root, Mode::from_bits_truncate(0o755)).map_err(io::Error::from)?;
     let stream = Metered { inner: decompressed(packed)?, budget };
     // Buffer the stream: the `tar` crate reads headers 512 bytes at a time.
-    let mut stream = BufReader::with_capacity(128 << 10, Hashing::new(stream));
+    let mut stream = BufReader::with_capacity(BUFFER_BYTES, Hashing::new(stream));
     // Set directory times last, because each new entry would change them.
     let mut dirs: Vec<(PathBuf, TimeSpec)> = Vec::new();
     let read = tar_entries::read(&mut stream, |member, content| -> Result<(), ImageError> {
@@ -148,7 +150,7 @@ pub fn decompressed<'a>(mut packed: impl Read + 'a) -> io::Result<Box<dyn Read +
     // One read from a pipe or socket may return less than a magic number.
     let mut magic = Vec::new();
     packed.by_ref().take(4).read_to_end(&mut magic)?;
-    let packed = BufReader::with_capacity(128 << 10, io::Cursor::new(magic.clone()).chain(packed));
+    let packed = BufReader::with_capacity(BUFFER_BYTES, io::Cursor::new(magic.clone()).chain(packed));
     if magic.starts_with(&[0x1f, 0x8b]) {
         return Ok(Box::new(flate2::bufread::MultiGzDecoder::new(packed)));
     }
@@ -182,6 +184,7 @@ struct Layer<'a> {
     needs_below: Cell<bool>,
     /// Directories that were created only as parents of other entries.
     implied: RefCell<BTreeSet<PathBuf>>,
+    buffer: RefCell<Vec<u8>>,
 }
 
 impl Layer<'_> {
@@ -282,10 +285,23 @@ impl Layer<'_> {
                 remove(parent, name)?;
                 let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW;
                 let mut file = File::from(open(parent, Path::new(name), flags)?);
-                io::copy(content, &mut file)?;
+                self.copy(content, &mut file)?;
             }
         }
         Ok(true)
+    }
+
+    /// Writes a file's content in larger pieces than `io::copy` does.
+    fn copy(&self, content: &mut dyn Read, file: &mut File) -> io::Result<()> {
+        let mut buffer = self.buffer.borrow_mut();
+        loop {
+            match content.read(&mut buffer) {
+                Ok(0) => return Ok(()),
+                Ok(count) => file.write_all(&buffer[..count])?,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Opens the directory that holds a hard link's target, in this layer or else in a lower one.
