@@ -264,22 +264,26 @@ pub fn to_one_of(tasks: &[String]) -> String {
 /// Adds the isolation rules: a local task exchanges traffic only with tasks that share a network with it.
 fn guards(wanted: &Desired<'_>, rules: &mut Ruleset) {
     let mut map = BTreeMap::new();
-    let mut members: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    let mut members: BTreeMap<&str, Vec<&BTreeSet<Ipv4Addr>>> = BTreeMap::new();
     for (network, addresses) in wanted.apps.values().flat_map(|app| &app.members) {
-        members.entry(network).or_default().extend(addresses.iter().map(Ipv4Addr::to_string));
+        members.entry(network).or_default().push(addresses);
     }
     for task in wanted.apps.values().flat_map(|app| &app.here) {
         let chain = format!("guard_{}", digest(&task.networks.join("\n")));
+        map.insert(task.address.to_string(), format!("goto {chain}"));
+        // Tasks with the same networks share a chain.
+        if rules.chains.contains_key(&chain) {
+            continue;
+        }
         let mut allow = Vec::new();
         for network in &task.networks {
             let set = format!("network_{}", digest(network));
             allow.push(format!("ip saddr @{set} ip daddr @{set} accept"));
-            let addresses = members.get(network.as_str()).cloned().unwrap_or_default();
-            rules.sets.entry(set).or_insert(("ipv4_addr", addresses));
+            let addresses = members.get(network.as_str()).into_iter().flatten().copied().flatten();
+            rules.sets.entry(set).or_insert_with(|| ("ipv4_addr", addresses.map(Ipv4Addr::to_string).collect()));
         }
         allow.push("drop".into());
-        rules.chains.insert(chain.clone(), allow);
-        map.insert(task.address.to_string(), format!("goto {chain}"));
+        rules.chains.insert(chain, allow);
     }
     rules.maps.insert("guarded", map);
 }
