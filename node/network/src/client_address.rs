@@ -142,7 +142,7 @@ impl ClientAddresses {
         let range = network.ranges();
         let tables = self.routes.iter().map(|(other, route)| (mark_of(range, *other), *route)).collect();
         netlink.set_return_paths(subnet, (FORWARDED_MARK, FORWARDED_MASK), &tables).await?;
-        for link in netlink.links().await?.iter().filter(|link| links.contains(&link.index)) {
+        for link in netlink.links_among(links).await? {
             accept_foreign_sources(&link.name, link.name == names.tunnel || link.name == names.tap);
         }
         self.macs = macs;

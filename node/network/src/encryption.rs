@@ -107,7 +107,7 @@ impl Network {
             let id = link.name.strip_prefix(TAP).filter(|_| !link.has_carrier);
             id.is_some_and(|id| take_name(&format!("{TUNNEL}{id}")).is_ok())
         };
-        for link in self.0.netlink.links().await?.iter().filter(is_abandoned) {
+        for link in self.0.netlink.host_links().await?.iter().filter(is_abandoned) {
             self.0.netlink.delete(&link.name).await?;
         }
         Ok(())

@@ -28,13 +28,16 @@ pub const CHAIN: &str = "routing";
 /// The kernel forwards with any value but 0. Other programs write 1.
 const BY_PEER: &str = "82";
 const OFF: &str = "0";
-const SETTINGS: &str = "/proc/sys/net/ipv4/conf";
+/// Has a directory for each interface.
+pub const SETTINGS: &str = "/proc/sys/net/ipv4/conf";
 /// The pseudo-interfaces for `net.ipv4.ip_forward`, and for the settings that new interfaces inherit.
 const ALL: &str = "all";
 const DEFAULT: &str = "default";
 /// The attribute of a notification that has the interface's index, from `linux/netconf.h`. It is negative for the
 /// pseudo-interfaces.
 const INTERFACE: u16 = 1;
+/// The most notifications to read at once.
+const READS_MAX: usize = 1_024;
 
 /// What the machine forwards.
 pub struct Forwarding {
@@ -60,8 +63,7 @@ impl Forwarding {
             (self.rules, self.is_pending) = (Vec::new(), false);
             return Ok(());
         }
-        let mut links = netlink.links().await?;
-        links.retain(|link| !is_task_link(&link.name));
+        let links = netlink.host_links().await?;
         let is_routing = |link: &Link| setting(&link.name).is_ok_and(|value| value != OFF && value != BY_PEER);
         (self.rules, self.is_pending) = (rules(&links, is_routing), true);
         Ok(())
@@ -85,16 +87,20 @@ impl Forwarding {
         while let Some(socket) = &self.notifications {
             let Ok(mut ready) = socket.readable().await else { break };
             let mut buffer = vec![0; BUFFER];
-            let concerns_host = match recv(socket.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
-                Ok(length) => messages(&buffer[..length]).any(concerns_host),
-                Err(Errno::EAGAIN) => {
-                    ready.clear_ready();
-                    false
+            let mut has_changed = false;
+            // One check covers all queued notifications.
+            for _ in 0..READS_MAX {
+                match recv(socket.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
+                    Ok(length) => has_changed = has_changed || messages(&buffer[..length]).any(concerns_host),
+                    Err(Errno::EAGAIN) => {
+                        ready.clear_ready();
+                        break;
+                    }
+                    // The queue has overflowed.
+                    Err(_) => has_changed = true,
                 }
-                // The queue has overflowed.
-                Err(_) => true,
-            };
-            if concerns_host && (!self.rules.is_empty() || setting(ALL).is_ok_and(|value| value == OFF)) {
+            }
+            if has_changed && (!self.rules.is_empty() || setting(ALL).is_ok_and(|value| value == OFF)) {
                 return;
             }
         }
@@ -183,13 +189,26 @@ fn subscribe() -> io::Result<AsyncFd<OwnedFd>> {
 /// Whether a notification is about anything but the interface of a task. Its header has the size of netfilter's.
 fn concerns_host((kind, body): (u16, &[u8])) -> bool {
     let index = find(attributes_of(body), INTERFACE).and_then(<[u8]>::first_chunk).copied().map(i32::from_ne_bytes);
-    let is_of_host = |index: u32| if_indextoname(index).is_ok_and(|name| !is_task_link(&name.to_string_lossy()));
+    // For an interface that is gone, `nix` returns an empty name instead of the error.
+    let name_of = |index: u32| if_indextoname(index).ok().filter(|name| !name.is_empty());
+    let is_of_host = |index: u32| name_of(index).is_some_and(|name| !is_task_link(&name.to_string_lossy()));
     kind == libc::RTM_NEWNETCONF && index.and_then(|index| u32::try_from(index).ok()).is_none_or(is_of_host)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::nfnetlink::attribute;
     use super::*;
+
+    #[test]
+    fn the_notification_of_a_removed_interface_causes_no_check() {
+        let about = |index: i32| {
+            let body = [vec![0; 4], attribute(INTERFACE, &index.to_ne_bytes())].concat();
+            concerns_host((libc::RTM_NEWNETCONF, &body))
+        };
+        let (all, loopback, removed) = (-1, 1, i32::MAX);
+        assert_eq!([all, loopback, removed].map(about), [true, true, false]);
+    }
 
     #[test]
     fn only_routing_interfaces_and_bridged_frames_are_exempt() {

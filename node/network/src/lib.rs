@@ -380,7 +380,7 @@ impl Network {
 
     /// Removes the tunnels of peers that are no longer running. The kernel allows only one tunnel per VNI and port.
     async fn remove_abandoned(&self) -> io::Result<()> {
-        let links = self.0.netlink.links().await?;
+        let links = self.0.netlink.host_links().await?;
         for link in links.iter().filter(|link| link.name.starts_with(TUNNEL) && take_name(&link.name).is_ok()) {
             self.remove_tunnel(&link.name).await?;
         }
@@ -405,7 +405,7 @@ impl Network {
     /// Whether another peer has a task network on this host.
     async fn shares_host(&self) -> io::Result<bool> {
         let is_others = |link: &Link| link.name.starts_with(BRIDGE) && link.name != self.0.names.bridge;
-        Ok(self.0.netlink.links().await?.iter().any(is_others))
+        Ok(self.0.netlink.host_links().await?.iter().any(is_others))
     }
 
     /// Removes the interfaces, routes and rules, and disables the forwarding that the peer has enabled.

@@ -1,11 +1,14 @@
 //! The network namespace of one task. It has no name and exists as long as a process in it does.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 
+use nix::fcntl::{OFlag, openat};
 use nix::sched::{CloneFlags, setns, unshare};
+use nix::sys::stat::Mode;
+use nix::unistd::write;
 use rialto_node_base::sys::process::Process;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -188,9 +191,13 @@ fn thread_failed(_: oneshot::error::RecvError) -> io::Error {
 /// Moves the current thread into a new namespace.
 fn enter_new() -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET)?;
+    // A lookup of this directory searches the entries of all namespaces, so it happens only once.
+    let Ok(settings) = File::open("/proc/sys/net") else { return Ok(()) };
     for (name, value) in SETTINGS {
         // Ignore settings that this kernel lacks.
-        let _ = fs::write(format!("/proc/sys/net/{name}"), value);
+        if let Ok(file) = openat(&settings, name, OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty()) {
+            let _ = write(file, value.as_bytes());
+        }
     }
     Ok(())
 }

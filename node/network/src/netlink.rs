@@ -1,6 +1,7 @@
 //! Manages links, addresses and routes through netlink. No other module uses `rtnetlink`.
 
 mod foreign;
+mod links;
 mod policy;
 mod unreachable;
 
@@ -12,7 +13,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use futures::TryStreamExt;
 use nix::libc;
 use rialto_protocol::model::floating::is_floating_label;
-use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo};
+use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol};
 use rtnetlink::{
@@ -21,6 +22,8 @@ use rtnetlink::{
 };
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
+
+pub use links::Link;
 
 /// The interface index of a task's `eth0`. It is fixed, which saves a lookup.
 pub const TASK_LINK: u32 = 100;
@@ -31,20 +34,6 @@ const MADE_HERE: RouteProtocol = RouteProtocol::Other(0x52);
 
 /// A hardware address.
 pub type Mac = [u8; 6];
-
-/// A network interface of this machine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Link {
-    pub index: u32,
-    pub name: String,
-    /// The index of the bridge that it is a port of.
-    pub bridge: Option<u32>,
-    /// Whether a neighbour on this link can be a next hop. Links that route by destination address, such as WireGuard,
-    /// drop packets for the tasks behind the neighbour.
-    pub has_hops: bool,
-    pub is_bridge: bool,
-    pub has_carrier: bool,
-}
 
 /// An address of this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,39 +81,6 @@ impl Netlink {
         Ok(Self { handle, connection: tokio::spawn(connection), dumping: Mutex::new(()) })
     }
 
-    /// Returns all interfaces.
-    pub async fn links(&self) -> io::Result<Vec<Link>> {
-        let mut found = Vec::new();
-        let _turn = self.dumping.lock().await;
-        let mut links = self.handle.link().get().execute();
-        while let Some(message) = links.try_next().await.map_err(to_io_error)? {
-            let (mut name, mut bridge, mut is_bridge) = (None, None, false);
-            for attribute in message.attributes {
-                match attribute {
-                    LinkAttribute::IfName(text) => name = Some(text),
-                    LinkAttribute::Controller(index) => bridge = Some(index).filter(|index| *index > 0),
-                    LinkAttribute::LinkInfo(info) => is_bridge = info.contains(&LinkInfo::Kind(InfoKind::Bridge)),
-                    _ => {}
-                }
-            }
-            let (index, flags) = (message.header.index, message.header.flags);
-            let has_hops = !flags.intersects(LinkFlags::Pointopoint | LinkFlags::Noarp);
-            let has_carrier = flags.contains(LinkFlags::LowerUp);
-            found.extend(name.map(|name| Link { index, name, bridge, has_hops, is_bridge, has_carrier }));
-        }
-        Ok(found)
-    }
-
-    /// Returns the index of the interface with this name.
-    pub async fn index(&self, name: &str) -> io::Result<Option<u32>> {
-        let mut links = self.handle.link().get().match_name(name.into()).execute();
-        match links.try_next().await.map_err(to_io_error) {
-            Ok(link) => Ok(link.map(|link| link.header.index)),
-            Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
     /// Ensures that the bridge exists and returns its index.
     ///
     /// It gets a fixed MAC address. Otherwise it would use the lowest address of its ports, which changes as tasks come
@@ -162,13 +118,11 @@ impl Netlink {
     /// The IPv4 and IPv6 addresses of this machine, without the floating ones.
     pub async fn addresses(&self) -> io::Result<Vec<Address>> {
         use rtnetlink::packet_route::address::AddressAttribute;
-        let links = self.links().await?;
         let mut found = Vec::new();
-        let _turn = self.dumping.lock().await;
+        let turn = self.dumping.lock().await;
         let mut addresses = self.handle.address().get().execute();
         while let Some(message) = addresses.try_next().await.map_err(to_io_error)? {
             let (prefix, link) = (message.header.prefix_len, message.header.index);
-            let has_hops = links.iter().any(|one| one.index == link && one.has_hops);
             let (mut own, mut is_floating) = (None, false);
             for attribute in message.attributes {
                 match attribute {
@@ -179,7 +133,11 @@ impl Netlink {
                     _ => {}
                 }
             }
-            found.extend(own.filter(|_| !is_floating).map(|ip| Address { ip, prefix, link, has_hops }));
+            found.extend(own.filter(|_| !is_floating).map(|ip| Address { ip, prefix, link, has_hops: false }));
+        }
+        drop(turn);
+        for link in self.links_among(found.iter().map(|address| address.link).collect()).await? {
+            found.iter_mut().filter(|one| one.link == link.index).for_each(|one| one.has_hops = link.has_hops);
         }
         Ok(found)
     }
@@ -263,13 +221,18 @@ impl Netlink {
     ) -> io::Result<()> {
         let fd: RawFd = machine.as_raw_fd();
         // Leave the outer end down: the kernel creates it first, and it cannot be up without its partner.
-        let peer = LinkMessageBuilder::<LinkUnspec>::new().name(outer.into()).setns_by_fd(fd).build();
-        let pair = LinkMessageBuilder::<LinkVeth>::new("eth0", outer)
+        let mut peer = LinkMessageBuilder::<LinkUnspec>::new().name(outer.into()).setns_by_fd(fd).build();
+        // By default, the kernel creates queues for each processor, and then removes all but one pair.
+        let queues = [LinkAttribute::NumTxQueues(1), LinkAttribute::NumRxQueues(1)];
+        peer.attributes.extend(queues.clone());
+        let mut pair = LinkMessageBuilder::<LinkVeth>::new("eth0", outer)
             .index(TASK_LINK)
             .address(mac_of(address).to_vec())
             .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
-            .up();
-        self.handle.link().add(pair.build()).execute().await.map_err(to_io_error)?;
+            .up()
+            .build();
+        pair.attributes.extend(queues);
+        self.handle.link().add(pair).execute().await.map_err(to_io_error)?;
         self.address(TASK_LINK, address, 32).await?;
         // Route all traffic through the host, even to local tasks, because the host enforces network isolation.
         let (to, via, link) = (Ipv4Addr::UNSPECIFIED, Some(gateway), Some(TASK_LINK));

@@ -38,7 +38,12 @@ impl Netlink {
         }
         drop(turn);
         if !found.is_empty() {
-            for link in self.links().await?.iter().filter(|link| is_own(&link.name)) {
+            for link in self
+                .links_among(found.keys().flatten().copied().collect())
+                .await?
+                .iter()
+                .filter(|link| is_own(&link.name))
+            {
                 found.remove(&Some(link.index));
             }
         }
