@@ -8,6 +8,7 @@ use rialto_protocol::model::{Batch, Condition, OnLost, PortSpec, Resources, Rest
 use rialto_protocol::wire::PeerMessage;
 use rialto_protocol::wire::runs::RunMessage;
 use rialto_sim::World;
+use rialto_sim::pools::{Pools, quick_pool};
 use rialto_sim::test_cluster::service;
 
 use super::fixture::{Cluster, job, listing, lookup};
@@ -121,6 +122,32 @@ fn a_claim_is_published_when_it_lasts_fails_or_must_be_counted() {
     cluster.world.call(busiest, Request::Drain { on: true }).unwrap().unwrap();
     cluster.run(1_000);
     assert_eq!(cluster.replicated_claims(0), tasks);
+}
+
+#[test]
+fn waiting_tasks_end_confinement_only_beside_a_pool() {
+    for (has_pool, expected) in [(false, 4), (true, 0)] {
+        let mut cluster = cluster_with(3, None);
+        if has_pool {
+            let spec = quick_pool("cloud", 1, Resources::of(1_000, 1 << 30));
+            Pools::new(&mut cluster.world, 3).define(&mut cluster.world, 0, &spec).unwrap();
+        }
+        cluster.deploy("huge", vec![("main", service(1, 1_000_000))]);
+        cluster.run(3_000);
+        cluster.deploy("job", vec![("main", job(4, 5_000))]);
+        cluster.run(2_000);
+        assert_eq!((cluster.running("job"), cluster.confined_claims()), (4, expected));
+    }
+}
+
+#[test]
+fn the_status_counts_the_tasks_that_its_peer_does_not_hold_as_pending() {
+    let cluster = started(3, None, job(8, 60_000));
+    for at in cluster.machines() {
+        let (status, held) = (cluster.view(at).status(), claims_at(&cluster, at) as u32);
+        assert_eq!((status.tasks_running, status.tasks_pending), (held, 8 - held));
+    }
+    assert_eq!(peers(&cluster, 8, false).len(), 5);
 }
 
 #[test]
