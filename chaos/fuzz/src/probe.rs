@@ -1,6 +1,7 @@
 //! The probes with which two tunnels find a path.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 
 use rialto_paths::{Action, Hop, Id, Link, Local, Packet, Paths, Peer};
 
@@ -8,6 +9,8 @@ const PEER: Id = 2;
 const SECOND: u64 = 1_000_000;
 /// The size of a probe without addresses, in bytes.
 const PROBE_BYTES_MIN: usize = 35;
+/// The position of the sender's clock in a probe.
+const CLOCK: Range<usize> = 25..33;
 
 fn address(id: Id) -> SocketAddr {
     ([192, 0, 2, id as u8], 7400).into()
@@ -43,8 +46,10 @@ pub fn check(payload: &[u8]) -> bool {
     let (mut paths, hop) = connected();
     let is_valid = paths.received(PEER, hop, Packet::Probe(payload), 2 * SECOND);
     assert!(!is_valid || payload.len() >= PROBE_BYTES_MIN);
-    for probe in sent_probes(&mut paths) {
-        assert!(connected().0.received(PEER, hop, Packet::Probe(&probe), u64::MAX / 2), "it sent a malformed probe");
+    for mut probe in sent_probes(&mut paths) {
+        // An answer repeats the probe's clock, which its receiver rejects if it lies in the future.
+        probe[CLOCK].fill(0);
+        assert!(connected().0.received(PEER, hop, Packet::Probe(&probe), 2 * SECOND), "it sent a malformed probe");
     }
     is_valid
 }
