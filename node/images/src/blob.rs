@@ -6,7 +6,7 @@ use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
 
 use rialto_protocol::base::ids::{hex, unhex};
-// On processors without SHA instructions, `ring` is twice as fast as `sha2`.
+// Unlike `sha2`, `ring` uses vector instructions on processors without SHA instructions.
 use ring::digest::{self, Context, SHA256};
 
 use super::ImageError;
