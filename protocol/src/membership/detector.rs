@@ -143,6 +143,14 @@ impl Membership {
         }
     }
 
+    /// Whether a peer is marked down although its link has been up for a while. If it then sends a heartbeat, the
+    /// suspicion was lost on its way. Regular anti-entropy would not deliver it, because that skips down members.
+    pub(crate) fn has_missed_suspicion(&self, now: Now, peer: &PeerId) -> bool {
+        let Some(at) = self.index.get(peer).filter(|_| self.down.contains_key(peer)) else { return false };
+        self.peers[*at as usize].open_suspicion().is_some()
+            && self.linked.get(at).is_some_and(|since_ms| now.ms >= since_ms + self.tuning.refute_ms)
+    }
+
     /// Repeats the suspicion of peers that are marked down but have been sending heartbeats for a while. They cannot
     /// refute a suspicion that they have not seen, and the original may have been lost with its author.
     pub(super) fn repeat_suspicions(&mut self, now: Now) {

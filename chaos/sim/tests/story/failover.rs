@@ -96,6 +96,23 @@ fn a_link_that_has_just_failed_keeps_the_heartbeat_timeout() {
     assert!(replace(&mut cluster, &[victim]) <= SHORT_MS, "the link is trusted again");
 }
 
+/// The links outlive these outages, but the suspicions are lost. No new link and no write would reveal the loss.
+#[test]
+fn machines_that_mark_each_other_down_in_a_short_outage_reunite() {
+    for outage_ms in (2_000..=6_000).step_by(500) {
+        let mut cluster = TestCluster::new(1, 3);
+        cluster.run(20_000);
+        cluster.cut_off(0);
+        cluster.run(outage_ms);
+        cluster.world.network.mend_all();
+        cluster.run(6_000);
+        for at in 0..3 {
+            let states: Vec<_> = cluster.view(at).machines().into_iter().map(|row| row.state).collect();
+            assert_eq!(states, ["alive"; 3], "at m{at} after an outage of {outage_ms} ms");
+        }
+    }
+}
+
 #[test]
 fn lost_messages_move_no_task() {
     for seed in 1..=3 {

@@ -29,6 +29,9 @@ impl Brain {
         match message {
             Message::Heartbeat { life, clock } => {
                 env.peers.record_heartbeat(&env.state, env.cx.now(), from, life, &clock);
+                if env.peers.members().has_missed_suspicion(env.cx.now(), &from) {
+                    self.gossip.request_sync(from);
+                }
             }
             Message::CheckIn(check_in) => self.identity.take_check_in(env, from, *check_in),
             Message::Sightings(sightings) => self.identity.take_sightings(env, from, &sightings),
