@@ -38,7 +38,7 @@ const RARE_BUG_SEED_FIRST: &[(&str, u64)] = &[
     ("need-a-majority", 129),
     ("never-fall-back", 137),
     ("numbers-alone", 153),
-    ("overlap-writers", 36),
+    ("overlap-writers", 85),
     ("revive-ended", 128),
     ("roll-all-at-once", 130),
     ("shrink-at-once", 132),
