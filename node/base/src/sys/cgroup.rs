@@ -196,16 +196,20 @@ impl Hierarchies {
 
 /// Enables the controllers in every ancestor of `cgroup`, as v2 requires. The container library does this only for
 /// cgroups that it creates itself.
+///
+/// The kernel lists a controller as enabled before it has created the children's files, so a read does not show that
+/// another shim has finished. A write waits for that. The direct parent therefore always gets one.
 fn enable(v2: &Path, cgroup: &str) -> io::Result<()> {
     let Some(parents) = Path::new(cgroup.trim_matches('/')).parent() else { return Ok(()) };
-    let mut path = v2.to_owned();
+    let (mut path, parent) = (v2.to_owned(), v2.join(parents));
     let steps = parents.components().map(Some);
     for step in std::iter::once(None).chain(steps) {
         path.extend(step);
         let words = |file: &str| fs::read_to_string(path.join(file)).unwrap_or_default();
         let (offered, handed_down) = (words("cgroup.controllers"), words("cgroup.subtree_control"));
         let listed = |list: &str, name: &str| list.split_ascii_whitespace().any(|one| one == name);
-        let missing = CONTROLLERS.iter().filter(|name| listed(&offered, name) && !listed(&handed_down, name));
+        let is_ready = |name: &str| listed(&handed_down, name) && path != parent;
+        let missing = CONTROLLERS.iter().filter(|name| listed(&offered, name) && !is_ready(name));
         let missing: Vec<String> = missing.map(|name| format!("+{name}")).collect();
         if missing.is_empty() {
             continue;
@@ -248,6 +252,7 @@ mod tests {
         fs::write(at("rialto/cgroup.controllers"), "cpu memory pids\n").unwrap();
         fs::write(at("rialto/cgroup.subtree_control"), "cpu memory pids\n").unwrap();
         fs::write(at("rialto/peer/cgroup.controllers"), "cpu memory pids\n").unwrap();
+        fs::write(at("rialto/peer/cgroup.subtree_control"), "cpu memory pids\n").unwrap();
 
         let hierarchies = Hierarchies { v1: Vec::new(), v2: Some(root.path().to_owned()) };
         hierarchies.hold("/rialto/peer/task").unwrap();
@@ -255,7 +260,7 @@ mod tests {
         let written = |path: &str| fs::read_to_string(at(path).join("cgroup.subtree_control")).ok();
         assert_eq!(written("").as_deref(), Some("+pids +io"), "only the missing controllers");
         assert_eq!(written("rialto").as_deref(), Some("cpu memory pids\n"), "nothing was missing");
-        assert_eq!(written("rialto/peer").as_deref(), Some("+cpu +memory +pids"));
+        assert_eq!(written("rialto/peer").as_deref(), Some("+cpu +memory +pids"), "it waits for other writers");
         assert!(at("rialto/peer/task").is_dir());
         assert_eq!(written("rialto/peer/task"), None, "processes and controllers for children exclude each other");
     }
