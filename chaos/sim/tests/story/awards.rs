@@ -1,7 +1,10 @@
 //! Tests award failures: the award or its response is lost, and the steward or the winner dies or restarts before the
 //! retry. In the end exactly the desired tasks run, and no capacity stays reserved for others.
 
+use rialto_protocol::event::Event;
+use rialto_protocol::model::volume::{Named, VolumeMount};
 use rialto_protocol::wire::Message;
+use rialto_protocol::wire::market::{Bid, Offer};
 use rialto_sim::test_cluster::{TestCluster, service};
 
 const MACHINES: usize = 4;
@@ -109,4 +112,28 @@ fn a_restarted_machine_keeps_only_the_awards_that_it_accepted() {
             assert_recovers(cluster, seed, MACHINES);
         }
     }
+}
+
+/// A machine that has just joined can know a pending task before it knows the task's volume.
+#[test]
+fn an_offer_gets_no_award_while_the_volume_is_on_another_machine() {
+    let mut cluster = TestCluster::new(1, 3);
+    let (mut db, name) = (service(1, 100), Some(Named::Own("data".into())));
+    db.container.mounts.volumes.push(VolumeMount { path: "/srv".into(), name, read_only: false, no_copy: false });
+    cluster.deploy("shop", vec![("db", db)]);
+    cluster.run(5_000);
+    let holder = cluster.by_machine("shop").iter().position(|tasks| *tasks == 1).unwrap();
+    cluster.at = (holder + 1) % 3;
+    cluster.world.crash(holder, true);
+    cluster.run(30_000);
+
+    let steward = cluster.steward("shop");
+    let revision = cluster.view(steward).app_spec("shop").unwrap().services["db"].revision();
+    let bid = Bid { count: 1, ..Bid::default() };
+    let message = Message::Offer(Offer { app: super::sleep::app_id(&cluster), service: "db".into(), revision, bid });
+    let from = cluster.world.machines[3 - steward - holder].id;
+    cluster.world.network.loses = Some(ASK);
+    cluster.world.tell(steward, Event::Received { from, message, verified: true }.into());
+    cluster.run(1_000);
+    assert_eq!(cluster.world.network.lost, None, "the steward has sent an award");
 }

@@ -473,7 +473,9 @@ impl Steward {
         let is_pinned = service_spec.mode == Mode::Global
             || service_spec.container.mounts.has_per_replica()
             || service_spec.sidecar_of().is_some();
-        if service_spec.gang || is_pinned || service_spec.revision() != revision {
+        // A machine that has just joined may not know yet that the volume exists, and would create an empty one.
+        let is_astray = volumes::astray(env, &from, service_spec.container.mounts.names(&app)).is_some();
+        if service_spec.gang || is_pinned || is_astray || service_spec.revision() != revision {
             env.cx.send(from, release);
         } else if let Some(id) = self.auction_of(&app, &service, revision) {
             // An auction is open, so count the offer as a bid. Releasing it would give the capacity to lower-ranked
