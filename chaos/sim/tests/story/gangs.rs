@@ -6,6 +6,7 @@ use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::base::injected_bug::GangBug;
 use rialto_protocol::model::{Condition, NetworkMode, Restart, ServiceSpec, TaskSpec};
 use rialto_protocol::view::TaskFilter;
+use rialto_protocol::wire::Message;
 use rialto_sim::executor::Phase;
 use rialto_sim::gangs::{restarting_together, run, run_with};
 use rialto_sim::invariants::GANG_ROUNDS;
@@ -77,6 +78,19 @@ fn members_and_their_replacements_know_the_gang() {
         }
         assert_eq!(members(&cluster)[&3].2.attempt, 1, "the other members keep running");
     }
+}
+
+#[test]
+fn a_member_that_starts_after_another_has_succeeded_gets_the_same_addresses() {
+    let mut cluster = TestCluster::new(1, 3);
+    cluster.deploy(APP, vec![("work", job(None))]);
+    cluster.lose(|message| matches!(message, Message::Framework(_)));
+    cluster.wait("the members that got their start command", 1_000, |cluster| members(cluster).len() == 2);
+    let (slot, (.., first)) = members(&cluster).pop_first().unwrap();
+    exit(&mut cluster, slot, 0);
+    cluster.run(5_000);
+    let lists = members(&cluster).into_values().map(|(.., spec)| spec.environment["RIALTO_GANG_ADDRESSES"].clone());
+    assert_eq!(lists.collect::<Vec<_>>(), vec![first.environment["RIALTO_GANG_ADDRESSES"].clone(); 2]);
 }
 
 #[test]

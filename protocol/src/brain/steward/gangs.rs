@@ -74,13 +74,15 @@ pub(super) fn introduce(env: &Env, service: &ServiceSpec, award: &mut Award) {
     }
 }
 
-/// The address of each slot's latest task, by rank. It is empty for a slot without a task.
+/// The address of each slot's latest task, by rank. It is empty for a slot without a task. A task that has succeeded
+/// keeps its place, so that a member whose start command is repeated gets the same list as the others.
 fn addresses(env: &Env, (app, name, service): (&AppId, &str, &ServiceSpec)) -> Vec<String> {
     let (index, revision) = (env.state.index(), service.revision());
     let claims = index.slots(app, name).unwrap_or(&NO_SLOTS);
     let goes_on = |entry: &&ClaimEntry| {
+        let has_succeeded = entry.claim.state == ClaimState::Exited && entry.claim.exit_code == Some(0);
         entry.claim.revision == revision
-            && entry.claim.state < ClaimState::Stopping
+            && (entry.claim.state < ClaimState::Stopping || has_succeeded && service.is_batch())
             && env.peers.members().loss(env.cx.now(), &entry.owner, service.lost_after_ms()) != Loss::Lost
     };
     let of_slot = |slot: String| {
