@@ -14,9 +14,10 @@ use crate::model::{Claim, ClaimState, Resources};
 pub(crate) type Level = u128;
 /// The level of a namespace of weight 1 that holds all of some resource.
 pub(crate) const WHOLE: Level = 1 << 60;
-/// The largest amount that one claim counts for. A faulty claim then cannot saturate the totals.
+/// The largest amount that one claim or machine counts for. A faulty one then cannot saturate a total, which would stay
+/// too low after its removal.
 const AMOUNT_MAX: u64 = 1 << 50;
-/// The most bytes that a namespace's volumes or its images count for, for the same reason.
+/// The most that a namespace's volumes, its images or its guarantee count for, for the same reason.
 const STORED_MAX: u64 = 1 << 56;
 /// [`Shares::divide`] hands out this fraction of the remaining capacity in each step.
 const STEPS: u32 = 16;
@@ -73,6 +74,11 @@ impl Headroom {
 /// `copies` times `amounts`.
 pub(crate) fn times(amounts: &Resources, copies: u32) -> Resources {
     Resources(amounts.0.iter().map(|(name, amount)| (name.clone(), amount.saturating_mul(copies.into()))).collect())
+}
+
+fn at_most(mut amounts: Resources, most: u64) -> Resources {
+    amounts.0.values_mut().for_each(|amount| *amount = most.min(*amount));
+    amounts
 }
 
 /// The totals of one namespace's claims, volumes and images.
@@ -162,8 +168,10 @@ impl Shares {
         if is_spare { self.spare() } else { self }
     }
 
-    /// Applies a change of `capacity` to the spare tier.
-    pub fn capacity_changed(&mut self) {
+    /// Applies the change of one machine's capacity to both tiers.
+    pub fn update_capacity(&mut self, before: Resources, after: Resources) {
+        self.capacity.sub(&at_most(before, AMOUNT_MAX));
+        self.capacity.add(&at_most(after, AMOUNT_MAX));
         self.spare.get_or_insert_default().capacity = self.capacity.clone();
     }
 
@@ -186,7 +194,7 @@ impl Shares {
         let account = self.accounts.entry(namespace.into()).or_default();
         self.guaranteed.sub(&account.quota.guaranteed);
         self.committed.sub(&account.committed());
-        account.quota = quota;
+        account.quota = Quota { guaranteed: at_most(quota.guaranteed, STORED_MAX), ..quota };
         self.guaranteed.add(&account.quota.guaranteed);
         self.committed.add(&account.committed());
         self.check_limit(namespace);
@@ -234,8 +242,7 @@ impl Shares {
     /// A spare claim counts for the limit here, and for the share only in the accounts of its tier.
     fn post_to(&mut self, claim: &Claim, adds: bool, is_spare_tier: bool) {
         let namespace = &claim.task.app.namespace;
-        let mut amounts = quota_amounts(&claim.need);
-        amounts.0.values_mut().for_each(|amount| *amount = AMOUNT_MAX.min(*amount));
+        let amounts = at_most(quota_amounts(&claim.need), AMOUNT_MAX);
         let apply = if adds { Resources::add } else { Resources::sub };
         let account = self.accounts.entry(namespace.clone()).or_default();
         apply(&mut account.held, &amounts);
@@ -399,6 +406,16 @@ pub(super) mod tests {
 
     pub fn guarantee(millis: u64) -> Quota {
         Quota { guaranteed: cpu(millis), ..Quota::default() }
+    }
+
+    #[test]
+    fn an_absurd_capacity_or_guarantee_leaves_no_trace_in_the_totals() {
+        let mut shares = cluster(cpu(10), &[("a", guarantee(3)), ("b", guarantee(u64::MAX))], &[]);
+        shares.update_capacity(Resources::default(), cpu(u64::MAX));
+        shares.update_capacity(cpu(u64::MAX), Resources::default());
+        shares.set_quota("b", Quota::default());
+        assert_eq!([&shares.capacity, &shares.spare().capacity], [&cpu(10); 2]);
+        assert_eq!([&shares.guaranteed, &shares.committed], [&cpu(3); 2]);
     }
 
     #[test]

@@ -58,15 +58,14 @@ impl Accounts {
                 Some(machine) => self.machines.insert(*peer, machine.clone()),
                 None => self.machines.remove(peer),
             };
-            before.iter().for_each(|machine| self.shares.capacity.sub(&usable(machine)));
-            now.iter().for_each(|machine| self.shares.capacity.add(&usable(machine)));
+            let [old, new] = [before.as_ref(), now].map(|one| one.map(|machine| usable(machine)).unwrap_or_default());
+            self.shares.update_capacity(old, new);
             if before.is_some() != now.is_some() {
                 for claim in index.claims_of(peer).map(|claim| Some(&**claim)) {
                     self.shares.update(claim.filter(|_| before.is_some()), claim.filter(|_| now.is_some()));
                 }
             }
         }
-        self.shares.capacity_changed();
     }
 
     /// Accounts for changed claims, machines and quotas.
