@@ -7,6 +7,7 @@ use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::base::injected_bug::HoldBug;
 use rialto_protocol::event::{Input, Request};
 use rialto_protocol::model::{Restart, ServiceSpec};
+use rialto_protocol::view::explain::Subject;
 use rialto_protocol::view::holds::CapacityHold;
 
 use crate::invariants::settles::look;
@@ -131,7 +132,17 @@ impl Phase<'_, Option<HoldBug>> {
 
     fn require(&mut self, within_ms: u64, condition: impl Fn(&Self) -> bool, text: &str) {
         if !self.wait(within_ms, condition) && self.world.promises.is_kept() {
+            self.trace_explanations();
             self.world.promises.broken(HOLDS, self.world.now_ms(), text.into());
+        }
+    }
+
+    /// Adds to the trace what the gangs' stewards tell a user.
+    fn trace_explanations(&mut self) {
+        let views = self.machines.iter().filter_map(|at| look(self.world, *at));
+        let all = views.flat_map(|view| GANGS.map(|app| view.explain(&Subject::of(app))));
+        for explanation in all.flatten().filter(|explanation| explanation.by_steward).collect::<Vec<_>>() {
+            self.world.trace.line(self.world.now_us, || format!("** {explanation:?}"));
         }
     }
 }
