@@ -67,7 +67,7 @@ impl Dirty {
                 self.members |= has_new_addresses;
                 (self.machines_changed, self.subnets, self.links, self.capacity) = (true, true, true, true);
             }
-            Applied::Hardware { .. } | Applied::Listeners | Applied::Snapshots => self.machines_changed = true,
+            Applied::Hardware | Applied::Listeners | Applied::Snapshots => self.machines_changed = true,
             Applied::Place => self.machines_changed = true,
             Applied::Floating | Applied::Pool | Applied::Setting => self.machines_changed = true,
             Applied::Overflow => (self.machines_changed, self.subnets) = (true, true),

@@ -121,3 +121,18 @@ fn a_peer_without_a_source_does_not_start_until_it_has_one() {
     cluster.wait("the repair", 10_000, |cluster| cluster.world.machines[0].is_up());
     assert!(cluster.view(0).app("shop").is_some());
 }
+
+#[test]
+fn a_task_is_placed_again_if_its_claim_was_lost_before_the_steward_saw_it() {
+    for machine in 0..3 {
+        let mut cluster = TestCluster::new(9, 3);
+        cluster.world.network.holes.insert(cluster.world.machines[machine].id);
+        cluster.at = (machine + 1) % 3;
+        cluster.deploy("shop", vec![("web", on(machine, service(1, 100)))]);
+        cluster.wait("the task", 10_000, |cluster| cluster.running("shop") == 1);
+        let lost = running(&cluster);
+        repair(&mut cluster, machine);
+        cluster.world.network.holes.clear();
+        cluster.wait("the replacement", 40_000, |cluster| cluster.running("shop") == 1 && running(cluster) != lost);
+    }
+}

@@ -171,7 +171,7 @@ impl Copies {
             }
             Applied::VolumeSize { .. }
             | Applied::Namespace { .. }
-            | Applied::Hardware { .. }
+            | Applied::Hardware
             | Applied::Place
             | Applied::CopySupport => {
                 self.review.by(now + SOON_MS);

@@ -17,9 +17,7 @@ pub(in crate::brain) enum Applied {
         has_new_addresses: bool,
     },
     /// A machine's hardware identity.
-    Hardware {
-        owner: PeerId,
-    },
+    Hardware,
     /// The addresses and ports of a machine.
     Listeners,
     /// Where a machine is in the network.

@@ -88,7 +88,7 @@ impl State {
         let (id, bytes) = (&*key.id, value.bytes());
         match key.kind {
             Kind::MACHINE => self.read_machine(cx, owner, value),
-            Kind::HARDWARE => Some(Applied::Hardware { owner }),
+            Kind::HARDWARE => Some(Applied::Hardware),
             Kind::LISTENERS => self.read_listeners(cx, owner, bytes),
             Kind::PLACE => self.read_place(cx, owner, bytes),
             Kind::OVERFLOW => self.read_overflow(cx, owner, bytes),

@@ -20,6 +20,9 @@ use crate::wire::market::{Award, AwardResult, NackReason, Slot};
 
 /// Minimum delay before a retry after a rejected award, in ms.
 const REFUSED_MS: u64 = 1_000;
+/// The time after which an accepted award is sent again if its claims have not arrived, in ms. The machine rejects it
+/// if it has lost them with its ledger, or if its clone accepted the award.
+const CLAIMS_OVERDUE_MS: u64 = 15_000;
 
 impl Steward {
     /// Awards slots to a machine and records the award as outstanding.
@@ -81,6 +84,7 @@ impl Steward {
         match verdict.answer {
             Ok(claims) => {
                 let is_new = out.claims.replace(claims).is_none();
+                out.again_ms = env.cx.now().ms + CLAIMS_OVERDUE_MS;
                 let award = out.award.clone();
                 if is_new {
                     log_placement(env, &award, &from);
@@ -111,19 +115,14 @@ impl Steward {
         }
     }
 
-    /// Resends unanswered awards to live machines. A machine that is down may have accepted its award, so the slots are
+    /// Resends overdue awards to live machines. A machine that is down may have accepted its award, so the slots are
     /// not reassigned until the machine is lost.
     pub(super) fn resend_awards(&mut self, env: &mut Env) {
         let now = env.cx.now().ms;
-        let due: Vec<BidId> = self
-            .outstanding
-            .iter()
-            .filter(|(_, out)| out.claims.is_none() && out.again_ms <= now)
-            .map(|(bid, _)| *bid)
-            .collect();
-        for bid in due {
+        let due = self.outstanding.iter().filter(|(_, out)| out.again_ms <= now);
+        for bid in due.map(|(bid, _)| *bid).collect::<Vec<_>>() {
             let Some(out) = self.outstanding.get_mut(&bid) else { continue };
-            out.again_ms = now + retry_ms(env, &out.machine);
+            out.again_ms = now + if out.claims.is_some() { CLAIMS_OVERDUE_MS } else { retry_ms(env, &out.machine) };
             let out = out.clone();
             if is_lost(env, &out) {
                 self.outstanding.remove(&bid);
@@ -156,17 +155,6 @@ impl Steward {
         for bid in done {
             self.outstanding.remove(&bid);
         }
-    }
-
-    /// Drops the awards that a machine has accepted. If its clone accepted them, their claims will never arrive.
-    pub(super) fn drop_accepted_awards(&mut self, env: &mut Env, machine: &PeerId) {
-        self.outstanding.retain(|_, out| {
-            let is_accepted = out.machine == *machine && out.claims.is_some();
-            if is_accepted {
-                env.dirty.touch(out.app.clone());
-            }
-            !is_accepted
-        });
     }
 }
 

@@ -244,7 +244,7 @@ impl Steward {
 
     pub(super) fn deadline(&self) -> Option<u64> {
         let auctions = self.auctions.values().map(|auction| auction.deadline_ms);
-        let awards = self.outstanding.values().filter(|out| out.claims.is_none()).map(|out| out.again_ms);
+        let awards = self.outstanding.values().map(|out| out.again_ms);
 
         auctions.chain(awards).chain(self.timers.next()).chain(self.runs.deadline()).chain([self.sweep_ms]).min()
     }
@@ -435,10 +435,6 @@ impl Steward {
         applied.claims().iter().for_each(|change| self.note_duration(change));
         match applied {
             Applied::Document { app, is_old: true, .. } => drop(self.synced.insert(app.clone())),
-            // A machine that has prevailed over its clone never writes the claims that the clone accepted.
-            Applied::Hardware { owner } if env.state.hardware_of(owner).is_some_and(|one| one.prevailed_at > 0) => {
-                self.drop_accepted_awards(env, owner);
-            }
             Applied::Secret => self.retry_failed_preparations(env.cx.now().ms),
             Applied::Copy { id, is_turn: true, .. } => {
                 let volume = env.state.index().volumes.of_block(id);
