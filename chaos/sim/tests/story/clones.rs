@@ -62,8 +62,11 @@ fn the_original_keeps_the_identity_in_any_order_of_starts() {
 
 #[test]
 fn a_copy_of_a_running_machine_disturbs_no_task() {
-    for same_hardware in [false, true] {
+    // The original has checked in by clocks that were ahead, if they are corrected afterwards.
+    for (same_hardware, correction_ms) in [(false, 0), (true, 0), (true, -3_600_000)] {
         let mut cluster = with_database(1, 3);
+        cluster.world.machines.iter_mut().for_each(|machine| machine.wall_offset_ms += correction_ms);
+        cluster.run(30_000);
         let made = cluster.world.counts.containers;
         cluster.world.clone_machine(ORIGINAL, COPY, same_hardware);
         cluster.world.start(COPY);

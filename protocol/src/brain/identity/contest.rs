@@ -20,6 +20,8 @@ pub(super) const RIVAL_MS: u64 = 2_000;
 /// The penalty for a daemon that starts without its identity's latest records, in ms. It is below the penalty for one
 /// sign of a copy, because a copy that started first has written those records.
 const BEHIND_MS: u64 = 15_000;
+/// A daemon corrects its start time only by more than this, in ms, because all witnesses respond to each change.
+const CORRECTION_MS: u64 = 5_000;
 /// The maximum number of daemons that are remembered after they were dropped from the check-in.
 const DROPPED_MAX: usize = 1_024;
 
@@ -58,15 +60,20 @@ impl Identity {
             own.informed.insert(from);
             own.fork.witnessed(sightings);
         }
-        if own.witnessed_ms.is_none() {
-            let is_behind = sightings.yours.seq > env.cx.writer().last();
-            let penalty_ms = own.penalty_ms + if is_behind { BEHIND_MS } else { 0 };
-            own.check_in.since = Some(sightings.wall.saturating_add(penalty_ms));
+        let is_first = own.witnessed_ms.is_none();
+        if is_first {
             (own.witnessed_ms, own.awaits_witness_ms) = (Some(now), None);
-            if is_behind {
+            if sightings.yours.seq > env.cx.writer().last() {
+                own.penalty_ms += BEHIND_MS;
                 // The signed record that proves this is requested below.
                 own.await_rival(now + rival_ms);
             }
+        }
+        // The cluster's time may have gone back since the first response, and a later copy would then seem older.
+        let age_ms = now.saturating_sub(own.witnessed_ms.unwrap_or(now));
+        let since = sightings.wall.saturating_sub(age_ms).saturating_add(own.penalty_ms);
+        if own.check_in.since.is_none_or(|before| since.saturating_add(CORRECTION_MS) < before) {
+            own.check_in.since = Some(since);
             own.announce();
         }
         let keeps_both = env.cx.has(InjectedBug::KeepClones);
@@ -87,6 +94,10 @@ impl Identity {
                 own.announce();
             }
             if !rival.outranks(&own.check_in) {
+                if is_first && !ended {
+                    // The rival may correct its rank.
+                    own.await_rival(now + rival_ms);
+                }
                 if is_alive && !std::mem::replace(&mut own.has_won, true) {
                     let text = format!("{} is a copy of this machine and is being stopped", rival.label);
                     env.cx.note_here("cloned", own.host.name.clone(), text);
