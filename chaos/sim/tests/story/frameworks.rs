@@ -23,7 +23,8 @@ fn check_seeds(seeds: impl Iterator<Item = u64>, trace: bool) {
 
 #[test]
 fn no_task_is_lost_left_behind_or_started_twice_under_random_faults() {
-    check_seeds(1..=rialto_test_support::quick_or_full(8, 24), false);
+    // Seed 82 delays the copy of a repeated submission until its tasks are acknowledged.
+    check_seeds((1..=rialto_test_support::quick_or_full(8, 24)).chain([82]), false);
 }
 
 /// `SEED=n` replays one seed with a trace, and `SEEDS=a..b` runs a range.

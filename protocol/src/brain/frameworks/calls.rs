@@ -1,6 +1,6 @@
 //! Forwards this peer's framework calls to their leaders, and answers the calls that arrive at a leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::Frameworks;
@@ -31,6 +31,8 @@ const WAITING_MAX: usize = 512;
 const WAITING_BYTES_MAX: usize = 16 << 20;
 /// Minimum interval between reports of a contact to the leader, in ms.
 const TOUCH_MS: u64 = 300;
+/// The number of calls without an effect that a leader remembers.
+const FRUITLESS_MAX: usize = 256;
 
 /// A call from a client of this peer.
 #[derive(Debug)]
@@ -59,6 +61,22 @@ pub(super) struct Calls {
 impl Calls {
     pub(super) fn deadline(&self) -> Option<u64> {
         self.due_ms
+    }
+}
+
+/// The results of a leader's last calls that had no effect, and that the journal therefore does not name. A delayed copy
+/// of such a call must not take effect after the client has had its response.
+#[derive(Debug, Default)]
+pub(super) struct FruitlessCalls(VecDeque<(u64, Result<u32, Refusal>)>);
+
+impl FruitlessCalls {
+    fn result_of(&self, id: u64) -> Option<Result<u32, Refusal>> {
+        self.0.iter().find(|(call, _)| *call == id).map(|(_, result)| result.clone())
+    }
+
+    fn remember(&mut self, id: u64, result: Result<u32, Refusal>) {
+        self.0.truncate(FRUITLESS_MAX - 1);
+        self.0.push_front((id, result));
     }
 }
 
@@ -223,7 +241,7 @@ impl Frameworks {
                 Err(Refusal::Conflict("another process has taken the framework over in the meantime".into()))
             }
             true => Ok(0),
-            false => self.perform_call(env, journals, app, id, by, call),
+            false => self.perform_once(env, journals, app, id, by, call),
         };
         journals.note_contact(env, app);
         let Some(table) = env.state.table(app) else { return };
@@ -234,6 +252,27 @@ impl Frameworks {
         });
         // A refusal waits too. It may rest on operations that are lost with this leader.
         journals.defer(env, app, Deferred::Result { to: from, id, outcome: outcome.unwrap_or_else(Outcome::Refused) });
+    }
+
+    /// Performs a call that the journal does not name, unless an earlier copy of it had no effect.
+    fn perform_once(
+        &mut self,
+        env: &mut Env,
+        journals: &mut Journals,
+        app: &AppId,
+        id: u64,
+        by: &Scope,
+        call: &Call,
+    ) -> Result<u32, Refusal> {
+        if let Some(result) = self.leaders.get(app).and_then(|leader| leader.fruitless.result_of(id)) {
+            return result;
+        }
+        let result = self.perform_call(env, journals, app, id, by, call);
+        let is_named = env.state.table(app).is_some_and(|table| table.header().calls.back() == Some(&id));
+        if let Some(leader) = self.leaders.get_mut(app).filter(|_| !is_named) {
+            leader.fruitless.remember(id, result.clone());
+        }
+        result
     }
 
     /// Appends a call to the journal. Returns the number of new tasks.

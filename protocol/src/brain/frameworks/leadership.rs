@@ -115,7 +115,7 @@ impl Frameworks {
         journals.begin_stream(app, id, next_index);
         let (tasks, expiry) = (tasks::Tracker::default(), expiry::Expiry::new(now));
         self.candidates.remove(app);
-        self.leaders.insert(app.clone(), Leader { tasks, expiry });
+        self.leaders.insert(app.clone(), Leader { tasks, expiry, fruitless: Default::default() });
         steward.adopt_framework(&env.state, &env.cx, app);
         journals.request_checkpoint(env, app);
         self.merge_streams(env, journals, app);

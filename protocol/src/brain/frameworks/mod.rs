@@ -53,6 +53,7 @@ pub(super) struct Frameworks {
 struct Leader {
     tasks: tasks::Tracker,
     expiry: expiry::Expiry,
+    fruitless: calls::FruitlessCalls,
 }
 
 impl Frameworks {
