@@ -137,3 +137,20 @@ fn an_offer_gets_no_award_while_the_volume_is_on_another_machine() {
     cluster.run(1_000);
     assert_eq!(cluster.world.network.lost, None, "the steward has sent an award");
 }
+
+#[test]
+fn the_tasks_of_a_deploy_that_its_steward_could_not_store_are_stopped() {
+    let is_orphaned = |seed: &u64| {
+        let mut cluster = TestCluster::new(*seed, 3);
+        cluster.world.fill(0);
+        cluster.deploy("shop", vec![("web", service(6, 100))]);
+        cluster.run(500);
+        cluster.world.make_room(0);
+        // The awards must leave before the write fails, and machine 0 must be the steward.
+        let has_tasks = cluster.running("shop") > 0;
+        assert!(!has_tasks || cluster.view(1).app("shop").is_none());
+        cluster.wait("the end of the tasks", 140_000, |cluster| cluster.running("shop") == 0);
+        has_tasks
+    };
+    assert!((1..=12).filter(is_orphaned).count() > 0);
+}

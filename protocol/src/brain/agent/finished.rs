@@ -54,6 +54,7 @@ impl Agent {
         if self.cleanup_ms <= env.cx.now().ms {
             self.bidder.resting.expire(env.cx.now().ms);
             self.take_finished(env);
+            self.stop_orphans(env);
             let is_all = self.drop_finished(env);
             self.cleanup_ms = env.cx.now().ms + if is_all { CLEANUP_MS } else { CLEANUP_BACKLOG_MS };
         }

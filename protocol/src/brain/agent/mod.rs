@@ -14,6 +14,7 @@
 //! - `prepare`: gets ready for a replacement before the steward stops the old task.
 //! - `tasks`: applies the executor's reports, and recovers tasks after a restart.
 //! - `finished`: keeps finished claims, and drops them in time.
+//! - `orphans`: stops the tasks of apps whose deploy was lost.
 //! - `bundles`: stores the claims of frameworks, many in one record.
 //! - `frameworks`: carries out the commands of a framework's leader.
 //! - `gangs`: starts and stops the members of gangs.
@@ -55,6 +56,7 @@ mod machine;
 mod offers;
 mod open_requests;
 mod order;
+mod orphans;
 mod peaks;
 mod permits;
 mod prepare;
@@ -107,6 +109,7 @@ pub(crate) struct Agent {
     rights: rights::Rights,
     permits: permits::PermitState,
     order: order::StopOrder,
+    orphans: orphans::Orphans,
     proxy: traffic::ProxyUse,
     peaks: peaks::Peaks,
     resizes: resize::Resizes,
