@@ -86,6 +86,12 @@ fn clusters_of_one_two_three_and_five_hold_their_invariants() {
     }
 }
 
+/// The seed loses the response that brings a clone's deploys to its original.
+#[test]
+fn an_original_asks_again_for_the_records_of_its_clone() {
+    assert_eq!(run(&Settings { machines: 3, ..settings(960) }).violations, []);
+}
+
 #[test]
 fn some_seeds_have_members_of_an_earlier_version() {
     let mixed = (1..=1_000).filter(|seed| !Plan::draw(*seed, 10).earlier.is_empty()).count();

@@ -43,7 +43,10 @@ impl Brain {
             Message::Want(rings) => gossip::send_reports(env, from, &rings),
             Message::Compare { sums, yours } => gossip::take_compare(env, from, &sums, yours),
             Message::Digest { of, ranges, owners } => self.gossip.take_digest(env, from, of, &ranges, &owners),
-            Message::Pull { after, on } => gossip::answer_pull(env, from, &after, on),
+            Message::Pull { after, on } => {
+                self.identity.pull_before_listing(env, from, &after);
+                gossip::answer_pull(env, from, &after, on);
+            }
             Message::Records(records) => self.take_records(from, records),
             Message::Keep { token, records } => {
                 records.iter().for_each(|one| self.take_alone(one));

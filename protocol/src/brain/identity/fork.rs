@@ -128,11 +128,23 @@ impl Identity {
 
     /// Requests the rest of a long response with this identity's records, if a clone may have written some.
     pub(in crate::brain) fn pull_foreign(&self, env: &mut Env, from: PeerId, answer: &Records) {
-        let was_cloned = self.own.as_ref().is_some_and(|own| own.record.prevailed_at > 0);
-        if was_cloned && answer.cut && answer.through > answer.after && !answer.records.is_empty() {
+        if self.was_cloned() && answer.cut && answer.through > answer.after && !answer.records.is_empty() {
             let (after, on) = (vec![(answer.owner, answer.through)], answer.replaces_below > 0);
             env.cx.send(from, Message::Pull { after, on });
         }
+    }
+
+    /// Asks a peer for its records of this identity, if it has asked for all of this daemon's. The response replaces
+    /// them there, and they may include a clone's that this daemon has not merged.
+    pub(in crate::brain) fn pull_before_listing(&self, env: &mut Env, from: PeerId, wanted: &[(PeerId, u64)]) {
+        let all = (env.cx.me(), 0);
+        if self.was_cloned() && wanted.contains(&all) {
+            env.cx.send(from, Message::Pull { after: vec![all], on: false });
+        }
+    }
+
+    fn was_cloned(&self) -> bool {
+        self.own.as_ref().is_some_and(|own| own.record.prevailed_at > 0)
     }
 
     /// Decides a dispute that is ripe, and merges the queued records.
