@@ -292,8 +292,10 @@ impl World {
 
     /// Repeats captured packets from an address of no member.
     pub fn replay(&mut self, at: usize) {
-        for wire in [true, false].map(|initiation| self.captured.get(&(at, initiation)).cloned()).into_iter().flatten()
-        {
+        // A replayed initiation makes new keys, which cannot decrypt old data. The model's sessions do not show that,
+        // so the data comes first, and only once.
+        let (data, initiation) = (self.captured.remove(&(at, false)), self.captured.get(&(at, true)).cloned());
+        for wire in data.into_iter().chain(initiation) {
             self.receive(at, Link::Udp(STRANGER), wire);
         }
     }
