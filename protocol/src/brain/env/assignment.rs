@@ -165,9 +165,10 @@ impl Assignment {
     }
 }
 
-/// The age of a machine's incarnation when its clock shows `wall`, in ms. It is capped at [`MATURITY_MS_MAX`].
-pub(in crate::brain) fn maturity_ms(machine: &Machine, wall: u64) -> u64 {
-    wall.saturating_sub(machine.life_since).min(MATURITY_MS_MAX)
+/// The age of a machine's incarnation when its clock shows `wall`, in ms. It is capped at [`MATURITY_MS_MAX`], and is
+/// negative after the clock has gone back.
+pub(in crate::brain) fn maturity_ms(machine: &Machine, wall: u64) -> i128 {
+    (i128::from(wall) - i128::from(machine.life_since)).min(MATURITY_MS_MAX.into())
 }
 
 impl Env {
@@ -239,8 +240,9 @@ impl Env {
         let age_ms = shows.saturating_sub(machine.life_since);
         let ahead_ms = report.and_then(|heard| heard.signed.vitals.ahead_ms).unwrap_or(0);
         let stated = machine.life_since.saturating_add_signed(ahead_ms.saturating_neg());
-        // A machine may not know yet that its clock is wrong.
-        let estimated = wall.saturating_sub(age_ms);
+        // A machine may not know yet that its clock is wrong. If that clock has gone back, the start lies in the future.
+        // Taking the present instead would make the cohort depend on the moment at which each peer computes it.
+        let estimated = wall.saturating_add(machine.life_since).saturating_sub(shows);
         Life { peer, age_ms, began: if stated.abs_diff(estimated) <= COHORT_MS { stated } else { estimated } }
     }
 
@@ -287,6 +289,9 @@ mod tests {
             ([70, 55, 54], [true, true, false]),
             ([40, 25, 24], [true, true, false]),
             ([15, 5, 0], [true, true, true]),
+            // A clock has gone back.
+            ([10, 5, -3_600], [true, true, false]),
+            ([20, 5, -3_600], [true, true, false]),
         ] {
             let (mut brain, peers) = (founder(), [2, 3, 4].map(|n| PeerId([n; 32])));
             let now = brain.env.cx.now();
@@ -294,7 +299,7 @@ mod tests {
                 let member =
                     Member { id, rack: None, life: 1, restarting_until: None, wall: now.wall, draining: false };
                 brain.members_mut().upsert(now, member);
-                brain.index_mut().machines.insert(id, machine(now.wall - age_s * 1_000).into());
+                brain.index_mut().machines.insert(id, machine(now.wall.saturating_add_signed(age_s * -1_000)).into());
             }
             brain.env.find_eligible();
             let eligible = &brain.env.assignment.eligible;

@@ -235,8 +235,8 @@ impl Gossip {
         // A clock change alters the apparent age of the machine's incarnation, which can change the steward assignment.
         let Some(machine) = env.state.index().machines.get(&owner) else { return };
         let maturity = maturity_ms(machine, shows);
-        if maturity.abs_diff(maturity_ms(machine, believed)) > CLOCK_TOLERANCE_MS + late_ms
-            || has_new_offset && maturity < MATURITY_MS_MAX
+        if maturity.abs_diff(maturity_ms(machine, believed)) > (CLOCK_TOLERANCE_MS + late_ms).into()
+            || has_new_offset && maturity < MATURITY_MS_MAX.into()
         {
             env.assignment.members_changed();
         }
