@@ -4,9 +4,11 @@
 
 use std::collections::BTreeSet;
 
+use rialto_protocol::api::TaskRow;
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::{AppSpec, ServiceSpec};
+use rialto_protocol::view::TaskFilter;
 
 use crate::injected_bug::InjectedBug;
 use crate::invariants::{SETTLES, Violation, settles};
@@ -94,6 +96,15 @@ impl<'a, S> Phase<'a, S> {
             }
         }
         false
+    }
+
+    /// Whether a task of the app has been preempted, and has not been placed since. It may have to wait for its machine.
+    pub(crate) fn is_displaced(&self, app: &str) -> bool {
+        let filter = TaskFilter { all: true, ..TaskFilter::default() };
+        let mut rows = settles::look(self.world, self.machines[0]).map(|view| view.tasks(&filter)).unwrap_or_default();
+        rows.retain(|row| row.app == app && row.claim.is_some());
+        let is_last = |row: &&TaskRow| !rows.iter().any(|later| later.task == row.task && later.attempt > row.attempt);
+        rows.iter().filter(is_last).any(|row| row.state == "preempted")
     }
 
     pub(crate) fn any_machine(&mut self) -> usize {

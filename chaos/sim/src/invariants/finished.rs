@@ -7,9 +7,9 @@ use rialto_protocol::base::ids::TaskId;
 use super::settles;
 use crate::World;
 
-/// The exit code of a task that was stopped: by a drain, a machine removal or a hostile member. Such a task must run
-/// again.
-const STOPPED: i32 = 128 + 15;
+/// The exit codes of a task that was stopped: by a drain, a machine removal or a hostile member. It is killed if it
+/// outlasts its grace period. Such a task must run again.
+const STOPPED: [i32; 2] = [128 + 15, 128 + 9];
 
 /// The finished tasks, each with its number of starts.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl Finished {
             let runs = world.promises.history.of(&task);
             let done = |ended: Option<(u64, Option<i32>)>| {
                 ended.is_some_and(|(at, code)| {
-                    at <= until_ms && code.is_some_and(|code| code != STOPPED) && service.finishes(code)
+                    at <= until_ms && code.is_some_and(|code| !STOPPED.contains(&code)) && service.finishes(code)
                 })
             };
             if runs.iter().any(|run| done(run.ended)) {
