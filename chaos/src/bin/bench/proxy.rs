@@ -91,10 +91,11 @@ pub fn measure(results: &mut Results, lab: impl FnOnce() -> Result<Lab>, rounds:
         report(results, what, &runs);
     }
 
-    // Each client sends three requests in about half a minute.
-    let options = format!("--h1 --rate 1000 --clients {CONNECTIONS} --requests {} --rps 0.07", 3 * CONNECTIONS);
+    // A handshake can cost h2load 3 ms. If it falls 10 s behind, the proxy closes the connections that have sent no request.
+    // At this rate, the last client starts after 67 s. Each sends eight requests in 100 s.
+    let options = format!("--h1 --rate 150 --clients {CONNECTIONS} --requests {} --rps 0.07", 8 * CONNECTIONS);
     let script = format!("ulimit -n $(ulimit -Hn); exec h2load {options} https://{HOST}/");
-    let mut clients = bench.lab.machine(1).inside("sh").args(["-c", &script]).stdout(Stdio::null()).spawn()?;
+    let mut clients = bench.lab.machine(1).inside("sh").args(["-c", &script]).stdout(Stdio::piped()).spawn()?;
     let mut samples = Vec::new();
     while clients.try_wait()?.is_none() {
         if fs::read_dir(format!("/proc/{proxy}/fd"))?.count() >= CONNECTIONS {
@@ -102,6 +103,8 @@ pub fn measure(results: &mut Results, lab: impl FnOnce() -> Result<Lab>, rounds:
         }
         std::thread::sleep(Duration::from_secs(1));
     }
+    let output = String::from_utf8(clients.wait_with_output()?.stdout)?;
+    ensure!(output.contains(" 0 failed, "), "requests failed: {output}");
     let peak = samples.into_iter().reduce(f64::max).context("the connections were never open together")?;
     results.add("memory (RSS) of a proxy with 10,000 connections", "MB", vec![peak], Target::AtMost(400.0));
     Ok(())
