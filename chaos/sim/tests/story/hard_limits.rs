@@ -12,29 +12,21 @@ use rialto_sim::hard_limits::run;
 use rialto_sim::invariants::HARD_LIMIT;
 use rialto_sim::test_cluster::{TestCluster, service};
 
-fn check_seeds(seeds: impl Iterator<Item = u64>, trace: bool) {
-    let failure = |seed| run(seed, None, trace).first().map(|violation| format!("SEED={seed}: {violation:?}"));
-    let failures = seeds.filter_map(failure).inspect(|failure| println!("{failure}")).count();
-    assert_eq!(failures, 0);
-}
+use super::disruption_budgets::{check_seeds, check_seeds_of_environment};
 
 #[test]
 fn hard_limits_hold_and_are_reached_under_random_faults() {
     // Seed 858 found a successor that started without rights after a reboot, and 1086 a stale entry in the queue.
-    check_seeds((1..=rialto_test_support::quick_or_full(8, 34)).chain([858, 1_086]), false);
+    check_seeds(run, (1..=rialto_test_support::quick_or_full(8, 34)).chain([858, 1_086]), false);
     let is_caught =
         |seed| run(seed, InjectedBug::named("spend-undrawn"), false).iter().any(|one| one.promise == HARD_LIMIT);
     assert!((1..=36).any(is_caught));
 }
 
-/// `SEED=n` replays one seed with a trace.
 #[test]
 #[ignore = "run by make soak"]
 fn hard_limits_hold_in_two_thousand_seeds() {
-    match std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()) {
-        Some(seed) => check_seeds(seed..=seed, true),
-        None => check_seeds(1..=2_000, false),
-    }
+    check_seeds_of_environment(run);
 }
 
 /// Gives the default namespace a hard limit on CPU, or removes its limit.

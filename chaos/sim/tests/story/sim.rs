@@ -18,7 +18,7 @@ const BUG_SEEDS_MAX: u64 = 40;
 const BUG_SEED_FIRST: u64 = 127;
 /// Other first seeds, for the bugs that need a fault which few seeds draw. They shorten the search.
 const RARE_BUG_SEED_FIRST: &[(&str, u64)] = &[
-    ("anyone-stops", 140),
+    ("anyone-stops", 153),
     ("blind-executors", 128),
     ("copy-before-exit", 149),
     ("drop-unknown", 128),
