@@ -52,7 +52,7 @@ enum Ground {
     Priority,
 }
 
-/// A claim that gives way, and the resources that no earlier successor has taken from it.
+/// A claim that gives way, and the resources that no earlier successor may need from it.
 #[derive(Clone, Debug)]
 pub(crate) struct Victim<'a> {
     pub claim: &'a Claim,
@@ -89,12 +89,15 @@ impl<'a> Host<'a> {
         let mut claims: BTreeMap<ClaimId, Victim<'a>> =
             live.map(|claim| (claim.id, Victim { claim, frees: claim.need.clone() })).collect();
         let (mut taken, mut unavailable) = (Resources::default(), Vec::new());
+        let mut left: BTreeMap<ClaimId, Resources> = BTreeMap::new();
         for claim in claims.values().map(|one| one.claim).collect::<Vec<_>>() {
             // A successor and its victims count once.
             let mut own = claim.need.clone();
             for id in &claim.takes_over {
                 let Some(victim) = claims.get_mut(id) else { continue };
-                inherit(&mut victim.frees, &mut own);
+                inherit(left.entry(*id).or_insert_with(|| victim.claim.need.clone()), &mut own);
+                // Victims end in any order, so a successor of several may come to need this one alone.
+                victim.frees.sub(&claim.need);
                 unavailable.push(claim.id);
                 unavailable.extend((victim.claim.state < ClaimState::Stopping).then_some(*id));
             }
@@ -437,6 +440,21 @@ mod tests {
         claims[0].state = ClaimState::Stopping;
         claims.push(Claim { takes_over: vec![claims[0].id], ..claim(3, "other", cpu(3)) });
         assert_eq!(victims(&cpu(4), &quotas, &claims, &request(&cpu(1), 2)), [[1], [2]]);
+    }
+
+    #[test]
+    fn no_task_gets_the_part_of_a_victim_that_another_successor_needs() {
+        let stopping = |number, size| Claim { state: ClaimState::Stopping, ..claim(number, "old", cpu(size)) };
+        let (small, large) = (stopping(2, 1), stopping(4, 2));
+        let successor = |number, over: &[&Claim]| Claim {
+            takes_over: over.iter().map(|victim| victim.id).collect(),
+            ..claim(number, "other", cpu(1))
+        };
+        // In the order of their IDs, the successors seem to leave half of the large victim.
+        let successors = [successor(6, &[&small, &large]), successor(8, &[&large]), successor(10, &[&small])];
+        let claims = [&[small, large, claim(12, "old", cpu(2)), claim(1, "other", cpu(5))], &successors[..]].concat();
+        let quotas = [("new", guarantee(2)), ("other", guarantee(8))];
+        assert_eq!(victims(&cpu(5), &quotas, &claims, &request(&cpu(1), 2)), [[12]]);
     }
 
     #[test]
