@@ -66,11 +66,10 @@ fn docker_habits_work() {
     let flags = words("run -it --constraint node.hostname==m2 host sh -c");
     let mut terminal = Terminal::begin(machine, 91, 27, &[&flags[..], &["echo early; exec sh"]].concat());
     terminal.until_shown("early");
-    terminal.press("stty size; echo $TERM; sleep 600\n");
+    terminal.press("stty size; echo $TERM\n");
     terminal.until_shown("27 91");
     terminal.until_shown("xterm");
-    terminal.press("\x03");
-    terminal.until_shown("^C");
+    terminal.interrupt_a_program();
     terminal.press("exit 7\n");
     assert_eq!(terminal.code(), 7);
 

@@ -80,7 +80,8 @@ fn timed_an_update_under_load_fails_no_request_and_a_bad_update_is_rolled_back()
     assert!(kept >= 2, "two were changed at most: {rows:?}");
     let events = lab.machine(1).done(&["events", "shop"]).unwrap().stdout;
     assert!(events.contains("tasks failed; rolling back to the previous revision"), "{events}");
-    let refused = lab.machine(0).cli(&["rollout", "pause", "shop"]).unwrap();
+    // Only the peer that reported the end of the rollout is sure to know of it.
+    let refused = lab.machine(2).cli(&["rollout", "pause", "shop"]).unwrap();
     assert_eq!(refused.code, 4, "{refused:?}");
 }
 

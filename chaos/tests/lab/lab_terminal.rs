@@ -60,6 +60,16 @@ impl Terminal {
         until(text, TIMEOUT, probe).unwrap();
     }
 
+    /// Starts a program in the remote shell, and ends it with Ctrl-C.
+    pub fn interrupt_a_program(&mut self) {
+        // A shell that is between two commands can miss the signal, so the program answers first.
+        self.press("PS1='ready> '; sed s/ping/pong-/\npingpong\n");
+        self.until_shown("pong-pong");
+        self.press("\x03");
+        // Until the prompt returns, the program may still read keys.
+        self.until_shown("\nready> ");
+    }
+
     /// Everything that `rialto` has written so far.
     pub fn output(&self) -> String {
         self.shown.lock().unwrap().clone()
@@ -113,11 +123,10 @@ fn a_terminal_reaches_tasks_on_other_machines() {
         let mut terminal = Terminal::begin(machine, 91, 27, &["exec", "-it", "hands.shell.1", "--", "sh"]);
         terminal.press("stty size\n");
         terminal.until_shown("27 91");
-        terminal.press("sh -c 'while :; do stty size; sleep 0.1; done'\n");
+        terminal.press("while stty size | grep -q 91; do sleep 0.1; done; stty size\n");
         terminal.resize(55, 19);
         terminal.until_shown("19 55");
-        // Ctrl-C goes to the remote process.
-        terminal.press("\x03");
+        terminal.interrupt_a_program();
         terminal.press("exit 7\n");
         assert_eq!(terminal.code(), 7);
     }
