@@ -146,7 +146,10 @@ pub fn run(settings: &Settings) -> Outcome {
     let clocks_agree = !plan.steps.iter().any(jumps) && are_right;
     let varies = (scenario.is_none(), clocks_agree);
     let mut work = Workload::new(*seed, *machines, (*machines - gone).max(1), varies);
-    work.equip(&mut world, &plan.spoilt);
+    // A clone gets the resources of its original instead of its own.
+    let copy = |(_, step): &(u64, Step)| if let Step::Clone { copy, .. } = step { Some(*copy) } else { None };
+    let unreliable: Vec<usize> = plan.steps.iter().filter_map(copy).chain(plan.spoilt.iter().copied()).collect();
+    work.equip(&mut world, &unreliable);
     if scenario.is_none() {
         world.draw_sites(*seed, &mut plan);
     }
