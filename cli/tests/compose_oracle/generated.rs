@@ -154,15 +154,19 @@ impl Project {
         for number in 0..self.random.below(3) {
             let path = self.path("yaml");
             let whole = format!("{home}{path}");
-            let service = self.service(directory_of(&whole));
+            let mut service = self.service(directory_of(&whole));
+            let has_env_file = self.random.one_in(3);
+            // A file beside the first one reads its `.env`, even if the project does not.
+            if has_env_file || directory_of(&path).is_empty() {
+                remove_fallbacks(&mut service);
+            }
             self.write_yaml(
                 &whole,
                 &json!({"services": {format!("part{number}"): service}, "volumes": {"both": null}}),
             );
             let absolute = self.invocation.project.join(&whole);
             let mut forms = vec![json!(path), json!({"path": [path]}), json!(absolute)];
-            // Rialto lets the env files of an included service fall back to these variables, and Compose does not.
-            if service.get("env_file").is_none() && service.get("extends").is_none() {
+            if has_env_file {
                 let variables = self.path("env");
                 self.write_env(&format!("{home}{variables}"), &[]);
                 forms = vec![json!({"path": path, "env_file": variables})];
@@ -228,6 +232,14 @@ impl Project {
             _ => {}
         }
         self.invocation.variables.extend(settings.into_iter().map(|(name, value)| (name, value.to_string())));
+    }
+}
+
+/// Removes the settings that fall back to an included project's variables in Rialto, and stay unset in Compose.
+fn remove_fallbacks(service: &mut Value) {
+    service.as_object_mut().unwrap().retain(|key, _| key != "env_file" && key != "extends");
+    if let Some(Value::Object(variables)) = service.get_mut("environment") {
+        variables.retain(|_, value| !value.is_null());
     }
 }
 
