@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::backup::{AppBackup, ChangeBackup, LedgerBackup};
 use crate::base::ids::{AppId, PeerId, TaskId};
 use crate::base::injected_bug::InjectedBug;
+use crate::base::order::OrderBy;
 use crate::base::time::Now;
 use crate::brain::{steward, volumes};
 use crate::ledger::Document;
@@ -110,7 +111,7 @@ impl View<'_> {
             Some(ChangeBackup { id: change_id(key).into(), stamp, value })
         });
         let mut changes: Vec<ChangeBackup> = backup.collect();
-        changes.sort_by_key(|change| change.stamp);
+        changes.order_by_key(|change| change.stamp);
         changes
     }
 

@@ -4,6 +4,7 @@
 //! - [`time`]: the current time as an input value, and RFC 3339 formatting.
 //! - [`codec`]: CBOR encoding.
 //! - [`table`] and `chunks`: copy-on-write collections that simulated peers share.
+//! - `order`: sorting with little generated code.
 //! - [`histogram`]: histograms of durations.
 //! - [`injected_bug`]: switches that test the simulator's invariants.
 
@@ -12,5 +13,6 @@ pub mod codec;
 pub mod histogram;
 pub mod ids;
 pub mod injected_bug;
+pub(crate) mod order;
 pub mod table;
 pub mod time;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::tree::Position;
 use super::{PROBLEMS_MAX, Problem};
+use crate::base::order::OrderBy;
 
 /// The maximum total size of the listed problems, in bytes.
 const BYTES_MAX: usize = 4 << 20;
@@ -55,7 +56,7 @@ impl Problems {
 
     /// Returns the problems in file order. The last one counts those beyond the limit.
     pub fn in_order(mut self) -> Vec<Problem> {
-        self.all.sort_by_key(|(place, _)| *place);
+        self.all.order_by_key(|(place, _)| *place);
         let rest = self.omitted.map(|(first, count)| Problem {
             key: String::new(),
             message: format!("{count} more problems are not shown"),

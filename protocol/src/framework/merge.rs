@@ -5,6 +5,7 @@
 
 use super::table::{Ancestor, Group, Session};
 use super::{Cause, Confirmed, Op, Submission, Table, Task, TaskState, Update};
+use crate::base::order::OrderBy;
 
 /// The reason for the end of a task whose result only an older epoch has received.
 const ENDED_ELSEWHERE: &str = "it ended on the other side of a partition, and an earlier epoch got the result";
@@ -34,7 +35,7 @@ impl Table {
             self.drop_acknowledged(other, ours.epoch > theirs.epoch, counts);
             let mut tasks: Vec<_> = other.tasks.iter().collect();
             tasks.retain(|(one, _)| counts(**one));
-            tasks.sort_by_key(|(_, task)| task.order);
+            tasks.order_by_key(|(_, task)| task.order);
             for (submission, task) in tasks {
                 self.merge_task(*submission, task, theirs.epoch > ours.epoch);
             }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Cause, Event, Op, Submission, Task, TaskState, Update};
+use crate::base::order::OrderBy;
 use crate::model::{AppSpec, ServiceSpec};
 
 /// The number of calls that a table remembers, so that a repeated call takes effect once.
@@ -152,7 +153,7 @@ impl Table {
         let counts = |task: &Task| task.is_worker && task.state < TaskState::Stopping && !task.is_killed;
         let all = self.tasks.iter().filter(|(_, task)| counts(task) && task.service == group);
         let mut workers: Vec<_> = all.map(|(submission, task)| (*submission, task)).collect();
-        workers.sort_by_key(|(_, task)| task.order);
+        workers.order_by_key(|(_, task)| task.order);
         workers
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
+use crate::base::order::OrderBy;
 use crate::ledger::index::LedgerIndex;
 use crate::model::{Resources, ServiceSpec};
 use crate::placement::mix::Mix;
@@ -244,7 +245,7 @@ pub fn choose(
 /// Samples the best `4 × wanted` machines by spread, image and free capacity. A random selection of the rest follows,
 /// because the best may all decline for reasons that only they know.
 fn sample_spread(mut candidates: Vec<Candidate>, wanted: usize, mut draw: impl FnMut() -> u64) -> Vec<PeerId> {
-    candidates.sort_by(|a, b| a.order().cmp(&b.order()));
+    candidates.order_by(|a, b| a.order().cmp(&b.order()));
     let fit = candidates.iter().filter(|candidate| candidate.fits > 0 && !candidate.stale).count();
     let best = fit.max(wanted).min(4 * wanted).min(candidates.len());
     let mut rest = candidates.split_off(best);
@@ -281,14 +282,14 @@ fn sample_packed(
         fit.swap(at, other);
     }
     fit.truncate(weighed);
-    fit.sort_by_cached_key(|c| (c.crowd.clone(), !c.image, if c.gpus { cost(&c.peer) } else { -(c.free as i64) }));
+    fit.order_by_cached_key(|c| (c.crowd.clone(), !c.image, if c.gpus { cost(&c.peer) } else { -(c.free as i64) }));
     let mut order: Vec<PeerId> = Vec::with_capacity(ASKED_MAX);
     while !fit.is_empty() && order.len() < ASKED_MAX.max(wanted) {
         let even = u128::from(draw());
         let at = (((even * even) >> 64) * fit.len() as u128) >> 64;
         order.push(fit.remove(at as usize).peer);
     }
-    candidates.sort_by(|a, b| a.order().cmp(&b.order()));
+    candidates.order_by(|a, b| a.order().cmp(&b.order()));
     let missing = wanted.saturating_sub(order.len());
     order.extend(candidates.into_iter().take(missing).map(|candidate| candidate.peer));
     order
@@ -343,7 +344,7 @@ pub fn summary(declines: &BTreeMap<PeerId, DeclineReason>) -> Vec<String> {
         *counts.entry(reason).or_default() += 1;
     }
     let mut counts: Vec<_> = counts.into_iter().collect();
-    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    counts.order_by_key(|(_, count)| std::cmp::Reverse(*count));
     counts.into_iter().take(8).map(|(reason, count)| format!("{count} × {reason}")).collect()
 }
 

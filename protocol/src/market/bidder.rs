@@ -30,6 +30,7 @@ pub use self::claims::LocalClaim;
 pub(crate) use self::hold::LocalHold;
 pub use self::ports::{NetworkAllocation, PORTS};
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
+use crate::base::order::OrderBy;
 use crate::base::time::Now;
 use crate::model::resources::DISK_BYTES;
 use crate::model::{Machine, Resources, Subnet};
@@ -287,7 +288,7 @@ impl Bidder {
     /// Takes the waiting solicitations in queue order. The caller must pass each to [`Bidder::solicited`] again.
     pub fn look_again(&mut self) -> Vec<Waiting> {
         let mut waiting: Vec<Waiting> = self.waiting.drain(..).collect();
-        waiting.sort_by_key(|waiting| waiting.solicit.rank);
+        waiting.order_by_key(|waiting| waiting.solicit.rank);
         waiting
     }
 

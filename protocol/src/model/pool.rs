@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::app::NAMESPACE;
+use crate::base::order::OrderBy;
 
 /// The amount that `namespace` may still take. `usage` lists amounts in use, each with its namespace.
 ///
@@ -32,7 +33,7 @@ pub(crate) fn sort_for_eviction<'a, T: Clone>(items: &mut [T], namespace_of: imp
     };
     let mut ranked: Vec<(Reverse<usize>, T)> = items.iter().rev().map(rank).collect();
     ranked.reverse();
-    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.order_by_key(|(rank, _)| *rank);
     items.iter_mut().zip(ranked).for_each(|(place, (_, item))| *place = item);
 }
 

@@ -13,6 +13,7 @@ use super::schedule::Schedule;
 use super::snapshots::SNAPSHOTS_MAX;
 use super::volume::Named;
 use crate::base::codec::is_default;
+use crate::base::order::OrderBy;
 
 /// The schedule of snapshots that have none.
 const DEFAULT_SCHEDULE: &str = "@daily";
@@ -143,7 +144,7 @@ impl Retention {
     /// begins on Monday. An empty retention keeps everything.
     pub fn keeps(&self, times: &[u64]) -> Vec<bool> {
         let mut newest_first: Vec<usize> = (0..times.len()).collect();
-        newest_first.sort_by_key(|at| Reverse((times[*at], *at)));
+        newest_first.order_by_key(|at| Reverse((times[*at], *at)));
         let mut kept = vec![self.is_empty(); times.len()];
         newest_first.iter().take(self.last as usize).for_each(|at| kept[*at] = true);
         // The Unix epoch was a Thursday.

@@ -1,6 +1,7 @@
 //! Chooses the spare tasks that a machine evicts, so that little work is lost.
 
 use crate::base::ids::ClaimId;
+use crate::base::order::OrderBy;
 
 /// A spare task that could be evicted.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +18,7 @@ pub(crate) struct Evictable {
 /// the amount that it frees.
 pub(crate) fn choose(mut tasks: Vec<Evictable>, wanted: u64) -> Vec<ClaimId> {
     let price = |task: &Evictable| (u128::from(task.work) << 64) / u128::from(task.frees.max(1));
-    tasks.sort_by_key(|task| (task.priority, price(task), task.claim));
+    tasks.order_by_key(|task| (task.priority, price(task), task.claim));
     let mut freed: u128 = 0;
     tasks.retain(|task| {
         let is_needed = freed < u128::from(wanted);

@@ -1,6 +1,7 @@
 //! The arithmetic of holds: when a machine comes free, what it sets aside, and whether fair share allows a hold.
 
 use super::shares::{Level, Shares, times};
+use crate::base::order::OrderBy;
 use crate::model::Resources;
 use crate::model::resources::{GPU_SHARE, GPU_WHOLE, GPUS, GPUS_MAX};
 
@@ -36,7 +37,7 @@ impl Outlook<'_> {
     /// The time in ms until `copies` fit, if each task ends after `left_ms`.
     pub fn free_in(&self, need: &Resources, copies: u32, left_ms: fn(&Ending<'_>) -> u64) -> u64 {
         let mut ending: Vec<&Ending<'_>> = self.ending.iter().collect();
-        ending.sort_by_key(|task| left_ms(task));
+        ending.order_by_key(|task| left_ms(task));
         let (mut used, mut waited_ms) = (self.used.clone(), 0);
         for task in ending {
             if self.capacity.copies(&used, need, copies) == copies {

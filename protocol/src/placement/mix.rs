@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use super::scarcity::Scarcity;
 use super::score::Demand;
+use crate::base::order::OrderBy;
 use crate::model::Resources;
 use crate::model::resources::{GPU_WHOLE, GPUS_MAX};
 
@@ -115,7 +116,7 @@ impl Mix {
         });
         let counted = counted.iter().map(|(demand, count)| (demand.clone(), count.saturating_mul(TASK)));
         let mut classes: Vec<(Demand, u64)> = counted.chain(prior).collect();
-        classes.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+        classes.order_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
         classes.truncate(CLASSES_MAX);
         let weight = classes.iter().map(|(_, weight)| weight).sum();
         Self { classes, weight, cpu_millis, memory_bytes, scarcity: Scarcity::default() }

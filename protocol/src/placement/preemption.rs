@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::ClaimId;
+use crate::base::order::OrderBy;
 use crate::model::{Claim, Resources};
 
 /// The minimum priority difference that allows preemption. Smaller differences only order the queue.
@@ -40,7 +41,7 @@ pub fn victims<'a>(
     preemptible: impl Iterator<Item = &'a Claim>,
 ) -> Option<Vec<&'a Claim>> {
     let mut preemptible: Vec<&Claim> = preemptible.collect();
-    preemptible.sort_by_key(|claim| (claim.priority, std::cmp::Reverse(claim.accepted_at), claim.id));
+    preemptible.order_by_key(|claim| (claim.priority, std::cmp::Reverse(claim.accepted_at), claim.id));
     let mut left = taken.clone();
     let mut chosen = Vec::new();
     let fits = |left: &Resources| capacity.copies(left, need, 1) > 0;

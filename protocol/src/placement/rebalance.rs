@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::mix::Mix;
 use super::score::{Demand, FreeResources, place};
 use crate::base::ids::{ClaimId, PeerId, TaskId};
+use crate::base::order::OrderBy;
 use crate::model::Resources;
 use crate::model::namespace::qualify;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES};
@@ -108,7 +109,7 @@ pub fn plan(
     may: impl Fn(&Movable, &PeerId, &MachineLoad) -> bool,
 ) -> Vec<Move> {
     let mut moves = Vec::new();
-    tasks.sort_by(|one, two| one.task.cmp(&two.task));
+    tasks.order_by(|one, two| one.task.cmp(&two.task));
     while moves.len() < MOVES_MAX {
         let mut by_load: Vec<(u64, PeerId)> = places.iter().map(|(peer, place)| (place.free(), *peer)).collect();
         by_load.sort_unstable();

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::preemption::is_preemptible;
 use super::shares::{Account, Headroom, Level, Shares, eviction_order, times};
 use crate::base::ids::{ClaimId, PeerId};
+use crate::base::order::OrderBy;
 use crate::model::namespace::quota_amounts;
 use crate::model::resources::{GPU_SHARE, GPU_WHOLE, GPUS, PORT_PREFIX};
 use crate::model::{Claim, ClaimState, Resources};
@@ -277,7 +278,7 @@ impl<'a, 'r> Planner<'a, 'r> {
             let victims = std::mem::take(&mut host.claims).into_values();
             let ranked = victims.filter_map(|victim| Some((preference(victim.claim)?, victim)));
             let mut victims: Vec<_> = ranked.filter(|(_, victim)| gives_way(victim.claim)).collect();
-            victims.sort_by_key(|(_, victim)| Reverse(eviction_order(victim.claim)));
+            victims.order_by_key(|(_, victim)| Reverse(eviction_order(victim.claim)));
             let mut counts: BTreeMap<Option<&str>, u32> = BTreeMap::new();
             for (rank, mut victim) in victims {
                 // No quota entitles a namespace to another's port.
@@ -299,7 +300,7 @@ impl<'a, 'r> Planner<'a, 'r> {
                 ));
             }
         }
-        all.sort_by(|(one, ..), (other, ..)| one.cmp(other));
+        all.order_by(|(one, ..), (other, ..)| one.cmp(other));
         let mut queues = Queues::new();
         all.into_iter().for_each(|(_, queue, at, victim)| queues.entry(queue).or_default().push_back((at, victim)));
         queues

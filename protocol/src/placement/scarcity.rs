@@ -8,6 +8,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use crate::base::order::OrderBy;
 use crate::model::constraint::{Constraint, unmet};
 
 /// The maximum number of groups. Those with the largest demand are kept.
@@ -42,7 +43,7 @@ impl Scarcity {
         if groups.is_empty() {
             return Self::default();
         }
-        groups.sort_by_key(|(_, demand)| Reverse(*demand));
+        groups.order_by_key(|(_, demand)| Reverse(*demand));
         groups.truncate(GROUPS_MAX);
 
         let machines: Vec<Supply<'_>> = machines.collect();

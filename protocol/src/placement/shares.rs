@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use crate::base::order::OrderBy;
 use crate::model::namespace::{Quota, quota_amounts};
 use crate::model::resources::DISK_BYTES;
 use crate::model::{Claim, ClaimState, Resources};
@@ -370,7 +371,7 @@ pub(crate) fn beyond<'a>(
     left: &mut Headroom,
     qualifies: impl Fn(&Resources) -> bool,
 ) -> Vec<&'a Claim> {
-    claims.sort_by_key(|claim| Reverse((claim.pinned, !claim.need.is_spare(), eviction_order(claim))));
+    claims.order_by_key(|claim| Reverse((claim.pinned, !claim.need.is_spare(), eviction_order(claim))));
     claims.retain(|claim| {
         let amounts = quota_amounts(&claim.need);
         let stays = claim.pinned || qualifies(&amounts) && left.copies(&amounts) > 0;

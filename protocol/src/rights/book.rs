@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{LISTED_MAX, Operation, RightsResponse, Settlement, copies, excess, in_force, sum};
 use crate::base::codec::{decode, encode};
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::model::Resources;
 
 /// The version of the stored form of pools and accounts.
@@ -154,7 +155,7 @@ impl Book {
 
     fn list(&self) -> RightsResponse {
         let mut accounts: Vec<_> = self.accounts.iter().map(|(machine, one)| (*machine, one.balance())).collect();
-        accounts.sort_by_cached_key(|(_, balance)| copies(&self.pool.held, &Resources::default(), balance));
+        accounts.order_by_cached_key(|(_, balance)| copies(&self.pool.held, &Resources::default(), balance));
         accounts.truncate(LISTED_MAX);
         RightsResponse { unlisted: (self.accounts.len() - accounts.len()) as u32, accounts, ..self.totals() }
     }

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::base::ids::{PeerId, rendezvous, ring};
+use crate::base::order::OrderBy;
 use crate::ledger::index::certificates::Certificates;
 use crate::model::certificate::{AcmePolicy, CertificateFacts, ChallengeType, Failure, Orders, Running, Success};
 
@@ -198,7 +199,7 @@ impl<'a> Planner<'a> {
     pub fn ranking(&self, host: &'a str) -> Vec<PeerId> {
         let failed = self.last_failure(host).map(|(owner, _)| owner);
         let (key, mut live) = (rendezvous(ring(host.as_bytes()), self.now / TURN_MS), self.live.clone());
-        live.sort_by_cached_key(|one| {
+        live.order_by_cached_key(|one| {
             (!one.is_eligible, Some(one.peer) == failed, Reverse(rendezvous(key, one.peer.ring())), one.peer)
         });
         live.into_iter().map(|one| one.peer).collect()
@@ -230,7 +231,7 @@ impl<'a> Planner<'a> {
 
     /// Decides the next step for each host. Hosts with fewer failures get the remainder of a limit first.
     pub fn plan(&self, mut needs: Vec<Need<'a>>) -> BTreeMap<&'a str, Next<'a>> {
-        needs.sort_by_cached_key(|need| (self.failures(need.host), need.host));
+        needs.order_by_cached_key(|need| (self.failures(need.host), need.host));
         let mut usage = self.usage();
         needs.iter().map(|need| (need.host, self.next(need, &mut usage))).collect()
     }

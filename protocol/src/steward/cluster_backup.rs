@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 
 use super::cron::next_run;
 use crate::base::ids::{PeerId, rendezvous};
+use crate::base::order::OrderBy;
 use crate::ledger::index::cluster_backups::ClusterBackups;
 use crate::model::cluster_backup::{ClusterBackupPolicy, Failure, Runs, Success};
 
@@ -52,7 +53,7 @@ impl<'a> History<'a> {
         let succeeded = self.last_success().map(|(_, success)| success.began_at);
         let mut all: Vec<_> = self.runs().filter_map(|(owner, runs)| Some((owner, runs.failure.as_ref()?))).collect();
         all.retain(|(_, failure)| Some(failure.at) > succeeded && self.is_past(failure.at));
-        all.sort_by_key(|(_, failure)| failure.at);
+        all.order_by_key(|(_, failure)| failure.at);
         all
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::slot::{ended_soon, last_first, ran_ms};
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::ledger::index::ClaimEntry;
 use crate::model::ClaimState;
 use crate::wire::StopReason;
@@ -18,7 +19,7 @@ pub(super) const STABLE_MS: u64 = 600_000;
 pub(crate) fn by_machine(entries: &[ClaimEntry], revision: u64) -> BTreeMap<PeerId, i32> {
     let is_past = |entry: &&ClaimEntry| entry.claim.revision == revision && entry.claim.state.has_ended();
     let mut ended: Vec<&ClaimEntry> = entries.iter().filter(is_past).collect();
-    ended.sort_by_key(last_first);
+    ended.order_by_key(last_first);
     let streak = ended.iter().take_while(|entry| has_failed(entry)).count();
     let mut counts = BTreeMap::new();
     if streak >= FAILURES_MIN {

@@ -9,6 +9,7 @@ use super::cron::{Due, LATE_MS};
 use super::reconcile::{Plan, Wait};
 use super::{array, slot};
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::model::{Outcome, Overlap, RequestedRun, ServiceSpec};
@@ -65,7 +66,7 @@ impl<'a> RequestedRuns<'a> {
             found.latest = found.latest.max(Some((at, name.as_str())));
             found.open.extend((!open.slots.is_empty()).then_some(open));
         }
-        found.open.sort_by_key(|run| (run.at, run.name));
+        found.open.order_by_key(|run| (run.at, run.name));
         found
     }
 

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use crate::base::ids::{ClaimId, PeerId};
+use crate::base::order::OrderBy;
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::Loss;
@@ -143,7 +144,7 @@ impl<S: ClusterState> SlotContext<'_, S> {
         let attempt = attempts.max().unwrap_or(0).max(self.floor).saturating_add(1);
         let mut ended: Vec<&ClaimEntry> =
             entries.iter().filter(|entry| self.counts(entry) && entry.claim.state.has_ended()).collect();
-        ended.sort_by_key(last_first);
+        ended.order_by_key(last_first);
         let (quick, not_before_ms) = back_off(&ended);
         if !live.is_empty() {
             return self.keep_one(Slot { slot: slot.into(), attempt, of: self.of }, live, not_before_ms, plan);
@@ -221,7 +222,7 @@ impl<S: ClusterState> SlotContext<'_, S> {
             OnHeal::KeepOriginal => accepted_at,
             OnHeal::KeepReplacement => u64::MAX - accepted_at,
         };
-        live.sort_by_key(|entry| {
+        live.order_by_key(|entry| {
             let claim = &entry.claim;
             // Only the holder of the latest lease may run.
             let fence = Reverse(claim.fence);
@@ -319,7 +320,7 @@ pub fn restore(now: Now, revision: u64, slots: Vec<Slot>, claims: &Slots, plan: 
         let entries = claims.get(&slot.slot).into_iter().flatten();
         let mut ended: Vec<&ClaimEntry> =
             entries.filter(|entry| entry.claim.revision == revision && entry.claim.state.has_ended()).collect();
-        ended.sort_by_key(last_first);
+        ended.order_by_key(last_first);
         let (times, until_ms) = back_off(&ended);
         if now.ms < until_ms {
             plan.look(until_ms);

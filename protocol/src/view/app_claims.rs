@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::{Reach, View};
 use crate::base::ids::{ClusterId, PeerId};
+use crate::base::order::OrderBy;
 use crate::membership::State;
 use crate::model::{AppSpec, Claim};
 
@@ -36,7 +37,7 @@ impl View<'_> {
                 let (mut ended, mut live): (Vec<_>, Vec<_>) =
                     slots.values().flatten().partition(|entry| entry.claim.state.has_ended());
                 live.retain(|entry| self.brain.members().state(&entry.owner) <= State::Suspect);
-                ended.sort_by_key(|entry| Reverse(entry.claim.ended_at));
+                ended.order_by_key(|entry| Reverse(entry.claim.ended_at));
                 ended.truncate(ENDED_MAX);
                 claims.extend(live.into_iter().chain(ended).map(|entry| (entry.owner, Claim::clone(&entry.claim))));
             }

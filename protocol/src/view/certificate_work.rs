@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::View;
 use super::certificates::{CertificateSource, Host};
 use crate::base::ids::{PeerId, rendezvous};
+use crate::base::order::OrderBy;
 use crate::model::certificate::{
     AUTHORITY_PREFIX, ChallengeAnswer, ChallengeTypes, HOST_PREFIX, Order, Orders, is_private,
 };
@@ -107,7 +108,7 @@ impl<'a> View<'a> {
         let mut peers: Vec<PeerId> = match self.planner() {
             Some(planner) => {
                 let (mut ranking, running) = (planner.ranking(host), planner.running(host).map(|(owner, _)| owner));
-                ranking.sort_by_key(|peer| Some(*peer) != running);
+                ranking.order_by_key(|peer| Some(*peer) != running);
                 ranking
             }
             None if self.certified_hosts().contains_key(host) => {
@@ -181,7 +182,7 @@ impl<'a> View<'a> {
                 _ => {}
             }
         }
-        work.orders.sort_by_key(|order| !order.is_renewal);
+        work.orders.order_by_key(|order| !order.is_renewal);
     }
 
     /// The authorities that have lost, and the certificates that no route is likely to need again. A route that is
@@ -194,7 +195,7 @@ impl<'a> View<'a> {
                 .is_some_and(|host| host.source == CertificateSource::Acme)
         };
         let mut unused: Vec<_> = secrets.with_prefix(HOST_PREFIX).filter(|secret| !is_used(&secret.name)).collect();
-        unused.sort_by_key(|secret| secret.at);
+        unused.order_by_key(|secret| secret.at);
         let surplus = unused.len().saturating_sub(UNUSED_MAX);
         let old = unused.into_iter().enumerate().filter(|(place, secret)| {
             self.inspected(&secret.name).is_some_and(|held| !held.as_ref().is_ok_and(|held| now < held.not_after))

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::{FOR_ADMINS, Reach, Trouble, View};
 use crate::api::{AcmeStatus, RouteCertificate, listed};
 use crate::base::ids::AppId;
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::resources;
 use crate::model::certificate::{CertificateFacts, ChallengeType, host_secret, is_private};
@@ -146,7 +147,7 @@ impl<'a> View<'a> {
     pub(super) fn certificate_warnings(&self, reach: Reach) -> Vec<String> {
         let mut reports = self.certificate_reports(self.only(reach));
         // A certificate that is about to expire comes first.
-        reports.sort_by_key(|one| one.expires.unwrap_or(u64::MAX));
+        reports.order_by_key(|one| one.expires.unwrap_or(u64::MAX));
         let (mut groups, mut others): (Vec<(String, Vec<String>)>, Vec<String>) = Default::default();
         for Report { host, app, problem, .. } in reports {
             let Some(Problem::Warning(problem)) = problem else { continue };

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::api::AppEvent;
+use crate::base::order::OrderBy;
 use crate::model::event_log::EVENTS_MAX;
 
 /// The maximum number of writers in a cursor. For the others it records one id up to which everything was read.
@@ -94,7 +95,7 @@ impl Cursor {
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut writers: Vec<(&String, &Read)> = self.writers.iter().collect();
-        writers.sort_by_key(|(_, read)| Reverse(read.at));
+        writers.order_by_key(|(_, read)| Reverse(read.at));
         let id = |(writer, read): &(&String, &Read)| format!("{:013}-{writer}-{:08}", read.at, read.through);
         write!(f, "{}", writers.get(WRITERS_MAX).map_or(self.others.clone(), id))?;
         writers.iter().take(WRITERS_MAX).try_for_each(|writer| write!(f, "{NEXT}{}", id(writer)))

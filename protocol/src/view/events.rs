@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::View;
 use crate::api::AppEvent;
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::model::event_log::EventRecord;
 
@@ -19,7 +20,7 @@ impl View<'_> {
     pub fn events(&self, app: &str) -> Vec<AppEvent> {
         let log = self.brain.index().happenings.get(&self.brain.env.log_name(self.namespace, app));
         let mut all: Vec<_> = log.into_iter().flatten().collect();
-        all.sort_by_key(|((owner, _), one)| (one.at, *owner, one.number));
+        all.order_by_key(|((owner, _), one)| (one.at, *owner, one.number));
         let row = |((owner, _), one): (&(PeerId, u64), &Arc<EventRecord>)| AppEvent {
             id: format!("{:013}-{}-{:08}", one.at, &owner.hex()[..8], one.number),
             at: rfc3339(one.at),

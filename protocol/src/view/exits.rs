@@ -1,6 +1,7 @@
 //! Reports services that are restarted again and again although they succeed.
 
 use super::{Reach, View};
+use crate::base::order::OrderBy;
 use crate::ledger::index::ClaimEntry;
 use crate::model::app::RESTARTED_AFTER_SUCCESS;
 use crate::model::{ClaimState, Restart};
@@ -21,7 +22,7 @@ fn keeps_succeeding(claims: &[ClaimEntry], revision: impl FnOnce() -> u64, now_w
     }
     let (mut ended, live): (Vec<&ClaimEntry>, Vec<&ClaimEntry>) =
         claims.iter().partition(|entry| entry.claim.state.has_ended());
-    ended.sort_by_key(|entry| std::cmp::Reverse(entry.claim.attempt));
+    ended.order_by_key(|entry| std::cmp::Reverse(entry.claim.attempt));
     let Some(latest) = ended.get(..EXITS) else { return false };
     let succeeded = |entry: &ClaimEntry| entry.claim.state == ClaimState::Exited && entry.claim.exit_code == Some(0);
     latest.iter().all(|entry| succeeded(entry) && is_brief(entry))

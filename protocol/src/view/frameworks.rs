@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::api::{FrameworkDetail, FrameworkEvent, FrameworkEvents, FrameworkGroup, FrameworkSummary};
 use crate::base::ids::AppId;
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::frameworks;
 use crate::framework::{Event, Refusal, Stream, Submission, Table, Task, TaskState};
@@ -33,7 +34,7 @@ impl View<'_> {
         let hidden: BTreeMap<Submission, TaskState> =
             table.events_after(visible).rev().map(|(_, event)| (event.submission, event.before)).collect();
         let mut tasks: Vec<_> = table.tasks().iter().filter(|(_, task)| task.order <= visible).collect();
-        tasks.sort_by_key(|(_, task)| task.order);
+        tasks.order_by_key(|(_, task)| task.order);
         let latest = |(submission, task): (&Submission, &Task)| {
             let state = hidden.get(submission).copied().unwrap_or(task.state);
             let cause = task.cause.filter(|_| state >= TaskState::Stopping);

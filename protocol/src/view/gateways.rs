@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::View;
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::ledger::record::Stored;
 use crate::membership::State;
 use crate::model::place::{PairMode, is_private};
@@ -78,7 +79,7 @@ impl View<'_> {
     fn public_first(&self, peer: &PeerId) -> Vec<SocketAddr> {
         let advertised = self.brain.index().machines.get(peer).into_iter().flat_map(|machine| &machine.addresses);
         let mut addresses: Vec<SocketAddr> = advertised.filter_map(|address| address.parse().ok()).collect();
-        addresses.sort_by_key(|address| is_private(address.ip()));
+        addresses.order_by_key(|address| is_private(address.ip()));
         addresses
     }
 

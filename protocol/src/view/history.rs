@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::api::{History, RevisionRow, TypedHistory, TypedRevision};
 use crate::base::ids::AppId;
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::edits;
 use crate::ledger::Document;
@@ -85,7 +86,7 @@ impl View<'_> {
                 ));
             }
         }
-        rows.sort_by(|one, other| {
+        rows.order_by(|one, other| {
             (one.0, one.1, one.2, &one.3.row.revision).cmp(&(other.0, other.1, other.2, &other.3.row.revision))
         });
         if !all {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::{ImageBuild, Reach, View};
 use crate::base::ids::AppId;
+use crate::base::order::OrderBy;
 use crate::brain::edits;
 use crate::brain::rules::{self, NamedImage};
 use crate::ledger::Document;
@@ -103,7 +104,7 @@ fn recent_changes(records: &[Arc<Stored>]) -> Vec<(Arc<str>, Vec<u8>)> {
         kinds.contains(&change.class.kind).then(|| (stored.record.key.id.clone(), change.value.bytes))
     };
     let mut changes: Vec<(Arc<str>, Vec<u8>)> = records.iter().filter_map(read).collect();
-    changes.sort_by_cached_key(|(id, bytes)| Reverse((Document::place(bytes), id.clone())));
+    changes.order_by_cached_key(|(id, bytes)| Reverse((Document::place(bytes), id.clone())));
     changes.truncate(REVISIONS_MAX);
     changes
 }

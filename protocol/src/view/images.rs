@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{PeerId, rendezvous};
+use crate::base::order::OrderBy;
 use crate::brain::requests;
 use crate::membership::State;
 use crate::model::AppSpec;
@@ -90,7 +91,7 @@ impl View<'_> {
 
 pub(super) fn ranked(peers: impl IntoIterator<Item = PeerId>, ring: u64, count: usize) -> Vec<PeerId> {
     let mut peers: Vec<PeerId> = peers.into_iter().collect();
-    peers.sort_by_cached_key(|peer| std::cmp::Reverse((rendezvous(ring, peer.ring()), *peer)));
+    peers.order_by_cached_key(|peer| std::cmp::Reverse((rendezvous(ring, peer.ring()), *peer)));
     peers.truncate(count);
     peers
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::api::{InvitationRow, Invitations, listed};
 use crate::base::ids::{InvitationId, PeerId};
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::cluster;
 use crate::ledger::index::invitations::{InvitationRecord, Terms};
@@ -64,7 +65,7 @@ impl View<'_> {
             machines: joined.remove(&id).unwrap_or_default(),
         };
         let mut invitations: Vec<InvitationRow> = self.open_invitations().into_iter().map(row).collect();
-        invitations.sort_by(|one, other| one.expires_at.cmp(&other.expires_at));
+        invitations.order_by(|one, other| one.expires_at.cmp(&other.expires_at));
         let older = self.brain.state().older_than(PROTOCOL_SAFETY);
         let remark = (!older.is_empty()).then(|| {
             let names = self.brain.state().machine_names(&older);
@@ -163,7 +164,7 @@ impl View<'_> {
         let is_up = |peer: &PeerId| *peer != self.brain.me() && self.brain.members().state(peer) <= State::Suspect;
         let mut machines: Vec<_> = self.brain.index().machines.iter().filter(|(peer, _)| is_up(peer)).collect();
         let relays = self.join_relays();
-        machines.sort_by_key(|(peer, machine)| (!relays.contains(peer), machine.draining));
+        machines.order_by_key(|(peer, machine)| (!relays.contains(peer), machine.draining));
         machines.into_iter().map(|(peer, machine)| (*peer, machine.addresses.clone())).collect()
     }
 

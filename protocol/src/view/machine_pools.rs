@@ -3,6 +3,7 @@
 use super::{Reach, View, is_apart};
 use crate::api::{PoolMachineRow, PoolRow, Pools};
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::model::machine_pool::{Pool, PoolReport};
 use crate::model::namespace::unqualify;
 use crate::model::{Claim, ClaimState, Executor, Machine, Mode, OnLost, ServiceSpec};
@@ -153,7 +154,7 @@ impl<'a> View<'a> {
             kept_because: self.volume_keeping(&peer).or_else(|| self.work_keeping(&peer).filter(|_| is_up)),
         });
         let mut machines: Vec<PoolMachineRow> = rows.collect();
-        machines.sort_by(|one, other| one.name.cmp(&other.name));
+        machines.order_by(|one, other| one.name.cmp(&other.name));
         let state = if pool.is_being_removed() { "removing" } else { "active" };
         Some(PoolRow {
             spec: pool.spec.clone(),

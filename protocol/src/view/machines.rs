@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::api::{HOLD_PREFIX, HoldWarning, MachineRow, ResourceRow, Status, TypedStatus};
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::brain::resources;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::{Held, Loss, Pace, State};
@@ -110,7 +111,7 @@ impl View<'_> {
         let right_ms = self.brain.majority_offset_ms(self.now);
         let machines = self.brain.index().machines.keys();
         let mut rows: Vec<MachineRow> = machines.filter_map(|peer| self.machine_row(peer, right_ms)).collect();
-        rows.sort_by(|one, two| (&one.name, &one.id).cmp(&(&two.name, &two.id)));
+        rows.order_by(|one, two| (&one.name, &one.id).cmp(&(&two.name, &two.id)));
         rows
     }
 

@@ -9,6 +9,7 @@ use crate::api::{
     listed,
 };
 use crate::base::ids::{PeerId, VolumeId};
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::volumes;
 use crate::ledger::index::copies::BlockVolume;
@@ -33,7 +34,7 @@ impl View<'_> {
         let members = block.copies().filter(|(machine, _)| !self.has_departed(machine));
         let mut copies: Vec<CopyRow> =
             members.map(|(machine, record)| self.copy_row(block, &machine, &record.report)).collect();
-        copies.sort_by(|one, other| (!one.is_primary, &one.machine).cmp(&(!other.is_primary, &other.machine)));
+        copies.order_by(|one, other| (!one.is_primary, &one.machine).cmp(&(!other.is_primary, &other.machine)));
         let mut status = MirrorStatus {
             wanted: layout.wanted,
             epoch: block.epoch(),

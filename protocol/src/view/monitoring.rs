@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::base::ids::{PeerId, TaskId};
+use crate::base::order::OrderBy;
 use crate::brain::{cluster, edits};
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
@@ -198,7 +199,7 @@ impl View<'_> {
             })
         };
         let mut targets: Vec<PeerTarget> = listeners.into_iter().filter_map(target).collect();
-        targets.sort_by(|one, other| (&one.name, one.peer).cmp(&(&other.name, other.peer)));
+        targets.order_by(|one, other| (&one.name, one.peer).cmp(&(&other.name, other.peer)));
         targets
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::View;
 use crate::api::listed;
 use crate::base::ids::{AppId, PeerId};
+use crate::base::order::OrderBy;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::format::count;
@@ -19,7 +20,7 @@ impl View<'_> {
 
     /// Orders peers by distance: those of this site, and then the others by their round trip. Ties keep their order.
     pub fn near_first(&self, mut peers: Vec<PeerId>) -> Vec<PeerId> {
-        peers.sort_by_cached_key(|peer| self.is_far(peer).then(|| self.round_trip_ms(peer)));
+        peers.order_by_cached_key(|peer| self.is_far(peer).then(|| self.round_trip_ms(peer)));
         peers
     }
 

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
+use crate::base::order::OrderBy;
 use crate::base::table::Table;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
@@ -191,7 +192,7 @@ impl View<'_> {
                 net.here.push(TaskNet { claim: claim.id, address, networks, lent });
             }
         }
-        net.here.sort_by_key(|task| task.address);
+        net.here.order_by_key(|task| task.address);
     }
 
     /// The claims of a service that may receive requests. Unhealthy claims and claims on suspect machines are returned

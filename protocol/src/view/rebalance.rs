@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::api::{EvennessRow, MoveRow, Rebalance};
 use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::order::OrderBy;
 use crate::brain::rules;
 use crate::event::Relocation;
 use crate::membership::State;
@@ -88,7 +89,7 @@ impl View<'_> {
     fn crossings(&self, tasks: &[Movable]) -> Crossings {
         let (brain, mut crossings, mut counts) = (self.brain, Crossings::default(), BTreeMap::new());
         let mut tasks: Vec<&Movable> = tasks.iter().filter(|_| brain.index().has_several_sites()).collect();
-        tasks.sort_by(|one, other| other.task.cmp(&one.task));
+        tasks.order_by(|one, other| other.task.cmp(&one.task));
         for Movable { owner, claim, task, .. } in tasks {
             let weights = || brain.steward.site_weights(&brain.env, &task.app);
             crossings.weights.entry(task.app.clone()).or_insert_with(weights);

@@ -5,6 +5,7 @@
 
 use super::{BackupSource, RestorePlan, View};
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::volumes;
 use crate::model::backup_target::Target;
@@ -53,7 +54,7 @@ impl View<'_> {
                 waiting.push((due, &volume.name, source));
             }
         }
-        waiting.sort_by_key(|(due, name, _)| (*due, *name));
+        waiting.order_by_key(|(due, name, _)| (*due, *name));
         let turn = waiting.into_iter().find_map(|(due, stored, source)| {
             let (namespace, name) = unqualify(stored);
             let view = self.in_namespace(namespace);

@@ -2,6 +2,7 @@
 
 use super::{RouteEntry, View};
 use crate::api::{RouteRow, RouteTraffic};
+use crate::base::order::OrderBy;
 use crate::model::proxy::{HTTP_PORT, HTTPS_PORT};
 use crate::model::route::AUTO;
 
@@ -50,7 +51,7 @@ impl View<'_> {
         };
         let apps = self.brain.state().routed_apps().keys().filter(|app| app.namespace == self.namespace);
         let mut rows: Vec<_> = apps.flat_map(|app| self.routes_of(app)).map(row).collect();
-        rows.sort_by(|(_, one), (_, other)| (&one.host, &one.path).cmp(&(&other.host, &other.path)));
+        rows.order_by(|(_, one), (_, other)| (&one.host, &one.path).cmp(&(&other.host, &other.path)));
         rows
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::View;
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::membership::State;
 use crate::model::Executor;
 use crate::model::namespace::{qualify, unqualify};
@@ -70,7 +71,7 @@ impl View<'_> {
             }
         }
         versions.extend(unseen.iter().map(|stored| self.shipped_version(stored, Retention::Deployed)));
-        versions.sort_by_key(|version| version.retention);
+        versions.order_by_key(|version| version.retention);
         versions
     }
 

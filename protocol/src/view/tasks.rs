@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::api::{PortRow, SLEEPING, TaskRow};
 use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::{edits, revision_of, steward};
 use crate::framework::Task;
@@ -145,7 +146,7 @@ impl View<'_> {
             }
         }
         let now = self.now.wall;
-        finished.sort_by_cached_key(|one| (Reverse(one.ended_at(now)), one.task()));
+        finished.order_by_cached_key(|one| (Reverse(one.ended_at(now)), one.task()));
         if !filter.all {
             finished.truncate(FINISHED_SHOWN);
             finished.retain(|one| now.saturating_sub(one.ended_at(now)) < FINISHED_MS);
@@ -161,7 +162,7 @@ impl View<'_> {
             Finished::Outcome(app, service, outcome) => self.outcome_row(app, service, outcome),
             Finished::Framework(app, task) => self.unlisted_row(app, task),
         }));
-        live.sort_by(|one, other| place(one).cmp(&place(other)));
+        live.order_by(|one, other| place(one).cmp(&place(other)));
         live
     }
 
@@ -347,7 +348,7 @@ impl View<'_> {
             }
         }
         // The existing app comes first, then the most recently started claims.
-        found.sort_by_key(|entry| {
+        found.order_by_key(|entry| {
             let claim = &entry.claim;
             let lives = self.brain.documents().get(&claim.task.app).is_some_and(|document| !document.deleted);
             let begun = if lives { 0 } else { claim.accepted_at };

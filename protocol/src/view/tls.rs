@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::api::TlsInfo;
+use crate::base::order::OrderBy;
 use crate::brain::{TlsRoots, cluster};
 use crate::model::place::is_private;
 use crate::view::View;
@@ -30,7 +31,7 @@ impl View<'_> {
                 ranked.push(((is_hidden, !is_up, place, peer != self.brain.me()), listener.custom, address));
             }
         }
-        ranked.sort_by_key(|(rank, ..)| *rank);
+        ranked.order_by_key(|(rank, ..)| *rank);
         let of = |wanted: bool| -> Vec<String> {
             let chosen = ranked.iter().filter(|(_, custom, _)| *custom == wanted).take(ADDRESSES_MAX);
             chosen.map(|(.., address)| format!("https://{address}")).collect()

@@ -6,6 +6,7 @@ use super::lookup::ID_DIGITS_MIN;
 use super::{LookupError, TokenChecker, TokenFault, View};
 use crate::api::{TokenRow, Tokens, WhoAmI, listed};
 use crate::base::ids::{PeerId, TokenId};
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::ledger::index::tokens::{RETENTION_MS, TokenRecord};
 use crate::model::token::{Authority, Grant};
@@ -39,7 +40,7 @@ impl View<'_> {
         let is_managed = checker.managed_by(by);
         let is_listed = |grant: &Grant| is_managed(grant) && (all || checker.check(grant, 0).is_ok());
         let mut records: Vec<&TokenRecord> = self.token_records().filter(|record| is_listed(&record.grant)).collect();
-        records.sort_by_key(|record| record.created);
+        records.order_by_key(|record| record.created);
         Tokens { tokens: records.into_iter().map(|record| self.token_row(&checker, record)).collect() }
     }
 

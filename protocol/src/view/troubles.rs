@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::failed_jobs::ending;
 use super::{Reach, TokenFault, View, is_apart};
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::{revision_of, steward};
 use crate::ledger::Document;
@@ -187,7 +188,7 @@ impl View<'_> {
         }
         let is_past = |entry: &&ClaimEntry| entry.claim.revision == revision && entry.claim.state.has_ended();
         let mut ended: Vec<&ClaimEntry> = entries.iter().filter(is_past).collect();
-        ended.sort_by_key(last_first);
+        ended.order_by_key(last_first);
         let streak = ended.iter().take(FAILURES_MIN).take_while(|entry| has_failed(entry)).count();
         let longest = ended[..streak].iter().map(|entry| ran_ms(&entry.claim)).max()?;
         let (now, enough) = (self.cluster_time(), RECOVERED_MS.max(2 * longest));

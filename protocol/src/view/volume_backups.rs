@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{Reach, View};
 use crate::api::{VolumeBackupStatus, VolumeRow};
 use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::volumes;
 use crate::membership::State;
@@ -190,7 +191,7 @@ impl View<'_> {
             .filter_map(|mine| Some((mine.spec.as_ref()?, mine.claim.id)))
             .filter(|(spec, _)| spec.volumes.values().any(|id| *id == job.volume.id))
             .collect();
-        tasks.sort_by_cached_key(|(spec, _)| rank(spec));
+        tasks.order_by_cached_key(|(spec, _)| rank(spec));
         tasks.into_iter().map(|(_, claim)| claim).collect()
     }
 
@@ -235,7 +236,7 @@ impl View<'_> {
     pub(super) fn backup_statuses(&self, reach: Reach) -> Vec<VolumeBackupStatus> {
         let volumes = self.backup_candidates(reach).into_iter();
         let mut all: Vec<_> = volumes.filter_map(|(_, volume)| self.backup_status(&volume.name)).collect();
-        all.sort_by(|one, other| (&one.namespace, &one.volume).cmp(&(&other.namespace, &other.volume)));
+        all.order_by(|one, other| (&one.namespace, &one.volume).cmp(&(&other.namespace, &other.volume)));
         all
     }
 
@@ -315,7 +316,7 @@ impl View<'_> {
         let machines = index.machines.iter();
         let mut machines: Vec<_> =
             machines.filter(|(peer, one)| if must_be_here { **peer == me } else { is_usable(peer, one) }).collect();
-        machines.sort_by_key(|(peer, machine)| (Some(machine.name.as_str()) != preferred, **peer != me));
+        machines.order_by_key(|(peer, machine)| (Some(machine.name.as_str()) != preferred, **peer != me));
         let refusal = |machine: &Machine| self.directory_refusal(self.namespace, machine, target, repository);
         match machines.iter().find(|(_, machine)| refusal(machine).is_none()) {
             Some((peer, machine)) => Ok((**peer, machine.name.clone())),

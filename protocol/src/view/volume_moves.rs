@@ -2,6 +2,7 @@
 
 use crate::api::{MoveState, VolumeMoveRow};
 use crate::base::ids::{MoveId, PeerId, TaskId, VolumeId};
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::{moves, volumes};
 use crate::ledger::index::volume_moves::MoveKey;
@@ -28,7 +29,7 @@ impl View<'_> {
     /// The current and recent moves of the view's namespace, oldest first.
     pub fn volume_moves(&self) -> Vec<VolumeMoveRow> {
         let mut all: Vec<_> = self.visible_moves().collect();
-        all.sort_by_key(|(key, record)| (record.began_at, key.1));
+        all.order_by_key(|(key, record)| (record.began_at, key.1));
         all.into_iter().map(|(key, record)| self.move_row(key, record)).collect()
     }
 

@@ -6,6 +6,7 @@ use super::explain::{NoVolume, VolumeAt};
 use super::{Reach, View};
 use crate::api::{SnapshotList, SnapshotRow, SnapshotSummary, VolumeRow};
 use crate::base::ids::{PeerId, VolumeId};
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::volumes;
 use crate::model::Volume;
@@ -137,7 +138,7 @@ impl View<'_> {
         for at in &all {
             snapshots.extend(self.snapshots_of(at.volume.id).into_iter().map(|snapshot| (at, snapshot)));
         }
-        snapshots.sort_by_key(|(_, snapshot)| snapshot.taken_at);
+        snapshots.order_by_key(|(_, snapshot)| snapshot.taken_at);
         Ok(SnapshotList { snapshots: snapshots.iter().map(|(at, snapshot)| row_of(at, snapshot)).collect() })
     }
 

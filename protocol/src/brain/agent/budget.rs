@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::Agent;
 use crate::base::ids::{BidId, ClaimId, PeerId};
+use crate::base::order::OrderBy;
 use crate::brain::env::Env;
 use crate::brain::rules;
 use crate::market::bidder::{BidResponse, Images};
@@ -18,7 +19,7 @@ impl Agent {
     pub(super) fn protected_claims(&self, env: &Env, preferred: &[ClaimId]) -> BTreeSet<ClaimId> {
         let claims = self.bidder.claims.values().map(|mine| &mine.claim);
         let mut claims: Vec<&Claim> = claims.filter(|claim| rules::budget_for(env, claim).is_some()).collect();
-        claims.sort_by_key(|claim| (!preferred.contains(&claim.id), Reverse(claim.accepted_at)));
+        claims.order_by_key(|claim| (!preferred.contains(&claim.id), Reverse(claim.accepted_at)));
         let (mut protected, mut stopped) = (BTreeSet::new(), BTreeMap::new());
         for claim in claims {
             let (app, service) = (&claim.task.app, &claim.task.service);

@@ -14,6 +14,7 @@ use super::{Agent, GANG_HOLD_MS};
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId, VolumeId};
 use crate::base::injected_bug::InjectedBug;
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::env::{Env, Signal};
@@ -150,7 +151,7 @@ impl Agent {
     }
 
     pub(super) fn solicited_again(&mut self, env: &mut Env, mut waiting: Vec<Waiting>) {
-        waiting.sort_by_cached_key(|waiting| turn_of(env, &waiting.solicit));
+        waiting.order_by_cached_key(|waiting| turn_of(env, &waiting.solicit));
         for Waiting { steward, solicit, until_ms } in waiting {
             // An offer has had its turn already.
             match env.shares().is_some() && solicit.priority > i32::MIN {

@@ -12,6 +12,7 @@ use super::tasks::spec_key;
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, ClaimId};
 use crate::base::injected_bug::ResizeBug;
+use crate::base::order::OrderBy;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::rules;
@@ -142,7 +143,7 @@ impl Agent {
         // No service has an empty name, so all holds come first.
         limit.take(&Holds::of(env).amounts_before(env, app, ""), 1);
         let (mut claims, mut allowed) = (rules::active_claims(env, namespace), BTreeSet::new());
-        claims.sort_by_key(|claim| claim.id);
+        claims.order_by_key(|claim| claim.id);
         for (claim, service) in claims.into_iter().filter_map(|claim| Some((claim, resizable(env, claim)?))) {
             for name in SIZED.into_iter().filter(|name| claim.need.get(name) < service.reserved(name)) {
                 let growth = Resources([(name.to_string(), service.reserved(name) - claim.need.get(name))].into());

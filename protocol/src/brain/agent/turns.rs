@@ -7,6 +7,7 @@
 use super::Agent;
 use super::offers::{CANDIDATES_MAX, OFFERS_MAX};
 use crate::base::injected_bug::InjectedBug;
+use crate::base::order::OrderBy;
 use crate::brain::env::Env;
 use crate::brain::rules;
 use crate::ledger::index::{Pending, Queued};
@@ -114,12 +115,12 @@ impl Agent {
         let has_spare =
             |name: &&String| env.state.index().queues.last_of(name).is_some_and(|(rank, ..)| rank.is_spare());
         let mut spare_order: Vec<String> = order.iter().filter(has_spare).cloned().collect();
-        spare_order.sort_by_cached_key(|namespace| {
+        spare_order.order_by_cached_key(|namespace| {
             let account = shares.spare().account(namespace);
             shares.spare().level(account, &account.active)
         });
         order.retain(|name| env.state.index().queues.of(name).next().is_some_and(|(rank, ..)| !rank.is_spare()));
-        order.sort_by_cached_key(|namespace| {
+        order.order_by_cached_key(|namespace| {
             let first = env.pending_in(namespace, ENTRIES_MIN).next();
             let amounts = first.map(|(_, pending)| quota_amounts(&pending.need)).unwrap_or_default();
             let account = shares.account(namespace);

@@ -2,6 +2,7 @@
 
 use crate::base::codec::{decode, encode};
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::effect::{Reply, RequestError};
@@ -61,7 +62,7 @@ pub(crate) fn tls_listeners(env: &Env) -> impl Iterator<Item = (PeerId, bool, Tl
 pub(crate) fn tls_roots(env: &Env, wall: u64) -> TlsRoots {
     let (index, members) = (env.state.index(), env.state.readers());
     let mut roots: Vec<(RootName, u64)> = index.secrets.tls_roots().collect();
-    roots.sort_by(|one, other| other.cmp(one));
+    roots.order_by(|one, other| other.cmp(one));
     // A root was retired when its successor was created.
     let retired = roots.windows(2).take_while(|pair| wall.saturating_sub(pair[0].1) < RETIRED_MS).count();
     let mut served: Vec<RootName> = roots.into_iter().map(|(root, _)| root).collect();

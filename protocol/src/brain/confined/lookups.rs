@@ -13,6 +13,7 @@ use super::claims::{holders_of, selects};
 use super::exchange::{RUNS_MAX, merge};
 use super::{Confined, HOLDERS_MAX, has_finished};
 use crate::base::ids::{AppId, PeerId, rendezvous};
+use crate::base::order::OrderBy;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::state::{ConfinedRun, Stage};
@@ -195,7 +196,7 @@ impl Confined {
         let apps: Vec<AppId> = if name.is_some() {
             let mut held: Vec<_> =
                 selected.filter(|(_, run)| matches!(run.stage, Stage::Confined | Stage::Expired)).collect();
-            held.sort_by_key(|(_, run)| (run.stage != Stage::Confined, run.ended_at.map(std::cmp::Reverse)));
+            held.order_by_key(|(_, run)| (run.stage != Stage::Confined, run.ended_at.map(std::cmp::Reverse)));
             held.into_iter().take(LISTED_EACH_MIN).map(|(app, _)| app.clone()).collect()
         } else {
             let is_listed = |(app, run): &(&AppId, &ConfinedRun)| run.stage == Stage::Confined && lists(env, app, run);

@@ -26,6 +26,7 @@ use self::lookups::Lookups;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::AppId;
 use crate::base::injected_bug::ConfinementBug;
+use crate::base::order::OrderBy;
 use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
 use crate::brain::env::{Env, PUBLISH_MS, Signal};
@@ -78,7 +79,7 @@ impl Confined {
             Some((AppId::from_text(key.strip_prefix(KEY_PREFIX)?)?, decode::<ConfinedRun>(value).ok()?))
         });
         let mut stored: Vec<(AppId, ConfinedRun)> = stored.collect();
-        stored.sort_by_key(|(_, run)| run.ended_at);
+        stored.order_by_key(|(_, run)| run.ended_at);
         env.state.begin_sync();
         for (app, stored) in stored {
             let now = env.cx.now();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::Frameworks;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
+use crate::base::order::OrderBy;
 use crate::brain::env::Env;
 use crate::brain::journals::{Deferred, Journals};
 use crate::brain::steward::Steward;
@@ -251,7 +252,7 @@ fn gangs<'a>(env: &'a Env, app: &AppId) -> BTreeMap<u64, Vec<(Submission, &'a Ta
             gangs.entry(gang).or_default().push((*submission, task));
         }
     }
-    gangs.values_mut().for_each(|members| members.sort_by_key(|(_, task)| task.order));
+    gangs.values_mut().for_each(|members| members.order_by_key(|(_, task)| task.order));
     gangs
 }
 

@@ -10,6 +10,7 @@ use super::clock_report::announce_reports;
 use super::receive::check_mark;
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
+use crate::base::order::OrderBy;
 use crate::brain::context::Context;
 use crate::brain::env::{Env, Peers};
 use crate::ledger::replica::EXCHANGE_BYTES_MAX;
@@ -286,7 +287,7 @@ pub(in crate::brain) fn answer_pull(env: &mut Env, to: PeerId, wanted: &[(PeerId
     // Deduplicate the owners.
     let wanted: BTreeMap<PeerId, u64> = wanted.iter().copied().collect();
     let mut wanted: Vec<(PeerId, u64)> = wanted.into_iter().collect();
-    wanted.sort_by_cached_key(above);
+    wanted.order_by_cached_key(above);
     let mut parts: Vec<Records> = Vec::new();
     for (owner, after) in wanted {
         if parts.len() >= PARTS_MAX {

@@ -31,6 +31,7 @@ use crate::api::listed;
 use crate::base::codec::{MESSAGE_BYTES_MAX, decode, encode};
 use crate::base::ids::{AppId, ChangeId, PeerId};
 use crate::base::injected_bug::InjectedBug;
+use crate::base::order::OrderBy;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::edits::Purpose;
 use crate::brain::env::{Env, Signal};
@@ -423,7 +424,7 @@ fn spec_after(env: &mut Env, namespace: &str, name: &str, to: &str) -> Result<Ap
         .flat_map(|app| env.state.index().changes_of(app));
     let mut meant: Vec<_> = changes.filter(|(_, key)| key.id.starts_with(to)).collect();
     // A retried change may exist under two owners or in two generations. The later one is used.
-    meant.sort_by(|(_, one), (_, other)| one.id.cmp(&other.id));
+    meant.order_by(|(_, one), (_, other)| one.id.cmp(&other.id));
     meant.dedup_by(|(_, one), (_, other)| change_id(one) == change_id(other));
     let (owner, key) = match meant[..] {
         [found] => found.clone(),

@@ -1,6 +1,7 @@
 //! Records the attempts to back up this machine's volumes.
 
 use crate::base::codec::encode;
+use crate::base::order::OrderBy;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::volumes;
@@ -56,7 +57,7 @@ fn delete_obsolete(env: &mut Env, namespace: &str) {
     let is_superseded = |record: &&BackupRecord| records.get(&record.name).is_some_and(|(owner, _)| *owner != me);
     let (mut obsolete, mut orphans): (Vec<_>, Vec<_>) = own.partition(is_superseded);
     orphans.retain(|record| volumes::holder(env, &record.name).is_none() && !env.state.is_awaited(&record.name));
-    orphans.sort_by_key(|record| record.started_at);
+    orphans.order_by_key(|record| record.started_at);
     obsolete.extend(&orphans[..orphans.len().saturating_sub(ORPHANS_MAX)]);
     for name in obsolete.into_iter().map(|record| record.name.clone()).collect::<Vec<_>>() {
         env.write_and_apply(Kind::BACKUP, &name, None, Urgency::Now);

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use super::filter::passed_over;
 use super::terms::apart_from;
 use crate::base::ids::{AppId, PeerId};
+use crate::base::order::OrderBy;
 use crate::brain::env::Env;
 use crate::brain::volumes::{self, Ties};
 use crate::ledger::index::copies::BlockVolume;
@@ -67,7 +68,7 @@ impl<'a> CopyGroup<'a> {
                 None => group.plain = group.plain.or(Some((holder, volume))),
             }
         }
-        group.blocks.sort_by_key(|(_, block)| Reverse(block.layout().granted));
+        group.blocks.order_by_key(|(_, block)| Reverse(block.layout().granted));
         group
     }
 

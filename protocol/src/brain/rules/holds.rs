@@ -5,6 +5,7 @@
 
 use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::HoldBug;
+use crate::base::order::OrderBy;
 use crate::brain::env::Env;
 use crate::brain::volumes;
 use crate::ledger::index::ClaimEntry;
@@ -44,7 +45,7 @@ impl<'a> Holds<'a> {
             (is_steward || env.cx.hold_bug == Some(HoldBug::OutliveSteward)) && held.spec(env).is_some()
         };
         let mut holds: Vec<Held<'a>> = all.filter(is_in_force).collect();
-        holds.sort_by_key(|held| (held.record.since, held.app));
+        holds.order_by_key(|held| (held.record.since, held.app));
         Self(holds)
     }
 

@@ -6,6 +6,7 @@ use super::State;
 use super::apply::app_of_change;
 use super::machines::preserves_admissions;
 use crate::base::codec::decode;
+use crate::base::order::OrderBy;
 use crate::brain::Restored;
 use crate::brain::context::Context;
 use crate::ledger::index::Admission;
@@ -60,7 +61,7 @@ pub(in crate::brain) fn in_order_of_dependency(mut records: Vec<Arc<Stored>>) ->
     records.retain(|one| one.record.key.kind != Kind::ADMISSION);
     // Apply machines before suspicions about them, and changes before claims. Group changes by app, oldest first,
     // because a change waits for the changes that it depends on.
-    records.sort_by_cached_key(|one| {
+    records.order_by_cached_key(|one| {
         let (kind, value) = (one.record.key.kind, one.record.value.as_deref());
         let change = value.filter(|_| kind == Kind::CHANGE).map(|value| (app_of_change(value), one.record.stamp));
         (kind != Kind::MACHINE, kind != Kind::CHANGE, change)

@@ -76,6 +76,7 @@ use self::pacing::{Lanes, Place, StopQuota};
 use self::plan::{ServiceState, inherit_service_states};
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
+use crate::base::order::OrderBy;
 use crate::base::time::Now;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::env::{Env, Signal};
@@ -349,7 +350,7 @@ impl Steward {
         }
         let mut due = self.timers.take_due(env.cx.now().ms);
         // Apps with a higher priority solicit first.
-        due.sort_by_cached_key(|app| Reverse(highest_priority(env, app)));
+        due.order_by_cached_key(|app| Reverse(highest_priority(env, app)));
         due.iter().for_each(|app| self.reconcile_app(env, journals, app));
     }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use automerge::{Automerge, Change, ChangeHash};
 
 use super::{Document, EARLIER_MAX, NOTES, ids_of, notes_only, read_at, spec_of};
+use crate::base::order::OrderBy;
 use crate::model::{AppSpec, ServiceSpec};
 
 impl Document {
@@ -66,7 +67,7 @@ impl Document {
         let notes = ids_of(doc, &NOTES);
         let changes = self.changes.iter().filter_map(|bytes| Change::from_bytes(bytes.to_vec()).ok());
         let mut changes: Vec<Change> = changes.collect();
-        changes.sort_by_cached_key(|change| Reverse((change.start_op(), change.hash())));
+        changes.order_by_cached_key(|change| Reverse((change.start_op(), change.hash())));
         // Skip the stewards' notes, which are numerous and change no service.
         let changes = changes.into_iter().filter(move |change| !notes_only(change, &notes));
         // The merge of concurrent changes appears only as the state before the next change, so include the dependencies

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use super::LedgerIndex;
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::model::Machine;
 use crate::model::place::{PairMode, Place};
 
@@ -48,7 +49,7 @@ impl LedgerIndex {
         let members = self.places.keys().filter(|peer| !self.departed.contains_key(*peer));
         let mut relays: Vec<PeerId> =
             members.filter(|peer| self.place(peer).is_some_and(Place::is_relay)).copied().collect();
-        relays.sort_by_cached_key(|peer| (Reverse(self.place(peer).map(|place| place.reach)), distance(&me, peer)));
+        relays.order_by_cached_key(|peer| (Reverse(self.place(peer).map(|place| place.reach)), distance(&me, peer)));
         relays
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use super::Bidder;
+use crate::base::order::OrderBy;
 use crate::model::ports::{numbers, reserved};
 use crate::model::{NetworkMode, PortBinding, PortMode, PortSpec, Resources, Subnet};
 use crate::wire::market::DeclineReason;
@@ -50,7 +51,7 @@ impl Bidder {
                     };
                     wanted.iter().position(is_it)
                 };
-                ports.sort_by_key(place);
+                ports.order_by_key(place);
                 ports
             }
             None if mode == NetworkMode::Task && self.lacks_a_port(wanted, taken) => return None,

@@ -6,6 +6,7 @@ use super::NAMES_MAX;
 use super::format::{amount, dimension, of, time};
 use crate::api::MachineReason;
 use crate::base::ids::{AppId, PeerId};
+use crate::base::order::OrderBy;
 use crate::brain::rules::holds::Holds;
 use crate::brain::{PlacementAttempts, rules};
 use crate::market::reasons::FilterReason;
@@ -95,7 +96,7 @@ impl View<'_> {
         let mut rows: Vec<MachineReason> =
             groups.into_iter().map(|(why, group)| self.reason_row(why, group, &need)).collect();
         // The sort is stable, so equal counts keep the order of the reasons.
-        rows.sort_by_key(|row| std::cmp::Reverse(row.count));
+        rows.order_by_key(|row| std::cmp::Reverse(row.count));
         rows
     }
 

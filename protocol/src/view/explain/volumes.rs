@@ -3,6 +3,7 @@
 use super::format::time;
 use crate::api::{LoginRow, SecretRow, VOLUME_MISSING, VolumeRow};
 use crate::base::ids::{AppId, KeyId, PeerId, VolumeId};
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::{resources, steward, volumes};
 use crate::membership::State;
@@ -263,7 +264,7 @@ impl View<'_> {
         };
         let mut rows: Vec<VolumeRow> = self.visible_volumes().map(row).collect();
         self.mark_awaited(&mut rows);
-        rows.sort_by(|one, other| (&one.name, &one.machine, &one.id).cmp(&(&other.name, &other.machine, &other.id)));
+        rows.order_by(|one, other| (&one.name, &one.machine, &one.id).cmp(&(&other.name, &other.machine, &other.id)));
         rows
     }
 

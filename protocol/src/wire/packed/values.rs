@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 
 use super::bytes::{Reader, put_difference, unhex_lower};
 use crate::base::ids::hex;
+use crate::base::order::OrderBy;
 
 /// Stands for a byte string of 16 bytes that equals the record's key.
 const KEY: u8 = 0xc0;
@@ -99,7 +100,7 @@ static DICTIONARY: LazyLock<Dictionary> = LazyLock::new(|| {
     };
     let phrases: Vec<Vec<u8>> = PHRASES.iter().map(|phrase| phrase.split(' ').flat_map(token).collect()).collect();
     let mut indexes: Vec<u8> = (0..=LAST_PHRASE - FIRST_PHRASE).collect();
-    indexes.sort_by_key(|index| Reverse(phrases[usize::from(*index)].len()));
+    indexes.order_by_key(|index| Reverse(phrases[usize::from(*index)].len()));
     let mut starting_with = vec![Vec::new(); 256];
     for index in indexes {
         starting_with[usize::from(phrases[usize::from(index)][0])].push(index);

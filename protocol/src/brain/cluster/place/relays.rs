@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::{Contacts, backoff_ms};
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::brain::env::Env;
 use crate::ledger::index::places::distance;
 use crate::membership::State;
@@ -115,7 +116,7 @@ impl Relays {
             }
             let addresses = machine.addresses.iter().filter_map(|address| address.parse::<SocketAddr>().ok());
             let mut addresses: Vec<_> = addresses.filter(|address| !is_on_own_prefix(own, address.ip())).collect();
-            addresses.sort_by_key(|address| is_private(address.ip()));
+            addresses.order_by_key(|address| is_private(address.ip()));
             let dials = self.dials.get(peer).copied().unwrap_or(0);
             let address = *addresses.get(dials.checked_rem(addresses.len())?)?;
             Some((dials, is_private(address.ip()), distance(&me, peer), *peer, address))

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::NoHold;
 use super::quota::{Allowed, allowed_tasks};
 use crate::base::ids::{AppId, PeerId};
+use crate::base::order::OrderBy;
 use crate::brain::env::Env;
 use crate::brain::rules::holds::{Held, Holds, longest_run_ms, need_on, spec_of};
 use crate::brain::rules::{self, Hold};
@@ -101,7 +102,7 @@ impl Steward {
             spec.gang || goes_on || is_own(&host.peer).is_some() || host.is_fragmented()
         })?;
 
-        hosts.sort_by_cached_key(|host| {
+        hosts.order_by_cached_key(|host| {
             let wait_ms = host.outlook.free_in(&host.need, host.room.min(most), |job| job.likely_ms);
             (Reverse(is_own(&host.peer).map(|held| held.copies)), wait_ms, host.outlook.ending.len(), host.peer)
         });

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Preparation;
 use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::order::OrderBy;
 use crate::brain::env::Env;
 use crate::brain::rules::{self, HOST_IMAGE};
 use crate::brain::steward::Steward;
@@ -173,7 +174,7 @@ fn obstacle(env: &Env, one: &Preparation, reasons: BTreeMap<String, u32>) -> Obs
         return Obstacle { text, is_failure: true };
     }
     let mut reasons: Vec<(String, u32)> = reasons.into_iter().collect();
-    reasons.sort_by_key(|(_, count)| Reverse(*count));
+    reasons.order_by_key(|(_, count)| Reverse(*count));
     let reasons = reasons.iter().take(REASONS_MAX).map(|(reason, count)| format!("{count} × {reason}"));
     let text = format!("no machine can take the new task: {}", reasons.collect::<Vec<_>>().join(", "));
     Obstacle { text, is_failure: false }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Preparation;
 use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::order::OrderBy;
 use crate::brain::env::Env;
 use crate::brain::steward::Steward;
 use crate::model::ClaimState;
@@ -53,7 +54,7 @@ impl Steward {
         }
         let mut others = self.active_preparations(app);
         others.retain(|(service, other)| *service != name && other.obstacle.as_ref().is_none_or(|why| !why.is_failure));
-        others.sort_by_key(|(_, other)| other.target.is_none());
+        others.order_by_key(|(_, other)| other.target.is_none());
         for (_, other) in others {
             let ids = outgoing.entry(other.owner).or_default();
             if !ids.contains(&other.replaces) {
