@@ -1,16 +1,25 @@
 //! The rows of the route table.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 
+use axum::extract::{Request, State};
 use axum::handler::Handler;
 use axum::http::Method;
 use axum::response::Response;
-use axum::routing::{self, MethodRouter};
+use axum::routing::{self, MethodFilter, MethodRouter};
+use futures::future::BoxFuture;
 
 use crate::Shared;
 use crate::http::authorize::{Access, Rule};
 use crate::openapi::Operation;
 use crate::openapi::signature::{Output, Signature};
+
+/// Adds to the OpenAPI description. Outside the test that generates it, this does nothing.
+type Describe = fn(&mut Operation<'_>);
+
+/// A handler of any type. The compiler copies axum's services for each type of handler, so all routes use this one.
+type AnyHandler = Arc<dyn Fn(Request, Shared) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// Related routes. They share a tag in the OpenAPI description and a heading in the reference.
 pub struct Section {
@@ -29,8 +38,8 @@ pub struct Route {
     pub handler: MethodRouter<Shared>,
     /// Markdown whose first sentence is the summary. Links are relative to `docs/`.
     pub about: &'static str,
-    pub describe_request: fn(&mut Operation<'_>),
-    pub describe_response: fn(&mut Operation<'_>),
+    pub describe_request: Describe,
+    pub describe_response: Describe,
 }
 
 /// A route that responds with `R`. Only its description makes it a [`Route`].
@@ -60,7 +69,8 @@ impl Draft<Response> {
 impl<R: Output> Draft<R> {
     /// Completes the route with its description.
     pub fn about(self, about: &'static str) -> Route {
-        Route { about, describe_response: R::describe, ..self.0 }
+        let describe_response: Describe = if cfg!(test) { R::describe } else { |_| {} };
+        Route { about, describe_response, ..self.0 }
     }
 }
 
@@ -68,9 +78,11 @@ fn route(
     method: Method,
     path: &'static str,
     access: Access,
-    handler: MethodRouter<Shared>,
-    describe_request: fn(&mut Operation<'_>),
+    filter: MethodFilter,
+    handler: AnyHandler,
+    describe_request: Describe,
 ) -> Route {
+    let handler = routing::on(filter, move |State(api): State<Shared>, request: Request| handler(request, api));
     let rule = Rule { access, is_for_peers: false };
     Route { method, path, rule, is_at_voter: false, handler, about: "", describe_request, describe_response: |_| {} }
 }
@@ -81,8 +93,9 @@ macro_rules! methods {
         where
             H: Handler<T, Shared> + Signature<A>,
         {
-            let describe = <H as Signature<A>>::describe;
-            Draft(route(Method::$method, path, access, routing::$name(handler), describe), PhantomData)
+            let describe: Describe = if cfg!(test) { <H as Signature<A>>::describe } else { |_| {} };
+            let handler: AnyHandler = Arc::new(move |request, api| Box::pin(handler.clone().call(request, api)));
+            Draft(route(Method::$method, path, access, MethodFilter::$method, handler, describe), PhantomData)
         }
     )+};
 }

@@ -1,4 +1,4 @@
-//! The OpenAPI description is complete, and the committed copy and the reference page match it.
+//! The OpenAPI description is complete, and the reference page matches it.
 
 mod reference;
 
@@ -21,17 +21,14 @@ fn operations(document: &Value) -> impl Iterator<Item = (String, &Value)> {
 }
 
 #[test]
-fn the_committed_files_are_up_to_date() {
-    let document = openapi();
-    let json = serde_json::to_string_pretty(&document).unwrap() + "\n";
-    for (file, text) in [("openapi.json", json), ("reference/api-reference.md", reference::render(&document))] {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(file);
-        if std::env::var_os("RIALTO_WRITE").is_some() {
-            fs::write(&path, &text).unwrap();
-        }
-        let is_current = fs::read_to_string(&path).is_ok_and(|found| found == text);
-        assert!(is_current, "docs/{file} is out of date; regenerate it with {REGENERATE}");
+fn the_reference_page_is_up_to_date() {
+    let text = reference::render(&openapi());
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/api-reference.md");
+    if std::env::var_os("RIALTO_WRITE").is_some() {
+        fs::write(&path, &text).unwrap();
     }
+    let is_current = fs::read_to_string(&path).is_ok_and(|found| found == text);
+    assert!(is_current, "{} is out of date; regenerate it with {REGENERATE}", path.display());
 }
 
 #[test]
