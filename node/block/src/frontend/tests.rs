@@ -225,15 +225,12 @@ fn the_namespace_of_another_process_does_not_keep_the_mount() {
 }
 
 /// The server of the next test. It has unflushed writes, and one of its threads waits for a flush.
-#[test]
-#[ignore = "another test runs it as a child process"]
-fn serve_until_killed() {
-    let Some(at) = std::env::var_os(SERVE_AT) else { return };
+fn serve_until_killed(at: &Path) {
     let device = Arc::new(Memory::default());
-    let mounted = mount(device.clone(), Path::new(&at), options(SIZE, true)).unwrap();
+    let mounted = mount(device.clone(), at, options(SIZE, true)).unwrap();
     write(&mounted, "cached", b"1", false).unwrap();
     std::thread::scope(|scope| {
-        if Path::new(&at).ends_with("waiting") {
+        if at.ends_with("waiting") {
             device.state().waiting = Some(Vec::new());
             scope.spawn(|| write(&mounted, "flushed", b"1", true));
             while device.state().waiting.as_ref().is_some_and(Vec::is_empty) {
@@ -248,15 +245,14 @@ fn serve_until_killed() {
 
 #[test]
 fn a_server_can_be_killed_as_the_last_process_of_its_mount_namespace() {
+    if let Some(at) = std::env::var_os(SERVE_AT) {
+        return serve_until_killed(Path::new(&at));
+    }
     let Some((dir, _)) = place() else { return };
     for (name, is_shown) in [("idle", false), ("waiting", false), ("shown", true)] {
         let at = dir.path().join(name);
         let mut server = Command::new("unshare");
-        server.arg("--mount").arg(std::env::current_exe().unwrap()).args([
-            "serve_until_killed",
-            "--ignored",
-            "--nocapture",
-        ]);
+        server.arg("--mount").arg(std::env::current_exe().unwrap()).args(["a_server_can_be_killed", "--nocapture"]);
         let mut server = server.env(SERVE_AT, &at).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(server.stdout.take().unwrap()).lines();
         assert!(lines.any(|line| line.unwrap().ends_with("serving")));

@@ -13,7 +13,7 @@ use super::*;
 const PASSPHRASE: &str = "correct horse";
 const TAKEN_AT: u64 = 1_780_000_000_000;
 const NOW: Now = Now { ms: 1_000, wall: TAKEN_AT + 3_600_000 };
-/// A backup in format 1, written by [`write_fixture`]. It must stay readable.
+/// A backup in format 1, of `Source::with_apps(1)`. It must stay readable.
 const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-format-1.bin");
 /// The archive of a scheduled backup in format 1, as `restic dump` returned it. It must stay readable.
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-archive-1.tar");
@@ -233,16 +233,6 @@ fn a_damaged_image_is_left_out() {
     let site = Site::new(&damaged);
     site.restore_with(PASSPHRASE, AFTER_ARCHIVE).unwrap();
     assert_eq!(image_names(&site).len(), 1);
-}
-
-#[test]
-#[ignore = "writes the fixture of a new format"]
-fn write_fixture() {
-    let bytes = Source::with_apps(1).backup().seal(Key::new(PASSPHRASE.as_bytes()).unwrap()).unwrap();
-    // A fixture is never replaced.
-    if let Ok(mut file) = File::create_new(FIXTURE) {
-        io::Write::write_all(&mut file, &bytes).unwrap();
-    }
 }
 
 #[test]
