@@ -107,6 +107,7 @@ use axum::http::request::Parts;
 use axum::middleware::from_fn_with_state;
 use axum::{Json, Router};
 use rialto_node_backups::snapshots::Snapshots;
+use rialto_node_base::background;
 use rialto_node_base::identity::Identity as PeerKey;
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::PullElection;
@@ -395,24 +396,24 @@ pub fn router_with(setup: Setup) -> Router {
         resolved_images: Default::default(),
         namespace_edits: Default::default(),
     });
-    tokio::spawn(usage::history::sample_every_minute(Arc::downgrade(&api)));
-    tokio::spawn(volume_backups::run_schedules(Arc::downgrade(&api)));
+    background::spawn(usage::history::sample_every_minute(Arc::downgrade(&api)));
+    background::spawn(volume_backups::run_schedules(Arc::downgrade(&api)));
     if api.proxy.is_some() {
-        tokio::spawn(api.closing.clone().run_until_cancelled_owned(routing::recent::sample(api.clone())));
+        background::spawn(api.closing.clone().run_until_cancelled_owned(routing::recent::sample(api.clone())));
     }
     if backs_up_cluster {
-        tokio::spawn(cluster::scheduled_backups::serve(api.clone()));
+        background::spawn(cluster::scheduled_backups::serve(api.clone()));
     }
     if controls_pools {
-        tokio::spawn(machine_pools::serve(api.clone()));
+        background::spawn(machine_pools::serve(api.clone()));
     }
     if runs_operations {
-        tokio::spawn(notify::serve(api.clone(), setup.certificates));
+        background::spawn(notify::serve(api.clone(), setup.certificates));
         audit::start(&api);
-        tokio::spawn(upgrade::serve(api.clone()));
-        tokio::spawn(forwarding::serve(api.clone()));
-        tokio::spawn(api.closing.clone().run_until_cancelled_owned(sources::serve(api.clone())));
-        tokio::spawn(forecast::serve(api.clone()));
+        background::spawn(upgrade::serve(api.clone()));
+        background::spawn(forwarding::serve(api.clone()));
+        background::spawn(api.closing.clone().run_until_cancelled_owned(sources::serve(api.clone())));
+        background::spawn(forecast::serve(api.clone()));
     }
     let requests = api.requests.clone();
     let api = Shared::new(api, Arc::new(Caller::anonymous()));

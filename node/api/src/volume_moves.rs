@@ -7,6 +7,7 @@ use axum::extract::Request;
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use hyper_util::rt::TokioIo;
+use rialto_node_base::background;
 use rialto_node_task::transfer;
 use rialto_node_task::volumes::VolumeStore;
 use rialto_protocol::api::{Envelope, ErrorCode, VolumeMoveBody, VolumeMoveRow, VolumeMoves};
@@ -136,7 +137,7 @@ pub async fn data(
     let (copy, name) = expected.ok_or_else(unexpected)?;
     let store =
         VolumeStore::open(&api.here.data).map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
-    tokio::spawn(async move {
+    background::spawn(async move {
         let Ok(upgraded) = hyper::upgrade::on(request).await else { return };
         tokio::select! {
             () = transfer::receive(store, copy, name, TokioIo::new(upgraded)) => {}

@@ -4,6 +4,7 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::event::Request;
@@ -21,7 +22,7 @@ const DISK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Removes a volume. The removal continues if the client leaves, so that a removed volume never keeps its data.
 pub(crate) async fn remove(api: &Shared, id: VolumeId, force: bool) -> Result<(), Problem> {
-    tokio::spawn(remove_here(api.clone(), id, force)).await.unwrap_or_else(|_| Err(Problem::going_down()))
+    background::spawn(remove_here(api.clone(), id, force)).await.unwrap_or_else(|_| Err(Problem::going_down()))
 }
 
 async fn remove_here(api: Shared, id: VolumeId, force: bool) -> Result<(), Problem> {

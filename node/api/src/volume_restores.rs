@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
+use rialto_node_base::background;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
 use rialto_protocol::base::ids::VolumeId;
@@ -64,7 +65,7 @@ pub async fn restore(
     let remote: Box<dyn Duplex> = if plan.peer == api.me {
         let (outer, inner) = duplex(FRAME_BYTES_MAX);
         let volume = destination(&api, &plan).await?;
-        tokio::spawn(serve(api.clone(), plan, volume, inner));
+        background::spawn(serve(api.clone(), plan, volume, inner));
         Box::new(outer)
     } else {
         reject_if_forwarded(&api, identity, &name)?;

@@ -11,6 +11,7 @@ use axum::extract::Request;
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use rialto_node_backups::snapshots::{Progress, Snapshots};
+use rialto_node_base::background;
 use rialto_node_base::pool::Permit;
 use rialto_protocol::api::{Envelope, ErrorCode, SnapshotList, TransferLine};
 use rialto_protocol::model::namespace::{cli_for, unqualify};
@@ -87,7 +88,7 @@ pub async fn delete(
     }
     let (snapshots, volume, action) = (snapshots(&api)?.clone(), at.volume.id, format!("delete snapshot {id}"));
     // The deletion goes on if it takes longer, or if the client leaves.
-    let deleting = tokio::spawn(async move { snapshots.delete(volume, &id).await });
+    let deleting = background::spawn(async move { snapshots.delete(volume, &id).await });
     if let Ok(Ok(Err(error))) = tokio::time::timeout(DELETE_TIMEOUT, deleting).await {
         return Err(failed(&action, &error));
     }
@@ -195,7 +196,7 @@ where
     let progress = Arc::new(Progress::default());
     // A client that does not read misses the notes beyond the queue's length.
     let work = work(progress.clone(), Arc::new(move |note| drop(sender.try_send(note))));
-    tokio::spawn(async move {
+    background::spawn(async move {
         let (_permit, mut work, mut ticks, mut sent) = (permit, pin!(work), interval(PROGRESS_INTERVAL), (0, 0));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let report = async {

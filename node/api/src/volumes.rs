@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
+use rialto_node_base::background;
 use rialto_protocol::api::{Envelope, ErrorCode, VolumeBody, VolumeList, VolumeRow};
 use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::effect::Reply;
@@ -79,7 +80,7 @@ pub async fn one(
 /// Measures a local volume. A scan cannot be cancelled, so it keeps its permit even if the caller gives up.
 async fn scan(api: &Shared, id: VolumeId) -> std::io::Result<(u64, u64, std::path::PathBuf)> {
     let (permit, containers) = (api.pools.scans.take(api.namespace()).await, api.containers.clone());
-    let scanning = tokio::spawn(async move {
+    let scanning = background::spawn(async move {
         let _permit = permit;
         containers.measure_volume(id).await
     });

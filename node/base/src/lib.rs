@@ -10,7 +10,9 @@
 //! | [`reserve`] | Disk space that is kept for deleting on a full disk |
 //! | [`pool`], [`json`] | Limited capacity that namespaces share; a bound on untrusted JSON |
 //! | [`instruments`] | The counters and histograms behind the metrics |
+//! | [`background`] | Starting tokio tasks with little generated code |
 
+pub mod background;
 pub mod host;
 pub mod identity;
 pub mod instruments;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Edns, Message, Metadata, OpCode, ResponseCode};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
+use rialto_node_base::background;
 use rialto_node_base::instruments::{DNS_OVERLOADED, DNS_RATE_LIMITED, count_dns_response};
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
@@ -106,7 +107,7 @@ pub async fn serve(socket: UdpSocket, handler: Arc<Handler>, guard: Arc<Guard>, 
                     let end = packet.as_ref().map_or(0, Packet::end);
                     let key = packet.is_some().then(|| key.clone());
                     let (question, handler) = (question.to_vec(), handler.clone());
-                    tokio::spawn(async move {
+                    background::spawn(async move {
                         let answer = resolve_message(&question, &handler, from, PLAIN_BYTES_MAX).await;
                         let Some((bytes, offset)) = answer else { return };
                         slot.send(Done { again: key.zip(offset), end, bytes, to: client });

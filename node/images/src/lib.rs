@@ -80,6 +80,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Instant, SystemTime};
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_node_task::dir::{Image, Layers};
 use rialto_protocol::api::ErrorCode;
@@ -482,7 +483,7 @@ fn read_document(path: &Path) -> Result<Vec<u8>, ImageError> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 #[cfg(test)]

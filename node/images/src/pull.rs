@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
+use rialto_node_base::background;
 use rialto_node_base::instruments::PULLS;
 use rialto_node_task::dir::Image;
 use rialto_protocol::base::ids::PeerId;
@@ -168,7 +169,7 @@ impl Images {
             }
         }
         let (images, name, wanted) = (self.clone(), name.to_owned(), blob.clone());
-        let fetching = tokio::spawn(async move {
+        let fetching = background::spawn(async move {
             // The download continues if the requester disconnects, because other peers will need the blob too.
             let sources = Sources::new(&images, &name, &[], &(), Purpose::Task).await?;
             images.obtain(&wanted, &sources, &Progress::default()).await

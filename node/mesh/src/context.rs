@@ -205,7 +205,7 @@ impl Shared {
     }
 
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn_on(task, &self.runtime);
+        self.tasks.spawn_on(futures::FutureExt::boxed(task), &self.runtime);
     }
 
     /// Spawns a task that shutdown cancels.

@@ -60,6 +60,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
 use libp2p::{identity, noise};
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::identity::Identity;
 use rialto_node_base::invitation::Invitation;
 use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
@@ -434,7 +435,7 @@ async fn persist_address_cache(shared: Arc<Shared>) {
         let serialized = shared.address_cache.lock().expect("the lock is not poisoned").serialized();
         if let Some(serialized) = serialized {
             // Syncing a file blocks, so keep it off the threads that carry messages.
-            let _ = tokio::task::spawn_blocking(move || serialized.write()).await;
+            let _ = spawn_blocking(move || serialized.write()).await;
         }
         if shared.stop.is_cancelled() {
             return;

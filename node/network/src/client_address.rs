@@ -16,6 +16,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
+use rialto_node_base::background;
 use rialto_protocol::model::ports::numbers_text;
 use rialto_protocol::model::{Ranges, Subnet};
 use rialto_protocol::view::network::{MachineNet, Machines};
@@ -62,7 +63,7 @@ impl ClientAddresses {
     pub fn new(network: &Network) -> Self {
         let ((probed, targets), (results, answering)) =
             (watch::channel(BTreeSet::new()), watch::channel(BTreeSet::new()));
-        tokio::spawn(return_probe::probe(targets, results, network.0.hops.clone(), network.0.round_trip.clone()));
+        background::spawn(return_probe::probe(targets, results, network.0.hops.clone(), network.0.round_trip.clone()));
         let (routes, macs, silent) = Default::default();
         Self { has_zones: None, routes, macs, is_incomplete: false, probed, answering, silent }
     }

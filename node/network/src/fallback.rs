@@ -14,6 +14,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_protocol::model::Subnet;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -62,7 +63,8 @@ impl Fallback {
     /// Call it within a Tokio runtime.
     pub fn new(round_trip: RoundTrip) -> Self {
         let (targets, decided) = (watch::Sender::new(BTreeSet::new()), watch::Sender::new(BTreeSet::new()));
-        let _probing = AbortOnDropHandle::new(tokio::spawn(probe(targets.subscribe(), decided.clone(), round_trip)));
+        let _probing =
+            AbortOnDropHandle::new(background::spawn(probe(targets.subscribe(), decided.clone(), round_trip)));
         let (near, suspects, tunnelled) = Default::default();
         Self { near, suspects, tunnelled, targets, decided, _probing }
     }

@@ -12,6 +12,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 
 use futures::TryStreamExt;
 use nix::libc;
+use rialto_node_base::background;
 use rialto_protocol::model::floating::is_floating_label;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
@@ -78,7 +79,7 @@ impl Netlink {
     /// Opens a connection in the current thread's namespace. Call it within a Tokio runtime.
     pub fn open() -> io::Result<Self> {
         let (connection, handle, _) = new_connection()?;
-        Ok(Self { handle, connection: tokio::spawn(connection), dumping: Mutex::new(()) })
+        Ok(Self { handle, connection: background::spawn(connection), dumping: Mutex::new(()) })
     }
 
     /// Ensures that the bridge exists and returns its index.

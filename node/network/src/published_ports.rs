@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
+use rialto_node_base::background;
 use rialto_protocol::model::ports::HostPorts;
 use tokio::net::UdpSocket;
 use tokio::sync::{Semaphore, watch};
@@ -247,8 +248,8 @@ fn serve(
         (None, _) => bind_all(kind, number, Sharing::None),
     }?;
     Ok(match kind {
-        SockType::Datagram => tokio::spawn(udp_relay::proxy(UdpSocket::from_std(socket.into())?, backends)),
-        _ => tokio::spawn(tcp_proxy::proxy(socket.into(), backends, departures.clone())),
+        SockType::Datagram => background::spawn(udp_relay::proxy(UdpSocket::from_std(socket.into())?, backends)),
+        _ => background::spawn(tcp_proxy::proxy(socket.into(), backends, departures.clone())),
     })
 }
 

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::PoisonError;
 use std::time::Instant;
 
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::ports::HostPorts;
 use rialto_protocol::model::{Ranges, Subnet};
@@ -14,7 +15,6 @@ use rialto_protocol::view::Pair;
 use rialto_protocol::view::network::{AppNet, Machines};
 use rialto_protocol::view::network_tenancy::Tenancy;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::client_address::ClientAddresses;
@@ -77,8 +77,10 @@ impl Reconciler {
             move |is_stale| conntrack::forget_stale(swept.ranges(), &swept.0.round_trip, is_stale),
         );
         Self {
-            _resetting: AbortOnDropHandle::new(tokio::spawn(departures.clone().reset_connections(network.clone()))),
-            _sweeping: AbortOnDropHandle::new(tokio::spawn(sweeping)),
+            _resetting: AbortOnDropHandle::new(background::spawn(
+                departures.clone().reset_connections(network.clone()),
+            )),
+            _sweeping: AbortOnDropHandle::new(background::spawn(sweeping)),
             tables: Tables::new(network.0.names.clone()),
             local_net: None,
             routes: Routes::new(network.clone()),

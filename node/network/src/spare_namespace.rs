@@ -4,6 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rialto_node_base::background;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -25,7 +26,7 @@ impl SpareNamespace {
     /// Returns the spare or else a new namespace. No task has used it.
     pub fn take(&self, machine: &Arc<Namespace>) -> io::Result<NewNamespace> {
         let (taken, ready, own) = (lock(&self.ready).take(), self.ready.clone(), machine.clone());
-        let job = tokio::spawn(async move {
+        let job = background::spawn(async move {
             sleep(CREATE_AFTER).await;
             // After an error, the next task tries again and reports it.
             *lock(&ready) = NewNamespace::begin(&own).ok();

@@ -10,8 +10,8 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rialto_node_base::background::spawn_blocking;
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The shortest time between the starts of two sweeps. For each dump, the kernel visits every bucket of a hash table

@@ -7,8 +7,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background::{self, spawn_blocking};
 use tokio::sync::{Mutex, Notify};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::access::Access;
@@ -94,7 +95,7 @@ impl Tables {
     /// table's content for `desired`.
     pub async fn load(&mut self, desired: &Desired<'_>, rules: Ruleset) -> io::Result<()> {
         let shared = &self.shared;
-        self.job.get_or_insert_with(|| tokio::spawn(shared.clone().restore_on_change()));
+        self.job.get_or_insert_with(|| background::spawn(shared.clone().restore_on_change()));
         let names = &shared.names;
         let mut frame = rules::table(&names.table, &names.bridge, desired.range, desired.subnet);
         frame += &client_address::table(names, desired.range, desired.subnet);

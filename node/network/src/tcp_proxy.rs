@@ -9,6 +9,7 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use nix::sys::socket::{Backlog, Shutdown, listen, setsockopt, shutdown, sockopt};
+use rialto_node_base::background;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -76,7 +77,7 @@ async fn accept(listener: &TcpListener, backends: &Backends, departures: &Depart
         tasks.rotate_left(turn);
         let (offset, departures) = (backends.offset, departures.clone());
         let patience = backends.round_trip.wait(CONNECTING_MAX, 6);
-        tokio::spawn(async move {
+        background::spawn(async move {
             let _permit = permit;
             let Some((address, mut task)) = connect(tasks, offset, patience).await else {
                 let _ = client.set_zero_linger();

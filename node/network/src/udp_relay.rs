@@ -13,6 +13,7 @@ use nix::libc::in6_pktinfo;
 use nix::sys::socket::{
     ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
 };
+use rialto_node_base::background;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::OwnedSemaphorePermit;
@@ -109,7 +110,7 @@ impl Flow {
         // `try_send` fails until the runtime has seen the socket become writable.
         to.writable().await?;
         let to = Arc::new(to);
-        let answers = tokio::spawn(answer(listener.clone(), to.clone(), client, permit));
+        let answers = background::spawn(answer(listener.clone(), to.clone(), client, permit));
         Ok(Self { task, to, answers })
     }
 }

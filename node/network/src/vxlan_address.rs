@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures::future::join_all;
+use rialto_node_base::background;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::network::MachineNet;
 use tokio::net::TcpStream;
@@ -46,7 +47,7 @@ impl AddressSearch {
         };
         let doubts: Vec<_> = silent.filter_map(doubt).collect();
         if !doubts.is_empty() {
-            self.0 = Some((Instant::now(), AbortOnDropHandle::new(tokio::spawn(search(network.clone(), doubts)))));
+            self.0 = Some((Instant::now(), AbortOnDropHandle::new(background::spawn(search(network.clone(), doubts)))));
         }
     }
 }

@@ -26,12 +26,13 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::{fs, io, thread};
 
 use futures::future::BoxFuture;
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_outbound::Client;
 use rialto_node_task::dir::TaskDir;
 use rialto_node_task::forwarding::handover_dir;
 use rialto_operations::forwarding::ForwardingCounts;
 use rialto_protocol::base::ids::TaskId;
-use tokio::task::{AbortHandle, spawn_blocking};
+use tokio::task::AbortHandle;
 
 use collector::Collector;
 use spool::Spools;
@@ -156,7 +157,7 @@ impl Forwarder {
         self.buffers.access(prepare).await??;
         for (id, endpoint) in receivers {
             self.senders.entry(id.clone()).or_insert_with(|| {
-                (endpoint.version, tokio::spawn(sender::run(self.buffers.clone(), id, endpoint)).abort_handle())
+                (endpoint.version, background::spawn(sender::run(self.buffers.clone(), id, endpoint)).abort_handle())
             });
         }
         if self.collector.is_none() {

@@ -3,9 +3,9 @@
 use std::io;
 use std::time::Duration;
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_outbound::Request;
 use rialto_operations::forwarding::rejects_lines;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::spool::{Batch, Spool};

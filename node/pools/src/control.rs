@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_node_base::identity::random;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
@@ -41,7 +42,7 @@ where
                 let (ticket, work) = ((spec.name.clone(), *seed, job.id), perform(spec.clone(), job.action));
                 // A job that panics must still end.
                 jobs.spawn(async move {
-                    (ticket, tokio::spawn(work).await.unwrap_or_else(|error| Outcome::Failed(error.to_string())))
+                    (ticket, background::spawn(work).await.unwrap_or_else(|error| Outcome::Failed(error.to_string())))
                 });
             }
         }

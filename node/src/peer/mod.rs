@@ -18,6 +18,7 @@ use rialto_locks_service::LogError;
 use rialto_node_api as api;
 use rialto_node_api::{Forward, LocalInfo};
 use rialto_node_backups::snapshots::Snapshots;
+use rialto_node_base::background;
 use rialto_node_base::identity::{ClusterMembership, Identity, IdentityError};
 use rialto_node_base::invitation::TokenError;
 use rialto_node_base::verify::verify;
@@ -170,7 +171,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     let (membership, is_new) = match mode {
         StartMode::Member { membership, invitation, .. } => {
             invitation.into_iter().for_each(|invitation| join::find_inviter(&mesh, invitation));
-            tokio::spawn(discovery::find_members(mesh.clone(), config.bootstrap.clone(), config.join.clone()));
+            background::spawn(discovery::find_members(mesh.clone(), config.bootstrap.clone(), config.join.clone()));
             (membership, false)
         }
         StartMode::Founder { membership, .. } => (membership, true),
@@ -345,7 +346,7 @@ impl Peer {
         handle.tell(Request::Describe(describe.now())).await;
         host_monitor::report_free_space(data_dir.path(), &brain_inputs);
         bootstrap::log_changed_hardware(me, &config.name, &handle).await;
-        tokio::spawn(bootstrap::warn_on_removal(me, data_dir.path().into(), handle.clone(), warnings.clone()));
+        background::spawn(bootstrap::warn_on_removal(me, data_dir.path().into(), handle.clone(), warnings.clone()));
         let sources = network.as_ref().map(Network::sources).unwrap_or_default();
         let listening = copies.clone();
         let of_copies = move || listening.as_ref().filter(|copies| !copies.volumes().is_empty()).map(|_| volume_listen);
@@ -354,7 +355,7 @@ impl Peer {
         let questioner = (proxy.clone(), proxy_events.questions);
         services::certificates::start(&handle, (secrets.clone(), peers.clone()), questioner, acme_dns, &closing);
         let of_proxy = (proxy.clone(), proxy_ports);
-        tokio::spawn(services::addresses::follow(
+        background::spawn(services::addresses::follow(
             listeners.ports(),
             of_copies,
             of_proxy,
@@ -376,7 +377,7 @@ impl Peer {
             services::volume_scan::start(sessions, handle.clone(), brain_inputs.clone()).await;
         }
         copy_service.report_to(brain_inputs.clone(), &closing).await;
-        tokio::spawn(executor::carry(
+        background::spawn(executor::carry(
             reports,
             logs.clone(),
             sessions.clone(),
@@ -397,20 +398,24 @@ impl Peer {
         }
         let keeping =
             leases.clone().run(leases_wanted, locks.clone(), deadlines, brain_events.clone(), closing.clone());
-        tokio::spawn(keeping);
+        background::spawn(keeping);
         if let Some(sessions) = &sessions {
             adapters::containers::sweep_volumes(sessions, handle.clone());
-            tokio::spawn(services::disk_monitor::run(data_dir.path().into(), handle.clone(), brain_inputs.clone()));
-            tokio::spawn(
+            background::spawn(services::disk_monitor::run(
+                data_dir.path().into(),
+                handle.clone(),
+                brain_inputs.clone(),
+            ));
+            background::spawn(
                 closing.clone().run_until_cancelled_owned(services::cache_eviction::run(data_dir.path().into())),
             );
-            tokio::spawn(services::sibling_hosts::run(sessions.clone(), handle.clone()));
-            tokio::spawn(services::usage_monitor::run(sessions.clone(), handle.clone(), brain_inputs.clone()));
+            background::spawn(services::sibling_hosts::run(sessions.clone(), handle.clone()));
+            background::spawn(services::usage_monitor::run(sessions.clone(), handle.clone(), brain_inputs.clone()));
         }
         let snapshots = sessions.as_ref().map(|sessions| Snapshots::new(sessions.volume_stores().0, copies.clone()));
         if let Some(snapshots) = snapshots.clone() {
             let schedules = services::snapshots::run(snapshots, handle.clone(), brain_inputs.clone());
-            tokio::spawn(closing.clone().run_until_cancelled_owned(schedules));
+            background::spawn(closing.clone().run_until_cancelled_owned(schedules));
         }
         listeners.start_tls(&handle, &secrets, warnings.clone(), &closing).await;
         let workload_sockets = sessions.as_ref().and_then(|sessions| sessions.workload_sockets());
@@ -448,9 +453,9 @@ impl Peer {
                 .backing_up_cluster(),
         );
         let traffic = services::traffic::run(proxy.clone(), proxy_events.needs, handle.clone(), brain_inputs.clone());
-        tokio::spawn(closing.clone().run_until_cancelled_owned(traffic));
-        tokio::spawn(adapters::sites::follow_gateways(mesh.clone(), copies.clone(), handle.clone()));
-        tokio::spawn(adapters::network::carry(
+        background::spawn(closing.clone().run_until_cancelled_owned(traffic));
+        background::spawn(adapters::sites::follow_gateways(mesh.clone(), copies.clone(), handle.clone()));
+        background::spawn(adapters::network::carry(
             mesh.clone(),
             mesh_events,
             from_mesh,
@@ -462,9 +467,9 @@ impl Peer {
         if let Some((locks, listener)) = locks.zip(listeners.take_etcd()) {
             // Tasks cannot reach a host-only address, so serve them at the gateway too.
             if let Some((network, etcd)) = network.as_ref().zip(etcd).filter(|(_, etcd)| !etcd.ip().is_unspecified()) {
-                tokio::spawn(locks.clone().serve_tasks(network.gateway(), etcd.port(), sources.clone()));
+                background::spawn(locks.clone().serve_tasks(network.gateway(), etcd.port(), sources.clone()));
             }
-            tokio::spawn(locks.serve(listener, sources.clone()));
+            background::spawn(locks.serve(listener, sources.clone()));
         }
         let serving = listeners.open(&router, &handle, &config.name, &closing);
         if let Some(sockets) = workload_sockets {
@@ -475,11 +480,19 @@ impl Peer {
         if let Some(images) = images.clone() {
             let (machine, keep) = (config.name.clone(), config.keep_images_ms.map(Duration::from_millis));
             let (handle, closing) = (handle.clone(), closing.clone());
-            tokio::spawn(ImageStores { images, me, machine, handle, fetch: by_mesh, retention, keep, closing }.run());
+            background::spawn(
+                ImageStores { images, me, machine, handle, fetch: by_mesh, retention, keep, closing }.run(),
+            );
         }
-        tokio::spawn(secrets.keep(closing.clone()));
+        background::spawn(secrets.keep(closing.clone()));
         let present = move || images.as_ref().map(adapters::images::names).unwrap_or_default();
-        tokio::spawn(host_monitor::measure(describe, present, count, handle.clone(), (brain_events, brain_inputs)));
+        background::spawn(host_monitor::measure(
+            describe,
+            present,
+            count,
+            handle.clone(),
+            (brain_events, brain_inputs),
+        ));
 
         let task_net = network.zip(kept).map(|(network, kept)| TaskNetwork { network, kept, is_idle });
         let peer =

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use rialto_node_base::background::spawn_blocking;
 use rialto_operations::upgrade::{Package, Reading, architecture, choose, is_downgrade};
 use tokio::process::Command;
-use tokio::task::spawn_blocking;
 
 use crate::program::{self, RUNNING, have_same_content, successor};
 use crate::trial::{self, DEBIAN_PACKAGE, STOPPING, Trial};

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::Json;
+use rialto_node_base::background;
 use rialto_protocol::api::{Changed, DeployBody, DeployCheck, DeployCheckBody, Envelope, ErrorCode, SecretDeployBody};
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::{Request, ServiceAction};
@@ -87,7 +88,7 @@ pub async fn deploy(
         return work.await;
     }
     // The secrets stay in memory if the client disconnects, so the work keeps the slot.
-    let work = tokio::spawn(async move {
+    let work = background::spawn(async move {
         let _slot = slot;
         work.await
     });
@@ -159,7 +160,7 @@ pub(super) async fn commit(
     api.check_deploy(&app, &spec, sizes(&secrets), Vec::new()).await?;
     // A client that disconnects must not stop the work between the secrets and the spec.
     let slot = api.follower()?;
-    let work = tokio::spawn(async move {
+    let work = background::spawn(async move {
         let (_slot, mut replaced) = (slot, Vec::new());
         let mut result = match replace(&api, secrets, &mut replaced).await {
             Ok(()) => until_not_busy(|| store(&api, change, app.clone(), spec.clone(), services.clone())).await,

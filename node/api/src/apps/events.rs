@@ -9,6 +9,7 @@ use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
+use rialto_node_base::background;
 use rialto_node_base::pool::Permit;
 use rialto_protocol::api::{AppEvent, AppEvents};
 use rialto_protocol::view::cursor::Cursor;
@@ -63,7 +64,7 @@ pub async fn list(
     let permit = api.follower()?;
     let watcher = api.watch(&app).await?;
     let (sender, lines) = mpsc::channel(LINES_MAX);
-    tokio::spawn(follow(api.clone(), app, cursor, watcher, sse, sender, permit));
+    background::spawn(follow(api.clone(), app, cursor, watcher, sse, sender, permit));
     if !sse {
         return Ok(stream_of(lines));
     }

@@ -4,6 +4,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, header};
 use axum::response::{IntoResponse, Response};
+use rialto_node_base::background::spawn_blocking;
 use rialto_protocol::api::{Envelope, ErrorCode, Explanation};
 use rialto_protocol::view::explain::{ExplainError, Subject};
 
@@ -64,7 +65,7 @@ async fn explain_locally(
 pub async fn encoded_ledger(api: &Shared) -> Result<Vec<u8>, Problem> {
     let snapshot = api.read(|view| view.snapshot()).await?;
     // The snapshot shares its records with the brain. Encode it here, off the brain's thread.
-    let bytes = tokio::task::spawn_blocking(move || snapshot.to_bytes()).await;
+    let bytes = spawn_blocking(move || snapshot.to_bytes()).await;
     bytes.map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))
 }
 

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_images::LookupError;
 use rialto_protocol::api::{ErrorCode, listed};
 use rialto_protocol::model::app::registry_of;
@@ -62,7 +63,7 @@ impl Shared {
         });
         let Some((revision, current)) = found.await? else { return Ok(()) };
         let permit = self.pools.histories.take(self.namespace()).await;
-        let loaded = tokio::task::spawn_blocking(move || {
+        let loaded = spawn_blocking(move || {
             let _permit = permit;
             revision.specs()
         });

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
+use rialto_node_base::background::spawn_blocking;
 use rialto_protocol::api::plan::{WordedPlan, plan};
 use rialto_protocol::api::{Envelope, ErrorCode, credentials};
 use rialto_protocol::model::AppSpec;
@@ -37,7 +38,7 @@ pub async fn one(
     let (stored, current) = api.read(move |view| (view.stored_revision(&name, &revision), view.app(&name))).await?;
     let stored = stored.ok_or(missing)?;
     // Rebuilding a long history takes time, so it happens outside the brain's thread.
-    let detail = tokio::task::spawn_blocking(move || {
+    let detail = spawn_blocking(move || {
         let _permits = (permit, history);
         let (before, after) = stored.specs()?;
         let masked = |from: Option<&AppSpec>| {

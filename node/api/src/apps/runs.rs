@@ -1,6 +1,7 @@
 //! `POST /v1/runs`: deploys a one-off run and optionally streams its output until it ends.
 
 use axum::response::{IntoResponse, Response};
+use rialto_node_base::background;
 use rialto_protocol::api::{ErrorCode, RunBody};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::AppSpec;
@@ -67,7 +68,7 @@ pub async fn run(
     let (deployed, on_deployed) = oneshot::channel();
     let what =
         Follow { target: Target::of(&app), part: LogRange::default(), states: true, deployed: Some(on_deployed) };
-    tokio::spawn(follow(api.clone(), what, watcher, lines, permit));
+    background::spawn(follow(api.clone(), what, watcher, lines, permit));
     api.request(request).await?;
     // The follower may have ended because of a shutdown. Its last line reports that.
     let _ = deployed.send(());

@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::http::Request;
 use futures::stream::{self, StreamExt};
 use rialto_node_audit::Search;
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_operations::audit::{AuditLog, AuditQuery, AuditRetention, Scope, Selection};
 use rialto_protocol::api::Envelope;
@@ -91,7 +92,7 @@ async fn search(api: &Shared, query: AuditQuery) -> Result<(Selection, AuditLog)
         .filter(|(lane, _)| is_meant(&lane.scope))
         .for_each(|(_, entry)| selection.offer(entry));
     let files = store.map_or_else(Search::default, |store| store.search(is_meant));
-    let searched = tokio::task::spawn_blocking(move || {
+    let searched = spawn_blocking(move || {
         let _permit = permit;
         files.run(&mut selection);
         selection

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rialto_node_audit::Store;
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_base::pool::Pool;
 use rialto_node_driver::handle::Handle;
 use rialto_operations::audit::{AuditRetention, Journal, Recording, Scope};
@@ -105,15 +106,15 @@ impl Audit {
     /// Uses the store on a thread that may block. Returns `None` without a store, or if the peer shuts down.
     async fn with_store<T: Send + 'static>(&self, work: impl FnOnce(&mut Store) -> T + Send + 'static) -> Option<T> {
         let mut store = self.store.clone()?.lock_owned().await;
-        tokio::task::spawn_blocking(move || work(&mut store)).await.ok()
+        spawn_blocking(move || work(&mut store)).await.ok()
     }
 }
 
 /// Starts the background work. Writing and copying outlast [`State::closing`], because open requests do too.
 pub fn start(api: &Arc<Api>) {
-    tokio::spawn(api.closing.clone().run_until_cancelled_owned(follow(api.audit.clone(), api.handle.clone())));
-    tokio::spawn(writer::run(api.audit.clone(), api.closing.clone()));
-    tokio::spawn(copies::run(api.audit.clone(), api.me, Arc::downgrade(&api.peers)));
+    background::spawn(api.closing.clone().run_until_cancelled_owned(follow(api.audit.clone(), api.handle.clone())));
+    background::spawn(writer::run(api.audit.clone(), api.closing.clone()));
+    background::spawn(copies::run(api.audit.clone(), api.me, Arc::downgrade(&api.peers)));
 }
 
 /// Keeps [`Audit::cluster`] current.

@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use futures::future::join_all;
 use rialto_locks::store::StoreBackup;
 use rialto_locks_service::Group;
+use rialto_node_base::background::spawn_blocking;
 use rialto_protocol::api::{BACKUP_SUMMARY_HEADER, BackupBody, BackupSummary, ErrorCode};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::base::time::rfc3339;
@@ -25,7 +26,6 @@ use rialto_protocol::view::View;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backup::{Backup, BackupError, Key, Origin, PlainSecret};

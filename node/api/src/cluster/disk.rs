@@ -3,10 +3,10 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::host::is_disk_full;
 use rialto_node_task::volumes::VolumeStore;
 use tokio::runtime;
-use tokio::task::spawn_blocking;
 
 use crate::Api;
 

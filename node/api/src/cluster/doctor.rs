@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use axum::Json;
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::probe::how_to_enable;
 use rialto_node_base::sys::process::mask;
@@ -37,7 +38,7 @@ const CLOCK_EARLIEST: u64 = 1_735_689_600_000;
 
 pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
     let data = api.here.data.clone();
-    let local = tokio::task::spawn_blocking(move || vec![privileges(), kernel(), cgroups(), disk(&data)]);
+    let local = spawn_blocking(move || vec![privileges(), kernel(), cgroups(), disk(&data)]);
     let mut checks = local.await.unwrap_or_default();
     let (me, listen) = (api.me.hex(), api.here.listen);
     let seen = api.handle.read(move |brain, now| {

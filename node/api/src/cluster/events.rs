@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
+use rialto_node_base::background;
 use rialto_node_base::pool::Permit;
 use rialto_node_driver::events::{EVENTS_MAX, EventLog, LoggedEvent};
 use rialto_protocol::api::{EventRow, Events as EventRows};
@@ -80,7 +81,7 @@ pub async fn list(api: Shared, Options(options): Options<ListOptions>) -> Result
     }
     let permit = api.follower()?;
     let (sender, lines) = mpsc::channel(LINES_MAX);
-    tokio::spawn(follow(api, audience, options.after, sender, permit));
+    background::spawn(follow(api, audience, options.after, sender, permit));
     Ok(stream_of(lines))
 }
 

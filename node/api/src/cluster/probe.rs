@@ -11,6 +11,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::Request;
 use futures::future::join_all;
+use rialto_node_base::background;
 use rialto_node_network::PathHealth;
 use rialto_node_network::probe::{self, MACHINES_MAX, Member, Plan, Progress, Run, Step};
 use rialto_protocol::api::{Envelope, ErrorCode, ProbeCheck, ProbeReport, listed};
@@ -60,7 +61,7 @@ pub struct Stepped {
 pub async fn run(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<ProbeReport>>, Problem> {
     let (slot, coordinator) = (api.follower()?, api.clone());
     // The run goes on if the client disconnects, so that it removes its probes.
-    let checks = tokio::spawn(async move {
+    let checks = background::spawn(async move {
         let _slot = slot;
         coordinate(&coordinator).await
     });

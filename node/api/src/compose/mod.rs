@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{FromRequest, Request};
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::pool::Permit;
 use rialto_protocol::api::plan::{self, WordedPlan};
 use rialto_protocol::api::{CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, conflict_remark};
@@ -59,7 +60,7 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Shared> for Received<T> {
         let bytes = extract::read_body(request.into_body(), BODY_BYTES_MAX).await?;
         // The thread keeps the slot even if the client disconnects.
         let parse = move || extract::read_json(&bytes).map(|value| Self(value, Arc::new(slot)));
-        tokio::task::spawn_blocking(parse).await.map_err(|_| Problem::going_down())?
+        spawn_blocking(parse).await.map_err(|_| Problem::going_down())?
     }
 }
 

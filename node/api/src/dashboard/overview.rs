@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::body::Bytes;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
+use rialto_node_base::background;
 use rialto_protocol::api::{Overview, PathStatus};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -57,7 +58,7 @@ pub async fn read(
     }
     // A slow client gets fewer lines, not a longer queue.
     let (sender, lines) = mpsc::channel(1);
-    tokio::spawn(async move {
+    background::spawn(async move {
         tokio::select! {
             _ = follow(&api, first, paths, changes, &sender) => {}
             () = sender.closed() => {}

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
+use rialto_node_base::background;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -40,7 +41,7 @@ pub async fn stream(api: Shared, query: Query) -> Result<Response, Problem> {
         None => api.docker.inventory(&api).await?,
     };
     let (lines, body) = Lines::open();
-    tokio::spawn(async move {
+    background::spawn(async move {
         let _permit = permit;
         let end = async {
             match until {

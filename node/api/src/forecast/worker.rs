@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_operations::forecast::{self, Answer, Budget, Facts, Findings, Job, NAME, SETTLE_MS, Settling};
 use rialto_protocol::effect::Note;
 use rialto_protocol::event::ClientRequest;
@@ -168,7 +169,7 @@ async fn run_child(line: Vec<u8>, snapshot: Snapshot) -> io::Result<Checked> {
         let mut input = BufWriter::new(File::from(input.into_owned_fd()?));
         // The snapshot shares its records with the brain, and is encoded straight into the pipe. If the child ends
         // early, its exit status gives the cause.
-        tokio::task::spawn_blocking(move || {
+        spawn_blocking(move || {
             let _ = input.write_all(&line);
             let _ = cbor4ii::serde::to_writer(&mut input, &snapshot);
         });

@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::Extension;
 use axum::body::Bytes;
 use axum::response::Response;
+use rialto_node_base::background;
 use rialto_node_base::pool::Permit;
 use rialto_node_driver::updates::Updates;
 use rialto_protocol::api::{FrameworkEvent, FrameworkEvents, LogLine};
@@ -66,7 +67,7 @@ pub async fn read(
     let first = reader.next_page().await?;
     reader.api.keep_alive(&reader.name).await;
     let (pages, body) = mpsc::channel(PAGES_QUEUED_MAX);
-    tokio::spawn(stream(reader, first, follow, pages, permit));
+    background::spawn(stream(reader, first, follow, pages, permit));
     Ok(stream_of(body))
 }
 

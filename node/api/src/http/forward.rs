@@ -10,6 +10,7 @@ use axum::http::{HeaderValue, Request, Response, Uri, header};
 use futures::future::BoxFuture;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use rialto_node_base::background;
 use rialto_node_base::pool::Pool;
 use rialto_protocol::api::ErrorBody;
 use rialto_protocol::base::ids::PeerId;
@@ -107,7 +108,7 @@ impl<O: Open> Forward<O> {
         let stream = opening.await.map_err(|_| CallError::TimedOut)??;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // The connection task runs for as long as the response body is being read.
-        tokio::spawn(async move {
+        background::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%peer, %error, "connection of a forwarded request failed");
             }

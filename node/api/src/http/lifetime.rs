@@ -10,6 +10,7 @@ use axum::body::{Body, Bytes, HttpBody};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
+use rialto_node_base::background;
 use rialto_protocol::api::{ErrorCode, LogLine};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -62,7 +63,7 @@ pub async fn limit(caller: Arc<Caller>, validity: Arc<Validity>, response: impl 
     response.map(|body| {
         // A separate task releases the handler's resources even if the client has stopped reading.
         let (sender, receiver) = mpsc::channel(1);
-        tokio::spawn(relay(body, sender, ended, is_ndjson));
+        background::spawn(relay(body, sender, ended, is_ndjson));
         Body::from_stream(ReceiverStream::new(receiver))
     })
 }

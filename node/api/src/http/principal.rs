@@ -8,12 +8,12 @@ use std::time::Duration;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use nix::unistd::{Uid, User};
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_driver::handle::Handle;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::app::STEWARD;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::error::Problem;

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::http::{Method, Request as HttpRequest};
 use axum::response::Response;
 use futures::stream::{self, StreamExt};
+use rialto_node_base::background;
 use rialto_node_base::pool::Permit;
 use rialto_protocol::api::{Envelope, ErrorCode, Freed, FreedRow, LayerRow, PullLine};
 use rialto_protocol::base::ids::PeerId;
@@ -55,7 +56,7 @@ pub async fn pull(api: Shared, Segment(name): Segment, _: Options<NoOptions>) ->
     let (holders, name) = looked.await?;
     let holders = holders.into_iter().map(|machine| machine.peer).filter(|peer| *peer != me).collect();
     let (lines, body) = Lines::open();
-    tokio::spawn(stream_pull(api, name, holders, lines, permit));
+    background::spawn(stream_pull(api, name, holders, lines, permit));
     Ok(stream_of(body))
 }
 

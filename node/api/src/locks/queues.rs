@@ -9,6 +9,7 @@ use futures::{StreamExt, stream};
 use rialto_locks::kv::KEY_BYTES_MAX;
 use rialto_locks_service::Group;
 use rialto_locks_service::queue::{self, QueueEntry, QueuePosition};
+use rialto_node_base::background;
 use rialto_protocol::api::{Envelope, ErrorCode, LockEntry, LockEntryBody, LockLine, LockQueue, LockQueues};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -74,7 +75,7 @@ pub async fn one(
     let permit = api.follower()?;
     let (lines, body) = mpsc::channel(LINES_MAX);
     let closing = api.closing.clone();
-    tokio::spawn(async move {
+    background::spawn(async move {
         tokio::select! {
             () = follow(group, name, &lines) => {}
             () = lines.closed() => {}
@@ -99,7 +100,7 @@ pub async fn wait(
     let place = group.enqueue(&name, lease, body.value.clone().into_bytes()).await.map_err(lock_problem)?;
     let (lines, sent) = mpsc::channel(LINES_MAX);
     let closing = api.closing.clone();
-    tokio::spawn(async move {
+    background::spawn(async move {
         tokio::select! {
             line = held(&group, &place, &body, &lines, closing) => drop(send(&lines, &line).await),
             () = lines.closed() => {}

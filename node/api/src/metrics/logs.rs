@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rialto_node_base::background::spawn_blocking;
+
 use super::catalog as metric;
 use super::scrape::Scrape;
 use crate::Api;
@@ -9,7 +11,7 @@ use crate::Api;
 /// Adds the metrics of all namespaces that have archived logs here.
 pub(super) async fn collect(scrape: &mut Scrape, api: &Api) {
     let Some(archive) = api.logs.archive() else { return };
-    let usage = tokio::task::spawn_blocking(move || archive.usage()).await.unwrap_or_default();
+    let usage = spawn_blocking(move || archive.usage()).await.unwrap_or_default();
     // Of several incarnations of a namespace, the last is the newest.
     let newest: BTreeMap<_, _> = usage.iter().map(|one| (one.scope.namespace.as_str(), one)).collect();
     for (namespace, one) in newest {

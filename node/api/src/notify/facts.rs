@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
 use rialto_locks::node_id;
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::host::is_disk_full;
 use rialto_operations::notify::DiskLevel;
 use rialto_protocol::view::View;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 
 use crate::Api;
 use crate::cluster::disk::MOUNT_POINTS;

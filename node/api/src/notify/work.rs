@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use rialto_node_base::background;
 use rialto_operations::notify::{Delivery, Facts, Notifier, Target, orphaned_secrets};
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::{Brain, Now};
@@ -48,7 +49,8 @@ async fn run(api: &Arc<Api>, certificates: Option<CurrentCertificates>) -> Optio
                 tracing::debug!(%error, "cannot write a report about notifications");
             }
         }
-        deliveries.extend(step.deliveries.into_iter().map(|delivery| tokio::spawn(perform(api.clone(), delivery))));
+        deliveries
+            .extend(step.deliveries.into_iter().map(|delivery| background::spawn(perform(api.clone(), delivery))));
         for secret in orphans {
             // A full disk would delay the reply.
             let _ = tokio::time::timeout(INTERVAL, delete_secret(api, secret)).await;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::Json;
+use rialto_node_base::background;
 use rialto_node_base::pool::Pool;
 use rialto_node_oidc::{Error, Issuer};
 use rialto_operations::sign_in::SsoProviderSpec;
@@ -92,5 +93,5 @@ fn problem(error: Error) -> Problem {
 async fn detached<T: Send + 'static>(
     work: impl Future<Output = Result<T, Problem>> + Send + 'static,
 ) -> Result<T, Problem> {
-    tokio::spawn(work).await.map_err(|_| Problem::going_down())?
+    background::spawn(work).await.map_err(|_| Problem::going_down())?
 }

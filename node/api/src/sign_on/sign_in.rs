@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::extract::{FromRequest, Request as HttpRequest};
+use rialto_node_base::background;
 use rialto_node_oidc::is_addressed_to;
 use rialto_operations::sign_in::{
     Claims, Provider, Rule, SignInCode, SignInExchange, SignInOptions, SignInStart, SignedIn, SsoAccess, decide,
@@ -143,7 +144,7 @@ async fn attempt<T: Send + 'static>(
     detached(async move {
         let result = work.await;
         if result.is_err() {
-            tokio::spawn(async move {
+            background::spawn(async move {
                 sleep(PENALTY).await;
                 drop(turn);
             });

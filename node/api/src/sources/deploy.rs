@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_operations::sources::Refusal;
 use rialto_protocol::api::{ErrorCode, RollbackBody};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::checkout;

@@ -13,6 +13,7 @@ mod task;
 mod worker;
 
 use axum::Json;
+use rialto_node_base::background::spawn_blocking;
 use rialto_operations::sources::{RowDraft, Source, SourceRow, SourceSpec, Sources};
 use rialto_protocol::api::Envelope;
 use rialto_protocol::event::ClientRequest;
@@ -125,7 +126,7 @@ async fn rows(api: &Shared, only: Option<String>) -> Result<Vec<SourceRow>, Prob
         return Ok(drafts.into_iter().map(RowDraft::finish).collect());
     }
     let permit = api.pools.histories.take(api.namespace()).await;
-    let rows = tokio::task::spawn_blocking(move || {
+    let rows = spawn_blocking(move || {
         let _permit = permit;
         drafts.into_iter().map(RowDraft::finish).collect()
     });

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Exec, Frame, Open};
 use rialto_protocol::base::ids::{ClaimId, PeerId};
@@ -124,7 +125,7 @@ impl Started {
             let seen = watcher.seen.clone();
             if let Some(claim) = seen.claims.iter().find(|claim| claim.row.state == "running") {
                 let input = open_attach(api, &claim.claim.hex()).await?;
-                let heartbeat = tokio::spawn(keep_until_drain(api.clone(), claim.owner, input)).abort_handle();
+                let heartbeat = background::spawn(keep_until_drain(api.clone(), claim.owner, input)).abort_handle();
                 return Ok(Self { app, claim: claim.claim, heartbeat });
             }
             let reason = seen.rows.iter().find_map(|row| row.reason.clone());

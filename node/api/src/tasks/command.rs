@@ -3,6 +3,7 @@
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rialto_node_base::background;
 use rialto_protocol::api::ErrorBody;
 use rialto_protocol::api::session::{Exec, FRAME_BYTES_MAX, Frame, Open};
 use schemars::JsonSchema;
@@ -45,7 +46,7 @@ pub async fn run(
     let mut session = SessionClient::new(open_exec(&api, &task).await?);
     session.send(&open).await?;
     let (lines, body) = Lines::open();
-    tokio::spawn(async move {
+    background::spawn(async move {
         let last = tokio::select! {
             last = relay(&mut session, &lines) => last,
             () = api.closing.cancelled() => CommandLine::Failed(Problem::going_down().into_body()),

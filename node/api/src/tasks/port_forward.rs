@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
+use rialto_node_base::background;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Decoder, Failed, Frame};
 use rialto_protocol::view::ClaimAt;
@@ -128,7 +129,7 @@ async fn here(api: &Shared, claim: &ClaimAt, port: Option<NonZeroU16>) -> Result
     // The connection must end with the session, even while the task reads nothing.
     let closed = CancellationToken::new();
     let guard = closed.clone().drop_guard();
-    tokio::spawn(closed.run_until_cancelled_owned(carry(far, stream)));
+    background::spawn(closed.run_until_cancelled_owned(carry(far, stream)));
     Ok(Box::new(InspectReader::new(near, move |_: &[u8]| {
         let _guard = &guard;
     })))

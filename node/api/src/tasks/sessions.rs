@@ -12,6 +12,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use rialto_node_base::background;
 use rialto_node_base::pool::Permit;
 use rialto_node_executor::Usage;
 use rialto_node_network::namespace::Namespace;
@@ -162,7 +163,7 @@ pub fn require_upgrade(request: &Request) -> Result<(), Problem> {
 /// Accepts the upgrade and relays bytes between the client and `remote` until the session ends.
 pub fn bridge(api: &Shared, identity: Identity, permit: Permit, request: Request, remote: Box<dyn Duplex>) -> Response {
     let (api, remote) = (api.clone(), watch_session(&api.trail, remote));
-    tokio::spawn(async move {
+    background::spawn(async move {
         let Ok(upgraded) = hyper::upgrade::on(request).await else { return };
         tokio::select! {
             () = relay(TokioIo::new(upgraded), remote) => {}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
+use rialto_node_base::background::spawn_blocking;
 use rialto_protocol::api::credentials::masked_json;
 use rialto_protocol::api::{Envelope, ErrorCode};
 use rialto_protocol::model::ServiceSpec;
@@ -70,7 +71,7 @@ pub async fn read(
         true => Some((api.follower()?, api.pools.histories.take(api.namespace()).await)),
         false => None,
     };
-    let setup = tokio::task::spawn_blocking(move || {
+    let setup = spawn_blocking(move || {
         let _permits = permits;
         task.spec().map(|spec| describe(&task, spec))
     });

@@ -13,6 +13,7 @@ use axum::http::Request;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rialto_node_base::background;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Exec, FRAME_BYTES_MAX, Frame, Size};
 use rialto_protocol::base::ids::PeerId;
@@ -123,7 +124,7 @@ pub async fn open(
     let id = format!("{}.{}", api.me.hex(), uuid::Uuid::now_v7().simple());
     api.terminals.all().insert(id.clone(), Terminal { owner: owner(&api), input });
     let (lines, body) = Lines::open();
-    tokio::spawn(async move {
+    background::spawn(async move {
         let mut output = SessionClient::new(Box::new(tokio::io::join(reader, tokio::io::sink())));
         send(&lines, &TerminalLine::Opened { terminal: id.clone() }).await;
         let last = tokio::select! {

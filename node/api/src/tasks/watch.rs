@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::updates::Scope;
 use rialto_protocol::api::TaskRow;
@@ -130,7 +131,7 @@ impl Watches {
         let (apps, followed) = Default::default();
         let inner = Inner { handle, apps, followed, snapshots: Arc::default(), subscribed: Notify::new() };
         let inner = Arc::new(inner);
-        let task = tokio::spawn(inner.clone().run()).abort_handle();
+        let task = background::spawn(inner.clone().run()).abort_handle();
         Self { inner, task }
     }
 
@@ -207,7 +208,7 @@ impl Inner {
     fn look_up_followed(&self) {
         for stored in self.followed.lock().expect("the lock is not poisoned").keys() {
             let (handle, stored) = (self.handle.clone(), stored.clone());
-            tokio::spawn(async move {
+            background::spawn(async move {
                 let (namespace, name) = unqualify(&stored);
                 confined_runs::submit(&handle, namespace, Some(name)).await;
             });

@@ -1,6 +1,7 @@
 //! `GET /v1/advice`: the reservations that the use of a namespace's services recommends.
 
 use axum::Json;
+use rialto_node_base::background::spawn_blocking;
 use rialto_protocol::api::{Advice, Envelope};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -22,7 +23,7 @@ pub async fn read(api: Shared, Options(options): Options<AdviceOptions>) -> Resu
     let app = options.app.clone();
     let draft = api.read(move |view| view.advice(app.as_deref())).await?;
     let draft = draft.ok_or_else(|| no_such_app(&options.app.unwrap_or_default()))?;
-    let advice = tokio::task::spawn_blocking(move || {
+    let advice = spawn_blocking(move || {
         let _slot = slot;
         draft.finish()
     });

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_task::disk_use::{keeping_namespaces, measure};
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -43,7 +44,7 @@ impl DiskMeter {
         }
         let mut all = api.handle.read(|brain, now| brain.view(now).own_disk_targets(|_| true)).await?;
         let (data, last) = (api.here.data.clone(), self.last.clone());
-        let measuring = tokio::task::spawn_blocking(move || {
+        let measuring = spawn_blocking(move || {
             let began = Instant::now();
             for namespace in keeping_namespaces(&data) {
                 all.entry(namespace).or_default();

@@ -19,6 +19,7 @@ use axum::extract::Request;
 use axum::http::Method;
 use axum::response::Response;
 use rialto_node_backups::restic::{self, Cause};
+use rialto_node_base::background;
 use rialto_protocol::api::{Envelope, ErrorCode, VolumeBackupLine, VolumeBackups};
 use rialto_protocol::model::namespace::unqualify;
 use tokio::sync::watch;
@@ -66,8 +67,8 @@ pub async fn start(
     job::find(&api, &stored).await?;
     let (permit, (lines, body)) = (api.follower()?, Lines::open());
     let (progress, reported) = watch::channel(job::step(job::OPENING, 0, 0));
-    tokio::spawn(relay(reported, lines));
-    tokio::spawn(async move {
+    background::spawn(relay(reported, lines));
+    background::spawn(async move {
         let _permit = permit;
         let last = job::run_requested(&api, &stored, &progress).await;
         progress.send_replace(last.unwrap_or_else(|problem| VolumeBackupLine::Failed(problem.into_body())));

@@ -1,6 +1,7 @@
 //! Lists the backups of a volume and reads one. The volume need not exist, and its machine may be down.
 
 use rialto_node_backups::restic::{Backup, Cause, Restic, VolumeArchive};
+use rialto_node_base::background;
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
 use rialto_protocol::api::{ErrorCode, VolumeBackupRow, VolumeBackups};
 use rialto_protocol::base::ids::VolumeId;
@@ -151,7 +152,7 @@ fn select(mut backups: Vec<Backup>, id: &str, wants_dump: bool) -> Result<Backup
 /// Serves a backup to a client that has yet to send its first frame. restic ends once the client has gone.
 fn session(restic: Restic, backup: Backup) -> Box<dyn Duplex> {
     let (outer, inner) = duplex(2 * FRAME_BYTES_MAX);
-    tokio::spawn(async move {
+    background::spawn(async move {
         let mut client = SessionClient::new(Box::new(inner));
         let last = match send(&restic, &backup, &mut client).await {
             Ok(()) => Frame::Ended(0),

@@ -3,6 +3,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::view::BackupJob;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -59,7 +60,7 @@ pub async fn run_schedules(weak: Weak<Api>) -> Option<()> {
 fn start(api: &Weak<Api>, job: BackupJob) -> Option<()> {
     let api = as_daemon(&api.upgrade()?, unqualify(&job.volume.name).0);
     let Ok(turn) = api.backups.turn_of(&job.volume.name).try_lock_owned() else { return Some(()) };
-    tokio::spawn(async move {
+    background::spawn(async move {
         if let Err(problem) = run_scheduled(&api, &job.volume.name).await
             && !api.closing.is_cancelled()
         {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_node_backups::restic::{BoxFuture, Credentials, Error, Event, Process, Restic, Runner, Target};
+use rialto_node_base::background;
 use rialto_node_task::backup_source::OfferedSource;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Exec, FRAME_BYTES_MAX, Frame, Open};
@@ -103,7 +104,7 @@ impl Plan<'_> {
         }
         task.claim = claim.claim.hex();
         let input = open_attach(&api, &task.claim).await?;
-        task.heartbeat = Some(tokio::spawn(keep_alive(input)).abort_handle());
+        task.heartbeat = Some(background::spawn(keep_alive(input)).abort_handle());
         Ok(Restic::new(Arc::new(task), self.repository, self.credentials).await?)
     }
 
@@ -199,7 +200,7 @@ impl Runner for Task {
             let environment = environment.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
             let open = Frame::Open(Open::Exec(Exec { command, environment, input: true, ..Exec::default() }));
             let ((sender, queued), (reporter, events)) = (mpsc::channel(QUEUED_MAX), mpsc::channel(QUEUED_MAX));
-            tokio::spawn(async move {
+            background::spawn(async move {
                 let feeding = async {
                     // The outcome explains a failure.
                     let _ = feed(open, queued, input).await;

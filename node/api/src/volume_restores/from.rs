@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use rialto_node_backups::snapshots::Progress;
+use rialto_node_base::background;
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Frame, Open};
 use rialto_protocol::api::{ErrorCode, RestoreBody, TransferLine};
 use rialto_protocol::model::access::Role;
@@ -113,7 +114,7 @@ pub(crate) async fn restore_from(
     let volume = destination(api, plan).await?;
     let source = SessionClient::new(source.await?);
     let (outer, inner) = duplex(FRAME_BYTES_MAX);
-    let serving = tokio::spawn(serve(api.clone(), plan.clone(), volume, inner));
+    let serving = background::spawn(serve(api.clone(), plan.clone(), volume, inner));
     let relayed = relay(source, SessionClient::new(Box::new(outer)), progress, note).await;
     // A failed restore of a new volume removes its directory before it ends.
     let _ = serving.await;

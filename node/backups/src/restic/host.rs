@@ -12,6 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use rialto_node_base::background;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc;
@@ -64,8 +65,8 @@ impl Runner for OnHost {
             let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
             let mut child = started.map_err(|error| Error::other(format!("cannot run {program}: {error}")))?;
             let ((input, queued), (sender, events)) = (mpsc::channel(QUEUED_MAX), mpsc::channel(QUEUED_MAX));
-            tokio::spawn(feed(queued, child.stdin.take()));
-            tokio::spawn(supervise(Group(child), sender));
+            background::spawn(feed(queued, child.stdin.take()));
+            background::spawn(supervise(Group(child), sender));
             Ok(Process { input, events })
         })
     }

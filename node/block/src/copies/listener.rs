@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+use rialto_node_base::background;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -108,7 +109,7 @@ async fn accept(listener: TcpListener, data: PathBuf) {
             strangers.pop_front().inspect(|oldest| oldest.abort());
         }
         let data = data.clone();
-        strangers.push_back(tokio::spawn(async move {
+        strangers.push_back(background::spawn(async move {
             if let Ok(Err(error)) = timeout(GREETING_TIMEOUT, hand_over(stream, data)).await {
                 debug!(%sender, %error, "refused a connection to a copy");
             }

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_protocol::base::codec;
 use rialto_protocol::model::copies::{CopyOrder, CopyReport, Fault, Intent, Role};
 use rialto_protocol::model::register::{Operation, RegisterReply, RegisterRequest};
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
@@ -258,7 +259,7 @@ impl Supervisor {
             Notice::Log { text, .. } => info!(%volume, "{text}"),
             Notice::TaskStarts => {
                 let copy = self.copy.clone();
-                tokio::spawn(async move { copy.replace().await });
+                background::spawn(async move { copy.replace().await });
             }
             Notice::Report(_) | Notice::Register { .. } => {}
         }

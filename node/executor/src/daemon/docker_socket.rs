@@ -11,6 +11,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_task::control::{Request, line};
 use rialto_node_task::dir::{Plan, TaskDir, Workload};
 use rialto_node_task::mounts::{Mounted, Source};
@@ -41,7 +42,7 @@ pub(super) fn add_to_plan(dir: &TaskDir, spec: &TaskSpec, plan: &mut Plan) {
 
 /// Asks a task's shim for the socket. The shim responds once its container has started.
 pub(super) async fn fetch(dir: TaskDir) -> io::Result<UnixListener> {
-    let shim = tokio::task::spawn_blocking(move || dir.connect()).await.map_err(io::Error::other)??;
+    let shim = spawn_blocking(move || dir.connect()).await.map_err(io::Error::other)??;
     shim.set_nonblocking(true)?;
     let mut shim = UnixStream::from_std(shim)?;
     shim.write_all(&line(&Request::DockerSocket)).await?;

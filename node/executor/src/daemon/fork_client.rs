@@ -14,6 +14,7 @@ use nix::sys::socket::{AddressFamily, Shutdown, SockFlag, SockType, setsockopt, 
 use nix::sys::time::{TimeVal, TimeValLike};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
+use rialto_node_base::background;
 use rialto_node_base::sys::process::Pidfd;
 use rialto_node_task::fork_request::{self, ForkRequest, PLACEHOLDER};
 use tokio::io::Interest;
@@ -62,7 +63,7 @@ impl ForkClient {
                 Ok(forked) => {
                     *current = Some(server);
                     // Reap the shim even if the executor is dropped.
-                    tokio::spawn(reap(forked?));
+                    background::spawn(reap(forked?));
                 }
                 Err(Errno::ECONNRESET) => continue,
                 Err(errno) => {
@@ -90,7 +91,7 @@ impl ForkClient {
         let process = Pidfd::of(child.id().ok_or(Errno::ESRCH)? as i32)?;
         let (socket, quit) = (Arc::new(ours), self.quit.clone());
         let open = Arc::downgrade(&socket);
-        tokio::spawn(async move {
+        background::spawn(async move {
             if quit.run_until_cancelled(child.wait()).await.is_none() {
                 let _ = open.upgrade().map(|socket| shutdown(socket.as_raw_fd(), Shutdown::Write));
                 let _ = child.wait().await;

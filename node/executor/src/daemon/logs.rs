@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use futures::Stream as AsyncStream;
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_logs::{Archive, Retention};
 use rialto_node_task::control::{Request, Response};
 use rialto_node_task::dir::TaskDir;
@@ -81,7 +82,7 @@ impl LogStore {
     ) -> impl AsyncStream<Item = io::Result<Output>> + Send + use<> {
         let (send, receive) = mpsc::channel(FOLLOW_QUEUE);
         let store = self.clone();
-        tokio::spawn(async move {
+        background::spawn(async move {
             // A failed send only means that the reader is gone.
             if let Err(error) = store.follow_into(claim, lines, times, &send).await {
                 let _ = send.send(Err(error)).await;
@@ -180,5 +181,5 @@ async fn changed(phases: &mut Option<watch::Receiver<Phase>>, to: &mpsc::Sender<
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    spawn_blocking(work).await.map_err(io::Error::other)?
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use nix::libc;
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::sys::memory::{Headroom, MemoryMeter};
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_task::eviction;
@@ -217,7 +218,7 @@ impl Sessions {
     pub async fn memory_available(&self) -> Option<u64> {
         let supervisor = self.0.clone();
         let measure = move || supervisor.headroom(&MemoryMeter::of(&supervisor.hierarchies)?);
-        Some(tokio::task::spawn_blocking(measure).await.ok()??.available)
+        Some(spawn_blocking(measure).await.ok()??.available)
     }
 
     /// Completes when the available memory has fallen while spare tasks run. Only one caller may wait.

@@ -56,6 +56,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_node_images::{Fetch, Images};
 use rialto_node_task::dir::Limits;
 use rialto_protocol::base::ids::ClaimId;
@@ -94,7 +95,7 @@ impl Executor {
     pub fn null(reports: mpsc::Sender<ExecutorEvent>) -> Self {
         // The market limits this machine's claims, which bounds the queue.
         let (commands, received) = mpsc::unbounded_channel();
-        tokio::spawn(null::run(received, reports));
+        background::spawn(null::run(received, reports));
         Self(Kind::Null(commands))
     }
 

@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
@@ -37,7 +38,7 @@ impl ParentCgroups {
         let (hierarchies, children) = (self.hierarchies.clone(), self.children.clone());
         let timer = runtime.spawn(async move {
             tokio::time::sleep(KEPT).await;
-            tokio::task::spawn_blocking(move || children.iter().for_each(|child| hierarchies.remove_parents(child)));
+            spawn_blocking(move || children.iter().for_each(|child| hierarchies.remove_parents(child)));
         });
         *self.timer.lock().unwrap_or_else(PoisonError::into_inner) = Some(AbortOnDropHandle::new(timer));
     }

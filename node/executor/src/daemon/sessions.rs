@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Arc, LazyLock};
 
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_base::pool::Pool;
 use rialto_node_network::namespace::Namespace;
 use rialto_node_task::anonymous::AnonymousVolumes;
@@ -66,7 +67,7 @@ impl Sessions {
     pub async fn attach(&self, claim: ClaimId) -> io::Result<UnixStream> {
         self.check(claim)?;
         let dir = self.0.dir(claim);
-        let stream = tokio::task::spawn_blocking(move || dir.connect()).await.map_err(io::Error::other)??;
+        let stream = spawn_blocking(move || dir.connect()).await.map_err(io::Error::other)??;
         stream.set_nonblocking(true)?;
         let stream = UnixStream::from_std(stream)?;
         super::shim_client::begin_attach(&stream).await?;
@@ -131,7 +132,7 @@ impl Sessions {
     /// Sets or clears a volume's deletion mark. If the daemon stops during the deletion, its next run finds the mark.
     pub async fn mark_volume(&self, id: VolumeId, leaving: bool) -> io::Result<()> {
         let store = self.0.volumes.clone();
-        tokio::task::spawn_blocking(move || store.mark(id, leaving)).await.map_err(io::Error::other)?
+        spawn_blocking(move || store.mark(id, leaving)).await.map_err(io::Error::other)?
     }
 
     /// Deletes the data of a removed volume. This may take long, and it continues if the future is dropped.
@@ -140,11 +141,11 @@ impl Sessions {
         static DELETING: LazyLock<Pool> = LazyLock::new(|| Pool::new(2));
         let store = self.0.volumes.clone();
         let (sender, receiver) = oneshot::channel();
-        tokio::spawn(async move {
+        background::spawn(async move {
             let named = store.clone();
-            let namespace = tokio::task::spawn_blocking(move || named.namespace_of(id)).await.unwrap_or_default();
+            let namespace = spawn_blocking(move || named.namespace_of(id)).await.unwrap_or_default();
             let permit = DELETING.take(&namespace).await;
-            tokio::task::spawn_blocking(move || {
+            spawn_blocking(move || {
                 let _permit = permit;
                 if let Err(Err(error)) = sender.send(store.remove(id)) {
                     tracing::warn!(%error, "cannot delete the data of a volume");
@@ -177,7 +178,7 @@ impl Sessions {
         static MEASURING: Semaphore = Semaphore::const_new(6);
         let permit = MEASURING.acquire().await.map_err(io::Error::other)?;
         let store = self.0.volumes.clone();
-        let measured = tokio::task::spawn_blocking(move || {
+        let measured = spawn_blocking(move || {
             let _permit = permit;
             store.require(id, &id.hex())?;
             let path = store.data(id);
@@ -190,14 +191,14 @@ impl Sessions {
     /// Returns the resource usage of all running tasks.
     pub async fn usage(&self) -> Vec<Usage> {
         let supervisor = self.0.clone();
-        tokio::task::spawn_blocking(move || stats::read_all(&supervisor)).await.unwrap_or_default()
+        spawn_blocking(move || stats::read_all(&supervisor)).await.unwrap_or_default()
     }
 
     /// Returns the resource usage of those of these tasks that are running.
     #[doc(hidden)]
     pub async fn usage_of(&self, claims: BTreeSet<ClaimId>) -> Vec<Usage> {
         let supervisor = self.0.clone();
-        tokio::task::spawn_blocking(move || stats::read_some(&supervisor, claims)).await.unwrap_or_default()
+        spawn_blocking(move || stats::read_some(&supervisor, claims)).await.unwrap_or_default()
     }
 
     fn check(&self, claim: ClaimId) -> io::Result<()> {

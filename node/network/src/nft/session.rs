@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::libc::{self, PIPE_BUF};
+use rialto_node_base::background;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, ChildStdin, Command};
@@ -85,7 +86,7 @@ impl Session {
     fn keep(&mut self, process: Process) {
         *self.idle.lock().unwrap_or_else(PoisonError::into_inner) = Some(process);
         let idle = self.idle.clone();
-        self.timer = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+        self.timer = Some(AbortOnDropHandle::new(background::spawn(async move {
             sleep(IDLE).await;
             idle.lock().unwrap_or_else(PoisonError::into_inner).take();
         })));

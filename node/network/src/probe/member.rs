@@ -8,6 +8,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
+use rialto_node_base::background;
 use rialto_protocol::model::Subnet;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -76,7 +77,7 @@ impl Network {
         let (started, progress) = oneshot::channel();
         let running = Running { network: self.clone(), plan, probe };
         // The probe has its own job, which cleans up even if this request is dropped.
-        tokio::spawn(async move {
+        background::spawn(async move {
             let finished = tokio::select! {
                 finished = running.serve(listen, started, queue) => finished,
                 () = sleep(LIFETIME + 4 * running.plan.slack()) => None,

@@ -7,6 +7,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rialto_node_api as api;
 use rialto_node_api::Duplex;
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::{Sessions, Usage};
 use rialto_node_network::namespace::Namespace;
@@ -65,7 +66,7 @@ impl api::Containers for ContainersForApi {
         async move {
             let (store, _) = self.sessions()?.volume_stores();
             let stage = move || store.make_empty(id, &name).and_then(|_| store.mark(id, true));
-            tokio::task::spawn_blocking(stage).await.map_err(io::Error::other)?
+            spawn_blocking(stage).await.map_err(io::Error::other)?
         }
         .boxed()
     }

@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use rialto_node_api as api;
 use rialto_node_api::{Blob, ByteStream, Forward, ImageError, Imported, Manifest, Reclaimed};
 use rialto_node_api::{InNamespace, fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller, query_gate};
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_driver::handle::Handle;
 use rialto_node_images as store;
 use rialto_node_images::gate::{Decision, Query};
@@ -263,7 +264,7 @@ fn row(layer: &LayerAt) -> LayerRow {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, store::ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
-    let done = tokio::task::spawn_blocking(work).await.map_err(|error| ImageError::Io(io::Error::other(error)))?;
+    let done = spawn_blocking(work).await.map_err(|error| ImageError::Io(io::Error::other(error)))?;
     done.map_err(api_error)
 }
 
@@ -414,7 +415,7 @@ impl Coordinator for FetchByMesh {
 async fn is_current(images: &Images, request: &Request) -> bool {
     let Request::Image { name, digest, present, .. } = request else { return true };
     let (store, name, expected) = (images.clone(), name.clone(), present.then(|| digest.clone()));
-    let stored = tokio::task::spawn_blocking(move || store.get(&name).map(|image| image.digest)).await;
+    let stored = spawn_blocking(move || store.get(&name).map(|image| image.digest)).await;
     stored.is_ok_and(|stored| stored == expected)
 }
 
@@ -427,7 +428,7 @@ pub async fn announce(images: Images, machine: String, handle: Handle) {
         let store = images.clone();
         // The ledger's record of a damaged name stays, because the name is restored from it.
         let (damaged, here) =
-            tokio::task::spawn_blocking(move || (store.damaged_names(), store.records())).await.unwrap_or_default();
+            spawn_blocking(move || (store.damaged_names(), store.records())).await.unwrap_or_default();
         let namespace = scope.namespace.clone();
         let announced = handle.read(move |brain, now| brain.view(now).in_namespace(&namespace).own_image_records());
         let Some(announced) = announced.await else { return };

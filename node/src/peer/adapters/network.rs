@@ -9,6 +9,7 @@ use axum::Router;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rialto_node_api as api;
+use rialto_node_base::background;
 use rialto_node_block::Copies;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::ports::Network;
@@ -159,7 +160,7 @@ pub async fn carry(
             MeshNotice::Newer { from, message } => Input::Peer { from, message, verified: true },
             MeshNotice::Event(MeshEvent::ApiStream { from, stream }) => {
                 let (handle, router, closing) = (handle.clone(), router.clone(), closing.clone());
-                tokio::spawn(async move {
+                background::spawn(async move {
                     if is_member(&handle, from).await {
                         tokio::select! {
                             () = api::serve_stream(router, stream, from, closing) => {}
@@ -172,7 +173,7 @@ pub async fn carry(
             MeshNotice::Event(MeshEvent::LocksStream { from, stream }) => {
                 let handle = handle.clone();
                 if let Some(locks) = locks.clone() {
-                    tokio::spawn(async move {
+                    background::spawn(async move {
                         if is_member(&handle, from).await {
                             locks.stream(from, stream).await;
                         }
@@ -183,7 +184,7 @@ pub async fn carry(
             MeshNotice::Join { from, cluster, invitation, secret_hash, protocol, tunnel_feature, reply } => {
                 let request = Request::Admit { key: from, cluster, invitation, secret_hash };
                 let handle = handle.clone();
-                tokio::spawn(async move {
+                background::spawn(async move {
                     // The request has timed out in the queue, and must not use up the invitation.
                     if reply.is_closed() {
                         return;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use rialto_node_base::background;
 use rialto_node_base::identity::ClusterMembership;
 use rialto_node_base::invitation::{Invitation, alternatives, relays};
 use rialto_node_base::verify::proved;
@@ -239,7 +240,7 @@ pub fn find_inviter(mesh: &Mesh, invitation: Invitation) {
     tracing::info!(%cluster, %inviter, ?addresses, "{why}");
     mesh.set_members(vec![(inviter, addresses.clone())]);
     let mesh = mesh.clone();
-    tokio::spawn(async move {
+    background::spawn(async move {
         let mut attempt = 0;
         // A peer that rejects the stream has still been reached. If a different peer responds, the token is out of
         // date.

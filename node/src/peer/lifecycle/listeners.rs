@@ -7,6 +7,7 @@ use axum::Router;
 use rialto_node_api as api;
 use rialto_node_api::Token;
 use rialto_node_api::certificates::CurrentCertificates;
+use rialto_node_base::background;
 use rialto_node_dns::Dns;
 use rialto_node_driver::handle::Handle;
 use rialto_node_network::Sources;
@@ -140,7 +141,11 @@ impl Listeners {
         closing: &CancellationToken,
     ) {
         let Some(service) = self.tls_service.take() else { return handle.tell(Request::AdvertiseTls(None)).await };
-        tokio::spawn(closing.clone().run_until_cancelled_owned(service.run(handle.clone(), secrets.clone(), warnings)));
+        background::spawn(closing.clone().run_until_cancelled_owned(service.run(
+            handle.clone(),
+            secrets.clone(),
+            warnings,
+        )));
     }
 
     /// The address of the DNS server.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor as executor;
@@ -93,7 +94,7 @@ pub async fn end_orphans(data: &Path) -> io::Result<()> {
     end_orphaned_tasks(data).await?;
     let data = std::path::absolute(data)?;
     let copies = data.clone();
-    tokio::task::spawn_blocking(move || rialto_node_block::end_orphans(&copies)).await?;
+    spawn_blocking(move || rialto_node_block::end_orphans(&copies)).await?;
     // The tasks and the copies may talk to other sites until they end.
     rialto_node_tunnel::client::end_orphans(&data).await;
     Ok(())

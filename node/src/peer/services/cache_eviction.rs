@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::host::is_disk_low;
 use rialto_node_task::caches::Caches;
 use rialto_node_task::disk_use::measure;
@@ -19,8 +20,7 @@ pub async fn run(data: PathBuf) {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let caches = Caches::at(&data);
         if caches.path().exists()
-            && let Ok(Err(error)) =
-                tokio::task::spawn_blocking(move || caches.sweep(|| is_disk_low(caches.path()))).await
+            && let Ok(Err(error)) = spawn_blocking(move || caches.sweep(|| is_disk_low(caches.path()))).await
         {
             tracing::warn!(%error, "cannot evict the caches of tasks");
         }

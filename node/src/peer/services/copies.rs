@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_block::{Copies, Daemon, Settings, frontend};
 use rialto_node_executor::{BlockVolumes, Sessions};
 use rialto_protocol::Input;
@@ -16,7 +17,6 @@ use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::model::copies::CopyReport;
 use rialto_protocol::model::register::{RegisterReply, RegisterRequest};
 use tokio::sync::{Notify, mpsc};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -110,9 +110,9 @@ impl CopyService {
         self.link.deliver(&inputs).await?;
         drop(inputs.reserve().await.ok()?);
         self.copies.as_ref()?;
-        tokio::spawn(closing.clone().run_until_cancelled_owned(await_support(support, inputs.clone())));
+        background::spawn(closing.clone().run_until_cancelled_owned(await_support(support, inputs.clone())));
         let link = self.link.clone();
-        tokio::spawn(closing.clone().run_until_cancelled_owned(async move {
+        background::spawn(closing.clone().run_until_cancelled_owned(async move {
             while link.deliver(&inputs).await.is_some() {
                 link.has_reports.notified().await;
             }
@@ -123,7 +123,7 @@ impl CopyService {
     /// Lets the copies reach their registers, and tells the brain when the lock group has one voter.
     pub fn use_locks(&self, locks: &Locks, inputs: mpsc::Sender<Input>) {
         let _ = self.link.locks.set(locks.clone());
-        tokio::spawn(locks.closing.clone().run_until_cancelled_owned(report_sole_voter(locks.clone(), inputs)));
+        background::spawn(locks.closing.clone().run_until_cancelled_owned(report_sole_voter(locks.clone(), inputs)));
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rialto_locks::{KeySpace, RequestError};
 use rialto_locks_service::{Slot, etcd};
+use rialto_node_base::background;
 use rialto_node_network::{Gateway, Source, Sources};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -34,7 +35,7 @@ impl Locks {
             };
             let _ = stream.set_nodelay(true);
             let (locks, slots, sources) = (self.clone(), slots.clone(), sources.clone());
-            tokio::spawn(async move {
+            background::spawn(async move {
                 if let Err(error) = locks.admit(stream, from.ip().to_canonical(), &sources, &slots).await {
                     tracing::debug!(%from, %error, "refused an etcd client");
                 }

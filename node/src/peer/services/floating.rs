@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
 use rialto_node_floating::{Arp, Interface, Kernel, MoveCommand};
@@ -53,7 +54,7 @@ impl Floating {
     pub fn start(handle: Handle, machine: String, command: Option<&str>) -> Self {
         let setup = Setup { handle, machine, command: command.and_then(MoveCommand::parse) };
         let (parting, parted) = watch::channel(None);
-        Self { parting, task: tokio::spawn(supervise(Arc::new(setup), parted)) }
+        Self { parting, task: background::spawn(supervise(Arc::new(setup), parted)) }
     }
 
     /// Ends the service. Call it while the brain still runs.

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::{Fetch, Images};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::{ImageBuild, ImageSurvey, View};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::image_retention::ImageRetention;
@@ -111,7 +112,7 @@ impl Copier {
     /// Copies a build if it is needed, or if a recent revision names it.
     fn copy(&self, store: Images, build: ImageBuild, is_needed: bool) -> JoinHandle<()> {
         let (retention, fetch) = (self.retention.clone(), self.fetch.in_namespace(store.namespace()));
-        tokio::spawn(async move {
+        background::spawn(async move {
             let (namespace, image) = (store.namespace(), build.name.clone());
             if (is_needed || retention.earlier(namespace).await.is_ok_and(|earlier| earlier.contains(&build)))
                 && let Err(error) = store.copy_build(build, &*fetch).await

@@ -5,11 +5,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::{Freed, ImageError, Images};
 use rialto_protocol::view::{ImageBuild, ImageUses, RevisionImages};
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 

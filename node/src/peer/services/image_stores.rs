@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::{Fetch, Images};
 use rialto_protocol::base::ids::PeerId;
@@ -33,13 +34,13 @@ impl ImageStores {
     /// Runs until the peer shuts down.
     pub async fn run(self) {
         let (images, handle, closing) = (self.images.clone(), self.handle.clone(), self.closing.clone());
-        tokio::spawn(short_names::run(images, self.me, handle, self.fetch.clone(), closing));
+        background::spawn(short_names::run(images, self.me, handle, self.fetch.clone(), closing));
         let (images, machine, handle) = (self.images.clone(), self.machine.clone(), self.handle.clone());
         let keeper = shipped::Keeper { images, me: self.me, machine, handle, fetch: self.fetch.clone() };
-        tokio::spawn(self.closing.clone().run_until_cancelled_owned(keeper.run()));
+        background::spawn(self.closing.clone().run_until_cancelled_owned(keeper.run()));
         let (images, handle, retention) = (self.images.clone(), self.handle.clone(), self.retention.clone());
         let copier = Copier { images, me: self.me, handle, fetch: self.fetch.clone(), retention };
-        tokio::spawn(self.closing.clone().run_until_cancelled_owned(copier.run()));
+        background::spawn(self.closing.clone().run_until_cancelled_owned(copier.run()));
         self.serve(&self.images);
         self.closing.run_until_cancelled(self.serve_others()).await;
     }
@@ -67,11 +68,11 @@ impl ImageStores {
         let Self { machine, handle, closing, .. } = self;
         let fetch = self.fetch.in_namespace(store.namespace());
         store.coordinate_with(self.fetch.clone());
-        tokio::spawn(announce(store.clone(), machine.clone(), handle.clone()));
-        tokio::spawn(image_repair::run(store.clone(), machine.clone(), handle.clone(), fetch, closing.clone()));
-        tokio::spawn(self.retention.clone().relieve(store.clone(), closing.clone()));
+        background::spawn(announce(store.clone(), machine.clone(), handle.clone()));
+        background::spawn(image_repair::run(store.clone(), machine.clone(), handle.clone(), fetch, closing.clone()));
+        background::spawn(self.retention.clone().relieve(store.clone(), closing.clone()));
         if let Some(keep) = self.keep {
-            tokio::spawn(self.retention.clone().collect_periodically(store.clone(), keep, closing.clone()));
+            background::spawn(self.retention.clone().collect_periodically(store.clone(), keep, closing.clone()));
         }
     }
 
@@ -89,6 +90,6 @@ impl ImageStores {
                 }
             }
         };
-        tokio::task::spawn_blocking(update).await.ok()
+        spawn_blocking(update).await.ok()
     }
 }

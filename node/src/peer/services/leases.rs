@@ -11,6 +11,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rialto_locks::KeySpace;
 use rialto_node_api::key_space_of;
+use rialto_node_base::background;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::ports::Leases;
@@ -114,7 +115,7 @@ impl LeaseManager {
                 }
                 Command::Rights(request) => {
                     let (locks, events, namespace) = (locks.clone(), events.clone(), request.namespace.clone());
-                    tokio::spawn(async move {
+                    background::spawn(async move {
                         let result = match locks {
                             Some(locks) => locks.rights_request(request).await,
                             None => Err("this peer's replica has failed".into()),
@@ -128,7 +129,7 @@ impl LeaseManager {
                 }
                 Command::Permits(request) => {
                     let (locks, events, name) = (locks.clone(), events.clone(), request.name.clone());
-                    tokio::spawn(async move {
+                    background::spawn(async move {
                         let result = match locks {
                             Some(locks) => locks.permit_request(request).await,
                             None => Err("this peer's replica has failed".into()),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use rialto_locks::node_id;
 use rialto_locks::replica::Integrity;
+use rialto_node_base::background;
 use rialto_node_mesh::PeerStream;
 use rialto_protocol::base::ids::PeerId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -52,8 +53,8 @@ impl Locks {
             // This is the only place that sets it.
             let _ = self.client_urls().own.set(etcd);
         }
-        tokio::spawn(self.closing.clone().run_until_cancelled_owned(self.clone().track_client_urls()));
-        tokio::spawn(self.clone().warn_of_divergence(warnings));
+        background::spawn(self.closing.clone().run_until_cancelled_owned(self.clone().track_client_urls()));
+        background::spawn(self.clone().warn_of_divergence(warnings));
     }
 
     async fn track_client_urls(self) {

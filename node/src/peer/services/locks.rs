@@ -13,6 +13,7 @@ use rialto_locks::voters::{Candidate, PeerStatus, SETTLED_MS_MIN};
 use rialto_locks::{KeySpace, RequestError, node_id};
 use rialto_locks_service::{Group, LogError, Settings, Transport, start};
 use rialto_node_api::Voters;
+use rialto_node_base::background;
 use rialto_node_base::identity::random;
 use rialto_node_driver::handle::Handle;
 use rialto_node_mesh::{Mesh, PeerStream};
@@ -109,7 +110,7 @@ impl Transport for Carrier {
         let mut links = wire.directory.links.lock().unwrap_or_else(PoisonError::into_inner);
         let link = links.entry(to).or_insert_with(|| {
             let (link, queue) = mpsc::channel(QUEUE_MAX);
-            tokio::spawn(wire.clone().empty(to, peer, queue));
+            background::spawn(wire.clone().empty(to, peer, queue));
             link
         });
         link.try_send(bytes).is_ok()
@@ -191,8 +192,8 @@ impl Locks {
         // This is the only place that sets it.
         let _ = wire.group.set(group.clone());
         let locks = Self { group, mesh, handle, directory, closing };
-        tokio::spawn(locks.clone().report_membership());
-        tokio::spawn(locks.closing.clone().run_until_cancelled_owned(locks.clone().sweep_key_spaces()));
+        background::spawn(locks.clone().report_membership());
+        background::spawn(locks.closing.clone().run_until_cancelled_owned(locks.clone().sweep_key_spaces()));
         Ok(locks)
     }
 

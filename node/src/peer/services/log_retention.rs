@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::logs::LogStore;
@@ -19,7 +20,7 @@ pub fn start(logs: Option<&LogStore>, data: &Path, retention: Retention, handle:
     let Some(archive) = logs.map(|logs| logs.archive_in(data, retention)) else { return };
     let interval = retention.keep_ms.filter(|ms| *ms > 0).unwrap_or(u64::MAX).clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS);
     let sweeps = sweep(archive, Duration::from_millis(interval), handle.clone());
-    tokio::spawn(closing.clone().run_until_cancelled_owned(sweeps));
+    background::spawn(closing.clone().run_until_cancelled_owned(sweeps));
 }
 
 async fn sweep(archive: Archive, interval: Duration, handle: Handle) {
@@ -34,6 +35,6 @@ async fn sweep(archive: Archive, interval: Duration, handle: Handle) {
         });
         let (Some(current), archive) = (current.await, archive.clone()) else { return };
         let is_removed = move |scope: &Scope| current.get(&scope.namespace).is_some_and(|now| scope.incarnation < *now);
-        let _ = tokio::task::spawn_blocking(move || archive.sweep(wall_ms(), is_removed)).await;
+        let _ = spawn_blocking(move || archive.sweep(wall_ms(), is_removed)).await;
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_node_driver::handle::Handle;
 use rialto_node_network::Network;
 use rialto_protocol::event::Request;
@@ -26,5 +27,5 @@ pub async fn start(network: Network, range: Option<OverflowRange>, handle: Handl
             }
         }
     };
-    tokio::spawn(async move { closing.run_until_cancelled(follow).await });
+    background::spawn(async move { closing.run_until_cancelled(follow).await });
 }

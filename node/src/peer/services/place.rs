@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_node_mesh as mesh;
 use rialto_node_mesh::Mesh;
 use rialto_protocol::Input;
@@ -62,7 +63,7 @@ pub async fn start(
             }
         }
     };
-    tokio::spawn(closing.clone().run_until_cancelled_owned(follow));
+    background::spawn(closing.clone().run_until_cancelled_owned(follow));
 }
 
 /// Tells the mesh what an inviter must know in order to refuse this machine while older peers remain.

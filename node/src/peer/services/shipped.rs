@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::{Fetch, ImageError, ImageInfo, Images};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::view::{Retention, ShippedVersion};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 const CHECK_EVERY: Duration = Duration::from_secs(10);

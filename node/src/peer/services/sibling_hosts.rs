@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::updates::Scope;
 use rialto_node_executor::Sessions;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::view::AppHosts;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 /// The minimum interval between updates. Many tasks may start at once.

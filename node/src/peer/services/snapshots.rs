@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_node_backups::snapshots::Snapshots;
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_driver::handle::Handle;
 use rialto_protocol::Input;
@@ -18,7 +19,7 @@ use rialto_protocol::model::snapshots::{Origin, Snapshot, SnapshotFailure, Snaps
 use rialto_protocol::steward::snapshots::{expired, next_snapshot};
 use rialto_protocol::view::SnapshotDuty;
 use tokio::sync::mpsc;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 /// The shortest interval between two reads of the duties that changes of the cluster cause.

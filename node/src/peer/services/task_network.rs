@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_node_dns::Dns;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::updates::Scope;
@@ -40,8 +41,8 @@ pub fn keep(
     listeners: Listeners,
     etcd: Option<u16>,
 ) -> JoinHandle<()> {
-    tokio::spawn(serve_dns(network.clone(), handle.clone(), closing.clone(), machine.to_owned()));
-    tokio::spawn(async move {
+    background::spawn(serve_dns(network.clone(), handle.clone(), closing.clone(), machine.to_owned()));
+    background::spawn(async move {
         closing.run_until_cancelled(follow(network, handle, listeners, etcd)).await;
     })
 }

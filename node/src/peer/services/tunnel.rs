@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_driver::handle::Handle;
 use rialto_node_mesh::Mesh;
 use rialto_node_network::{Findings, Network, PathHealth, path};
@@ -20,7 +21,6 @@ use rialto_protocol::view::Pair;
 use rialto_protocol::view::View;
 use rialto_storage::state_file;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -65,7 +65,7 @@ impl TunnelService {
         }
         self.network.findings().send_replace(findings);
         let (mut connections, pairs) = (self.mesh.tunnel_connections(PREAMBLE[0]), watch::Sender::new(Vec::new()));
-        tokio::spawn(closing.clone().run_until_cancelled_owned(async move {
+        background::spawn(closing.clone().run_until_cancelled_owned(async move {
             let accept = async {
                 while let Some(connection) = connections.recv().await {
                     tunnel.accept(connection);

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rialto_node_api::{Duplex, Peers, open_transfer};
+use rialto_node_base::background;
 use rialto_node_driver::handle::Handle;
 use rialto_node_task::transfer::{self, Source, on_thread};
 use rialto_node_task::volumes::VolumeStore;
@@ -159,7 +160,7 @@ impl Worker {
         let expected = self.handle.read(move |brain, now| brain.view(now).expected_copy(&to, &id, &volume)).await;
         let (copy, name) = expected.flatten().ok_or_else(|| io::Error::other("the conversion has ended"))?;
         let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-        tokio::spawn(transfer::receive(VolumeStore::open(&self.data)?, copy, name, theirs));
+        background::spawn(transfer::receive(VolumeStore::open(&self.data)?, copy, name, theirs));
         Ok(Box::new(ours))
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::Sessions;
 use rialto_node_task::anonymous::AnonymousVolumes;
@@ -12,7 +13,7 @@ use rialto_protocol::Input;
 use rialto_protocol::base::ids::TaskId;
 use rialto_protocol::model::volume_scan::VolumeScan;
 use tokio::sync::mpsc;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 /// The interval between scans while the machine has volumes.
@@ -34,7 +35,7 @@ pub async fn start(sessions: Sessions, handle: Handle, inputs: mpsc::Sender<Inpu
         scanner.upgrade().await;
     }
     scanner.scan().await;
-    tokio::spawn(scanner.run());
+    background::spawn(scanner.run());
 }
 
 impl Scanner {
@@ -98,7 +99,7 @@ impl Scanner {
 
     fn delete(&self, tasks: Vec<TaskId>) -> JoinHandle<()> {
         let ((_, anonymous), handle) = (self.sessions.volume_stores(), self.handle.clone());
-        tokio::spawn(async move {
+        background::spawn(async move {
             if let Err(error) = delete_if_obsolete(anonymous, &handle, tasks).await {
                 tracing::warn!(%error, "cannot delete anonymous volumes");
                 // Keep a lasting fault from flooding the log.

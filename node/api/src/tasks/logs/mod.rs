@@ -13,6 +13,7 @@ mod search_here;
 pub mod store;
 
 use axum::response::Response;
+use rialto_node_base::background;
 use rialto_protocol::view::explain::Subject;
 use rialto_protocol::view::{ClaimAt, TaskFilter};
 use schemars::JsonSchema;
@@ -95,14 +96,14 @@ pub async fn read(
         if let (Target::Claim { .. }, [(claim, _)]) = (&target, &fresh[..]) {
             check_reachable(&api, claim)?;
         }
-        tokio::spawn(follow(api, Follow { target, part, states, deployed: None }, watcher, lines, permit));
+        background::spawn(follow(api, Follow { target, part, states, deployed: None }, watcher, lines, permit));
         return Ok(stream_of(body));
     }
     if let ([(claim, part)], None) = (&fresh[..], earlier.all().next()) {
         let source = open(&api, claim, *part, false).await?;
         let claim = claim.clone();
         let mut cursor = LogCursor::start_of(*part);
-        tokio::spawn(async move {
+        background::spawn(async move {
             if let RelayEnd::Lost(problem) = relay(&api, &claim, source, &mut cursor, &mut None, &lines).await {
                 lines.fail(problem).await;
             }
@@ -110,7 +111,7 @@ pub async fn read(
         });
         return Ok(stream_of(body));
     }
-    tokio::spawn(async move {
+    background::spawn(async move {
         for (claim, part) in fresh {
             print_earlier(&api, &earlier.take(&claim), &claim, part, &lines).await;
             print(&api, &claim, LogCursor::start_of(part), None, &lines).await;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::body::Bytes;
 use axum::response::Response;
 use futures::stream::{self, BoxStream, StreamExt};
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_operations::logs::{LINE_BYTES_MAX, Pattern, SearchLine};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::base::ids::PeerId;
@@ -78,7 +79,7 @@ pub async fn search(
     let SearchOptions { grep, ignore_case, tail, since, until, here } = options;
     let permit = api.follower()?;
     let text = grep.clone();
-    let compiled = tokio::task::spawn_blocking(move || text.map(|text| Pattern::new(&text, ignore_case)).transpose());
+    let compiled = spawn_blocking(move || text.map(|text| Pattern::new(&text, ignore_case)).transpose());
     let pattern = compiled.await.map_err(|_| Problem::going_down())?.map_err(|why| Problem::invalid(why).at("grep"))?;
     let part = LogRange { tail: tail.map(|tail| tail.min(TAIL_MAX)), since, until };
     if here {
@@ -102,7 +103,7 @@ pub async fn search(
     });
     let (machines, wanted) = (machines.await?, Wanted { name, part, pattern });
     let (to, body) = mpsc::channel(QUEUE_MAX);
-    tokio::spawn(async move {
+    background::spawn(async move {
         let _permit = permit;
         let (api, wanted, path, owners, to) = (&api, &wanted, &path, &owners, &to);
         let ask = |machine: Machine| async move {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::body::Bytes;
+use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_base::pool::Permit;
 use rialto_node_logs::{Query, Scope, Sink};
 use rialto_operations::logs::{Excerpt, SearchLine, Tail};
@@ -33,7 +34,7 @@ pub fn encode_line(line: &SearchLine) -> Vec<u8> {
 /// Starts the search. Each item has whole lines, and the last line is [`SearchLine::Searched`].
 pub fn search_here(api: Shared, wanted: Wanted, permit: Option<Permit>) -> mpsc::Receiver<Bytes> {
     let (to, batches) = mpsc::channel(QUEUE_MAX);
-    tokio::spawn(async move {
+    background::spawn(async move {
         let _permit = permit;
         let keep_alive = async {
             while to.send(Bytes::from_static(b"\n")).await.is_ok() {
@@ -73,7 +74,7 @@ async fn run(api: &Shared, Wanted { name, part, pattern }: Wanted, to: mpsc::Sen
     let scope = Scope { namespace: api.namespace().into(), incarnation };
     let query = Query { scope, claims, name, times: part.times(), pattern, tail: part.tail };
     let (api, permit) = (api.clone(), api.pools.searches.take(api.namespace()).await);
-    let searched = tokio::task::spawn_blocking(move || {
+    let searched = spawn_blocking(move || {
         let _permit = permit;
         let tail = part.tail.map(Tail::new);
         let mut encoder = Encoder { api, to, tail, batch: Vec::new(), failures: 0, has_overflowed: false };

@@ -8,6 +8,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rialto_node_acme::challenge_certificate;
 use rialto_node_api::{Peers, challenge_answers_at};
+use rialto_node_base::background;
 use rialto_node_driver::handle::Handle;
 use rialto_node_proxy::certificates::{Answer, Certificate};
 use rialto_node_proxy::client::Question;
@@ -27,7 +28,7 @@ pub(super) async fn serve(handle: Handle, peers: Arc<dyn Peers>, mut questions: 
     while let Some(question) = questions.recv().await {
         let Ok(permit) = lookups.clone().try_acquire_owned() else { continue };
         let (handle, peers) = (handle.clone(), peers.clone());
-        tokio::spawn(async move {
+        background::spawn(async move {
             let found = find(&handle, &*peers, &question.host).await.unwrap_or_default();
             question.answer(found.iter().map(for_proxy).collect());
             drop(permit);

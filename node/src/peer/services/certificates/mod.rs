@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use rialto_node_acme::Dns;
 use rialto_node_api::{Peers, SecretStore};
+use rialto_node_base::background;
 use rialto_node_driver::handle::Handle;
 use rialto_node_proxy::certificates::{Certificate, Certificates};
 use rialto_node_proxy::client::{Proxy, Question};
@@ -46,9 +47,9 @@ pub fn start(
     ];
     let (types, news): (ChallengeTypes, _) = (types.into_iter().flatten().collect(), Arc::new(Notify::new()));
     let orderer = Arc::new(Orderer { handle: handle.clone(), secrets: secrets.clone(), types, dns });
-    tokio::spawn(closing.clone().run_until_cancelled_owned(orderer.run(news.clone())));
-    tokio::spawn(closing.clone().run_until_cancelled_owned(challenges::serve(handle.clone(), peers, questions)));
-    tokio::spawn(closing.clone().run_until_cancelled_owned(present(handle.clone(), secrets, proxy, news)));
+    background::spawn(closing.clone().run_until_cancelled_owned(orderer.run(news.clone())));
+    background::spawn(closing.clone().run_until_cancelled_owned(challenges::serve(handle.clone(), peers, questions)));
+    background::spawn(closing.clone().run_until_cancelled_owned(present(handle.clone(), secrets, proxy, news)));
 }
 
 /// Follows the ledger until the brain stops. It writes no record, so a full disk does not block it.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_node_base::background;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::updates::Scope;
 use rialto_node_executor::Unseal;
@@ -31,7 +32,12 @@ pub fn start(
     closing: &CancellationToken,
 ) -> (Proxy, Events) {
     let (proxy, events) = Proxy::start(settings, closing.clone());
-    tokio::spawn(closing.clone().run_until_cancelled_owned(follow(proxy.clone(), me, handle.clone(), secrets.clone())));
+    background::spawn(closing.clone().run_until_cancelled_owned(follow(
+        proxy.clone(),
+        me,
+        handle.clone(),
+        secrets.clone(),
+    )));
     (proxy, events)
 }
 
