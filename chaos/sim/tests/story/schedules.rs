@@ -130,7 +130,7 @@ impl Calendar {
 
 /// Loads the services of `examples/nightly`.
 fn example() -> BTreeMap<String, ServiceSpec> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/nightly/compose.yaml");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../examples/nightly/compose.yaml");
     let file = compose::parse(&std::fs::read_to_string(path).unwrap(), path).unwrap();
     assert_eq!((file.name.as_deref(), file.warnings), (Some(APP), Vec::new()));
     file.spec.services
@@ -184,7 +184,6 @@ fn every_instant_of_some_days_is_run() {
     live(2, 8 * HOUR_MS);
 }
 
-/// `make soak`
 #[test]
 #[ignore = "a year takes long"]
 fn every_instant_of_a_year_is_run() {
