@@ -6,6 +6,7 @@
 use std::fmt::Display;
 use std::fs::OpenOptions;
 use std::io::Write;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 
 /// Reports that the current test, or a part of it, is skipped. The caller returns afterwards.
@@ -72,9 +73,21 @@ pub fn browser_script(name: &str) -> Option<std::process::Command> {
     Some(command)
 }
 
-/// Selects a test's number of seeds or repetitions: `full` if `RIALTO_FULL_TESTS` is set, as in `make soak`, or else `quick`.
+/// Selects a test's number of seeds or repetitions: `full` if `RIALTO_FULL_TESTS` is set, as in `make verify`, or else `quick`.
 pub fn quick_or_full<T>(quick: T, full: T) -> T {
     if is_set("RIALTO_FULL_TESTS") { full } else { quick }
+}
+
+/// The seeds of a sweep: `SEED=N`, `SEEDS=FIRST..LAST`, or else the first `count`. `SEEDS=N` sets that count.
+pub fn seeds(count: u64) -> RangeInclusive<u64> {
+    let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("{text:?} is not a seed"));
+    if let Ok(seed) = std::env::var("SEED") {
+        return number(&seed)..=number(&seed);
+    }
+    let text = std::env::var("SEEDS").unwrap_or(count.to_string());
+    let (first, last) = text.split_once("..").unwrap_or(("1", &text));
+    assert!(number(first) <= number(last), "SEEDS={text} selects no seed");
+    number(first)..=number(last)
 }
 
 fn is_set(variable: &str) -> bool {

@@ -15,6 +15,12 @@ fn settings(seed: u64) -> Settings {
 }
 
 #[test]
+fn the_program_passes_its_first_seeds() {
+    let status = std::process::Command::new(env!("CARGO_BIN_EXE_locks-sim")).args(["--seeds", "1..24"]).status();
+    assert!(status.unwrap().success());
+}
+
+#[test]
 fn the_first_seeds_violate_no_invariant() {
     let (mut repairs, mut rested) = (0, 0);
     for seed in 1..=quick_or_full(12, 60) {

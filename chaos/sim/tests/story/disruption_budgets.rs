@@ -33,17 +33,13 @@ fn budgets_hold_under_random_faults() {
 
 #[test]
 #[ignore = "run by make soak"]
-fn budgets_hold_in_two_thousand_seeds() {
+fn budgets_hold_in_many_seeds() {
     check_seeds_of_environment(run);
 }
 
-/// `SEED=n` replays one seed with a trace, and `SEEDS=n` sets the number of seeds.
+/// `SEED=n` replays one seed with a trace, and `SEEDS=a..b` runs a range.
 pub fn check_seeds_of_environment(run: Trial) {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    match number("SEED") {
-        Some(seed) => check_seeds(run, seed..=seed, true),
-        None => check_seeds(run, 1..=number("SEEDS").unwrap_or(2_000), false),
-    }
+    check_seeds(run, rialto_test_support::seeds(2_000), std::env::var_os("SEED").is_some());
 }
 
 /// Three replicas on different machines with a budget of one. Each needs 2 s to become healthy, and the update policy

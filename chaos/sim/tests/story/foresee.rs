@@ -367,7 +367,6 @@ fn hundreds_of_machines_are_foreseen() {
     many(200, 1_000);
 }
 
-/// `make soak`
 #[test]
 #[ignore = "a minute or two"]
 fn a_thousand_machines_are_foreseen() {

@@ -30,13 +30,8 @@ fn no_task_is_lost_left_behind_or_started_twice_under_random_faults() {
 /// `SEED=n` replays one seed with a trace, and `SEEDS=a..b` runs a range.
 #[test]
 #[ignore = "run by make soak"]
-fn the_guarantees_hold_in_five_hundred_seeds() {
-    let number = |text: &str| text.parse::<u64>().unwrap();
-    match (std::env::var("SEED"), std::env::var("SEEDS")) {
-        (Ok(seed), _) => check_seeds(std::iter::once(number(&seed)), true),
-        (_, Ok(range)) => check_seeds(range.split_once("..").map(|(a, b)| number(a)..=number(b)).unwrap(), false),
-        _ => check_seeds(1..=500, false),
-    }
+fn the_guarantees_hold_in_many_seeds() {
+    check_seeds(rialto_test_support::seeds(500), std::env::var_os("SEED").is_some());
 }
 
 #[test]

@@ -191,6 +191,6 @@ fn a_gang_is_whole_after_random_faults() {
 
 #[test]
 #[ignore = "run by make soak"]
-fn a_gang_is_whole_in_two_thousand_seeds() {
+fn a_gang_is_whole_in_many_seeds() {
     check_seeds_of_environment(run);
 }

@@ -30,7 +30,7 @@ fn mirrors_recover_from_random_faults() {
 
 #[test]
 #[ignore = "run by make soak"]
-fn mirrors_recover_in_two_thousand_seeds() {
+fn mirrors_recover_in_many_seeds() {
     check_seeds_of_environment(run);
 }
 

@@ -86,6 +86,15 @@ fn clusters_of_one_two_three_and_five_hold_their_invariants() {
     }
 }
 
+/// The runs of `sim --seeds 1..24`.
+#[test]
+fn the_first_seeds_violate_no_invariant() {
+    for seed in 1..=24 {
+        let machines = 3 + seed as usize % 8;
+        assert_eq!(run(&Settings { machines, ..settings(seed) }).violations, [], "SEED={seed}");
+    }
+}
+
 /// The seed loses the response that brings a clone's deploys to its original.
 #[test]
 fn an_original_asks_again_for_the_records_of_its_clone() {

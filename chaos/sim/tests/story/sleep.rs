@@ -30,7 +30,7 @@ fn sleep_follows_the_requests_under_random_faults() {
 
 #[test]
 #[ignore = "run by make soak"]
-fn sleep_follows_the_requests_in_two_thousand_seeds() {
+fn sleep_follows_the_requests_in_many_seeds() {
     check_seeds_of_environment(run);
 }
 

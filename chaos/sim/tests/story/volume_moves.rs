@@ -26,7 +26,7 @@ fn moves_lose_nothing_under_random_faults() {
 
 #[test]
 #[ignore = "run by make soak"]
-fn moves_lose_nothing_in_two_thousand_seeds() {
+fn moves_lose_nothing_in_many_seeds() {
     check_seeds_of_environment(run);
 }
 

@@ -1,7 +1,7 @@
 //! Simulates the tunnel's paths between sites. A seed fixes every run, and all times are simulated.
 //!
-//! A failure names its story and seed. `--nocapture` shows the measured times, and `RIALTO_PATHS_SEEDS` sets the
-//! length of the ignored sweep.
+//! A failure names its story and seed. `--nocapture` shows the measured times, and `SEEDS=FIRST..LAST` selects
+//! the random faults of the ignored sweep.
 
 mod host;
 mod net;
@@ -153,25 +153,25 @@ fn timed(name: &str, seeds: Range<u64>, bug: Option<Bug>) -> Outcome {
     if high <= most && worst <= all { Ok(()) } else { Err(figures) }
 }
 
-fn sweep(timed_seeds: u64, scripted_seeds: u64, random_seeds: u64) {
+fn sweep(timed_seeds: u64, scripted_seeds: u64, random_seeds: impl Iterator<Item = u64>) {
     let timed = TIMED.map(|(name, ..)| timed(name, 0..timed_seeds, None));
     let scripted = SCRIPTED.map(|(name, story)| attempt(name, story, 0..scripted_seeds, None).map(drop));
-    let random = (0..random_seeds).map(|seed| attempt("random_faults", random_faults, seed..seed + 1, None).map(drop));
+    let random = random_seeds.map(|seed| attempt("random_faults", random_faults, seed..seed + 1, None).map(drop));
     let failures: Vec<String> = timed.into_iter().chain(scripted).chain(random).filter_map(Result::err).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
 fn stories_and_random_faults_pass() {
-    sweep(20, 3, 20);
+    sweep(20, 3, 0..20);
 }
 
 #[test]
 #[ignore = "takes minutes; `make soak` runs it"]
-#[expect(clippy::disallowed_methods, reason = "the variable only selects the seeds")]
 fn many_seeds_pass() {
-    let seeds = std::env::var("RIALTO_PATHS_SEEDS").map_or(2000, |seeds| seeds.parse().unwrap());
-    sweep(seeds, seeds / 10, seeds);
+    let seeds = rialto_test_support::seeds(2000);
+    let count = seeds.end() - seeds.start() + 1;
+    sweep(count, count / 10, seeds);
 }
 
 #[test]

@@ -95,5 +95,5 @@ fn the_guarantees_hold_under_random_faults() {
 #[test]
 #[ignore = "run by make soak"]
 fn the_guarantees_hold_for_many_seeds() {
-    check_seeds(super::trial::soak_seeds());
+    check_seeds(rialto_test_support::seeds(200));
 }

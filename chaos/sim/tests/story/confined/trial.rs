@@ -1,4 +1,4 @@
-//! Random runs and jobs under random faults. `RIALTO_CONFINED_SEEDS=FIRST..LAST` selects the seeds of the ignored test.
+//! Random runs and jobs under random faults. `SEEDS=FIRST..LAST` selects the seeds of the ignored test.
 //!
 //! A failure also reports what the same seed does without confinement.
 
@@ -372,11 +372,5 @@ fn random_runs_keep_their_guarantees_under_faults() {
 #[test]
 #[ignore = "run by make soak"]
 fn random_runs_keep_their_guarantees_for_many_seeds() {
-    try_seeds(soak_seeds());
-}
-
-pub fn soak_seeds() -> std::ops::RangeInclusive<u64> {
-    let seeds = std::env::var("RIALTO_CONFINED_SEEDS").unwrap_or("1..200".into());
-    let (first, last) = seeds.split_once("..").expect("RIALTO_CONFINED_SEEDS is FIRST..LAST");
-    first.parse().unwrap()..=last.parse().unwrap()
+    try_seeds(rialto_test_support::seeds(200));
 }
