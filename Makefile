@@ -5,6 +5,9 @@
 #
 # make check        the inner loop: format, lint, unit tests and the simulator's first seeds
 # make test         everything that a change must pass; CI runs this
+# make verify       the release check, in parts; a second run resumes (PARTS="NAME...", AGAIN=1, STATUS=1 for only the table)
+# make soak         random seeds, faults and fuzzing in turn (MINUTES, PARTS, FIRST_SEED)
+#
 # make lab          only the lab tests
 # make examples     the examples on real peers
 # make upgrade      upgrade a cluster from each release under load, one peer at a time (RELEASES=COMMIT for one)
@@ -16,7 +19,6 @@
 # make fuzz         coverage-guided fuzzing of the parsers, a minute each (FUZZ_SECONDS, FUZZ="TARGET...")
 # make faults       30 minutes of random faults on five real peers (RIALTO_SOAK_MINUTES, RIALTO_SOAK_SEED)
 # make model        an hour of random commands and reboots, checked against a model (RIALTO_MODEL_SEED and more)
-# make soak         the long runs: upgrade, package-test, the guests, faults, model, fuzzing, 10,000 seeds (SEEDS, PEERS) and more
 #
 # make bench        latency, throughput and idle cost of real peers (BENCH=--quick for a short run)
 # make bench-locks  the lock group compared with etcd (BENCH=--quick for a short run)
@@ -29,8 +31,6 @@ TARGET := $(TARGET_DIR)/release
 BENCH ?=
 OPENB ?= ../shared/traces/openb
 YARDSTICK ?=
-SEEDS ?= 1..10000
-PEERS ?= 20
 NATIVE_ARCH = $(shell dpkg --print-architecture 2>/dev/null)
 ARCH = $(NATIVE_ARCH)
 DEB_DIR = $(TARGET_DIR)/deb
@@ -39,12 +39,13 @@ DEB_DIR = $(TARGET_DIR)/deb
 release = cargo build --release --workspace $(addprefix --bin ,$(1))
 # rialtod is the CLI under the name rialto. The link is a hard one, because tasks may bind-mount it.
 link-cli = ln -f $(1)/rialtod $(1)/rialto
+verify = python3 -B scripts/checks/verify.py
 # The Rust target of ARCH, and the directory of its programs.
 triple = $(shell scripts/cross $(ARCH) target)
 programs = $(if $(filter $(NATIVE_ARCH),$(ARCH)),$(TARGET),$(TARGET_DIR)/$(triple)/release)
 
 .PHONY: build install demo check test lab examples upgrade guest fuzz faults model soak bench bench-locks openb yardstick size
-.PHONY: deb guest-hosts guest-volumes macos package-test setup setup-build setup-demo clean
+.PHONY: deb guest-hosts guest-volumes macos package-test foreign-package-test verify setup setup-build setup-demo clean
 
 build: setup-build
 	cargo build --release -p rialto-node
@@ -83,22 +84,22 @@ test: setup
 lab: setup
 	scripts/test lab
 
+verify:
+	@$(verify) $(if $(AGAIN),--again) $(if $(STATUS),--status) $(PARTS)
+
+soak:
+	@python3 -B scripts/checks/soak.py $(addprefix --minutes=,$(MINUTES)) $(addprefix --seed=,$(FIRST_SEED)) $(PARTS)
+
 examples:
-	@scripts/setup examples
-	cargo test --workspace --test lab -- --include-ignored --test-threads 1 lab_programs:: lab_examples
+	@$(verify) --again examples
 
-RELEASES ?= $(notdir $(wildcard compat/releases/*))
-upgrade: setup
-	set -e; for release in $(RELEASES); do \
-	  programs=$$(scripts/build-release $$release); \
-	  RIALTO_RELEASE_BIN=$$programs cargo test --workspace --test upgrade -- --ignored --nocapture; \
-	done
+upgrade:
+	@$(verify) --again $(or $(addprefix upgrade-,$(RELEASES)),upgrade)
 
-package-test: setup build
-	chaos/package/lifecycle $(TARGET)
-	chaos/package/machine-add $(TARGET)
-	chaos/package/upgrade $(TARGET)
-	chaos/package/cargo-install
+package-test:
+	@$(verify) --again package
+
+foreign-package-test: build
 	rm -rf $(TARGET_DIR)/package/foreign
 	$(MAKE) deb ARCH=$(filter-out $(NATIVE_ARCH),amd64 arm64) DEB_DIR=$(TARGET_DIR)/package/foreign
 	chaos/package/emulated $(TARGET_DIR)/package/foreign/*.deb $(TARGET)
@@ -124,25 +125,6 @@ faults: setup
 
 model: setup
 	cargo test --workspace --test lab -- --ignored --nocapture lab_model::
-
-soak: upgrade package-test guest guest-hosts guest-volumes faults model
-	$(MAKE) fuzz FUZZ_SECONDS=600
-	@scripts/setup soak
-	RIALTO_FULL_TESTS=1 SEEDS=1..200 PEERS=3..10 scripts/test build unit simulator
-	RIALTO_FULL_TESTS=1 cargo test --workspace --test lab lab_openapi::
-	$(call release,yardstick sim locks-sim)
-	RIALTO_MUTATIONS=1000000 cargo test --workspace --test compose -- mutations --nocapture
-	RIALTO_COMPOSE_SEEDS=1..5000 cargo test --workspace --test compose_oracle generated
-	$(TARGET)/yardstick --machines 1000 --hour --only hour --ours
-	$(TARGET)/sim --seeds $(SEEDS) --peers $(PEERS)
-	$(TARGET)/locks-sim --seeds $(SEEDS)
-	cargo test --workspace --test mirror_sim -- --ignored --nocapture
-	cargo test --workspace --test paths_sim -- --ignored --nocapture
-	cargo test --workspace --test stories -- --ignored --nocapture
-	cargo test --workspace --test rialto_protocol -- --ignored a_year_of_minutes
-	cargo test --workspace --test lab -- --ignored --nocapture --test-threads 1 --skip lab_soak:: --skip lab_model:: --skip lab_examples
-	RIALTO_FLIPS=1000 cargo test --workspace --test lab -- --nocapture flipped_bits
-	ETCD_SEEDS=100 cargo test --workspace --test etcdctl differential
 
 # It measures the programs of `make build`. Another selection of crates would change their features.
 bench: build

@@ -5,7 +5,11 @@
 readonly guest=$PWD/chaos/guest target=${CARGO_TARGET_DIR:-$PWD/target}
 readonly built=${RIALTO_BINS:-$target/release} packages=$target/guest
 
-skip() { echo "guest: skipped: $*"; exit 0; }
+skip() {
+  echo "guest: skipped: $*"
+  printf 'guest\t%s\n' "$*" >>"${RIALTO_SKIP_LOG:-/dev/null}"
+  exit 0
+}
 fail() { echo "guest: $*" >&2; exit 1; }
 
 [[ $(uname -m) = x86_64 ]] || skip "the test needs x86-64"

@@ -19,7 +19,7 @@ pub struct Binaries {
 
 impl Binaries {
     /// Finds the binaries in this program's target directory. Under `cargo test` it rebuilds them first, so that a test
-    /// never runs a stale peer.
+    /// never runs a stale peer. nextest starts a process for each test, so `scripts/nextest` builds them once instead.
     pub fn find() -> Result<Self> {
         // The lock ensures that only one thread builds, and only once.
         static FOUND: Mutex<Option<Binaries>> = Mutex::new(None);
@@ -37,6 +37,7 @@ impl Binaries {
         let folder = if parent.ends_with("deps") { parent.parent().unwrap_or(parent) } else { parent };
         if let Some(cargo) = std::env::var_os("CARGO")
             && parent.ends_with("deps")
+            && std::env::var_os("NEXTEST").is_none()
         {
             let mut build = Command::new(cargo);
             // Selecting a test target enables the features of `cargo test`, so no crate is compiled a second time.

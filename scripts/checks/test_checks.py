@@ -1,0 +1,93 @@
+"""Tests the release check's runner with small shell commands as parts."""
+
+import itertools
+import subprocess
+
+import pytest
+
+import parts
+import runner
+import soak
+from runner import Part
+from verify import Verification, hash_sources
+
+
+def verify(directory, sources="one", again=False, **commands):
+    """Runs the commands as parts, of which `user` needs `base`. Returns the parts that ran, and all verdicts."""
+    ran = directory / "ran"
+    ran.write_text("")
+    table = [
+        Part(name, f"echo {name} >>{ran}; {command}", ("base",) if name == "user" else ())
+        for name, command in commands.items()
+    ]
+    verification = Verification(table, directory, sources)
+    verification.resume(list(commands), again)
+    return ran.read_text().split(), [verification.stored(name)[0].verdict for name in commands]
+
+
+def test_a_run_continues_after_a_failure_and_the_next_one_repeats_only_that_part(tmp_path):
+    assert verify(tmp_path, a="false | true", b="true") == (["a", "b"], ["FAILED", "passed"])
+    assert verify(tmp_path, a="true", b="true") == (["a"], ["passed", "passed"])
+
+
+def test_a_part_runs_again_on_request_with_other_sources_or_with_a_damaged_result(tmp_path):
+    verify(tmp_path, a="true")
+    assert verify(tmp_path, again=True, a="true")[0] == ["a"]
+    assert verify(tmp_path, sources="two", a="true")[0] == ["a"]
+    (tmp_path / "a.json").write_text("{")
+    assert verify(tmp_path, sources="two", a="true")[0] == ["a"]
+
+
+def test_a_part_runs_only_after_a_fresh_build(tmp_path):
+    assert verify(tmp_path, base="false", user="true") == (["base"], ["FAILED", "NEEDS base"])
+    verify(tmp_path, base="true", user="false")
+    assert verify(tmp_path, base="true", user="true") == (["base", "user"], ["passed", "passed"])
+
+
+def test_a_part_that_skips_a_test_has_not_passed(tmp_path):
+    assert verify(tmp_path, a='echo "no root" >>"$RIALTO_SKIP_LOG"')[1] == ["INCOMPLETE"]
+    assert (tmp_path / "a.log").read_text().endswith("skipped: no root\n")
+
+
+def test_a_part_ends_with_its_children_at_its_time_limit(tmp_path):
+    lock = tmp_path / "lock"
+    part = Part("a", f"flock {lock} sleep 600 & wait")
+    assert runner.run(part, tmp_path / "a.log", 0.5).verdict == "TIMED OUT"
+    assert subprocess.call(["flock", "--nonblock", lock, "true"]) == 0
+
+
+def test_the_sources_include_files_that_are_not_committed(tmp_path):
+    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
+    empty = hash_sources(tmp_path)
+    (tmp_path / "new").write_text("1")
+    assert hash_sources(tmp_path) != empty
+    assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b"?? new\n"
+
+
+def test_names_select_one_part_or_a_family():
+    assert parts.select(parts.VERIFY, ["build"]) == [parts.BUILD]
+    assert len(parts.select(parts.VERIFY, ["upgrade"])) == len(parts.RELEASES)
+    with pytest.raises(SystemExit, match="unknown part upgrad;"):
+        parts.select(parts.VERIFY, ["upgrad"])
+
+
+def test_parts_have_distinct_names_and_need_only_earlier_parts():
+    earlier = set()
+    for part in parts.VERIFY:
+        assert part.name not in earlier
+        assert earlier.issuperset(part.needs)
+        earlier.add(part.name)
+
+
+def test_a_soak_takes_every_part_in_turn_and_each_turn_can_be_repeated():
+    names = sorted(part.name for part in parts.soak(1))
+    turns = list(itertools.islice(soak.turns([], 7), len(names)))
+    assert sorted(part.name for part, _ in turns) == names
+    for part, seed in turns:
+        assert next(soak.turns([part.name], seed)) == (part, seed)
+
+
+def test_a_soak_continues_after_a_failure_until_its_time_is_over(tmp_path):
+    assert not soak.soak(iter([(Part("a", "false"), 1), (Part("b", "true"), 2)]), 600, tmp_path)
+    assert (tmp_path / "b-2.log").exists()
+    assert soak.soak(iter([(Part("c", "true"), 1), (Part("d", "false"), 2)]), 0, tmp_path)

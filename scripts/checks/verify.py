@@ -1,0 +1,118 @@
+"""Runs the release check part by part, and prints one table.
+
+A part that has passed with the current sources does not run again, so an interrupted run resumes.
+"""
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import parts
+import runner
+from runner import PASSED, Part, Result
+
+NOT_RUN = "not run"
+
+
+def hash_sources(root: Path) -> str:
+    """Git's hash of the working tree, with the changes that are not committed."""
+    with tempfile.TemporaryDirectory() as directory:
+        variables = {**os.environ, "GIT_INDEX_FILE": f"{directory}/index"}
+        subprocess.run(["git", "add", "--all"], cwd=root, env=variables, check=True)
+        return subprocess.check_output(["git", "write-tree"], cwd=root, env=variables, text=True).strip()
+
+
+class Verification:
+    """The latest result of each part. It is stored in a directory, beside the part's log."""
+
+    def __init__(self, table: list[Part], directory: Path, sources: str) -> None:
+        self.table = {part.name: part for part in table}
+        self.directory = directory
+        self.sources = sources
+        self.tried: set[str] = set()
+
+    def stored(self, name: str) -> tuple[Result, str]:
+        """Returns a part's latest result, and the hash of the sources that it had."""
+        try:
+            fields = json.loads((self.directory / f"{name}.json").read_text())
+            return Result(fields["verdict"], fields["seconds"]), fields["sources"]
+        except (FileNotFoundError, ValueError, KeyError, TypeError):
+            return Result(NOT_RUN, 0), self.sources
+
+    def store(self, name: str, result: Result) -> None:
+        fields = {"verdict": result.verdict, "seconds": result.seconds, "sources": self.sources}
+        self.directory.mkdir(parents=True, exist_ok=True)
+        (self.directory / f"{name}.json").write_text(json.dumps(fields))
+
+    def has_passed(self, name: str) -> bool:
+        result, sources = self.stored(name)
+        return result.verdict == PASSED and sources == self.sources
+
+    def run(self, name: str) -> None:
+        if name in self.tried:
+            return
+        self.tried.add(name)
+        part = self.table[name]
+        self.store(name, Result(NOT_RUN, 0))
+        for need in part.needs:
+            # It runs even if it has passed, because another build may have replaced its files since.
+            self.run(need)
+            if not self.has_passed(need):
+                self.store(name, Result(f"NEEDS {need}", 0))
+                return
+        print(f"{name} ... ", end="", flush=True)
+        result = runner.run(part, self.directory / f"{name}.log")
+        print(result.verdict, flush=True)
+        self.store(name, result)
+
+    def resume(self, names: list[str], again: bool = False) -> None:
+        for name in names:
+            if again or not self.has_passed(name):
+                self.run(name)
+
+    def print_table(self, names: list[str]) -> None:
+        rows = [["PART", "RESULT", "TIME"]]
+        total = 0.0
+        for name in self.table:
+            if name in names or name in self.tried:
+                result, sources = self.stored(name)
+                has_run = result.seconds > 0
+                outdated = " with other sources" if has_run and sources != self.sources else ""
+                rows.append([name, result.verdict + outdated, runner.duration(result.seconds) if has_run else ""])
+                total += result.seconds
+        passed = sum(self.has_passed(row[0]) for row in rows[1:])
+        runner.print_table([*rows, ["total", f"{passed} of {len(rows) - 1} passed", runner.duration(total)]])
+        print(f"\nThe logs are in {self.directory}.")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("parts", nargs="*", help="the parts to run; `lab` selects all that start with `lab-`")
+    parser.add_argument("--again", action="store_true", help="also run the parts that have passed")
+    parser.add_argument("--status", action="store_true", help="only print the table")
+    arguments = parser.parse_args()
+    names = [part.name for part in parts.select(parts.VERIFY, arguments.parts)]
+    verification = Verification(parts.VERIFY, runner.TARGET / "verify", hash_sources(runner.ROOT))
+    if arguments.status:
+        verification.print_table(names)
+        return 0
+    runner.interrupt_on_termination()
+    try:
+        verification.resume(names, arguments.again)
+    except KeyboardInterrupt:
+        print("interrupted")
+    verification.print_table(names)
+    if hash_sources(runner.ROOT) != verification.sources:
+        print("The sources changed during the run, so these results do not count.")
+        for name in verification.tried:
+            verification.store(name, Result(NOT_RUN, 0))
+        return 1
+    return 0 if all(map(verification.has_passed, names)) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
