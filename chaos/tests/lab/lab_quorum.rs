@@ -10,6 +10,8 @@ use crate::{TIMEOUT, exactly, permit};
 const ETCD: &str = "127.0.0.1:2379";
 /// Without a quorum, a request fails within this time.
 const REFUSED: Duration = Duration::from_secs(6);
+/// User keys that sort before and after Rialto's own prefix, `_rialto/`.
+const KEYS: [&str; 2] = ["/service/kept", "kept"];
 
 fn etcdctl(lab: &Lab, at: usize, arguments: &[&str]) -> std::process::Output {
     let mut command = lab.machine(at).inside("etcdctl");
@@ -30,14 +32,37 @@ fn quorum(lab: &Lab, at: usize, voters: Option<usize>) {
     until(&format!("voters of the locks: {voters:?}"), TIMEOUT, is_so).unwrap();
 }
 
+fn keys_are_kept(lab: &Lab, at: usize) {
+    for key in KEYS {
+        let served = || match etcdctl(lab, at, &["get", key, "--print-value-only"]) {
+            output if output.stdout == b"yes\n" => Ok(()),
+            output => Err(format!("{output:?}")),
+        };
+        until(&format!("the value of {key}"), TIMEOUT, served).unwrap();
+    }
+}
+
+/// The arguments of the `rialto` command that the manual gives for a lost quorum.
+fn documented_recovery() -> Vec<&'static str> {
+    let page = include_str!("../../../docs/apps/locks.md");
+    let section = page.split("\n## ").find(|section| section.starts_with("Recovering from quorum loss\n"));
+    let blocks: Vec<&str> = section.expect("a section on quorum loss").split("```").skip(1).step_by(2).collect();
+    let [block] = blocks[..] else { panic!("the section must have one code block: {blocks:?}") };
+    let arguments = block.strip_prefix("sh\nrialto ").filter(|arguments| arguments.lines().count() == 1);
+    arguments.unwrap_or_else(|| panic!("the block must be one rialto command: {block}")).split_whitespace().collect()
+}
+
 #[test]
 fn timed_scheduling_continues_without_a_lock_quorum_and_a_new_group_can_be_forced() {
+    let recovery = documented_recovery();
     let Some(_permit) = permit() else { return };
     let mut lab = Lab::new(5).unwrap();
     lab.set_flags(&["--etcd", ETCD]);
     lab.found_with(3).unwrap();
     quorum(&lab, 0, Some(3));
-    assert!(etcdctl(&lab, 0, &["put", "kept", "yes"]).status.success());
+    for key in KEYS {
+        assert!(etcdctl(&lab, 0, &["put", key, "yes"]).status.success());
+    }
     // Two more peers join. They do not become voters for a while.
     let token = lab.machine(0).invite(&["--uses", "2"]).unwrap();
     for at in 3..5 {
@@ -70,15 +95,12 @@ fn timed_scheduling_continues_without_a_lock_quorum_and_a_new_group_can_be_force
     // Only an operator can know that the voters are lost for good, and must confirm the loss of leases.
     let warned = lab.machine(0).cli(&["locks", "force-new-group"]).unwrap();
     assert!(warned.code == 4 && warned.stderr.contains("--yes-i-lose-leases"), "{warned:?}");
-    lab.machine(0).done(&["locks", "force-new-group", "--yes-i-lose-leases"]).unwrap();
+    lab.machine(0).done(&recovery).unwrap();
     quorum(&lab, 0, Some(1));
-    let served = || match etcdctl(&lab, 0, &["get", "kept", "--print-value-only"]) {
-        output if output.stdout == b"yes\n" => Ok(()),
-        output => Err(format!("{output:?}")),
-    };
-    until("what was kept", TIMEOUT, served).unwrap();
+    keys_are_kept(&lab, 0);
     // The new group adds new voters and tolerates a failure again.
     quorum(&lab, 0, Some(3));
+    keys_are_kept(&lab, 4);
     lab.die(3).unwrap();
     let put = || match etcdctl(&lab, 4, &["put", "kept", "again"]) {
         output if output.status.success() => Ok(()),
