@@ -269,6 +269,11 @@ impl Container {
         Self { spec, phase: Phase::Running, health, started_at, until_ms: None, expired: false }
     }
 
+    /// Whether an exit with this code comes from the executor's SIGTERM or SIGKILL.
+    pub(crate) fn is_interrupted_by(&self, code: i32) -> bool {
+        self.phase == Phase::Stopping && matches!(code, 143 | 137)
+    }
+
     fn report(&self) -> TaskReport {
         match self.phase {
             Phase::Starting => TaskReport::Starting,

@@ -383,7 +383,11 @@ impl World {
                 self.container_todo(machine, claim, todo);
             }
             ContainerStep::End { code } => {
-                let spec = target.executor.live.get(&claim).map(|container| container.spec.clone());
+                let container = target.executor.live.get(&claim);
+                if container.is_some_and(|container| container.is_interrupted_by(code)) {
+                    self.promises.history.interrupted(claim);
+                }
+                let spec = container.map(|container| container.spec.clone());
                 if let Some(report) = target.executor.end(claim, code, wall) {
                     spec.iter().for_each(|spec| self.write_volumes(machine, spec));
                     self.promises.history.ended(claim, self.now_us / 1000, code);

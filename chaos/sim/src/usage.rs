@@ -163,6 +163,7 @@ impl World {
             used -= one.usage.memory_bytes;
             if one.is_spare {
                 self.usage.totals.spare_kills += 1;
+                self.promises.history.interrupted(one.claim);
                 self.tell(machine, Input::KilledForShortage(one.claim));
             } else {
                 self.usage.totals.ordinary_kills += 1;

@@ -1,15 +1,13 @@
 //! P4: finished work stays finished. Once all peers can know that a task completed, no restart makes it run again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::base::ids::TaskId;
+use rialto_protocol::view::TaskFilter;
 
+use super::history::Run;
 use super::settles;
 use crate::World;
-
-/// The exit codes of a task that was stopped: by a drain, a machine removal or a hostile member. It is killed if it
-/// outlasts its grace period. Such a task must run again.
-const STOPPED: [i32; 2] = [128 + 15, 128 + 9];
 
 /// The finished tasks, each with its number of starts.
 #[derive(Debug)]
@@ -19,15 +17,18 @@ impl Finished {
     /// Collects the batch tasks that had finished by `until_ms`, in the view of a serving machine.
     pub fn look(world: &World, until_ms: u64) -> Option<Self> {
         let view = settles::reader(world)?;
+        // An interrupted task must run again, unless the stop is its outcome, as at a deadline or a disk limit.
+        let rows = view.tasks(&TaskFilter { all: true, ..TaskFilter::default() });
+        let outcomes: BTreeSet<String> =
+            rows.into_iter().filter(|row| row.done && row.state == "exited").filter_map(|row| row.claim).collect();
+        let counts = |run: &Run| !world.promises.history.was_interrupted(run) || outcomes.contains(&run.claim.hex());
         let mut finished = BTreeMap::new();
         for (task, service) in settles::batch_tasks(&view) {
             let runs = world.promises.history.of(&task);
             let done = |ended: Option<(u64, Option<i32>)>| {
-                ended.is_some_and(|(at, code)| {
-                    at <= until_ms && code.is_some_and(|code| !STOPPED.contains(&code)) && service.finishes(code)
-                })
+                ended.is_some_and(|(at, code)| at <= until_ms && code.is_some() && service.finishes(code))
             };
-            if runs.iter().any(|run| done(run.ended)) {
+            if runs.iter().any(|run| done(run.ended) && counts(run)) {
                 finished.insert(task, runs.len());
             }
         }

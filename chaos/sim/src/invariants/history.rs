@@ -22,6 +22,8 @@ pub struct History {
     tasks: BTreeMap<ClaimId, TaskId>,
     /// The machines whose disks were rolled back. They may not know that a claim already had a container.
     forked: BTreeSet<usize>,
+    /// The claims whose container was ended by a stop, an expired lease or an eviction.
+    interrupted: BTreeSet<ClaimId>,
 }
 
 impl History {
@@ -59,6 +61,15 @@ impl History {
     /// Records a container's exit.
     pub fn ended(&mut self, claim: ClaimId, at_ms: u64, code: i32) {
         self.end(claim, at_ms, Some(code));
+    }
+
+    /// Records that a stop, an expired lease or an eviction caused a container's exit.
+    pub(crate) fn interrupted(&mut self, claim: ClaimId) {
+        self.interrupted.insert(claim);
+    }
+
+    pub(crate) fn was_interrupted(&self, run: &Run) -> bool {
+        self.interrupted.contains(&run.claim)
     }
 
     /// Records that a container died with its machine.

@@ -14,6 +14,7 @@ mod disruption_budgets;
 mod drains;
 mod failover;
 mod fair_share;
+mod finished;
 mod floating;
 mod foresee;
 mod frameworks;
