@@ -98,11 +98,11 @@ impl<'a, S> Phase<'a, S> {
         false
     }
 
-    /// Whether a task of the app has been preempted, and has not been placed since. It may have to wait for its machine.
-    pub(crate) fn is_displaced(&self, app: &str) -> bool {
+    /// Whether the task in a slot of the app has been preempted, and has not been placed since.
+    pub(crate) fn is_displaced(&self, app: &str, slot: &str) -> bool {
         let filter = TaskFilter { all: true, ..TaskFilter::default() };
         let mut rows = settles::look(self.world, self.machines[0]).map(|view| view.tasks(&filter)).unwrap_or_default();
-        rows.retain(|row| row.app == app && row.claim.is_some());
+        rows.retain(|row| row.app == app && row.slot == slot && row.claim.is_some());
         let is_last = |row: &&TaskRow| !rows.iter().any(|later| later.task == row.task && later.attempt > row.attempt);
         rows.iter().filter(is_last).any(|row| row.state == "preempted")
     }

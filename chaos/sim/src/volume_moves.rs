@@ -13,7 +13,7 @@ use rialto_protocol::model::ServiceSpec;
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::volume::{Named, VolumeMount};
 
-use crate::executor::Phase as ContainerPhase;
+use crate::executor::{Container, Phase as ContainerPhase};
 use crate::injected_bug::InjectedBug;
 use crate::invariants::{MOVED_DATA, SETTLES, Violation, settles};
 use crate::phase::{Phase, run_alone};
@@ -174,15 +174,35 @@ impl Phase<'_, Moves> {
         settles::look(self.world, self.machines[0]).map(|view| view.volume_moves()).unwrap_or_default()
     }
 
+    fn containers(&self) -> impl Iterator<Item = &Container> {
+        let live = self.machines.iter().flat_map(|machine| self.world.machines[*machine].executor.live.values());
+        live.filter(|one| one.spec.task.app.name == APP)
+    }
+
+    /// The slots in which no task serves.
+    fn missing_slots(&self) -> Vec<String> {
+        let serving = self.containers().filter(|one| one.phase == ContainerPhase::Running && one.health.serves());
+        let slots: BTreeSet<_> = serving.map(|one| &one.spec.task.slot).collect();
+        (1..=REPLICAS).map(|slot| slot.to_string()).filter(|slot| !slots.contains(slot)).collect()
+    }
+
     /// Whether all slots serve at one revision, and all moves have ended.
     fn is_quiet(&self) -> bool {
-        let live = self.machines.iter().flat_map(|machine| self.world.machines[*machine].executor.live.values());
-        let own: Vec<_> = live.filter(|one| one.spec.task.app.name == APP).collect();
-        let serving = own.iter().filter(|one| one.phase == ContainerPhase::Running && one.health.serves());
-        let versions: BTreeSet<_> = own.iter().map(|one| one.spec.environment.get("VERSION")).collect();
-        serving.map(|one| &one.spec.task.slot).collect::<BTreeSet<_>>().len() == REPLICAS as usize
-            && versions.len() == 1
-            && self.have_moves_ended()
+        let versions: BTreeSet<_> = self.containers().map(|one| one.spec.environment.get("VERSION")).collect();
+        self.missing_slots().is_empty() && versions.len() == 1 && self.have_moves_ended()
+    }
+
+    /// Whether tasks are missing, and the main workload has preempted each and still fills the machine of its volumes.
+    fn is_crowded_out(&self) -> bool {
+        let need = self.state.service.need();
+        let is_full =
+            |at: &usize| !self.world.promises.capacity.has_room(*at, &self.world.machines[*at].capacity, &need);
+        let must_wait = |slot: &String| {
+            let holders = self.world.volume_data.machines_with(&format!("{APP}/{}-{slot}", VOLUMES[0]));
+            self.is_displaced(APP, slot) && holders.iter().all(is_full)
+        };
+        let missing = self.missing_slots();
+        !missing.is_empty() && missing.iter().all(must_wait)
     }
 
     fn have_moves_ended(&self) -> bool {
@@ -200,15 +220,16 @@ impl Phase<'_, Moves> {
         // A machine that has just started may not know the latest moves.
         self.allow(15_000);
         for is_last in [false, true] {
-            if !self.wait(SETTLED_MS_MAX, Self::is_quiet) {
-                // The main workload may have filled the machine of a volume.
-                let is_excused = self.have_moves_ended() && self.is_displaced(APP);
-                return if is_excused { Ok(()) } else { Err("the moves did not end, or their tasks do not run") };
+            let is_quiet = self.wait(SETTLED_MS_MAX, Self::is_quiet);
+            let has_settled = is_quiet || self.have_moves_ended() && self.is_crowded_out();
+            if !has_settled {
+                return Err("the moves did not end, or their tasks do not run");
             }
             if !self.wait(SETTLED_MS_MAX, Self::is_tidy) {
                 return Err("a volume is not stored exactly once");
             }
-            if is_last {
+            // A missing task can use up the disruption budget that a further move needs.
+            if is_last || !is_quiet {
                 break;
             }
             let (id, (source, volume)) = (MoveId(self.rng.bytes()), self.held()[0]);
