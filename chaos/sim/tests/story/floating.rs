@@ -33,6 +33,15 @@ fn sole(cluster: &TestCluster, lan: &Lan) -> usize {
     holder
 }
 
+/// Runs for at most ten seconds, until a condition holds.
+fn run_until(cluster: &mut TestCluster, lan: &mut Lan, what: &str, is_so: impl Fn(&World, &Lan) -> bool) {
+    let until_ms = cluster.world.now_ms() + 10_000;
+    while !is_so(&cluster.world, lan) {
+        assert!(cluster.world.now_ms() < until_ms, "{what}: {lan:?}");
+        lan.run(&mut cluster.world, 50);
+    }
+}
+
 #[test]
 fn the_address_moves_soon_after_a_death_or_a_drain_and_does_not_move_back() {
     for (seed, machines) in [(1, 2), (2, 3), (3, 9)] {
@@ -97,6 +106,27 @@ fn the_holder_takes_a_providers_address_back_from_a_machine_that_is_cut_off() {
     assert_eq!((lan.holders(&cluster.world).len(), lan.target), (2, Some(holder)));
 }
 
+/// The holder's own repeats would draw the traffic back only half a minute later.
+#[test]
+fn a_machine_that_gives_way_makes_the_holder_draw_the_traffic_back() {
+    const PAUSE_MS: u64 = 24_000;
+    let mut cluster = TestCluster::new(9, 3);
+    let mut lan = Lan::default();
+    lan.uses_command = true;
+    add(&mut cluster, ADDRESS).unwrap();
+    run_until(&mut cluster, &mut lan, "a command begins", |world, lan| !lan.holders(world).is_empty());
+    lan.run(&mut cluster.world, 200);
+    assert_eq!(lan.target, None);
+    let slow = lan.holders(&cluster.world)[0];
+    cluster.world.pause(slow, PAUSE_MS);
+    lan.run(&mut cluster.world, PAUSE_MS - 1_000);
+    let holder = lan.target.expect("another machine has taken the address");
+    run_until(&mut cluster, &mut lan, "the first command ends", |_, lan| lan.target == Some(slow));
+    run_until(&mut cluster, &mut lan, "the traffic returns", |_, lan| lan.target == Some(holder));
+    lan.run(&mut cluster.world, 35_000);
+    assert_eq!(sole(&cluster, &lan), holder);
+}
+
 #[test]
 fn harmful_addresses_are_refused_and_a_backup_keeps_the_others() {
     let mut cluster = TestCluster::new(6, 2);
@@ -123,7 +153,7 @@ fn an_address_waits_for_older_peers() {
 
 #[test]
 fn one_machine_holds_the_address_after_random_faults() {
-    for seed in 1..=6 {
+    for seed in 1..=rialto_test_support::quick_or_full(6, 20) {
         assert_eq!(run(seed, None), [], "seed {seed}");
     }
 }
