@@ -1,14 +1,16 @@
 //! Tests that task starts follow the bytes that a machine writes, and never exceed its write budget.
 
-use rialto_protocol::base::ids::ChangeId;
+use std::collections::BTreeMap;
+
+use rialto_protocol::base::ids::{ChangeId, PeerId};
 use rialto_protocol::brain::{Config, FORGET_AFTER_MS};
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::event::{Request, TaskReport};
-use rialto_protocol::ledger::budget::{BURST_BYTES, Budgets};
+use rialto_protocol::ledger::budget::BURST_BYTES;
 use rialto_protocol::ledger::record::Signature;
 use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::{AppSpec, OnLost, Resources, Restart, ServiceSpec};
-use rialto_protocol::{Brain, Effect, Event, Now, Output};
+use rialto_protocol::{Brain, Effect, Event, Input, Now, Output};
 use rialto_sim::World;
 use rialto_sim::size::initial_state::{InitialState, description};
 use rialto_sim::test_cluster::{TestCluster, service};
@@ -49,108 +51,143 @@ fn a_machine_that_has_used_its_burst_starts_tasks_as_fast_as_its_budget_refills(
     assert_eq!(cluster.world.counts.refused.get("over_budget"), None);
 }
 
-/// One peer with the null executor and without a disk. A commit takes 1 ms, and is charged as another peer would charge it.
-struct NullPeer {
+/// Peers with the null executor and without disks. A message and a commit each take 1 ms. A run costs much less here
+/// than in a [`TestCluster`].
+struct NullCluster {
     ms: u64,
-    brain: Brain,
-    next: Vec<Event>,
-    budgets: Budgets,
+    peers: Vec<(PeerId, Brain)>,
+    next: Vec<(usize, Input)>,
     started: usize,
-    /// The size of the peer's records in bytes, and their number.
+    /// The bytes that all peers have written, without the overhead that the budget adds, and the number of records.
     written: (usize, usize),
 }
 
-impl NullPeer {
-    fn new() -> Self {
-        let initial = InitialState::new(1, 1, 0, WALL_MS);
-        let config = Config {
-            me: initial.peers[0],
-            cluster: initial.cluster,
-            founding: Some(initial.nonce),
-            chain: Vec::new(),
-            seed: 1,
-            minority_hold_ms: None,
-            forget_after_ms: FORGET_AFTER_MS,
-        };
-        let (brain, outputs) = Brain::open(config, initial.restored(0), Now { ms: 0, wall: WALL_MS });
-        let next = vec![Event::Request { id: 0, request: Request::Describe(description(0)) }, Event::TasksFound];
-        let mut peer = Self { ms: 0, brain, next, budgets: Budgets::default(), started: 0, written: (0, 0) };
-        peer.perform(outputs);
-        (0..10_000).for_each(|_| peer.step());
-        peer
+impl NullCluster {
+    fn new(peers: usize) -> Self {
+        let initial = InitialState::new(1, peers, 0, WALL_MS);
+        let mut cluster = Self { ms: 1, peers: Vec::new(), next: Vec::new(), started: 0, written: (0, 0) };
+        let mut first = Vec::new();
+        for (at, me) in initial.peers.iter().copied().enumerate() {
+            let config = Config {
+                me,
+                cluster: initial.cluster,
+                founding: (at == 0).then_some(initial.nonce),
+                chain: Vec::new(),
+                seed: at as u64,
+                minority_hold_ms: None,
+                forget_after_ms: FORGET_AFTER_MS,
+            };
+            let (brain, outputs) = Brain::open(config, initial.restored(at), cluster.now());
+            cluster.peers.push((me, brain));
+            first.push(outputs);
+        }
+        for (at, outputs) in first.into_iter().enumerate() {
+            cluster.perform(at, outputs);
+            cluster.next.push((at, Event::Request { id: 0, request: Request::Describe(description(at)) }.into()));
+            cluster.next.push((at, Event::TasksFound.into()));
+            let others = initial.peers.iter().filter(|peer| **peer != initial.peers[at]);
+            cluster.next.extend(others.map(|peer| (at, Event::Link { peer: *peer, up: true }.into())));
+        }
+        (0..10_000).for_each(|_| cluster.step());
+        cluster
     }
 
-    /// Advances by 1 ms. Like the daemon, the peer takes all queued events before it reconciles and flushes.
+    fn now(&self) -> Now {
+        Now { ms: self.ms, wall: WALL_MS + self.ms }
+    }
+
+    /// Advances by 1 ms. Like the daemon, a peer takes all queued events before it reconciles and flushes.
     fn step(&mut self) {
         self.ms += 1;
-        let now = Now { ms: self.ms, wall: WALL_MS + self.ms };
-        for event in std::mem::take(&mut self.next) {
-            let outputs = self.brain.step_queued(now, event.into());
-            self.perform(outputs);
+        let now = self.now();
+        for (at, input) in std::mem::take(&mut self.next) {
+            let outputs = self.peers[at].1.step_queued(now, input);
+            self.perform(at, outputs);
         }
-        if self.brain.next_deadline().is_some_and(|due_ms| due_ms <= now.ms) {
-            let outputs = self.brain.step(now, Event::Woke.into());
-            self.perform(outputs);
+        for at in 0..self.peers.len() {
+            if self.peers[at].1.next_deadline().is_some_and(|due_ms| due_ms <= now.ms) {
+                let outputs = self.peers[at].1.step(now, Event::Woke.into());
+                self.perform(at, outputs);
+            }
         }
     }
 
-    fn perform(&mut self, outputs: Vec<Output>) {
+    fn perform(&mut self, at: usize, outputs: Vec<Output>) {
         let signature = Signature([0; 64]);
         for output in outputs {
-            let event = match output.into_effect() {
-                Ok(Effect::Commit { commit, drafts, .. }) => {
+            if let Output::Peer { to, message } = output {
+                let to = self.peers.iter().position(|(id, _)| *id == to).expect("a member");
+                self.next.push((to, Input::Peer { from: self.peers[at].0, message, verified: true }));
+                continue;
+            }
+            let event = match output.into_effect().expect("these peers need no newer output") {
+                Effect::Commit { commit, drafts, .. } => {
                     for record in drafts.iter().flat_map(|draft| &draft.records) {
-                        assert!(self.budgets.spend(self.ms, &record.owner, record.size(), 1, 0), "at {} ms", self.ms);
                         self.written = (self.written.0 + record.size(), self.written.1 + 1);
                     }
                     Event::Committed { commit, signatures: vec![signature; drafts.len()] }
                 }
-                Ok(Effect::SignVitals { vitals }) => Event::VitalsSigned { counter: vitals.counter, signature },
-                Ok(Effect::Start { claim, .. }) => {
+                Effect::Store { token: Some(token), .. } => Event::Stored { token },
+                Effect::SignVitals { vitals } => Event::VitalsSigned { counter: vitals.counter, signature },
+                Effect::Start { claim, .. } => {
                     self.started += 1;
-                    let report = TaskReport::Exited { exit_code: 0, oom_killed: false, ended_at: WALL_MS + self.ms };
+                    let report = TaskReport::Exited { exit_code: 0, oom_killed: false, ended_at: self.now().wall };
                     Event::Task { claim, report }
                 }
-                Ok(Effect::Reply { reply: Err(error), .. }) => panic!("a request was refused: {error:?}"),
+                Effect::Report { what, .. } => panic!("peer {at} refused input at {} ms: {what:?}", self.ms),
+                Effect::Reply { reply: Err(error), .. } => panic!("peer {at} refused a request: {error:?}"),
+                Effect::Note { note } => {
+                    assert_ne!(note.what, "suspect", "{note:?}");
+                    continue;
+                }
                 _ => continue,
             };
-            self.next.push(event);
+            self.next.push((at, event.into()));
         }
     }
 
     fn submit(&mut self, number: usize) {
         let run = ServiceSpec { on_lost: OnLost::Retry(0), ..job(1) };
-        let spec = AppSpec { services: [("run".to_string(), run)].into(), single_run: true };
+        let spec = AppSpec { services: BTreeMap::from([("run".to_string(), run)]), single_run: true };
         let (change, app) = (ChangeId((number as u128).to_be_bytes()), format!("run-{number}"));
         let request = Box::new(Request::Deploy { change, author: "ada".into(), app, spec });
         let request = Request::Scoped { scope: Scope::new("default", "ada", Role::Deployer), request };
-        self.next.push(Event::Request { id: number as u64 + 1, request });
+        self.next.push((number % self.peers.len(), Event::Request { id: number as u64 + 1, request }.into()));
     }
 }
 
-/// The peer submits, stewards and runs every run. The clients offer a third of the 1,250 runs per second that
-/// three real peers reach before any limit applies.
+/// The clients offer the rate that three real peers reach before any limit applies.
 #[test]
 #[ignore = "takes more than a minute"]
 fn the_rate_of_single_runs_stays_level() {
-    const RUNS: usize = 30_000;
-    const OFFERED_PER_S: u64 = 417;
-    const IN_FLIGHT: usize = 11;
-    let mut peer = NullPeer::new();
-    let (mut submitted, mut began_ms, mut rates) = (0, peer.ms, Vec::new());
-    while rates.len() < 10 {
+    const RUNS: usize = 100_000;
+    const OFFERED_PER_S: usize = 1_250;
+    const IN_FLIGHT: usize = 32;
+    let mut cluster = NullCluster::new(3);
+    let began_ms = cluster.ms;
+    let mut submitted = 0;
+    let mut ends_ms = vec![began_ms];
+    while cluster.started < RUNS {
         // Clients that were held up do not catch up later.
-        if peer.ms * OFFERED_PER_S % 1_000 < OFFERED_PER_S && submitted < peer.started + IN_FLIGHT {
-            peer.submit(submitted);
+        let tick = (cluster.ms - began_ms) as usize;
+        let offered = (tick + 1) * OFFERED_PER_S / 1_000 - tick * OFFERED_PER_S / 1_000;
+        for _ in 0..offered.min(RUNS - submitted).min(cluster.started + IN_FLIGHT - submitted) {
+            cluster.submit(submitted);
             submitted += 1;
         }
-        peer.step();
-        assert!(peer.ms < began_ms + 60_000, "only {} runs have started", peer.started);
-        if peer.started >= (rates.len() + 1) * RUNS / 10 {
-            let rate = RUNS as u64 * 100 / (peer.ms - std::mem::replace(&mut began_ms, peer.ms));
-            println!("{} runs: {rate}/s, {} bytes in {} records", peer.started, peer.written.0, peer.written.1);
-            rates.push(rate);
+        cluster.step();
+        if cluster.started >= ends_ms.len() * RUNS / 10 {
+            ends_ms.push(cluster.ms);
+            println!("{} runs after {} ms", cluster.started, cluster.ms - began_ms);
         }
+        assert!(cluster.ms < began_ms + 600_000, "only {} runs have started", cluster.started);
     }
-    assert!(rates[0] >= 400 && rates[9] * 10 >= rates[0] * 9, "{rates:?}");
+    let rates: Vec<u64> = ends_ms.windows(2).map(|ends| RUNS as u64 * 100 / (ends[1] - ends[0])).collect();
+    let (bytes, records) = cluster.written;
+    println!(
+        "runs per second in each tenth: {rates:?}; {} bytes in {:.1} records per run",
+        bytes / RUNS,
+        records as f64 / RUNS as f64
+    );
+    assert!(rates[0] >= 1_200 && rates[9] * 10 >= rates[0] * 9, "{rates:?}");
 }
