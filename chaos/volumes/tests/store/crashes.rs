@@ -7,7 +7,7 @@ use rialto_node_mirror::store::{Checkpoint, Error, FixedBitSet, Result, Synced};
 use super::*;
 
 const STEPS: u64 = 150;
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 300;
 
 struct World {
     random: Random,

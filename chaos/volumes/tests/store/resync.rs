@@ -86,7 +86,7 @@ impl Pair {
 
 #[test]
 fn a_resync_under_load_makes_the_image_and_all_snapshots_equal() {
-    for seed in 0..250 {
+    for seed in 0..500 {
         let mut pair = Pair::diverged(seed);
         pair.resync(seed % 4 != 0).unwrap();
         pair.target.handle().flush().unwrap();
@@ -98,7 +98,7 @@ fn a_resync_under_load_makes_the_image_and_all_snapshots_equal() {
 
 #[test]
 fn an_interrupted_resync_keeps_the_common_snapshots_and_resumes() {
-    for seed in 0..250 {
+    for seed in 0..500 {
         let mut pair = Pair::diverged(seed);
         let wanted = views(&pair.source);
         let mut common = views(&pair.target);
