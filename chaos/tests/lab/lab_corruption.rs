@@ -18,8 +18,6 @@ use crate::{TIMEOUT, app_file, live, permit};
 
 const ETCD: &str = "127.0.0.1:2379";
 const API: &str = "127.0.0.1:7401";
-/// The number of random flips in `make test`.
-const FLIPS: u64 = 3;
 /// A value in the app's environment.
 const MARKER: &str = "database-db1";
 /// The size of a database page.
@@ -252,7 +250,8 @@ fn deploy(lab: &Lab, at: usize) {
 fn flipped_bits_are_repaired_harmless_or_refused_by_name() {
     let Some(_permit) = permit() else { return };
     let variable = |name: &str, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let (flips, mut rng) = (variable("RIALTO_FLIPS", FLIPS), SimRng::new(variable("RIALTO_FLIPS_SEED", 1), "flips"));
+    let flips = variable("RIALTO_FLIPS", rialto_test_support::quick_or_full(3, 12));
+    let mut rng = SimRng::new(variable("RIALTO_FLIPS_SEED", 1), "flips");
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--etcd", ETCD, "--api", API]);
     let mut tally: BTreeMap<(String, &str), u64> = BTreeMap::new();
