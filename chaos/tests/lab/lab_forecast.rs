@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use rialto_chaos::netns::{Lab, Machine, can_mirror, until};
-use rialto_operations::forecast::{StandingForecast, State};
+use rialto_operations::forecast::{Cause, StandingForecast, State};
 use rialto_protocol::api::{Locks, TaskRow, Tasks};
 use rialto_sim::SimRng;
 
@@ -15,7 +15,7 @@ use crate::{app_file, in_namespace, three, wait_for_output};
 const PATIENCE: Duration = Duration::from_secs(300);
 /// How long a service must stay down to confirm an alarm.
 const OUTAGE: Duration = Duration::from_secs(45);
-/// How often a lab is built again to confirm an alarm.
+/// How often a lab is built again to confirm an alarm that depends on the order of auctions.
 const REPEATS: usize = 4;
 
 fn service(name: &str, image: &str, (replicas, millis): (u64, u64), more: &str) -> String {
@@ -123,8 +123,18 @@ fn running(machine: &Machine) -> Option<BTreeMap<String, usize>> {
     Some(counts)
 }
 
-/// Kills one machine of a random lab. Returns the services that were foreseen to stay down, and those that did.
-fn trial(seed: u64) -> (BTreeSet<String>, BTreeSet<String>) {
+/// The forecast for one machine's death, and its real effect.
+struct Trial {
+    seed: u64,
+    /// The services that were foreseen to stay down, and those that did.
+    foreseen: BTreeSet<String>,
+    down: BTreeSet<String>,
+    /// Whether lack of room is the only foreseen cause.
+    is_for_room: bool,
+}
+
+/// Kills one machine of a random lab.
+fn trial(seed: u64) -> Trial {
     let mut rng = SimRng::new(seed, "forecast lab");
     let mut lab = Lab::new(rng.between(3, 5) as usize).unwrap();
     lab.set_flags(&["--cpus", "1"]);
@@ -154,7 +164,7 @@ fn trial(seed: u64) -> (BTreeSet<String>, BTreeSet<String>) {
     }
     let causes: Vec<_> = risks.map(|risk| risk.cause).collect();
     println!("SEED={seed}: {name} of {} machines; foreseen {foreseen:?} for {causes:?}; down {down:?}", lab.len());
-    (foreseen, down)
+    Trial { seed, foreseen, down, is_for_room: causes.iter().all(|cause| *cause == Cause::Room) }
 }
 
 /// `RIALTO_FORECAST_SEEDS=FIRST..LAST` selects other labs.
@@ -166,18 +176,23 @@ fn the_answer_matches_the_death_of_a_machine_in_thirty_random_labs() {
     let seeds = std::env::var("RIALTO_FORECAST_SEEDS").unwrap_or("1..30".into());
     let (first, last) = seeds.split_once("..").expect("FIRST..LAST");
     let seeds = first.parse::<u64>().unwrap()..=last.parse().unwrap();
-    let outcome = |seed| {
-        let (foreseen, down) = trial(seed);
-        (!foreseen.is_empty(), !down.is_empty())
-    };
-    let trials: Vec<(u64, (bool, bool))> = seeds.map(|seed| (seed, outcome(seed))).collect();
-    let those = |wanted| trials.iter().filter(move |(_, outcome)| *outcome == wanted).map(|(seed, _)| *seed);
-    // When the tasks only just fit, the order of their auctions decides. One recovery then does not refute an alarm.
-    let repeats = |seed| (0..REPEATS).map(|_| outcome(seed)).find(|(_, has_happened)| *has_happened);
-    let repeated: Vec<Option<(bool, bool)>> = those((true, false)).map(repeats).collect();
-    let missed = those((false, true)).count() + repeated.iter().filter(|one| **one == Some((false, true))).count();
-    let (foreseen, false_alarms) = (those((true, true)).count(), repeated.iter().filter(|one| one.is_none()).count());
-    println!("{} labs: {foreseen} outages foreseen, {missed} missed", trials.len());
-    println!("{} alarms without an outage at the first kill, {false_alarms} also in all repeats", repeated.len());
+    let trials: Vec<Trial> = seeds.map(trial).collect();
+    let unconfirmed: Vec<&Trial> =
+        trials.iter().filter(|one| !one.foreseen.is_empty() && one.down.is_empty()).collect();
+    let mut repeats = Vec::new();
+    let mut false_alarms = 0;
+    for alarm in &unconfirmed {
+        // When the tasks only just fit, the forecast warns if one of several orders of their auctions leaves no room.
+        // One recovery does not refute such an alarm. It refutes any other.
+        let tries = if alarm.is_for_room { REPEATS } else { 0 };
+        let outage = (0..tries).map(|_| trial(alarm.seed)).find(|repeat| !repeat.down.is_empty());
+        // A repeat can place a volume on the victim, and that outage says nothing about room.
+        false_alarms += usize::from(!outage.as_ref().is_some_and(|repeat| repeat.is_for_room));
+        repeats.extend(outage);
+    }
+    let missed = trials.iter().chain(&repeats).filter(|one| one.foreseen.is_empty() && !one.down.is_empty()).count();
+    let outages = trials.iter().filter(|one| !one.down.is_empty()).count();
+    println!("{} labs: {outages} outages, {missed} missed", trials.len());
+    println!("{} alarms without an outage at the first kill, {false_alarms} never confirmed", unconfirmed.len());
     assert!(missed == 0 && false_alarms <= 1);
 }
