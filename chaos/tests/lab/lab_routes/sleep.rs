@@ -1,5 +1,7 @@
 //! Services that sleep, and a rollout that is rolled back for its 5xx responses.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use rialto_chaos::netns::{Machine, until};
@@ -7,7 +9,7 @@ use rialto_protocol::api::{History, SLEEPING};
 
 use super::client::Client;
 use super::deploy;
-use crate::{TIMEOUT, cluster_of};
+use crate::{TIMEOUT, cluster_of, live};
 
 const SHOP: &str = "services:
   web:
@@ -15,7 +17,7 @@ const SHOP: &str = "services:
     depends_on: {db: {condition: service_healthy}}
     x-rialto:
       routes: [{host: shop.test, port: 8000, plain_http: true}]
-      autoscale: {min: 0, max: 1, idle: 3s}
+      autoscale: {min: 0, max: 2, idle: 3s}
       drain: 0s
   db:
     <<: *backend
@@ -48,6 +50,20 @@ fn await_sleep(at: &Machine, app: &str, replicas: usize) {
     at.ps_until("sleep", 4 * TIMEOUT, sleeps).unwrap();
 }
 
+/// Opens a stream of events from the shop. The backend sends ten a second.
+fn open_stream(from: &Machine, to: &Machine) -> impl Iterator<Item = String> + use<> {
+    let address = to.address();
+    let mut stream = from.within(|| TcpStream::connect((address, 80))).unwrap().unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(b"GET /events HTTP/1.1\r\nHost: shop.test\r\n\r\n").unwrap();
+    BufReader::new(stream).lines().map(Result::unwrap).filter(|line| line.starts_with("data:"))
+}
+
+/// The shop's live tasks with their claims.
+fn shop_tasks(at: &Machine) -> Vec<(String, Option<String>)> {
+    live(&at.ps().unwrap(), "shop").iter().map(|row| (row.task.clone(), row.claim.clone())).collect()
+}
+
 #[test]
 fn a_service_sleeps_and_wakes_and_a_bad_canary_is_rolled_back() {
     let Some((_permit, lab)) = cluster_of(2, 2) else { return };
@@ -59,6 +75,12 @@ fn a_service_sleeps_and_wakes_and_a_bad_canary_is_rolled_back() {
     let wake = || client.get(other.address(), "http://shop.test/").map(drop);
     until("a write", 2 * TIMEOUT, || wake().and_then(|()| write())).unwrap();
 
+    // A stream keeps both services awake, without any further request.
+    let mut events = open_stream(one, other);
+    assert!(events.next().is_some(), "the stream has no event");
+    let awake = shop_tasks(one);
+    assert_eq!(awake.len(), 2, "{awake:?}");
+
     deploy(&lab, "api", &guarded(200));
     deploy(&lab, "api", &guarded(500));
     let is_rolled_back = || {
@@ -68,6 +90,10 @@ fn a_service_sleeps_and_wakes_and_a_bad_canary_is_rolled_back() {
     };
     until("the rollback", 4 * TIMEOUT, is_rolled_back).unwrap();
 
+    // These events take five times the service's `idle`.
+    assert!(events.nth(150).is_some(), "the stream has ended");
+    assert_eq!(shop_tasks(one), awake);
+    drop(events);
     await_sleep(one, "shop", 2);
     for command in [&["start", "shop"][..], &["wait", "shop"], &["explain", "shop"], &["status"], &["app", "ls"]] {
         let output = one.done(command).unwrap();
