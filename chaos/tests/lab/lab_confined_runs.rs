@@ -41,10 +41,10 @@ fn spec(replicas: u32, text: &str) -> AppSpec {
 }
 
 /// Submits runs without a task. Each counts against the rate of the ledger at the peers that are members.
-fn make_busy(machine: &Machine, runs: usize) {
-    machine.done(&["namespace", "create", "load", "--allow", "image=host"]).unwrap();
+fn make_busy(machine: &Machine, namespace: &str, runs: usize) {
+    machine.done(&["namespace", "create", namespace, "--allow", "image=host"]).unwrap();
     let submit = |first: usize| {
-        let (client, runtime) = (client(machine).with_namespace("load"), runtime());
+        let (client, runtime) = (client(machine).with_namespace(namespace), runtime());
         for number in (first..runs).step_by(8) {
             runtime.block_on(client.deploy(&format!("load-{number}"), spec(0, ""), false, new_change())).unwrap();
         }
@@ -53,9 +53,9 @@ fn make_busy(machine: &Machine, runs: usize) {
 }
 
 /// Makes the first peer busy, and then lets the others join. They fetch its runs in batches, which costs far less.
-fn found_busy_cluster(lab: &mut Lab) {
+fn found_busy_cluster(lab: &mut Lab, runs: usize) {
     lab.found_with(1).unwrap();
-    make_busy(lab.machine(0), BURST);
+    make_busy(lab.machine(0), "load", runs);
     let token = lab.machine(0).invite(&["--uses", &MACHINES.to_string()]).unwrap();
     for index in 1..MACHINES {
         lab.machine_mut(index).start(&["--join", &token]).unwrap();
@@ -90,14 +90,63 @@ fn lookups_sent(machine: &Machine) -> f64 {
     metrics.iter().filter(|(name, _)| of_lookups(name)).map(|(_, count)| count).sum()
 }
 
+/// The lines of all logs that report rejected input. Peers that join at once reject each other's first messages.
+fn rejections(lab: &Lab) -> Vec<String> {
+    let logs: String = lab.machines().iter().map(Machine::log).collect();
+    logs.lines().filter(|line| line.contains("rejected input")).map(String::from).collect()
+}
+
+/// A peer confines runs only above a rate, which the lab does not reach while other tests share its cores.
+#[test]
+fn timed_a_confined_run_is_found_by_peers_that_do_not_hold_it() {
+    let Some(_permit) = permit() else { return };
+    let mut lab = Lab::new(MACHINES).unwrap();
+    found_busy_cluster(&mut lab, BURST / 3);
+    let rejected_while_joining = rejections(&lab);
+    // After slow joins, the first peer needs more load.
+    let confine = |round: usize| {
+        if round > 0 {
+            make_busy(lab.machine(0), &format!("load-{round}"), 100);
+        }
+        let name = format!("probe-{round}");
+        let output = lab.machine(0).done(&["run", "--name", &name, "host", "--", "echo", &name]).unwrap();
+        assert_eq!(output.stdout.trim(), name);
+        let query = format!("&app={name}");
+        let strangers: Vec<&Machine> = lab.machines().iter().filter(|one| cached(one, &query).is_empty()).collect();
+        (strangers.len() > MACHINES / 2).then_some((name, strangers))
+    };
+    let (name, strangers) = (0..BURST / 100).find_map(confine).expect("no run was confined");
+    println!("{} peers do not hold {name}", strangers.len());
+    for (machine, command) in strangers.iter().zip(["ps", "logs", "inspect", "events"]) {
+        let before = lookups_sent(machine);
+        let output = machine.done(&[command, &name]).unwrap();
+        assert!(output.stdout.contains(&name), "{output:?}");
+        assert!(lookups_sent(machine) > before, "{command} needed no lookup");
+    }
+    strangers.last().unwrap().done(&["rm", &name]).unwrap();
+    crate::wait_for_output("the removal", lab.machine(0), &["inspect", &name], |output| output.code != 0);
+    assert_eq!(rejections(&lab), rejected_while_joining);
+}
+
+#[test]
+#[ignore = "make verify: runs 17 peers and 300 containers"]
+fn timed_every_peer_accepts_confined_runs_while_a_machine_dies() {
+    let Some((_permit, mut lab)) = crate::cluster_of(MACHINES, MACHINES) else { return };
+    let rejected_while_joining = rejections(&lab);
+    make_busy(lab.machine(0), "load", BURST / 2);
+    many_runs_end_although_a_machine_dies(&mut lab, 300, VICTIM);
+    only_a_listing_asks_all_machines(&lab, 300);
+    assert_eq!(rejections(&lab), rejected_while_joining);
+}
+
 #[test]
 #[ignore = "runs 17 peers; `make soak` runs it"]
 fn confined_runs_work_at_every_peer_and_survive_a_machine() {
     let Some(_permit) = permit() else { return };
     let mut lab = Lab::new(MACHINES).unwrap();
-    found_busy_cluster(&mut lab);
-    many_runs_end_although_a_machine_dies(&mut lab);
-    only_a_listing_asks_all_machines(&lab);
+    found_busy_cluster(&mut lab, BURST);
+    many_runs_end_although_a_machine_dies(&mut lab, RUNS, 1);
+    only_a_listing_asks_all_machines(&lab, RUNS);
     commands_find_a_finished_run(&lab);
     commands_find_a_running_task(&lab);
     a_namespace_with_a_run_is_not_empty(&lab);
@@ -108,36 +157,37 @@ fn confined_runs_work_at_every_peer_and_survive_a_machine() {
     }
 }
 
-fn many_runs_end_although_a_machine_dies(lab: &mut Lab) {
+/// The first `accepting` peers take turns to accept the runs.
+fn many_runs_end_although_a_machine_dies(lab: &mut Lab, runs: usize, accepting: usize) {
     let (clients, runtime): (Vec<Client>, _) = (lab.machines()[..VICTIM].iter().map(client).collect(), runtime());
     let name = |number: usize| format!("many-{number}");
-    for number in 0..RUNS {
-        if number == RUNS * 2 / 3 {
+    for number in 0..runs {
+        if number == runs * 2 / 3 {
             lab.die(VICTIM).unwrap();
         }
         let body = RunBody { change: new_change().hex(), app: name(number), spec: spec(1, &name(number)) };
-        runtime.block_on(clients[0].start(&body)).unwrap();
+        runtime.block_on(clients[number % accepting].start(&body)).unwrap();
     }
     let mut knowers: BTreeMap<String, usize> = BTreeMap::new();
     for row in lab.machines()[..VICTIM].iter().flat_map(|machine| cached(machine, "")) {
         *knowers.entry(row.app).or_default() += 1;
     }
     let confined = knowers.values().filter(|count| **count <= MACHINES / 2).count();
-    assert!(confined > RUNS / 2, "{knowers:?}");
+    assert!(confined > runs / 2, "{knowers:?}");
 
     let (victim, mut lost) = (lab.machine(VICTIM).name(), 0);
-    for number in 0..RUNS {
-        let (name, client) = (name(number), &clients[number % VICTIM]);
+    for number in 0..runs {
+        let (name, client) = (name(number), &clients[(number + 7) % VICTIM]);
         let rows = runtime.block_on(client.wait(&name, Wait::Finished, 2 * TIMEOUT));
         let rows = rows.unwrap_or_else(|error| panic!("{name}: {error}")).data.tasks;
         let is_lost = |row: &TaskRow| row.lost && row.machine.as_deref() == Some(victim);
         assert!(matches!(&rows[..], [row] if row.exit_code == Some(0) || is_lost(row)), "{name}: {rows:?}");
         lost += usize::from(rows[0].exit_code.is_none());
     }
-    println!("{confined} of {RUNS} runs were confined, and {lost} were lost with {victim}");
+    println!("{confined} of {runs} runs were confined, and {lost} were lost with {victim}");
 }
 
-fn only_a_listing_asks_all_machines(lab: &Lab) {
+fn only_a_listing_asks_all_machines(lab: &Lab, runs: usize) {
     let machine = lab.machine(2);
     let before = lookups_sent(machine);
     machine.status().unwrap();
@@ -147,7 +197,7 @@ fn only_a_listing_asks_all_machines(lab: &Lab) {
     assert_eq!(lookups_sent(machine), before);
     until("a complete listing", TIMEOUT, || {
         let rows: Vec<TaskRow> = machine.json(&["ps", "--all"]).unwrap();
-        if rows.len() == RUNS { Ok(()) } else { Err(format!("{} tasks", rows.len())) }
+        if rows.len() == runs { Ok(()) } else { Err(format!("{} tasks", rows.len())) }
     })
     .unwrap();
     assert!(lookups_sent(machine) > before);
@@ -238,7 +288,7 @@ const TASKS: usize = 200;
 #[ignore = "runs 17 peers; `make soak` runs it"]
 fn a_job_with_confined_claims_works_at_every_peer_and_survives_a_machine() {
     let Some((_permit, mut lab)) = crate::cluster_of(MACHINES, MACHINES) else { return };
-    make_busy(lab.machine(0), BURST / 2);
+    make_busy(lab.machine(0), "load", BURST / 2);
     let text = format!(
         "name: sweep\nservices:\n  work:\n    image: host\n    command: [sh, -c, 'echo piece-$$RIALTO_TASK_INDEX']\n    \
          deploy: {{resources: {{reservations: {{cpus: '0.01', memory: 8m}}}}}}\n    x-rialto: {{count: {TASKS}, parallelism: 10}}\n"
