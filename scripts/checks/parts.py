@@ -1,11 +1,13 @@
 """The parts of `make verify` and `make soak`. Every ignored test belongs to one of them."""
 
+import os
 from dataclasses import replace
 
 from runner import ROOT, Part
 
 NEXTEST = "scripts/nextest run --profile long"
 RELEASES = sorted(path.name for path in (ROOT / "compat/releases").iterdir())
+CORES = os.cpu_count() or 1
 LAST_RELEASE = "293ea295"
 
 
@@ -14,9 +16,10 @@ def tests(name: str, filterset: str, variables: str) -> Part:
     return Part(name, f"{variables} {NEXTEST} -E '{filterset}'")
 
 
-def ignored(name: str, filterset: str, variables: str = "") -> Part:
-    """A part that runs the ignored tests in a filterset."""
-    return Part(name, f"{variables} {NEXTEST} --run-ignored only -E '{filterset}'".lstrip(), ignored=filterset)
+def ignored(name: str, filterset: str, variables: str = "", jobs: int = 1) -> Part:
+    """A part that runs the ignored tests in a filterset, `jobs` at a time."""
+    command = f"{variables} {NEXTEST} --run-ignored only -j {jobs} -E '{filterset}'"
+    return Part(name, command.lstrip(), ignored=filterset)
 
 
 def shipped(name: str, command: str) -> Part:
@@ -62,7 +65,7 @@ def seeded(first: int) -> list[Part]:
         Part("seeds-cluster", f'"$target"/debug/sim --seeds {seeds(200)} --peers 3..10'),
         Part("seeds-large-cluster", f'"$target"/debug/sim --seeds {seeds(20)} --peers 20'),
         Part("seeds-locks", f'"$target"/debug/locks-sim --seeds {seeds(200)}'),
-        ignored("seeds-stories", f"binary(stories) & {SWEEPS}", f"SEEDS={seeds(100)}"),
+        ignored("seeds-stories", f"binary(stories) & {SWEEPS}", f"SEEDS={seeds(100)}", CORES),
         ignored("seeds-mirrors", "binary(mirror_sim)", f"RIALTO_VOLUME_SEEDS={seeds(2000)}"),
         ignored("seeds-paths", "binary(paths_sim)", f"SEEDS={seeds(2000)}"),
         tests("seeds-compose", "binary(compose_oracle) & test(generated)", f"RIALTO_COMPOSE_SEEDS={seeds(5000)}"),
@@ -88,8 +91,9 @@ VERIFY = [
     SETUP,
     BUILD,
     *(part for release in RELEASES for part in upgrade_from(release)),
-    ignored("lab-cluster", labs("backup clients confined_runs failover quotas registry_faults replacements upgrade")),
-    ignored("lab-network", labs("doctor fallback floating routes sites")),
+    ignored("lab-cluster", labs("backup clients failover quotas registry_faults replacements upgrade")),
+    ignored("lab-confined", labs("confined_runs")),
+    ignored("lab-network", labs("doctor fallback floating routes sites"), jobs=2),
     ignored("lab-backups", labs("recovery snapshots volume_backups")),
     ignored("lab-mirrors", f"{labs('mirrors')} - {KILLS} - {PRESSURE}"),
     ignored("lab-forecast", labs("forecast")),
@@ -100,8 +104,9 @@ VERIFY = [
     ignored(
         "stories",
         f"{stories('confined fair_share foresee history schedules standing_forecast start_rate')} - {SWEEPS} - {YEAR}",
+        jobs=CORES,
     ),
-    ignored("calendar", f"{YEAR} | test(a_year_of_minutes)"),
+    ignored("calendar", f"{YEAR} | test(a_year_of_minutes)", jobs=CORES),
     # `make bench` takes its figures from these. Here they only have to work.
     ignored("measurements", "binary(peer) & (test(::speed::) | test(api::dashboard::))"),
     tests("full-stories", "binary(stories)", FULL),

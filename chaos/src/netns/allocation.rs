@@ -150,10 +150,14 @@ mod tests {
         let two = Allocation::take().unwrap();
         assert_ne!(one.address(0), two.address(0));
         assert_ne!(one.netns("m1"), two.netns("m1"));
-        let folder = one.folder();
-        assert!(folder.is_dir());
+        // Another process may take the number at once, and create the directory again.
+        let file = one.folder().join("of-this-lab");
+        std::fs::write(&file, "").unwrap();
+        let directory = std::fs::File::open(one.folder()).unwrap();
         drop(one);
-        assert!(!folder.exists());
+        assert!(!file.exists());
+        let link = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&directory));
+        assert!(std::fs::read_link(link).unwrap().to_string_lossy().ends_with("(deleted)"));
         assert!(two.folder().is_dir());
     }
 }

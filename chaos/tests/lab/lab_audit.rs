@@ -3,8 +3,7 @@
 use rialto_chaos::netns::{Lab, Machine, Output, run_within, until};
 use rialto_operations::audit::{AuditEntry, AuditLog, AuditResult};
 
-use crate::permit::permit;
-use crate::{TIMEOUT, app_file, in_namespace, wait_for_output};
+use crate::{TIMEOUT, app_file, in_namespace, require_lab, wait_for_output};
 
 const APP: &str = "services:
   db:
@@ -32,7 +31,9 @@ fn wait_for_copies(machine: &Machine, entries: &[AuditEntry]) {
 
 #[test]
 fn entries_outlast_their_app_and_their_machine() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--api", "0.0.0.0:7401"]);
     lab.found().unwrap();

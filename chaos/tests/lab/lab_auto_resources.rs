@@ -21,7 +21,7 @@ const APP: &str = "services:
 
 #[test]
 fn a_killed_task_gets_more_memory_and_the_others_grow_in_place() {
-    let Some((_permit, lab)) = cluster_of(1, 1) else { return };
+    let Some(lab) = cluster_of(1, 1) else { return };
     let machine = lab.machine(0);
     let file = app_file(&lab, "shop", APP).to_string_lossy().into_owned();
     machine.done(&["deploy", "--detach", "--app", "shop", "-f", &file]).unwrap();

@@ -34,7 +34,7 @@ fn usage_of(machine: &Machine, namespace: &str) -> ClusterUsage {
 
 #[test]
 fn a_service_grows_under_load_and_shrinks_without_it() {
-    let Some((_permit, mut lab)) = cluster_of(2, 2) else { return };
+    let Some(mut lab) = cluster_of(2, 2) else { return };
     let (one, other) = (lab.machine(0), lab.machine(1));
     let file = app_file(&lab, "shop", APP).to_string_lossy().into_owned();
     one.done(&["deploy", "--app", "shop", "-f", &file]).unwrap();

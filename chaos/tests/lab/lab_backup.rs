@@ -7,7 +7,7 @@ use std::time::Duration;
 use rialto_chaos::netns::{Lab, Machine, Output, run_within, until};
 use rialto_protocol::api::{Apps, BACKUP_PASSPHRASE_VARIABLE, History, Locks, VolumeRow};
 
-use crate::{TIMEOUT, app_file, exactly, live, permit};
+use crate::{TIMEOUT, app_file, exactly, live, require_lab};
 
 const ETCD: &str = "127.0.0.1:2379";
 const PASSPHRASE: (&str, &str) = (BACKUP_PASSPHRASE_VARIABLE, "correct horse");
@@ -59,7 +59,9 @@ fn history(machine: &Machine) -> History {
 
 #[test]
 fn a_backup_from_a_non_voter_is_restored_twice() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--etcd", ETCD]);
     lab.found_with(2).unwrap();
@@ -136,10 +138,12 @@ fn a_backup_from_a_non_voter_is_restored_twice() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn timed_a_thousand_apps_are_restored_within_thirty_seconds() {
     const APPS: usize = 1_000;
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     lab.set_flags(&["--executor", "null", "--cpus", "1000", "--memory", "1000g"]);
     lab.found_with(1).unwrap();

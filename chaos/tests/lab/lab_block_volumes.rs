@@ -111,7 +111,7 @@ fn shut_down_and_return(lab: &mut Lab) {
 
 #[test]
 fn a_volume_is_converted_filled_grown_and_converted_back() {
-    let Some((_permit, mut lab)) = mirroring_cluster_of(3, 3) else { return };
+    let Some(mut lab) = mirroring_cluster_of(3, 3) else { return };
     deploy(&lab, "{}");
     let fill = "cd /data; head -c 70M /dev/urandom >large; head -c 1M /dev/urandom >small; md5sum small >sums";
     eventually(lab.machine(0), fill);

@@ -20,7 +20,7 @@ fn is_rejected(machine: &mut Machine, flags: &[&str], reason: &str) {
 
 #[test]
 fn a_token_joins_through_any_member_within_its_limits() {
-    let Some((_permit, mut lab)) = cluster_of(1, 5) else { return };
+    let Some(mut lab) = cluster_of(1, 5) else { return };
     let [first, second, stranger, fourth] = [0, 1, 2, 3].map(|at| lab.machine(at).address());
     // The token names only the first machine, which is then removed.
     let reusable = lab.machine(0).invite(&["--reusable"]).unwrap();
@@ -85,7 +85,7 @@ fn a_token_joins_through_any_member_within_its_limits() {
 
 #[test]
 fn a_single_machine_joins_another_cluster_only_without_data() {
-    let Some((_permit, mut lab)) = cluster_of(1, 2) else { return };
+    let Some(mut lab) = cluster_of(1, 2) else { return };
     let token = lab.machine(0).invite(&[]).unwrap();
     let machine = lab.machine_mut(1);
     machine.set_flags(&["--etcd", "127.0.0.1:2379"]);

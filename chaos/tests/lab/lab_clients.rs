@@ -24,7 +24,7 @@ const FAILOVER: Duration = Duration::from_secs(90);
 
 #[test]
 fn the_rust_etcd_client_works() {
-    let Some((_permit, lab)) = three_voters("0.0.0.0") else { return };
+    let Some(lab) = three_voters("0.0.0.0") else { return };
     let served = lab.machine(1).within(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async { tokio::time::timeout(TIMEOUT, by_the_crate()).await })
@@ -113,7 +113,7 @@ fn the_python_etcd3_client_works() {
     if !target.join("python/ready").exists() {
         return rialto_test_support::skip("Python's etcd3 is not installed (scripts/setup)");
     }
-    let Some((_permit, lab)) = three_voters("0.0.0.0") else { return };
+    let Some(lab) = three_voters("0.0.0.0") else { return };
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab/clients/etcd3_client.py");
     let mut command = lab.machine(2).inside(python);
     command.arg(script).arg(PORT).env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
@@ -194,7 +194,7 @@ fn query(lab: &Lab, from: usize, at: usize, sql: &str) -> Result<String, String>
 }
 
 #[test]
-#[ignore = "initialises PostgreSQL and waits for a lease to expire; make soak runs it"]
+#[ignore = "initialises PostgreSQL and waits for a lease to expire"]
 fn patroni_fails_over() {
     let Some(programs) = postgres_programs() else {
         return rialto_test_support::skip("PostgreSQL is not installed (scripts/setup)");
@@ -205,7 +205,7 @@ fn patroni_fails_over() {
     // The postgres user cannot read the lab's directory. This directory is dropped after the lab, when no process
     // writes to it.
     let folder = tempfile::tempdir().unwrap();
-    let Some((_permit, lab)) = three_voters("0.0.0.0") else { return };
+    let Some(lab) = three_voters("0.0.0.0") else { return };
     std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
     let logs = || -> String {
         let read = |at| std::fs::read_to_string(folder.path().join(format!("db{at}.log"))).unwrap_or_default();

@@ -55,7 +55,7 @@ fn assert_copy_retires(lab: &mut Lab) {
 
 #[test]
 fn a_clone_yields_to_the_original_and_joins_as_a_new_machine() {
-    let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
+    let Some(mut lab) = cluster_of(3, 4) else { return };
     deploy_database(&lab, ORIGINAL);
 
     // An exact copy of the running machine starts. Its task directory names the original's processes.
@@ -96,7 +96,7 @@ fn a_clone_yields_to_the_original_and_joins_as_a_new_machine() {
 
 #[test]
 fn a_single_machine_with_a_new_card_needs_a_confirmation_only_if_its_files_were_copied() {
-    let Some((_permit, mut lab)) = cluster_of(1, 1) else { return };
+    let Some(mut lab) = cluster_of(1, 1) else { return };
     deploy_database(&lab, 0);
     lab.die(0).unwrap();
     lab.machine_mut(0).replace_card();

@@ -6,11 +6,11 @@ use rialto_chaos::netns::{Lab, REPLICAS, WEB};
 use rialto_protocol::api::TaskRow;
 use serde_json::Value;
 
-use crate::{TIMEOUT, app_file, exactly, live, permit, three, three_with_web};
+use crate::{TIMEOUT, app_file, exactly, live, require_lab, three, three_with_web};
 
 #[test]
 fn an_app_is_deployed_scaled_stopped_and_removed_at_any_peer() {
-    let Some((_permit, lab)) = three_with_web() else { return };
+    let Some(lab) = three_with_web() else { return };
 
     // All peers list the tasks, which are spread over the machines.
     for machine in lab.machines() {
@@ -83,7 +83,7 @@ fn an_app_is_deployed_scaled_stopped_and_removed_at_any_peer() {
 
 #[test]
 fn dns_answers_for_its_zone_and_refuses_other_names() {
-    let Some((_permit, lab)) = three_with_web() else { return };
+    let Some(lab) = three_with_web() else { return };
     for machine in lab.machines() {
         machine.serves(WEB, REPLICAS, TIMEOUT).unwrap();
         let dig = |name: &str, kind: &str, more: &[&str]| machine.dig(name, kind, more).unwrap();
@@ -103,7 +103,7 @@ fn dns_answers_for_its_zone_and_refuses_other_names() {
 
 #[test]
 fn every_read_only_command_works_at_every_peer() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     for machine in lab.machines() {
         for verb in [&["status"][..], &["machine", "ls"], &["ps"], &["ps", "-a"], &["events"], &["image", "ls"]] {
             machine.done(verb).unwrap();
@@ -119,7 +119,9 @@ fn every_read_only_command_works_at_every_peer() {
 
 #[test]
 fn rebalance_moves_tasks_off_a_full_machine() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--cpus", "2", "--memory", "2g"]);
     lab.found().unwrap();

@@ -9,7 +9,7 @@ use rialto_chaos::netns::{Lab, run_within};
 use serde_json::{Value, json};
 
 use crate::lab_terminal::Terminal;
-use crate::{TIMEOUT, at_most, permit};
+use crate::{TIMEOUT, at_most, require_lab};
 
 const SHOP: &str = r#"
 x-common: &common {image: host, command: [sleep, "600"], stop_grace_period: 100ms}
@@ -32,7 +32,9 @@ volumes: {data: {}}
 
 #[test]
 fn compose_habits_work() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     let (dir, bound) = (lab.folder().join("shop"), lab.folder().join("bound"));
     let write = |name: &str, text: &str| fs::write(dir.join(name), text).unwrap();

@@ -6,7 +6,7 @@ use rialto_chaos::netns::{Lab, Output, run};
 use rialto_protocol::api::App;
 
 use crate::registry::{self, Registry};
-use crate::{TIMEOUT, app_file, live, permit, wait_for_output};
+use crate::{TIMEOUT, app_file, live, require_lab, wait_for_output};
 
 fn deploy(lab: &Lab, app: &str, text: &str, flags: &[&str]) -> Output {
     let file = app_file(lab, app, text);
@@ -58,7 +58,9 @@ volumes:
 
 #[test]
 fn mount_options_and_host_namespaces_apply_and_a_job_without_restart_gets_a_hint() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(1).unwrap();
     let disk = Disk::new(&lab.folder().join("disk"));
     let mount = format!("mount=ext4:{}", disk.0);
@@ -116,7 +118,9 @@ volumes:
 
 #[test]
 fn tasks_go_only_to_machines_with_their_architecture_and_role() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     if !registry::can_run() {
         return;
     }

@@ -9,7 +9,7 @@ use rialto_protocol::api::{TaskRow, Tasks};
 use rialto_protocol::model::{AppSpec, OnLost, Resources, Restart, ServiceSpec};
 use tokio::runtime::Runtime;
 
-use crate::{TIMEOUT, in_namespace, permit};
+use crate::{TIMEOUT, in_namespace, require_lab};
 
 /// The cluster still confines runs after the loss of one machine.
 const MACHINES: usize = 17;
@@ -99,7 +99,9 @@ fn rejections(lab: &Lab) -> Vec<String> {
 /// A peer confines runs only above a rate, which the lab does not reach while other tests share its cores.
 #[test]
 fn timed_a_confined_run_is_found_by_peers_that_do_not_hold_it() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(MACHINES).unwrap();
     found_busy_cluster(&mut lab, BURST / 3);
     let rejected_while_joining = rejections(&lab);
@@ -129,9 +131,9 @@ fn timed_a_confined_run_is_found_by_peers_that_do_not_hold_it() {
 }
 
 #[test]
-#[ignore = "make verify: runs 17 peers and 300 containers"]
+#[ignore = "runs 17 peers and 300 containers"]
 fn timed_every_peer_accepts_confined_runs_while_a_machine_dies() {
-    let Some((_permit, mut lab)) = crate::cluster_of(MACHINES, MACHINES) else { return };
+    let Some(mut lab) = crate::cluster_of(MACHINES, MACHINES) else { return };
     let rejected_while_joining = rejections(&lab);
     make_busy(lab.machine(0), "load", BURST / 2);
     many_runs_end_although_a_machine_dies(&mut lab, 300, VICTIM);
@@ -140,9 +142,11 @@ fn timed_every_peer_accepts_confined_runs_while_a_machine_dies() {
 }
 
 #[test]
-#[ignore = "runs 17 peers; `make soak` runs it"]
+#[ignore = "runs 17 peers"]
 fn confined_runs_work_at_every_peer_and_survive_a_machine() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(MACHINES).unwrap();
     found_busy_cluster(&mut lab, BURST);
     many_runs_end_although_a_machine_dies(&mut lab, RUNS, 1);
@@ -285,9 +289,9 @@ fn a_restarted_peer_keeps_its_runs(lab: &mut Lab) {
 const TASKS: usize = 200;
 
 #[test]
-#[ignore = "runs 17 peers; `make soak` runs it"]
+#[ignore = "runs 17 peers"]
 fn a_job_with_confined_claims_works_at_every_peer_and_survives_a_machine() {
-    let Some((_permit, mut lab)) = crate::cluster_of(MACHINES, MACHINES) else { return };
+    let Some(mut lab) = crate::cluster_of(MACHINES, MACHINES) else { return };
     make_busy(lab.machine(0), "load", BURST / 2);
     let text = format!(
         "name: sweep\nservices:\n  work:\n    image: host\n    command: [sh, -c, 'echo piece-$$RIALTO_TASK_INDEX']\n    \

@@ -12,7 +12,7 @@ use crate::{TIMEOUT, app_file, at_most, exactly, live, three};
 
 #[test]
 fn exec_cp_stats_and_port_work_from_every_machine() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let file = app_file(
         &lab,
         "hands",
@@ -95,7 +95,7 @@ fn exec_cp_stats_and_port_work_from_every_machine() {
 #[test]
 fn disk_and_network_statistics_are_reported_at_every_machine() {
     const BYTES: u64 = 4 << 20;
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     // Direct I/O, because delayed write-back is not charged to the task.
     let write = "dd if=/dev/zero of=/data/file bs=1M count=4 oflag=direct";
     let read = "dd if=/data/file of=/dev/null bs=1M iflag=direct";
@@ -145,7 +145,7 @@ const SPEAKERS: &str = "services:
 
 #[test]
 fn logs_from_several_machines_are_merged_by_time() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let file = app_file(&lab, "speakers", SPEAKERS);
     lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "speakers"]).unwrap();
     // `wait` accepts the name of a global service.

@@ -14,7 +14,7 @@ use rialto_protocol::api::{Envelope, Locks};
 use rialto_sim::SimRng;
 use serde_json::{Value, json};
 
-use crate::{TIMEOUT, app_file, live, permit};
+use crate::{TIMEOUT, app_file, live, require_lab};
 
 const ETCD: &str = "127.0.0.1:2379";
 const API: &str = "127.0.0.1:7401";
@@ -248,7 +248,9 @@ fn deploy(lab: &Lab, at: usize) {
 /// The victims are the only machine of a cluster, then the founder of three, and then a machine that joined.
 #[test]
 fn flipped_bits_are_repaired_harmless_or_refused_by_name() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let variable = |name: &str, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let flips = variable("RIALTO_FLIPS", rialto_test_support::quick_or_full(3, 12));
     let mut rng = SimRng::new(variable("RIALTO_FLIPS_SEED", 1), "flips");

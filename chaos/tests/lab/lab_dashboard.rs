@@ -6,7 +6,7 @@ use std::time::Duration;
 use rialto_chaos::netns::Lab;
 use serde_json::json;
 
-use crate::permit::permit;
+use crate::require_lab;
 use crate::scripted_faults::run_with_faults;
 
 /// The machine that acts as the user's computer.
@@ -16,7 +16,9 @@ const LIMIT: Duration = Duration::from_secs(840);
 #[test]
 fn the_dashboard_passes_its_browser_tests() {
     let Some(node) = rialto_test_support::browser_script("run.js") else { return };
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--api", "0.0.0.0:7401", "--api-tls", "0.0.0.0:7443", "--cpus", "4"]);
     lab.found_with(LAPTOP).unwrap();

@@ -25,7 +25,7 @@ fn expect(output: &Output, code: i32, text: &str) {
 
 #[test]
 fn a_refused_command_changes_nothing() {
-    let Some((_permit, lab)) = cluster_of(1, 1) else { return };
+    let Some(lab) = cluster_of(1, 1) else { return };
     let (machine, shop) = (lab.machine(0), lab.folder().join("shop"));
     let web =
         |keys: &str| format!("services: {{web: {{{IDLE}, secrets: [key], {keys}}}}}\nsecrets: {{key: {{file: key}}}}");
@@ -80,7 +80,7 @@ fn a_refused_command_changes_nothing() {
 
 #[test]
 fn failed_jobs_are_reported_once_and_at_once() {
-    let Some((_permit, lab)) = cluster_of(1, 1) else { return };
+    let Some(lab) = cluster_of(1, 1) else { return };
     let machine = lab.machine(0);
     let job = |keys: &str| format!("services: {{main: {{image: host, {keys}}}}}");
     expect(

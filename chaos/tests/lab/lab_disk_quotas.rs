@@ -8,7 +8,7 @@ use rialto_chaos::netns::{Lab, Machine, until};
 use rialto_protocol::api::{ClusterUsage, TaskRow};
 use rialto_protocol::model::resources::DISK_BYTES;
 
-use crate::{TIMEOUT, app_file, in_namespace, permit, wait_for_output};
+use crate::{TIMEOUT, app_file, in_namespace, require_lab, wait_for_output};
 
 const MIB: u64 = 1 << 20;
 
@@ -52,7 +52,9 @@ fn deploy(lab: &Lab, namespace: &str, app: &str, volume: &str, script: &str) {
 
 #[test]
 fn a_task_is_stopped_at_its_disk_limit_and_its_tenant_recovers() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(1).unwrap();
     lab.found().unwrap();
     let machine = lab.machine(0);
@@ -122,7 +124,9 @@ fn a_task_is_stopped_at_its_disk_limit_and_its_tenant_recovers() {
 
 #[test]
 fn deleting_works_while_a_task_keeps_the_disk_full() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(1).unwrap();
     let data = lab.machine(0).data();
     mount_small(lab.machine(0), &data, 64);
@@ -145,7 +149,9 @@ fn deleting_works_while_a_task_keeps_the_disk_full() {
 
 #[test]
 fn a_volume_can_be_deleted_from_its_own_file_system_without_inodes() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(1).unwrap();
     let volumes = lab.machine(0).data().join("volumes");
     mount_small(lab.machine(0), &volumes, 16);

@@ -72,7 +72,7 @@ fn wait_for_rows(lab: &Lab, what: &str, is_expected: impl Fn(&[TaskRow]) -> bool
 
 #[test]
 fn a_rollout_stays_within_its_budget_and_waits_for_a_dead_replica() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     let votes = || match lab.machine(0).json::<Locks>(&["locks", "status"]) {
         Ok(status) if status.voters.len() == 3 && status.quorum => Ok(()),
         other => Err(format!("{other:?}")),
@@ -100,7 +100,7 @@ fn a_rollout_stays_within_its_budget_and_waits_for_a_dead_replica() {
 
 #[test]
 fn steps_run_before_a_task_and_a_sidecar_next_to_it() {
-    let Some((_permit, mut lab)) = cluster_of(1, 1) else { return };
+    let Some(mut lab) = cluster_of(1, 1) else { return };
     lab.import_web(0).unwrap();
     deploy(&lab, "shop", SHOP);
     wait_for_text(&lab, &["logs", "shop.web.1"], "first as 0\nsecond as 1000\n");

@@ -26,7 +26,7 @@ fn kdig(machine: &Machine, more: &[&str]) -> (String, Vec<String>) {
 
 #[test]
 fn srv_reverse_and_foreign_queries_get_the_right_responses() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     lab.import_web(0).unwrap();
     let text =
         "services:\n  web:\n    image: web\n    ports: [{name: http, target: 8080}]\n    deploy: {replicas: 2}\n";
@@ -139,7 +139,7 @@ pub fn use_name_server(lab: &Lab, at: usize, search: &str, address: &str) -> Chi
 fn tasks_resolve_external_names_through_the_cache() {
     const NAME: &str = "shop.example";
     const ADDRESS: &str = "192.0.2.7";
-    let Some((_permit, lab)) = cluster_of(1, 2) else { return };
+    let Some(lab) = cluster_of(1, 2) else { return };
     let (machine, world) = (lab.machine(0), lab.machine(1));
     let server = world.address().to_string();
     let mut dnsmasq = use_name_server(&lab, 1, ".", &format!("/{NAME}/{ADDRESS}"));
@@ -167,7 +167,7 @@ fn tasks_resolve_external_names_through_the_cache() {
 
 #[test]
 fn timed_dns_and_routing_follow_a_task_that_exits() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     lab.import_web(0).unwrap();
     let file =
         app_file(&lab, "shop", "services:\n  web:\n    image: web\n    ports: ['8080']\n    deploy: {replicas: 3}\n");

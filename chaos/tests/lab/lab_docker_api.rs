@@ -7,8 +7,7 @@ use std::process::Command;
 use rialto_chaos::netns::{Lab, Machine, run_within, until};
 use serde_json::{Value, json};
 
-use crate::permit::permit;
-use crate::{TIMEOUT, app_file, in_namespace, tool};
+use crate::{TIMEOUT, app_file, in_namespace, require_lab, tool};
 
 const SECRET: &str = "correct-horse";
 
@@ -67,7 +66,9 @@ fn docker(program: &Path, machine: &Machine, arguments: &str) -> Command {
 
 #[test]
 fn tasks_read_their_namespace_through_the_docker_socket() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     let run_of_m1 = private_run(lab.machine(0));
     lab.machine_mut(0).set_flags(&["--allow", "bind=/run/*", "--allow", "bind=/var/run/*"]);

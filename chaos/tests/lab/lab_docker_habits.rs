@@ -20,7 +20,7 @@ fn run(machine: &Machine, flags: &str, script: &str) -> String {
 
 #[test]
 fn docker_habits_work() {
-    let Some((_permit, mut lab)) = cluster_of(2, 2) else { return };
+    let Some(mut lab) = cluster_of(2, 2) else { return };
 
     // A label is set through another peer, and survives a restart.
     let labels: Value = lab.machine(0).json(&words("machine label m2 zone=b disk=ssd")).unwrap();

@@ -6,7 +6,7 @@ use std::process::{Child, Stdio};
 use rialto_chaos::netns::{Lab, Machine, Output, run_within, until};
 use rialto_protocol::api::ProbeCheck;
 
-use crate::{TIMEOUT, app_file, cluster_of, permit, three};
+use crate::{TIMEOUT, app_file, cluster_of, require_lab, three};
 
 const NETWORK_CHECKS: [&str; 5] = ["service-name", "task-address", "service-address", "published-port", "peer-port"];
 const WEB: &str = "\
@@ -76,7 +76,7 @@ fn wait_until_clean(lab: &Lab) {
 
 #[test]
 fn concurrent_probes_pass_on_a_healthy_cluster_and_leave_nothing_behind() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     wait_until_healthy(lab.machine(0), 3);
     // Neither a drain nor the rules that separate namespaces keep a probe from running.
     lab.machine(0).done(&["namespace", "create", "team"]).unwrap();
@@ -91,9 +91,9 @@ fn concurrent_probes_pass_on_a_healthy_cluster_and_leave_nothing_behind() {
 }
 
 #[test]
-#[ignore = "waits for probes to expire; make soak runs it"]
+#[ignore = "waits for probes to expire"]
 fn probes_end_without_their_client_or_their_coordinator() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     wait_until_healthy(lab.machine(0), 3);
     // The probes keep running while they wait for an answer.
     shell(lab.machine(1), "nft 'add table ip wall { chain wall { type filter hook forward priority 0; drop; }; }'");
@@ -121,7 +121,9 @@ fn probes_end_without_their_client_or_their_coordinator() {
 
 #[test]
 fn a_closed_firewall_is_named_from_any_machine_and_fixed_only_on_its_own() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     lab.set_flags(&["--overlay", "always"]);
     lab.found().unwrap();
@@ -173,7 +175,9 @@ fn a_closed_firewall_is_named_from_any_machine_and_fixed_only_on_its_own() {
 
 #[test]
 fn a_machine_on_its_own_is_tested_from_stand_ins_for_other_hosts() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(1).unwrap();
     shell(
         lab.machine(0),
@@ -218,7 +222,9 @@ fn a_machine_on_its_own_is_tested_from_stand_ins_for_other_hosts() {
 
 #[test]
 fn a_missing_memory_controller_has_its_cure_in_every_command() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     let controllers = lab.folder().join("controllers").display().to_string();
     let hide = format!(
@@ -276,9 +282,9 @@ fn start_firewalld(lab: &Lab, machine: &Machine) -> [Daemon; 2] {
 }
 
 #[test]
-#[ignore = "firewalld is slow to start and to reload; make soak runs it"]
+#[ignore = "firewalld is slow to start and to reload"]
 fn firewalld_needs_a_policy_and_ufw_an_open_port() {
-    let Some((_permit, lab)) = cluster_of(2, 3) else { return };
+    let Some(lab) = cluster_of(2, 3) else { return };
     if !["/usr/sbin/firewalld", "/usr/share/ufw"].iter().all(|path| std::path::Path::new(path).exists()) {
         return rialto_test_support::skip("firewalld or ufw is missing; scripts/setup installs them");
     }

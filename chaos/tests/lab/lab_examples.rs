@@ -41,7 +41,7 @@ fn redis(from: &Machine, at: SocketAddr, command: &str) -> Result<String, String
 
 #[test]
 fn redis_keeps_its_data_and_replicas_follow_the_primary() {
-    let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
+    let Some(mut lab) = cluster_of(3, 4) else { return };
     if !images::import(&lab, &["redis"]) {
         return;
     }
@@ -109,10 +109,10 @@ fn follows(lab: &Lab, slot: u32, key: &str, wanted: &str) {
 }
 
 #[test]
-#[ignore = "builds a large image from Debian's packages; make examples runs it"]
+#[ignore = "builds a large image from Debian's packages"]
 fn postgres_keeps_its_rows() {
     const PASSWORD: &str = "thirty-six-tea-chests";
-    let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
+    let Some(mut lab) = cluster_of(3, 4) else { return };
     if !images::import(&lab, &["postgres"]) {
         return;
     }

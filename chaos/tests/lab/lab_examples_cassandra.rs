@@ -70,9 +70,9 @@ fn wait_for_turn(lab: &Lab, slot: usize) {
 }
 
 #[test]
-#[ignore = "builds an image from Cassandra's Maven artifacts; run by `make examples`"]
+#[ignore = "builds an image from Cassandra's Maven artifacts"]
 fn the_ring_forms_in_order_survives_a_dead_machine_and_grows() {
-    let Some((_permit, mut lab)) = cluster_of(4, 4) else { return };
+    let Some(mut lab) = cluster_of(4, 4) else { return };
     if !images::import(&lab, &["cassandra"]) {
         return;
     }

@@ -81,9 +81,9 @@ fn browse_over_https(lab: &Lab) {
 }
 
 #[test]
-#[ignore = "builds four images from Debian's packages; run by `make examples`"]
+#[ignore = "builds four images from Debian's packages"]
 fn the_guestbook_runs_from_one_deploy_and_keeps_its_data() {
-    let Some((_permit, lab)) = cluster_of(3, 4) else { return };
+    let Some(lab) = cluster_of(3, 4) else { return };
     let Some(dir) = prepare_guestbook(&lab) else { return };
     // Data that Redis wrote under Docker.
     fs::create_dir_all(dir.join("data/redis")).unwrap();

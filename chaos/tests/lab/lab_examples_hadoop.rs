@@ -45,9 +45,9 @@ fn count_words(lab: &Lab, at: usize, output: &str, text: &str) {
 }
 
 #[test]
-#[ignore = "builds an image from Maven Central and starts eight servers; run by `make examples`"]
+#[ignore = "builds an image from Maven Central and starts eight servers"]
 fn hadoop_counts_words_before_and_after_a_datanode_dies() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     if !images::import(&lab, &["hadoop"]) {
         return;
     }

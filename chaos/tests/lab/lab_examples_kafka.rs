@@ -97,9 +97,9 @@ fn directory_id(lab: &Lab, at: usize, slot: usize) -> String {
 }
 
 #[test]
-#[ignore = "builds an image from Kafka's Maven artifacts; run by `make examples`"]
+#[ignore = "builds an image from Kafka's Maven artifacts"]
 fn no_acknowledged_message_is_lost_through_an_update_a_dead_machine_and_a_volume_move() {
-    let Some((_permit, mut lab)) = cluster_of(4, 4) else { return };
+    let Some(mut lab) = cluster_of(4, 4) else { return };
     if !images::import(&lab, &["kafka"]) {
         return;
     }

@@ -100,10 +100,10 @@ impl Kubectl {
 }
 
 #[test]
-#[ignore = "builds an image from conda-forge's packages; run by `make examples`"]
+#[ignore = "builds an image from conda-forge's packages"]
 fn kubectl_works_before_and_after_a_machine_dies() {
     let Some(program) = tool("kubectl") else { return };
-    let Some((_permit, mut lab)) = three_voters("127.0.0.1") else { return };
+    let Some(mut lab) = three_voters("127.0.0.1") else { return };
     if !images::import(&lab, &["kubernetes"]) {
         return;
     }

@@ -53,7 +53,7 @@ fn read(printed: &str) -> Asked {
 
 #[test]
 fn timed_a_rolling_update_of_twenty_replicas_under_wrk_fails_no_request() {
-    let Some((_permit, lab)) = cluster_of(5, 6) else { return };
+    let Some(lab) = cluster_of(5, 6) else { return };
     lab.import_web(0).unwrap();
     let deploy = |version: u32| {
         let (web, more) = (example("web/compose.yaml"), app_file(&lab, "more", &more(version)));

@@ -7,8 +7,7 @@ use std::time::Duration;
 use rialto_chaos::netns::{Lab, example, run_within, until};
 use serde_json::Value;
 
-use crate::permit::permit;
-use crate::{TIMEOUT, app_file, wait_for_output};
+use crate::{TIMEOUT, app_file, require_lab, wait_for_output};
 
 /// The timeout for steps that copy or start Prometheus, and for an alert to appear.
 const SLOW: Duration = Duration::from_secs(240);
@@ -36,9 +35,11 @@ fn until_result(lab: &Lab, query: &str, label: &str, expected: &[&str]) {
 }
 
 #[test]
-#[ignore = "runs Prometheus: make examples"]
+#[ignore = "runs Prometheus"]
 fn prometheus_scrapes_the_cluster_and_notices_a_dead_machine() {
-    let Some(_permit) = permit().filter(|_| rialto_test_support::require_program("prometheus")) else { return };
+    if !require_lab() || !rialto_test_support::require_program("prometheus") {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--api-tls", "0.0.0.0:7443"]);
     lab.found().unwrap();

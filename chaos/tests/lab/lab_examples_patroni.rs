@@ -67,10 +67,10 @@ fn machine_of(lab: &Lab, at: usize, slot: u32) -> Option<usize> {
 }
 
 #[test]
-#[ignore = "builds an image from Debian's packages; run by `make examples`"]
+#[ignore = "builds an image from Debian's packages"]
 fn a_standby_takes_over_when_the_machine_of_the_primary_dies() {
     const ALL: [&str; 3] = ["Leader", "Replica", "Sync Standby"];
-    let Some((_permit, mut lab)) = three_voters("127.0.0.1") else { return };
+    let Some(mut lab) = three_voters("127.0.0.1") else { return };
     if !images::import(&lab, &["patroni"]) {
         return;
     }

@@ -29,9 +29,9 @@ fn running(lab: &Lab, count: usize, select: impl Fn(&TaskRow) -> bool) -> Vec<Ta
 }
 
 #[test]
-#[ignore = "starts several Dask workers: make examples"]
+#[ignore = "starts several Dask workers"]
 fn dask_scales_adapts_and_survives_a_machine() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     let Some(python) = install(&lab) else { return };
     let log = lab.folder().join("primes.log");
     let mut driver = lab.machine(0).python_command(&python);
@@ -61,10 +61,10 @@ fn jobs(lab: &Lab, at: usize, python: &Path, arguments: &[&str]) -> String {
 }
 
 #[test]
-#[ignore = "waits for a machine's failure: make examples"]
+#[ignore = "waits for a machine's failure"]
 fn the_job_queue_survives_its_leader() {
     assert!(std::fs::read_to_string(example("job-queue/jobs.py")).unwrap().lines().count() < 150);
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     let Some(python) = install(&lab) else { return };
     wait_for_output("three voters", lab.machine(0), &["-o", "json", "locks", "status"], |output| {
         output.json::<rialto_protocol::api::Locks>().is_ok_and(|locks| locks.voters.len() == 3)

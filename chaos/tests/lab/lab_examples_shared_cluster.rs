@@ -8,7 +8,7 @@ use rialto_chaos::netns::{Binaries, Lab, example, run_within, until};
 use rialto_protocol::api::{ClusterUsage, TaskRow, Tasks, has_ended};
 use rialto_protocol::model::resources::CPU_MILLIS;
 
-use crate::{images, in_namespace, permit};
+use crate::{images, in_namespace, require_lab};
 
 const LIMIT: Duration = Duration::from_secs(600);
 /// Until the failure is detected, some requests go to the replica on the dead machine.
@@ -62,9 +62,11 @@ impl Tenant {
 }
 
 #[test]
-#[ignore = "needs a 600 MB image: make examples"]
+#[ignore = "needs a 600 MB image"]
 fn two_tenants_finish_when_the_machine_of_their_peer_dies() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let Some(archives) = images::build(&["spark-rialto", "dask"]) else { return };
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--api-tls", "0.0.0.0:7443"]);

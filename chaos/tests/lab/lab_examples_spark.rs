@@ -13,9 +13,9 @@ const LIMIT: Duration = Duration::from_secs(600);
 const TEXT: &str = "/usr/share/common-licenses/GPL-3";
 
 #[test]
-#[ignore = "needs a 600 MB image: make examples"]
+#[ignore = "needs a 600 MB image"]
 fn spark_counts_words() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let began = Instant::now();
     if !images::import(&lab, &["spark"]) {
         return;

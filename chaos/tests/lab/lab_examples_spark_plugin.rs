@@ -35,9 +35,9 @@ fn run(lab: &Lab, app: &str, executor_image: &str) -> (Option<i32>, String, BTre
 }
 
 #[test]
-#[ignore = "needs a 600 MB image: make examples"]
+#[ignore = "needs a 600 MB image"]
 fn spark_starts_and_ends_its_executors() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     if !images::import(&lab, &["spark-rialto"]) {
         return;
     }

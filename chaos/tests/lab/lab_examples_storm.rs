@@ -32,9 +32,9 @@ fn two_workers<'a>(lab: &Lab, at: usize, supervisors: &[&'a str]) -> Vec<&'a str
 }
 
 #[test]
-#[ignore = "builds an image from Maven Central and starts seven servers; run by `make examples`"]
+#[ignore = "builds an image from Maven Central and starts seven servers"]
 fn a_topology_counts_words_and_survives_the_loss_of_a_supervisor() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     if !images::import(&lab, &["storm", "zookeeper"]) {
         return;
     }

@@ -10,9 +10,9 @@ use crate::{exactly, images, three};
 const APP: &str = "torchrun";
 
 #[test]
-#[ignore = "builds an image with PyTorch from conda-forge; run by `make examples`"]
+#[ignore = "builds an image with PyTorch from conda-forge"]
 fn three_machines_train_one_model_and_restart_together() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     if !images::import(&lab, &["torch"]) {
         return;
     }

@@ -9,8 +9,7 @@ use std::time::Duration;
 use rialto_chaos::netns::{Lab, Machine, example, run, run_within, until};
 use serde_json::Value;
 
-use crate::permit::permit;
-use crate::{TIMEOUT, app_file, cluster_of, live, tool};
+use crate::{TIMEOUT, app_file, cluster_of, live, require_lab, tool};
 
 /// The timeout for steps that copy or start a program of several hundred megabytes.
 const SLOW: Duration = Duration::from_secs(300);
@@ -44,10 +43,10 @@ fn until_served_by(from: &Machine, arguments: &[&str], app: &str, count: usize) 
 }
 
 #[test]
-#[ignore = "needs Traefik: make examples"]
+#[ignore = "needs Traefik"]
 fn traefik_follows_the_tasks_of_another_app() {
     let Some(traefik) = tool("traefik") else { return };
-    let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
+    let Some(mut lab) = cluster_of(3, 4) else { return };
     let image = lab.folder().join("traefik-image");
     run_within(Command::new(example("traefik/build.sh")).arg(&image).arg(traefik), SLOW).unwrap().ok().unwrap();
     run_within(lab.machine(0).cli_command(&["image", "import"]).arg(&image), SLOW).unwrap().ok().unwrap();
@@ -128,10 +127,12 @@ configs:
 "#;
 
 #[test]
-#[ignore = "needs Traefik and Prometheus: make examples"]
+#[ignore = "needs Traefik and Prometheus"]
 fn traefik_and_prometheus_discover_tasks() {
     let Some(traefik) = tool("traefik").filter(|_| is_installed("prometheus")) else { return };
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let traefik = fs::canonicalize(traefik).unwrap().display().to_string();
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--allow", &format!("bind={traefik}:ro")]);

@@ -39,9 +39,9 @@ fn leader_of(lab: &Lab, at: usize, slots: &[u32]) -> u32 {
 }
 
 #[test]
-#[ignore = "builds an image from Debian's packages; run by `make examples`"]
+#[ignore = "builds an image from Debian's packages"]
 fn the_ensemble_survives_a_rolling_restart_and_a_dead_machine() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     if !images::import(&lab, &["zookeeper"]) {
         return;
     }

@@ -15,7 +15,7 @@ const GONE_FROM_DNS: Duration = Duration::from_secs(5);
 const HOLD: Duration = Duration::from_secs(60);
 
 fn dies_and_is_replaced(of_steward: bool) {
-    let Some((_permit, mut lab)) = three_with_web() else { return };
+    let Some(mut lab) = three_with_web() else { return };
     let steward = lab.index_of(&steward(&lab, 0, "shop")).unwrap();
     let victim = if of_steward { steward } else { (0..3).find(|machine| *machine != steward).unwrap() };
     let survivors: Vec<usize> = (0..3).filter(|machine| *machine != victim).collect();
@@ -54,9 +54,9 @@ fn timed_a_failed_stewards_task_is_replaced() {
 }
 
 #[test]
-#[ignore = "waits for the default hold of a minute; make soak runs it"]
+#[ignore = "waits for the default hold of a minute"]
 fn the_last_of_three_machines_keeps_working() {
-    let Some((_permit, mut lab)) = three_with_web() else { return };
+    let Some(mut lab) = three_with_web() else { return };
     lab.die(1).unwrap();
     lab.die(2).unwrap();
     let last = lab.machine(0);
@@ -73,7 +73,7 @@ fn the_last_of_three_machines_keeps_working() {
 
 #[test]
 fn an_operator_ends_the_hold_and_removes_failed_machines() {
-    let Some((_permit, mut lab)) = three_with_web() else { return };
+    let Some(mut lab) = three_with_web() else { return };
     lab.die(1).unwrap();
     lab.die(2).unwrap();
     let last = lab.machine(0);

@@ -3,7 +3,7 @@
 use rialto_chaos::netns::{Lab, Machine, run_within, until};
 use rialto_protocol::api::Doctor;
 
-use crate::{TIMEOUT, app_file, exactly, live, permit, wait_for_output};
+use crate::{TIMEOUT, app_file, exactly, live, require_lab, wait_for_output};
 
 const WEB: &str = "\
 services:
@@ -55,7 +55,9 @@ fn nft(machine: &Machine, script: &str) {
 
 #[test]
 fn only_the_pairs_whose_direct_route_fails_use_vxlan() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     lab.filter_sources(0, 1).unwrap();
     lab.filter_sources(0, 2).unwrap();
@@ -90,9 +92,11 @@ fn only_the_pairs_whose_direct_route_fails_use_vxlan() {
 }
 
 #[test]
-#[ignore = "waits for timeouts; make examples runs it"]
+#[ignore = "waits for timeouts"]
 fn lab_examples_a_pair_follows_changes_of_the_network() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     lab.found().unwrap();
     let wait_for_both = |lab: &Lab, path: &str| {

@@ -50,7 +50,7 @@ fn stray(lab: &Lab, at: usize) -> Child {
 
 #[test]
 fn cuts_are_one_way_or_both_and_heal() {
-    let Some((_permit, mut lab)) = bare(3) else { return };
+    let Some(mut lab) = bare(3) else { return };
     assert_eq!(arrive(&lab, 0, 1, 10), 10);
     lab.cut_one_way(0, 1).unwrap();
     assert_eq!(arrive(&lab, 0, 1, 10), 0);
@@ -64,7 +64,7 @@ fn cuts_are_one_way_or_both_and_heal() {
 
 #[test]
 fn timed_packet_loss_matches_the_requested_rate() {
-    let Some((_permit, mut lab)) = bare(2) else { return };
+    let Some(mut lab) = bare(2) else { return };
     // Resolve MAC addresses first, before ARP packets are dropped too.
     assert_eq!(arrive(&lab, 0, 1, 10), 10);
     lab.lose_everywhere(20).unwrap();
@@ -74,7 +74,7 @@ fn timed_packet_loss_matches_the_requested_rate() {
 
 #[test]
 fn a_failed_machine_loses_its_processes_and_boots_with_a_new_id() {
-    let Some((_permit, mut lab)) = bare(2) else { return };
+    let Some(mut lab) = bare(2) else { return };
     let boot_id = |lab: &Lab| {
         let mut command = lab.machine(1).inside("cat");
         let output = command.arg("/proc/sys/kernel/random/boot_id").output().unwrap();
@@ -92,7 +92,7 @@ fn a_failed_machine_loses_its_processes_and_boots_with_a_new_id() {
 /// Runs alone, because a parallel test could take this lab's number as soon as it is free.
 #[test]
 fn timed_a_lab_leaves_nothing_behind() {
-    let Some((_permit, lab)) = bare(3) else { return };
+    let Some(lab) = bare(3) else { return };
     let mut stray = stray(&lab, 0);
     let prefix = format!("rialto-lab-{}-", lab.machine(0).address().octets()[2]);
     let namespaces = || {

@@ -44,7 +44,7 @@ fn shell(machine: &Machine, command: &str) -> String {
 
 #[test]
 fn timed_changed_rules_are_restored_and_connections_from_the_gap_end() {
-    let Some((_permit, lab)) = cluster_of(1, 1) else { return };
+    let Some(lab) = cluster_of(1, 1) else { return };
     let machine = lab.machine(0);
     let deploy = |app: &str, text: &str| {
         machine

@@ -94,7 +94,7 @@ fn settled(lab: &Lab, at: usize, holder: usize, standby: u32) {
 
 #[test]
 fn a_floating_address_outlives_its_machine() {
-    let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
+    let Some(mut lab) = cluster_of(3, 4) else { return };
     let address = floating(&lab).to_string();
     let file = app_file(&lab, "echo", &ECHO.replace("FLOATING", &address));
     lab.machine(0).done(&["deploy", "--app", "echo", "-f", &file.to_string_lossy()]).unwrap();
@@ -169,9 +169,11 @@ fn a_floating_address_outlives_its_machine() {
 
 /// Prints the time until the address accepts a connection again. The listener is the machines' API.
 #[test]
-#[ignore = "a measurement; make soak runs it"]
+#[ignore = "a measurement"]
 fn the_failover_time_of_a_floating_address() {
-    let Some(_permit) = crate::permit() else { return };
+    if !crate::require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--api", "0.0.0.0:7401"]);
     lab.found_with(3).unwrap();

@@ -8,8 +8,7 @@ use rialto_operations::forecast::{Cause, StandingForecast, State};
 use rialto_protocol::api::{Locks, TaskRow, Tasks};
 use rialto_sim::SimRng;
 
-use crate::permit::permit;
-use crate::{app_file, in_namespace, three, wait_for_output};
+use crate::{app_file, in_namespace, require_lab, three, wait_for_output};
 
 /// A check runs at the lowest priority, so a loaded host delays it.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -46,7 +45,7 @@ fn answer(machine: &Machine, is_expected: impl Fn(&StandingForecast) -> bool) ->
 
 #[test]
 fn the_answer_follows_the_cluster_and_outlives_its_worker() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     let db = service("db", "host", (1, 10), "volumes: ['data:/data'], ");
     deploy(&lab, "default", "shop", &format!("{db}volumes: {{data: {{}}}}\n"));
     let risks = answer(lab.machine(1), |answer| answer.risks.iter().any(|risk| risk.service.is_some())).risks;
@@ -169,10 +168,12 @@ fn trial(seed: u64) -> Trial {
 
 /// `RIALTO_FORECAST_SEEDS=FIRST..LAST` selects other labs.
 #[test]
-#[ignore = "takes half an hour; `make soak` runs it"]
+#[ignore = "takes half an hour"]
 fn the_answer_matches_the_death_of_a_machine_in_thirty_random_labs() {
     let Ok(()) = can_mirror().map_err(rialto_test_support::skip_without_external_data) else { return };
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let seeds = std::env::var("RIALTO_FORECAST_SEEDS").unwrap_or("1..30".into());
     let (first, last) = seeds.split_once("..").expect("FIRST..LAST");
     let seeds = first.parse::<u64>().unwrap()..=last.parse().unwrap();

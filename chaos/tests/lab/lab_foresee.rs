@@ -8,7 +8,7 @@ use crate::{TIMEOUT, app_file, exactly, live, three, three_with_web};
 
 #[test]
 fn the_prediction_for_a_machine_failure_is_correct() {
-    let Some((_permit, mut lab)) = three_with_web() else { return };
+    let Some(mut lab) = three_with_web() else { return };
     lab.machine(0).done(&["scale", "shop.web=6"]).unwrap();
     let (rows, _) = lab.machine(1).ps_until("six replicas", TIMEOUT, |rows| exactly(rows, "shop", 6)).unwrap();
     let on = |machine: &str| -> BTreeSet<String> {
@@ -52,7 +52,7 @@ fn the_prediction_for_a_machine_failure_is_correct() {
 
 #[test]
 fn every_peer_explains_pending_tasks() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let services = "services:\n  big:\n    image: host\n    command: sleep 1000\n    deploy:\n      replicas: 1\n";
     let file = app_file(
         &lab,

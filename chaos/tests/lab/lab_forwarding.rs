@@ -61,7 +61,7 @@ fn receivers(machine: &Machine, namespace: &str) -> Vec<LogReceiverRow> {
 
 #[test]
 fn logs_reach_their_receivers_after_an_outage_and_a_restart() {
-    let Some((_permit, mut lab)) = cluster_of(2, 3) else { return };
+    let Some(mut lab) = cluster_of(2, 3) else { return };
     let Some(mut receiver) = OtlpReceiver::new(&lab) else {
         return rialto_test_support::skip("opentelemetry-proto is not installed (scripts/setup)");
     };
@@ -134,7 +134,7 @@ fn connect(local: SocketAddr) -> std::io::Result<(TcpStream, String)> {
 
 #[test]
 fn a_forwarded_port_reaches_a_private_listener_and_outlasts_its_machine() {
-    let Some((_permit, mut lab)) = cluster_of(3, 3) else { return };
+    let Some(mut lab) = cluster_of(3, 3) else { return };
     let first = lab.machine(0);
     first.done(&["deploy", "--app", "shop", "-f", &app_file(&lab, "shop", ECHO).to_string_lossy()]).unwrap();
     let token = |role: &str| {

@@ -7,8 +7,7 @@ use rialto_protocol::api::{Cause, ErrorCode, FrameworkEvent, TaskRow};
 use serde_json::{Value, json};
 
 use crate::framework_driver::Driver;
-use crate::permit::permit;
-use crate::{TIMEOUT, app_file, live, three, wait_for_output};
+use crate::{TIMEOUT, app_file, live, require_lab, three, wait_for_output};
 
 /// Responds to HTTP on port 8000.
 const SERVE: &str = "cd /usr; exec python3 -m http.server 8000";
@@ -48,7 +47,7 @@ fn assert_nothing_runs(lab: &Lab) {
 
 #[test]
 fn a_framework_runs_tasks_and_a_successor_adopts_them() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let (first, second, third) = (lab.machine(0), lab.machine(1), lab.machine(2));
     let mut driver = Driver::open("calc", 600, &[first]);
     let script = "echo $RIALTO_FRAMEWORK $RIALTO_TASK_ID $RIALTO_GANG_RANK/$RIALTO_GANG_SIZE $RIALTO_GANG_ADDRESSES
@@ -115,7 +114,7 @@ fn a_framework_runs_tasks_and_a_successor_adopts_them() {
 
 #[test]
 fn tasks_share_a_network_with_each_other_and_with_their_driver() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let machine = lab.machine(0);
     for (app, name) in [("ops", "driver"), ("shop", "other")] {
         let service = format!("image: host, command: [sh, -c, '{SERVE}'], stop_grace_period: 0s");
@@ -168,7 +167,9 @@ fn tasks_share_a_network_with_each_other_and_with_their_driver() {
 #[test]
 fn each_task_starts_once_although_peers_are_killed() {
     const BATCH: usize = 8;
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     let starts = lab.folder().join("starts");
     std::fs::create_dir(&starts).unwrap();

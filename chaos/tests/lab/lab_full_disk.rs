@@ -8,11 +8,13 @@ use std::time::Duration;
 use rialto_chaos::netns::{Lab, until};
 use serde_json::Value;
 
-use crate::{TIMEOUT, app_file, permit};
+use crate::{TIMEOUT, app_file, require_lab};
 
 #[test]
 fn a_full_disk_is_reported_and_timeouts_hold() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(1).unwrap();
     lab.set_flags(&["--executor", "null"]);
     // The tmpfs disappears with the machine's mount namespace.

@@ -4,7 +4,7 @@ use std::fs;
 
 use rialto_chaos::netns::Lab;
 
-use crate::{TIMEOUT, app_file, exactly, permit};
+use crate::{TIMEOUT, app_file, exactly, require_lab};
 
 /// Two GPUs in the layout of NVIDIA's tool. The hook links the library in the container's root, which it finds in the
 /// bundle as NVIDIA's hooks do.
@@ -61,7 +61,9 @@ const REPORT: &str = "for n in 0 1; do head -c 1 /dev/nvidia$n >/dev/null 2>&1 &
 
 #[test]
 fn tasks_get_the_detected_gpus_with_their_driver() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).expect("machines");
     let (specs, library) = (lab.folder().join("cdi"), lab.folder().join("libcuda.so.550"));
     fs::create_dir(&specs).unwrap();

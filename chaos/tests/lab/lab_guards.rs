@@ -28,7 +28,7 @@ fn is_turned_away(lab: &mut Lab, at: usize, token: &str) {
 
 #[test]
 fn a_removed_machine_returns_only_with_a_reusable_invitation_until_that_is_revoked() {
-    let Some((_permit, mut lab)) = cluster_of(2, 3) else { return };
+    let Some(mut lab) = cluster_of(2, 3) else { return };
     let name = lab.machine(2).name().to_owned();
     let counted = lab.machine(0).invite(&[]).unwrap();
     lab.machine_mut(2).start(&["--join", &counted]).unwrap();
@@ -63,7 +63,7 @@ fn a_removed_machine_returns_only_with_a_reusable_invitation_until_that_is_revok
 
 #[test]
 fn commands_reject_a_shared_name_and_warn_before_removing_what_is_in_use() {
-    let Some((_permit, mut lab)) = cluster_of(2, 3) else { return };
+    let Some(mut lab) = cluster_of(2, 3) else { return };
     let (token, shared) = (lab.machine(0).invite(&[]).unwrap(), lab.machine(1).name().to_owned());
     lab.machine_mut(2).rename(&shared);
     lab.machine_mut(2).start(&["--join", &token]).unwrap();

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 
 use rialto_chaos::netns::{Lab, Machine, until};
 
-use crate::{TIMEOUT, app_file, permit};
+use crate::{TIMEOUT, app_file, require_lab};
 
 /// A task on `m2` that returns each request after that number of seconds.
 const SLOW: &str = r#"
@@ -42,7 +42,9 @@ fn ask(from: &Machine, address: SocketAddr, seconds: &str) -> Result<String, Str
 
 #[test]
 fn a_late_response_passes_a_service_address_and_a_published_port() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     for machine in lab.machines() {
         // One second stands for the kernel's default of a minute.

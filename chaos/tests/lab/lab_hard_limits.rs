@@ -53,7 +53,7 @@ fn wait_for_text(lab: &Lab, arguments: &[&str], expected: &str) {
 
 #[test]
 fn a_hard_limit_holds_without_a_quorum_and_after_a_death() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     let votes = || match lab.machine(0).json::<Locks>(&["locks", "status"]) {
         Ok(status) if status.voters.len() == 3 && status.quorum => Ok(()),
         other => Err(format!("{other:?}")),

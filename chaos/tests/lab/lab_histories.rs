@@ -13,7 +13,7 @@ use rialto_locks_sim::history::{Action, Op};
 use rialto_locks_sim::linearizability::{Verdict, check};
 use rialto_protocol::api::{Envelope, Locks, Machines};
 
-use crate::{TIMEOUT, permit};
+use crate::{TIMEOUT, require_lab};
 
 const ETCD: &str = "127.0.0.1:2379";
 const KEYS: usize = 3;
@@ -191,14 +191,16 @@ fn timed_histories_stay_valid_while_leaders_die_pause_and_are_partitioned() {
 }
 
 #[test]
-#[ignore = "takes half an hour: make soak"]
+#[ignore = "takes half an hour"]
 fn histories_stay_valid_for_half_an_hour() {
     histories(Duration::from_secs(30 * 60));
 }
 
 /// Runs rounds of faults until `lasting` has passed, at least one, and checks the histories.
 fn histories(lasting: Duration) {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(5).unwrap();
     lab.set_flags(&["--etcd", ETCD]);
     lab.machines().iter().for_each(|machine| machine.set_clock(0).unwrap());

@@ -7,13 +7,15 @@ use rialto_chaos::netns::{Lab, run_within};
 use rialto_protocol::api::TaskRow;
 
 use crate::TIMEOUT;
-use crate::permit::permit;
+use crate::require_lab;
 
 const MOUNTS: usize = 100;
 
 #[test]
 fn unrelated_mounts_stay_out_of_a_start_and_bound_ones_are_seen() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(1).unwrap();
     let (parent, plain) = (lab.machine(0).add_mounts(MOUNTS).unwrap(), lab.folder().join("plain"));
     fs::create_dir_all(plain.join("later")).unwrap();

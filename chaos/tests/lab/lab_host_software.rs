@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, Machine, run_within, until};
 
-use crate::{TIMEOUT, app_file, permit, wait_for_output};
+use crate::{TIMEOUT, app_file, require_lab, wait_for_output};
 
 /// How long a connection may take before its port counts as closed.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -69,7 +69,9 @@ fn wait_until_closed(client: &Machine, address: Ipv4Addr, ports: &[u16], expecte
 
 #[test]
 fn explicit_ufw_rules_close_published_ports_and_its_default_policy_closes_none() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     if !std::path::Path::new("/usr/share/ufw").exists() {
         return rialto_test_support::skip("ufw is missing; scripts/setup installs it");
     }
@@ -121,7 +123,9 @@ fn explicit_ufw_rules_close_published_ports_and_its_default_policy_closes_none()
 
 #[test]
 fn a_machine_routes_for_its_neighbours_only_if_the_host_enables_that() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     let set = |lab: &Lab, setting: &str| shell(lab.machine(0), &format!("sysctl {setting}"));
     set(&lab, "net.ipv4.ip_forward=0");
@@ -175,7 +179,9 @@ fn a_machine_routes_for_its_neighbours_only_if_the_host_enables_that() {
 
 #[test]
 fn service_names_work_beside_dnsmasq_whichever_starts_first() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     let start_dnsmasq = |machine: &Machine| {
         let options = ["--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv", "--pid-file="];

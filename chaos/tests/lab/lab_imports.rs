@@ -27,7 +27,7 @@ fn runs(lab: &Lab, at: usize, file: &str) {
 
 #[test]
 fn imported_builds_survive_collection_and_their_machine() {
-    let Some((_permit, mut lab)) = cluster_of(4, 4) else { return };
+    let Some(mut lab) = cluster_of(4, 4) else { return };
     lab.machine(0).done(&["namespace", "create", "team"]).unwrap();
     let import = |lab: &Lab, build: &str| -> ImageRow {
         let layout = registry::image(lab, &format!("layout-{build}"), &[build]);

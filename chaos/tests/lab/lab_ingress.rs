@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, Machine, until};
 
-use crate::{TIMEOUT, app_file, exactly, permit};
+use crate::{TIMEOUT, app_file, exactly, require_lab};
 
 /// A task on `m2` that tells each client its address. A UDP reply also names the port that received the request.
 const ECHO: &str = r#"
@@ -111,7 +111,9 @@ fn assert_client_address_is_kept(lab: &Lab) {
 
 #[test]
 fn the_client_address_survives_the_overlay_and_a_stopped_service_refuses() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = echo_cluster(2, &["--overlay", "always"]);
     assert_client_address_is_kept(&lab);
 
@@ -149,7 +151,9 @@ fn the_client_address_survives_the_overlay_and_a_stopped_service_refuses() {
 
 #[test]
 fn ports_keep_their_host_address_and_reset_connections_to_a_dead_machine() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = echo_cluster(3, &[]);
     assert_client_address_is_kept(&lab);
 

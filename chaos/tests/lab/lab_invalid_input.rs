@@ -4,7 +4,7 @@ use crate::{TIMEOUT, app_file, exactly, three_with_web};
 
 #[test]
 fn invalid_input_is_rejected_and_changes_nothing() {
-    let Some((_permit, lab)) = three_with_web() else { return };
+    let Some(lab) = three_with_web() else { return };
     let deploy = |text: &str| {
         let file = app_file(&lab, "wrong", text);
         lab.machine(1).cli(&["deploy", "--app", "wrong", "-f", &file.to_string_lossy()]).unwrap()

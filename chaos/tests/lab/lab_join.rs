@@ -12,7 +12,7 @@ const PEER_PORT: u16 = 7400;
 
 #[test]
 fn a_valid_token_joins_through_any_peer_and_invalid_tokens_do_not() {
-    let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
+    let Some(mut lab) = cluster_of(3, 4) else { return };
 
     // A malformed token stops the peer with an error message.
     let output = lab.machine(3).start_in_vain(&["--join", "rialto1.bm8"], Duration::from_secs(10)).unwrap();
@@ -64,7 +64,7 @@ fn a_valid_token_joins_through_any_peer_and_invalid_tokens_do_not() {
 
 #[test]
 fn a_peer_that_fails_after_admission_restarts_without_a_token() {
-    let Some((_permit, mut lab)) = cluster_of(2, 3) else { return };
+    let Some(mut lab) = cluster_of(2, 3) else { return };
     let token = lab.machine(0).invite(&["--uses", "1"]).unwrap();
     // No machine has this address, so the peer is admitted and then fails to bind it.
     let wrong = ["--join", &token, "--api", "203.0.113.9:7401"];
@@ -78,7 +78,7 @@ fn a_peer_that_fails_after_admission_restarts_without_a_token() {
 
 #[test]
 fn a_removed_machine_reports_its_removal_and_the_remedy() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     lab.machine_mut(2).stop(TIMEOUT).unwrap();
     lab.machine(0).done(&["machine", "rm", "--force", lab.machine(2).name()]).unwrap();
     lab.machine_mut(2).start(&[]).unwrap();
@@ -92,7 +92,7 @@ fn a_removed_machine_reports_its_removal_and_the_remedy() {
 
 #[test]
 fn a_peer_with_a_stale_ledger_stops_its_tasks_and_exits() {
-    let Some((_permit, mut lab)) = three_with_web() else { return };
+    let Some(mut lab) = three_with_web() else { return };
     let ledger = lab.machine(2).data().join("ledger.redb");
     let old = lab.folder().join("old.redb");
     lab.machine_mut(2).stop(TIMEOUT).unwrap();

@@ -28,7 +28,7 @@ fn shop(version: u32, command: &str) -> String {
 
 #[test]
 fn timed_an_update_under_load_fails_no_request_and_a_bad_update_is_rolled_back() {
-    let Some((_permit, lab)) = cluster_of(3, 4) else { return };
+    let Some(lab) = cluster_of(3, 4) else { return };
     lab.import_web(0).unwrap();
     let deploy = |version: u32, command: &str| {
         let file = app_file(&lab, "shop", &shop(version, command));
@@ -87,7 +87,7 @@ fn timed_an_update_under_load_fails_no_request_and_a_bad_update_is_rolled_back()
 
 #[test]
 fn a_schedule_runs_and_a_run_can_be_dispatched() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     lab.machine(1).done(&["deploy", "-f", &example("nightly/compose.yaml").to_string_lossy()]).unwrap();
     let ended = |rows: &[TaskRow]| -> Vec<String> {
         let of = rows.iter().filter(|row| row.app == "nightly" && row.state == "exited" && row.exit_code == Some(0));
@@ -115,7 +115,7 @@ fn a_schedule_runs_and_a_run_can_be_dispatched() {
 
 #[test]
 fn a_pipeline_runs_its_steps_in_order_and_every_peer_has_its_events() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     lab.machine(0).done(&["deploy", "-f", &example("pipeline/compose.yaml").to_string_lossy()]).unwrap();
     let done =
         |rows: &[TaskRow]| rows.iter().filter(|row| row.app == "pipeline" && row.exit_code == Some(0)).count() == 10;

@@ -56,7 +56,7 @@ fn versions(machine: &Machine) -> usize {
 
 #[test]
 fn shipped_content_rolls_out_rolls_back_and_survives_its_machines() {
-    let Some((_permit, mut lab)) = cluster_of(4, 5) else { return };
+    let Some(mut lab) = cluster_of(4, 5) else { return };
     lab.machine(0).done(&["namespace", "create", "team", "--allow", "image=host"]).unwrap();
     let mounts = "['./site:/srv/site:ro', './app.conf:/srv/app.conf']";
     let file = format!("services: {{web: {{{IDLE}, scale: 2, volumes: {mounts}}}}}");
@@ -110,7 +110,7 @@ fn shipped_content_rolls_out_rolls_back_and_survives_its_machines() {
 
 #[test]
 fn writable_paths_become_volumes_that_are_filled_once() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let third = lab.machine(2).name();
     let file = format!(
         "services:
@@ -168,7 +168,7 @@ fn writable_paths_become_volumes_that_are_filled_once() {
 
 #[test]
 fn a_service_is_built_and_a_failed_build_changes_nothing() {
-    let Some((_permit, lab)) = cluster_of(1, 1) else { return };
+    let Some(lab) = cluster_of(1, 1) else { return };
     let file = "services:
   web: {build: {context: app, args: {WORD: built}, cache_from: ['web:1', type=gha]}, stop_grace_period: 0s}
   worker: {image: shop-web, stop_grace_period: 0s}

@@ -3,7 +3,7 @@
 use rialto_chaos::netns::{Lab, Machine, Output, run_within, until};
 use rialto_protocol::api::{LockQueues, Locks};
 
-use crate::{TIMEOUT, app_file, in_namespace, permit};
+use crate::{TIMEOUT, app_file, in_namespace, require_lab};
 
 const SHOP: &str = "services:
   db:
@@ -32,7 +32,9 @@ fn lock_names(machine: &Machine, namespace: &str) -> Vec<String> {
 
 #[test]
 fn tasks_and_users_reach_only_the_lock_store_of_their_namespace() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     lab.set_flags(&["--etcd", "0.0.0.0:2379"]);
     lab.found_with(2).unwrap();

@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use rialto_chaos::netns::{Lab, LabError, Output, until};
 use rialto_protocol::api::{Envelope, LockQueue, LockQueues, Locks};
 
-use crate::{TIMEOUT, permit};
+use crate::{TIMEOUT, require_lab};
 
 const ETCD: &str = "127.0.0.1:2379";
 
@@ -25,7 +25,9 @@ fn etcdctl(lab: &Lab, at: usize, arguments: &[&str]) -> std::process::Output {
 
 #[test]
 fn timed_three_voters_serve_etcdctl_at_every_peer_and_survive_a_leader_failure() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--etcd", ETCD]);
     lab.found_with(4).unwrap();
@@ -107,8 +109,10 @@ impl Drop for Running {
 }
 
 /// Four peers with three voters, and the index of the non-voter.
-fn four_with_a_non_voter() -> Option<(crate::Permit, Lab, usize)> {
-    let permit = permit()?;
+fn four_with_a_non_voter() -> Option<(Lab, usize)> {
+    if !require_lab() {
+        return None;
+    }
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--etcd", ETCD]);
     lab.found_with(4).unwrap();
@@ -118,7 +122,7 @@ fn four_with_a_non_voter() -> Option<(crate::Permit, Lab, usize)> {
     };
     let (group, _) = until("three voters", TIMEOUT, votes).unwrap();
     let non_voter = (0..4).find(|at| !group.voters.contains(&lab.machine(*at).name().to_owned())).unwrap();
-    Some((permit, lab, non_voter))
+    Some((lab, non_voter))
 }
 
 fn lock(lab: &Lab, at: usize, arguments: &[&str]) -> Output {
@@ -135,7 +139,7 @@ fn holds(lab: &Lab, name: &str, waiting: usize) -> LockQueue {
 
 #[test]
 fn lock_and_etcdctl_exclude_each_other_at_every_peer() {
-    let Some((_permit, lab, non_voter)) = four_with_a_non_voter() else { return };
+    let Some((lab, non_voter)) = four_with_a_non_voter() else { return };
     let token = |at: usize| -> i64 {
         let done = lock(&lab, at, &["l", "--", "sh", "-c", "echo $RIALTO_FENCE_TOKEN; exit 7"]);
         assert_eq!(done.code, 7, "{done:?}");
@@ -189,7 +193,7 @@ fn lock_and_etcdctl_exclude_each_other_at_every_peer() {
 
 #[test]
 fn an_election_can_be_observed_and_resigned() {
-    let Some((_permit, lab, non_voter)) = four_with_a_non_voter() else { return };
+    let Some((lab, non_voter)) = four_with_a_non_voter() else { return };
     let observes = lab.machine(1).cli_command(&["elect", "db", "--observe"]);
     let mut observes = Running::start(observes);
     assert_eq!(observes.line(), "nobody leads db");
@@ -211,7 +215,7 @@ fn an_election_can_be_observed_and_resigned() {
 
 #[test]
 fn timed_a_holder_that_cannot_renew_is_killed_before_the_lock_moves() {
-    let Some((_permit, mut lab, non_voter)) = four_with_a_non_voter() else { return };
+    let Some((mut lab, non_voter)) = four_with_a_non_voter() else { return };
     let beats = lab.folder().join("beats");
     // The command ignores SIGTERM.
     let script = format!("trap '' TERM; echo has; while :; do date +%s%N >> {}; sleep 0.02; done", beats.display());

@@ -3,7 +3,7 @@
 use rialto_chaos::netns::{Lab, until};
 use rialto_protocol::api::LogLine;
 
-use crate::{TIMEOUT, app_file, cluster_of, in_namespace, permit, wait_for_output};
+use crate::{TIMEOUT, app_file, cluster_of, in_namespace, require_lab, wait_for_output};
 
 /// A task that prints its machine's name, and then a line without an end.
 const MOVING: &str = "\
@@ -34,7 +34,9 @@ services:
 
 #[test]
 fn logs_outlast_their_app_and_are_searched_on_all_machines() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     lab.machines().iter().for_each(|machine| machine.set_clock(0).unwrap());
     lab.found().unwrap();
@@ -98,7 +100,7 @@ fn logs_outlast_their_app_and_are_searched_on_all_machines() {
 
 #[test]
 fn logs_cover_earlier_attempts_and_keep_long_lines_whole() {
-    let Some((_permit, lab)) = cluster_of(2, 2) else { return };
+    let Some(lab) = cluster_of(2, 2) else { return };
     let logs = |at: usize, arguments: &[&str]| lab.machine(at).cli(&[&["logs"], arguments].concat()).unwrap();
     let deploy = |app: &str, text: &str| {
         let file = app_file(&lab, app, text);

@@ -27,7 +27,7 @@ fn a_machine_that_cannot_join_runs_a_peer_only_if_it_did_before_and_a_member_get
     if ["/usr/bin/rialtod", "/usr/local/bin/rialtod"].iter().any(|program| Path::new(program).exists()) {
         return rialto_test_support::skip_without_external_data("the new machine would see this host's rialtod");
     }
-    let Some((_permit, lab)) = cluster_of(1, 2) else { return };
+    let Some(lab) = cluster_of(1, 2) else { return };
     let (folder, new) = (lab.folder().join("new"), lab.machine(1));
     let (bin, package) = (folder.join("bin"), folder.join("package"));
     fs::create_dir_all(&bin).unwrap();

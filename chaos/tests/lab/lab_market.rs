@@ -5,7 +5,7 @@ use std::time::Duration;
 use rialto_chaos::netns::{Lab, until};
 use rialto_protocol::api::{AppEvent, TaskRow};
 
-use crate::{TIMEOUT, app_file, exactly, live, permit};
+use crate::{TIMEOUT, app_file, exactly, live, require_lab};
 
 /// Deploys tasks that each fill a machine. The last argument is the content of `x-rialto`.
 fn deploy(lab: &Lab, app: &str, replicas: usize, options: &str) {
@@ -51,7 +51,9 @@ fn waiting(rows: &[TaskRow], app: &str) -> usize {
 
 #[test]
 fn a_gang_starts_together_and_a_preempted_task_returns() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--cpus", "1"]);
     lab.found_with(3).unwrap();

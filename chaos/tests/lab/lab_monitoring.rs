@@ -8,8 +8,7 @@ use rialto_chaos::netns::{Lab, Machine, example, run_within, until};
 use serde_json::{Value, json};
 
 use crate::lab_terminal::Terminal;
-use crate::permit::permit;
-use crate::{TIMEOUT, app_file, in_namespace};
+use crate::{TIMEOUT, app_file, in_namespace, require_lab};
 
 /// Tasks in every state that the metrics tell apart. The constraint of `waiting` tries to set the terminal's title.
 const APP: &str = r#"
@@ -40,7 +39,9 @@ services:
 
 #[test]
 fn a_cluster_can_be_monitored() {
-    let Some(_permit) = permit().filter(|_| rialto_test_support::require_program("promtool")) else { return };
+    if !require_lab() || !rialto_test_support::require_program("promtool") {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     lab.set_flags(&["--api", "0.0.0.0:7401", "--log-format", "json", "--cpus", "2", "--label", "rack.id=r1"]);
     lab.machine_mut(0).set_flags(&["--api-tls", "0.0.0.0:7443"]);

@@ -112,7 +112,9 @@ impl Cluster<'_> {
 
 #[test]
 fn networks_isolate_and_every_name_resolves() {
-    let Some(_permit) = crate::permit::permit() else { return };
+    if !crate::require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--allow", "cap=NET_ADMIN"]);
     lab.found_with(2).unwrap();

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rialto_chaos::netns::{Lab, Machine, until};
 use rialto_protocol::api::TaskRow;
 
-use crate::{TIMEOUT, app_file, live, permit};
+use crate::{TIMEOUT, app_file, live, require_lab};
 
 /// An app with one task on each machine. A task responds on port 8080 with its namespace and service.
 const SHOP: &str = r#"
@@ -180,7 +180,9 @@ fn receive(socket: &UdpSocket) -> Vec<u8> {
 
 #[test]
 fn namespaces_are_separated_in_dns_and_in_the_network() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).expect("machines");
     let outside = lab.machine(2).address();
     for (machine, filtered) in lab.machines().iter().zip([0, 1]) {

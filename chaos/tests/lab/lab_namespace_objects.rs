@@ -140,7 +140,7 @@ impl<'a> User<'a> {
 
 #[test]
 fn namespaces_with_identical_names_see_only_their_own_objects() {
-    let Some((_permit, lab)) = cluster_of(2, 2) else { return };
+    let Some(lab) = cluster_of(2, 2) else { return };
     let admin = lab.machine(0);
     let create = ["namespace", "create", "team", "--allow", "image=host"];
     admin.done(&create).unwrap();

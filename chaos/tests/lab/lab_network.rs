@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rialto_chaos::netns::{Lab, Machine, until};
 
-use crate::{TIMEOUT, app_file, cluster_of, exactly, live, permit};
+use crate::{TIMEOUT, app_file, cluster_of, exactly, live, require_lab};
 
 /// Every machine removes a dead task from its service map within this time.
 const GONE_FROM_MAP: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ fn ask(client: &UdpSocket) -> Option<String> {
 
 #[test]
 fn timed_a_udp_flow_moves_to_a_live_task() {
-    let Some((_permit, lab)) = cluster_of(2, 3) else { return };
+    let Some(lab) = cluster_of(2, 3) else { return };
     deploy(&lab, 0, "log", SINK);
     let (rows, _) = lab.machine(0).ps_until("two", TIMEOUT, |rows| exactly(rows, "log", 2)).unwrap();
     let victim = live(&rows, "log")[0].clone();
@@ -142,7 +142,7 @@ fn kill_task(claim: &str) {
 
 #[test]
 fn services_reach_each_other_by_name_and_other_apps_are_isolated() {
-    let Some((_permit, lab)) = cluster_of(3, 3) else { return };
+    let Some(lab) = cluster_of(3, 3) else { return };
     lab.import_web(0).unwrap();
     deploy(&lab, 1, "shop", SHOP);
     let (rows, _) = lab.machine(0).ps_until("all", TIMEOUT, |rows| live(rows, "shop").len() == 6).unwrap();
@@ -175,7 +175,9 @@ fn services_reach_each_other_by_name_and_other_apps_are_isolated() {
 
 #[test]
 fn tasks_communicate_through_a_default_drop_firewall() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).expect("machines");
     let iptables = |machine: &Machine, words: &str| {
         let output = machine.inside("iptables").args(words.split(' ')).output().unwrap();
@@ -212,7 +214,7 @@ fn tasks_communicate_through_a_default_drop_firewall() {
 
 #[test]
 fn timed_published_ports_work_on_every_machine_and_skip_dead_tasks() {
-    let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
+    let Some(mut lab) = cluster_of(3, 4) else { return };
     lab.import_web(0).unwrap();
     let web = SHOP.split("  client:").next().unwrap();
     deploy(&lab, 0, "shop", web);
@@ -288,7 +290,9 @@ fn timed_published_ports_work_on_every_machine_and_skip_dead_tasks() {
 
 #[test]
 fn machines_without_a_common_segment_use_tunnels() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).expect("machines");
     lab.set_flags(&["--overlay", "always"]);
     lab.found_with(2).expect("a cluster");

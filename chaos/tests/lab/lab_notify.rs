@@ -65,7 +65,7 @@ fn the_death_of_the_sender_and_its_return_reach_a_webhook_and_a_mailbox_once() {
     if !Path::new("/usr/lib/python3/dist-packages/aiosmtpd").exists() {
         return rialto_test_support::skip("aiosmtpd is not installed; run scripts/setup");
     }
-    let Some((_permit, mut lab)) = cluster_of(5, 6) else { return };
+    let Some(mut lab) = cluster_of(5, 6) else { return };
     let (receiver, address, first) = (Receiver::start(&lab, 5), lab.machine(5).address(), lab.machine(0));
     let listens = || receiver.lines().first().cloned().ok_or_else(|| "no ports".to_string());
     let (ports, _) = until("the receivers listen", TIMEOUT, listens).unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, run_within};
 
-use crate::permit;
+use crate::require_lab;
 
 const ADDRESS: &str = "127.0.0.1:7401";
 const LIMIT: Duration = Duration::from_secs(480);
@@ -52,7 +52,9 @@ fn succeed(command: &mut Command) {
 #[test]
 fn every_response_matches_the_description() {
     let Some(tools) = tools() else { return };
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let (lab, token) = start();
     let mut command = beside_peer(&lab, &token, &tools.join("schemathesis"));
     command.args(["--config-file", &format!("{CLIENTS}/schemathesis.toml")]);
@@ -69,7 +71,9 @@ fn every_response_matches_the_description() {
 #[test]
 fn a_generated_python_client_manages_an_app() {
     let Some(tools) = tools() else { return };
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let (lab, token) = start();
     let mut generate = beside_peer(&lab, &token, &tools.join("openapi-python-client"));
     // A warning means that the client lacks a type or a response.

@@ -8,7 +8,7 @@ use rialto_protocol::api::TaskRow;
 use rialto_protocol::model::Subnet;
 
 use crate::lab_namespace_network::PROBE;
-use crate::{TIMEOUT, app_file, permit, wait_for_output};
+use crate::{TIMEOUT, app_file, require_lab, wait_for_output};
 
 /// Each task responds on port 8080 with its service and its client's address.
 const SHOP: &str = r#"
@@ -58,7 +58,9 @@ fn route(machine: &Machine, action: &str) {
 
 #[test]
 fn a_machine_beyond_the_task_range_gets_an_overflow_subnet() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--task-range", "10.208.0.0/20"]);
     let refused = lab.machine(0).start_in_vain(&["--overflow-range", "10.208.0.0/16"], TIMEOUT).unwrap();

@@ -4,14 +4,16 @@ use std::time::{Duration, Instant};
 
 use rialto_chaos::netns::{Lab, until};
 
-use crate::{TIMEOUT, app_file, permit};
+use crate::{TIMEOUT, app_file, require_lab};
 
 /// Longer than it takes to mark a silent machine down.
 const WATCHED: Duration = Duration::from_secs(8);
 
 #[test]
 fn timed_a_crash_loop_of_100_000_replicas_leaves_all_machines_alive() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::on_loopback(3).unwrap();
     lab.found().unwrap();
     let text = "services:\n  crash:\n    image: host\n    command: ['false']\n    deploy: {replicas: 100000}\n";

@@ -23,7 +23,7 @@ fn settles(lab: &Lab) {
 
 #[test]
 fn both_sides_of_a_partition_work_and_converge_afterwards() {
-    let Some((_permit, mut lab)) = three_with_web() else { return };
+    let Some(mut lab) = three_with_web() else { return };
     lab.isolate(2).unwrap();
     lab.machine(0).sees(2, TIMEOUT).unwrap();
     lab.machine(2).sees(1, TIMEOUT).unwrap();
@@ -56,7 +56,7 @@ fn both_sides_of_a_partition_work_and_converge_afterwards() {
 
 #[test]
 fn a_one_way_cut_leaves_no_duplicate_task() {
-    let Some((_permit, mut lab)) = three_with_web() else { return };
+    let Some(mut lab) = three_with_web() else { return };
     lab.cut_one_way(1, 2).unwrap();
     // Both machines still reach the third, so neither stays marked down.
     let output = lab.machine(1).cli(&["run", "host", "--", "echo", "one way"]).unwrap();
@@ -69,7 +69,7 @@ fn a_one_way_cut_leaves_no_duplicate_task() {
 
 #[test]
 fn twenty_percent_packet_loss_loses_no_work() {
-    let Some((_permit, mut lab)) = three_with_web() else { return };
+    let Some(mut lab) = three_with_web() else { return };
     lab.lose_everywhere(20).unwrap();
     for (at, machine) in lab.machines().iter().enumerate() {
         let word = format!("word {at}");
@@ -82,7 +82,7 @@ fn twenty_percent_packet_loss_loses_no_work() {
 
 #[test]
 fn an_app_deployed_in_a_partition_spreads_after_healing() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     lab.isolate(0).unwrap();
     lab.machine(0).sees(1, TIMEOUT).unwrap();
     lab.machine(0).done(&["deploy", "--detach", "-f", &hello(&lab)]).unwrap();
@@ -111,7 +111,7 @@ fn paint(lab: &Lab, at: usize, [colour, shape, size]: [&str; 3]) {
 
 #[test]
 fn concurrent_changes_merge_and_the_conflict_is_shown() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     let runs = |rows: &[TaskRow]| exactly(rows, "sign", 2) && live(rows, "sign").iter().all(|row| !row.outdated);
     paint(&lab, 0, ["red", "round", "small"]);
     lab.machine(2).ps_until("two", TIMEOUT, runs).unwrap();

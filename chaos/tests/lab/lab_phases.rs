@@ -9,18 +9,20 @@ use rialto_chaos::netns::{Lab, Machine, run_within, until};
 use rialto_protocol::api::{ImageRow, TaskRow};
 
 use crate::faulty_registry::{Registry, WEB};
-use crate::{Permit, TIMEOUT, app_file, exactly, live, permit};
+use crate::{TIMEOUT, app_file, exactly, live, require_lab};
 
 /// One machine with a registry, and a directory that tasks may write to.
-fn with_registry() -> Option<(Permit, Lab, Registry, PathBuf)> {
-    let permit = permit()?;
+fn with_registry() -> Option<(Lab, Registry, PathBuf)> {
+    if !require_lab() {
+        return None;
+    }
     let mut lab = Lab::new(1).unwrap();
     let out = lab.folder().join("out");
     fs::create_dir(&out).unwrap();
     lab.set_flags(&["--allow", &format!("bind={}", out.display())]);
     lab.found().unwrap();
     let registry = Registry::start(&lab);
-    Some((permit, lab, registry, out))
+    Some((lab, registry, out))
 }
 
 /// Deploys a task that appends a line to `began` at each start and to `asked` on SIGTERM. It exits once the file
@@ -124,7 +126,7 @@ fn traces(machine: &Machine, peers: &Path) -> BTreeSet<String> {
 
 #[test]
 fn a_daemon_killed_in_any_phase_duplicates_loses_and_leaks_nothing() {
-    let Some((_permit, mut lab, registry, out)) = with_registry() else { return };
+    let Some((mut lab, registry, out)) = with_registry() else { return };
     let id = lab.machine(0).machines().unwrap()[0].id.clone();
     let v1 = Path::new("/sys/fs/cgroup/freezer");
     let root = if v1.exists() { v1 } else { Path::new("/sys/fs/cgroup") };
@@ -179,7 +181,7 @@ fn a_daemon_killed_in_any_phase_duplicates_loses_and_leaks_nothing() {
 
 #[test]
 fn a_task_waits_for_its_registry_and_for_an_intact_layer() {
-    let Some((_permit, mut lab, registry, out)) = with_registry() else { return };
+    let Some((mut lab, registry, out)) = with_registry() else { return };
     let fails = |what: &str, why: &dyn Fn(&str) -> bool| {
         let of_image = |row: &TaskRow| row.reason.as_ref().is_some_and(|printed| printed.contains(WEB) && why(printed));
         let reported = || match lab.machine(0).json::<Vec<TaskRow>>(&["ps", "-a", "life"]) {

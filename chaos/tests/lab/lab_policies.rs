@@ -7,7 +7,7 @@ use rialto_chaos::netns::{Lab, Machine, Output, until};
 use rialto_protocol::api::ImageRow;
 
 use crate::registry::{self, Registry};
-use crate::{TIMEOUT, app_file, in_namespace, permit, wait_for_output};
+use crate::{TIMEOUT, app_file, in_namespace, require_lab, wait_for_output};
 
 /// The registry's user and password in the format of Docker's `config.json`.
 const AUTH: &str = "YWRhOnNlY3JldA==";
@@ -33,7 +33,9 @@ fn images(machine: &Machine, namespace: &str) -> Vec<ImageRow> {
 
 #[test]
 fn a_namespace_uses_only_what_its_policy_and_its_own_images_allow() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     if !registry::can_run() {
         return;
     }

@@ -8,8 +8,7 @@ use nix::unistd::Pid;
 use rialto_chaos::netns::{Lab, Machine, Output, example, run_within, until};
 use rialto_protocol::api::{Envelope, Invitations, Locks, PoolRow};
 
-use crate::permit::{Permit, permit};
-use crate::{TIMEOUT, app_file, wait_for_output};
+use crate::{TIMEOUT, app_file, require_lab, wait_for_output};
 
 const APP: &str = "services:
   work:
@@ -53,12 +52,15 @@ impl Drop for Cloud {
 }
 
 /// Permanent machines with one CPU each, and a cloud on their bridge. The last variable of a pattern is dropped first.
-fn cluster_with_cloud(machines: usize) -> Option<(Permit, Lab, Cloud)> {
+fn cluster_with_cloud(machines: usize) -> Option<(Lab, Cloud)> {
     if !std::path::Path::new("/usr/bin/python3").exists() {
         rialto_test_support::skip("/usr/bin/python3 is missing");
         return None;
     }
-    let (permit, mut lab) = (permit()?, Lab::new(machines).unwrap());
+    if !require_lab() {
+        return None;
+    }
+    let mut lab = Lab::new(machines).unwrap();
     let (dir, binaries) = (lab.folder().join("cloud"), rialto_chaos::netns::Binaries::find().unwrap());
     let [a, b, c, _] = lab.machine(0).address().octets();
     let process = Command::new("/usr/bin/python3")
@@ -77,7 +79,7 @@ fn cluster_with_cloud(machines: usize) -> Option<(Permit, Lab, Cloud)> {
     .unwrap();
     lab.set_flags(&["--cpus", "1", "--allow", &format!("bind={}", cloud.dir.join("api").display())]);
     lab.found().unwrap();
-    Some((permit, lab, cloud))
+    Some((lab, cloud))
 }
 
 fn set_key(machine: &Machine, file: PathBuf) {
@@ -115,7 +117,7 @@ fn wait_for_voters(machine: &Machine, count: usize) {
 
 #[test]
 fn a_pool_grows_for_pending_tasks_and_another_controller_shrinks_it_without_voiding_tokens() {
-    let Some((_permit, mut lab, cloud)) = cluster_with_cloud(3) else { return };
+    let Some((mut lab, cloud)) = cluster_with_cloud(3) else { return };
     wait_for_voters(lab.machine(0), 3);
     let first = lab.machine(0);
     set_key(first, cloud.dir.join("key"));
@@ -153,7 +155,7 @@ fn a_pool_grows_for_pending_tasks_and_another_controller_shrinks_it_without_void
 
 #[test]
 fn a_pool_reports_its_providers_errors_and_its_removal_leaves_a_quorum() {
-    let Some((_permit, lab, cloud)) = cluster_with_cloud(1) else { return };
+    let Some((lab, cloud)) = cluster_with_cloud(1) else { return };
     let (machine, size) = (lab.machine(0), ["--min", "2", "--max", "2"]);
     assert!(create_pool(machine, &cloud, &size).stderr.contains("secret cloud-key"));
     set_key(machine, app_file(&lab, "wrong", "wrong"));

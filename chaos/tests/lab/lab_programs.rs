@@ -5,9 +5,9 @@ use rialto_chaos::netns::{example, until};
 use crate::{TIMEOUT, images, live, three};
 
 #[test]
-#[ignore = "builds three images from Debian's packages; make examples runs it"]
+#[ignore = "builds three images from Debian's packages"]
 fn nginx_redis_and_postgres_run_and_find_each_other() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     if !images::import(&lab, &["nginx", "redis", "postgres"]) {
         return;
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rialto_chaos::netns::{Lab, python_sdk};
 use serde_json::json;
 
-use crate::permit::permit;
+use crate::require_lab;
 use crate::scripted_faults::run_with_faults;
 use crate::wait_for_output;
 
@@ -15,7 +15,9 @@ const LIMIT: Duration = Duration::from_secs(540);
 
 #[test]
 fn the_python_sdk_passes_its_tests() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--api-tls", "0.0.0.0:7443", "--cpus", "4"]);
     lab.found_with(LAPTOP).unwrap();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rialto_chaos::netns::{Lab, REPLICAS, WEB, until};
 use rialto_protocol::api::{Envelope, Locks};
 
-use crate::{TIMEOUT, exactly, permit};
+use crate::{TIMEOUT, exactly, require_lab};
 
 const ETCD: &str = "127.0.0.1:2379";
 /// Without a quorum, a request fails within this time.
@@ -55,7 +55,9 @@ fn documented_recovery() -> Vec<&'static str> {
 #[test]
 fn timed_scheduling_continues_without_a_lock_quorum_and_a_new_group_can_be_forced() {
     let recovery = documented_recovery();
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(5).unwrap();
     lab.set_flags(&["--etcd", ETCD]);
     lab.found_with(3).unwrap();

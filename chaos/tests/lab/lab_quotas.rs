@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rialto_chaos::netns::{Lab, until};
 use rialto_protocol::api::TaskRow;
 
-use crate::{TIMEOUT, app_file, permit};
+use crate::{TIMEOUT, app_file, require_lab};
 
 /// The grace period that the borrower's policy allows. Its tasks ask for ten minutes and ignore SIGTERM.
 const GRACE: Duration = Duration::from_secs(1);
@@ -59,7 +59,9 @@ fn reclaim(lab: &mut Lab) -> Duration {
 
 #[test]
 fn a_guarantee_is_reclaimed_from_the_lowest_priority_and_the_newest() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     reclaim(&mut lab);
     wait_for(&lab, "borrower", &[("low", 0), ("old", 2), ("new", 1)]);
@@ -70,9 +72,11 @@ fn a_guarantee_is_reclaimed_from_the_lowest_priority_and_the_newest() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn timed_a_guarantee_is_back_within_the_grace_period_and_five_seconds() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let took = reclaim(&mut Lab::new(3).unwrap());
     println!("the guarantee was back after {took:.1?}, with a grace period of {GRACE:?}");
     assert!(took < GRACE + Duration::from_secs(5), "{took:?}");

@@ -11,15 +11,17 @@ use serde_json::{Value, json};
 
 use crate::lab_examples_guestbook::{curl, deploy_guestbook, prepare_guestbook};
 use crate::lab_volume_backups::servers::Servers;
-use crate::{Permit, TIMEOUT, app_file, exactly, live, permit, wait_for_output};
+use crate::{TIMEOUT, app_file, exactly, live, require_lab, wait_for_output};
 
 const PASSPHRASE: &str = "correct horse";
 /// restic derives a key in each of its runs, and a backup has several.
 const BACKING_UP: Duration = Duration::from_secs(300);
 
 /// A cluster of `peers` machines that allow a shared directory, and one more machine that does not.
-fn cluster_with_target(peers: usize) -> Option<(Permit, Lab, String)> {
-    let permit = permit().filter(|_| rialto_test_support::require_program("restic"))?;
+fn cluster_with_target(peers: usize) -> Option<(Lab, String)> {
+    if !require_lab() || !rialto_test_support::require_program("restic") {
+        return None;
+    }
     let mut lab = Lab::new(peers + 1).unwrap();
     let target = lab.folder().join("backups").to_string_lossy().into_owned();
     fs::create_dir(&target).unwrap();
@@ -28,7 +30,7 @@ fn cluster_with_target(peers: usize) -> Option<(Permit, Lab, String)> {
     let keys = lab.folder().join("keys.env");
     fs::write(&keys, "RESTIC_PASSWORD=of the volumes\n").unwrap();
     lab.machine(0).done(&["secret", "set", "keys", &keys.to_string_lossy()]).unwrap();
-    Some((permit, lab, target))
+    Some((lab, target))
 }
 
 fn slowly(machine: &Machine, passphrase: &str, arguments: &[&str]) -> Output {
@@ -102,7 +104,7 @@ fn bytes_in(dir: &Path) -> u64 {
 
 #[test]
 fn one_command_brings_back_the_apps_images_and_volumes_of_a_lost_cluster() {
-    let Some((_permit, mut lab, target)) = cluster_with_target(2) else { return };
+    let Some((mut lab, target)) = cluster_with_target(2) else { return };
     deploy_book(&lab, &target, 1);
     let enabled = slowly(lab.machine(1), PASSPHRASE, &["backups", "enable", &target]).ok().unwrap();
     assert!(enabled.stderr.contains("keep the passphrase"), "{enabled:?}");
@@ -124,9 +126,9 @@ fn one_command_brings_back_the_apps_images_and_volumes_of_a_lost_cluster() {
 }
 
 #[test]
-#[ignore = "takes many backups; run by make soak"]
+#[ignore = "takes many backups"]
 fn backups_outlive_their_machine_and_a_recovery_outlives_its_faults() {
-    let Some((_permit, mut lab, target)) = cluster_with_target(3) else { return };
+    let Some((mut lab, target)) = cluster_with_target(3) else { return };
     let repository = PathBuf::from(format!("{target}/_cluster"));
     deploy_book(&lab, &target, 1);
     let enable = ["backups", "enable", &target, "--keep", "2"];
@@ -188,10 +190,10 @@ fn backups_outlive_their_machine_and_a_recovery_outlives_its_faults() {
 }
 
 #[test]
-#[ignore = "takes several backups; run by make soak"]
+#[ignore = "takes several backups"]
 fn a_mirror_comes_back_degraded_on_one_machine() {
     let Ok(()) = can_mirror().map_err(rialto_test_support::skip_without_external_data) else { return };
-    let Some((_permit, mut lab, target)) = cluster_with_target(2) else { return };
+    let Some((mut lab, target)) = cluster_with_target(2) else { return };
     let text = format!(
         "services: {{db: {{image: host, command: sleep 3600, stop_grace_period: 1s, volumes: ['data:/srv']}}}}
 volumes: {{data: {{x-rialto: {{copies: 2, size: 64m, backup: {{to: '{target}', secret: keys}}}}}}}}
@@ -211,9 +213,11 @@ secrets: {{keys: {{external: true}}}}"
 }
 
 #[test]
-#[ignore = "needs Garage and sshd; run by make soak"]
+#[ignore = "needs Garage and sshd"]
 fn a_lost_cluster_comes_back_from_s3_and_from_sftp() {
-    let Some(_permit) = permit().filter(|_| rialto_test_support::require_program("restic")) else { return };
+    if !require_lab() || !rialto_test_support::require_program("restic") {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     let Some(servers) = Servers::start(&lab, lab.machine(3)) else { return };
     lab.found_with(1).unwrap();
@@ -239,9 +243,9 @@ fn a_lost_cluster_comes_back_from_s3_and_from_sftp() {
 
 /// Follows "After the loss of all machines" in the example's README.
 #[test]
-#[ignore = "builds four images from Debian's packages; run by make soak"]
+#[ignore = "builds four images from Debian's packages"]
 fn the_guestbook_is_back_with_its_entries_after_all_three_disks_are_lost() {
-    let Some((_permit, mut lab, target)) = cluster_with_target(3) else { return };
+    let Some((mut lab, target)) = cluster_with_target(3) else { return };
     let Some(dir) = prepare_guestbook(&lab) else { return };
     deploy_guestbook(&lab, &dir);
     let entries = |lab: &Lab, at, options: &[&str]| {

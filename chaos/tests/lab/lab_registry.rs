@@ -7,7 +7,7 @@ use rialto_protocol::api::{App, Changed, TaskRow};
 use serde_json::Value;
 
 use crate::registry::{self, Registry};
-use crate::{TIMEOUT, app_file, exactly, live, permit};
+use crate::{TIMEOUT, app_file, exactly, live, require_lab};
 
 /// Creates `count` peers, and a registry on one more machine that is not a member yet.
 fn with_registry(count: usize) -> (Lab, Registry) {
@@ -38,7 +38,9 @@ fn digest(machine: &Machine) -> String {
 
 #[test]
 fn each_blob_is_downloaded_once_and_a_tag_stays_pinned() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     if !registry::can_run() {
         return;
     }

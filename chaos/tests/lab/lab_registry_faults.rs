@@ -13,7 +13,7 @@ use rialto_chaos::netns::{Lab, Machine, until};
 use rialto_protocol::api::{App, TaskRow};
 use serde_json::{Value, json};
 
-use crate::{TIMEOUT, app_file, exactly, live, permit};
+use crate::{TIMEOUT, app_file, exactly, live, require_lab};
 
 /// A registry whose behaviour depends on the repository. Only the tag `1` exists.
 struct Registry {
@@ -157,7 +157,9 @@ fn count_requests(lab: &Lab, [registry, limiting]: &[Registry; 2], window: Durat
 
 #[test]
 fn bad_images_stop_no_service_and_cost_few_requests() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let (lab, registries) = cluster(|name| format!("[registries]\ndefault = \"{name}\"\n"));
     count_requests(&lab, &registries, Duration::ZERO);
     let registry = &registries[0];
@@ -179,7 +181,9 @@ fn bad_images_stop_no_service_and_cost_few_requests() {
 
 #[test]
 fn a_short_name_is_pulled_later_and_damaged_files_are_restored() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let (mut lab, registries) = cluster(|name| format!("[registries.host.\"docker.io\"]\nmirrors = [\"{name}\"]\n"));
     // `asked` leaves the name short, as an unreachable registry does. The peers pull it through the mirror.
     let spec = json!({"services": {"web": {"image": "web:1", "command": ["sleep", "600"], "replicas": 1}}});
@@ -218,9 +222,11 @@ fn a_short_name_is_pulled_later_and_damaged_files_are_restored() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn registry_requests_of_bad_images_in_one_minute() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let (lab, registries) = cluster(|name| format!("[registries]\ndefault = \"{name}\"\n"));
     count_requests(&lab, &registries, Duration::from_secs(60));
 }

@@ -8,7 +8,7 @@ use rialto_chaos::netns::{Lab, Machine, Output, until};
 use rialto_protocol::api::TaskRow;
 
 use crate::faulty_registry::{Registry, WEB};
-use crate::{TIMEOUT, app_file, exactly, live, permit, three};
+use crate::{TIMEOUT, app_file, exactly, live, require_lab, three};
 
 /// The orders to compare, each with the published port of its app.
 const ORDERS: [(&str, u16); 2] = [("start-first", 18_001), ("stop-first", 18_002)];
@@ -76,7 +76,9 @@ fn under_load(client: &Machine, server: &Machine, work: impl FnOnce()) -> [Traff
 
 /// Deploys revisions that cannot start, and then an image whose pull takes `pull_seconds`.
 fn bad_and_slow_deploys(pull_seconds: u32) {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     let absent = lab.folder().join("absent").display().to_string();
     lab.set_flags(&["--allow", &format!("bind={absent}")]);
@@ -141,14 +143,14 @@ fn a_task_serves_until_its_replacement_can_start() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn a_pull_of_thirty_seconds_causes_no_outage() {
     bad_and_slow_deploys(30);
 }
 
 #[test]
 fn start_first_falls_back_and_failing_and_unhealthy_tasks_are_replaced() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let host = "image: host, stop_grace_period: 200ms";
     let checked = |policy: &str| {
         format!(

@@ -67,7 +67,7 @@ fn runs(lab: &Lab, count: usize) {
 
 #[test]
 fn replicas_keep_their_volumes_names_and_addresses() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     lab.import_web(0).unwrap();
     let file = app_file(&lab, "ring", RING);
     lab.machine(0).done(&["deploy", "--detach", "-f", &file.to_string_lossy()]).unwrap();
@@ -114,7 +114,7 @@ fn replicas_keep_their_volumes_names_and_addresses() {
 
 #[test]
 fn restarting_one_replica_does_not_wait_for_the_others() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     lab.import_web(0).unwrap();
     let file = app_file(&lab, "ring", RING);
     lab.machine(0).done(&["deploy", "--detach", "-f", &file.to_string_lossy()]).unwrap();

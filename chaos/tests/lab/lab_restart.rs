@@ -28,7 +28,7 @@ fn three_servers(lab: &Lab) {
 
 #[test]
 fn a_killed_peer_adopts_its_tasks_on_restart() {
-    let Some((_permit, mut lab)) = three_with_web() else { return };
+    let Some(mut lab) = three_with_web() else { return };
     let before = running(&lab, 0);
     three_servers(&lab);
     lab.machine_mut(1).kill_peer();
@@ -50,7 +50,7 @@ fn a_killed_peer_adopts_its_tasks_on_restart() {
 
 #[test]
 fn killing_all_peers_at_once_loses_and_duplicates_no_task() {
-    let Some((_permit, mut lab)) = three_with_web() else { return };
+    let Some(mut lab) = three_with_web() else { return };
     let before = running(&lab, 0);
     for index in 0..3 {
         lab.machine_mut(index).kill_peer();
@@ -71,7 +71,7 @@ fn killing_all_peers_at_once_loses_and_duplicates_no_task() {
 
 #[test]
 fn a_peer_stopped_with_sigterm_leaves_its_tasks_running() {
-    let Some((_permit, mut lab)) = three_with_web() else { return };
+    let Some(mut lab) = three_with_web() else { return };
     let before = running(&lab, 0);
     assert_eq!(lab.machine_mut(2).stop(Duration::from_secs(10)).unwrap(), 0);
     three_servers(&lab);
@@ -82,7 +82,7 @@ fn a_peer_stopped_with_sigterm_leaves_its_tasks_running() {
 
 #[test]
 fn a_paused_machine_resumes() {
-    let Some((_permit, lab)) = three_with_web() else { return };
+    let Some(lab) = three_with_web() else { return };
     lab.machine(2).pause();
     lab.machine(0).sees(2, TIMEOUT).unwrap();
     lab.machine(2).resume();
@@ -95,7 +95,7 @@ fn a_paused_machine_resumes() {
 
 #[test]
 fn tasks_wait_for_machines_that_were_shut_down() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     // One task per machine, so that no task moves while the machines shut down in sequence.
     let deploy = "{replicas: 3, placement: {max_replicas_per_node: 1}}";
     let text =

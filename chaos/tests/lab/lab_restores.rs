@@ -22,7 +22,7 @@ volumes: {data: {}}
 
 #[test]
 fn a_volume_is_restored_after_a_scale_down_and_after_the_loss_of_its_machine() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     let file = app_file(&lab, "shop", APP);
     lab.machine(0).done(&["volume", "create", "shop/data"]).unwrap();
     lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();

@@ -4,7 +4,7 @@ use crate::three;
 
 #[test]
 fn run_returns_the_tasks_exit_code() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let run = |at: usize, arguments: &[&str]| lab.machine(at).cli(&[&["run"], arguments].concat()).unwrap();
     let output = run(0, &["host", "--", "echo", "what news on the rialto"]);
     assert_eq!((output.code, output.stdout.as_str()), (0, "what news on the rialto\n"), "{output:?}");
@@ -25,7 +25,7 @@ fn run_returns_the_tasks_exit_code() {
 
 #[test]
 fn short_runs_show_their_output_and_silent_ones_their_exit_code() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     // Every peer follows a task on the first machine.
     for machine in lab.machines() {
         for (script, code, text) in [("exit 3", 3, ""), ("echo x", 0, "x\n"), ("sleep 0.3; echo late", 0, "late\n")] {
@@ -41,7 +41,7 @@ fn short_runs_show_their_output_and_silent_ones_their_exit_code() {
 
 #[test]
 fn limits_are_enforced_and_host_data_is_hidden() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let run = |arguments: &[&str]| lab.machine(0).cli(&[&["run"], arguments].concat()).unwrap();
 
     // `tail` buffers its endless input until it exceeds the memory limit.
@@ -69,7 +69,7 @@ fn limits_are_enforced_and_host_data_is_hidden() {
 
 #[test]
 fn an_image_that_one_machine_has_runs_on_another() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     lab.import_web(0).unwrap();
     // The fixed host port forces one task onto each machine.
     let port = "{target: 8080, published: 18080, mode: host}";

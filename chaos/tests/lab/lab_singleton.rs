@@ -11,14 +11,16 @@ use nix::unistd::Pid;
 use rialto_chaos::netns::{Lab, Machine, until};
 use rialto_protocol::api::{LockQueue, Locks};
 
-use crate::{Permit, TIMEOUT, app_file, live, permit};
+use crate::{TIMEOUT, app_file, live, require_lab};
 
 /// The time for a lease to expire and for the task to be placed and started again.
 const HANDED_OVER: Duration = Duration::from_secs(25);
 
 /// Creates `peers` peers with three voters, and a directory that tasks may write to.
-fn voting(peers: usize, flags: &[&str]) -> Option<(Permit, Lab, PathBuf)> {
-    let permit = permit()?;
+fn voting(peers: usize, flags: &[&str]) -> Option<(Lab, PathBuf)> {
+    if !require_lab() {
+        return None;
+    }
     let mut lab = Lab::new(peers).unwrap();
     let out = lab.folder().join("out");
     std::fs::create_dir(&out).unwrap();
@@ -30,7 +32,7 @@ fn voting(peers: usize, flags: &[&str]) -> Option<(Permit, Lab, PathBuf)> {
         other => Err(format!("{other:?}")),
     };
     until("three voters", TIMEOUT, votes).unwrap();
-    Some((permit, lab, out))
+    Some((lab, out))
 }
 
 fn signal(lab: &Lab, at: usize, signal: Signal) {
@@ -102,7 +104,7 @@ fn strict(out: &Path) -> String {
 
 #[test]
 fn timed_a_strict_singleton_never_runs_twice() {
-    let Some((_permit, mut lab, out)) = voting(4, &[]) else { return };
+    let Some((mut lab, out)) = voting(4, &[]) else { return };
     let file = app_file(&lab, "shop", &strict(&out));
     lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     let first = runs(&lab, &out, 1);
@@ -168,7 +170,7 @@ fn timed_a_strict_singleton_never_runs_twice() {
 
 #[test]
 fn only_an_administrator_can_take_the_lock_of_a_singleton() {
-    let Some((_permit, lab, out)) = voting(4, &["--etcd", "127.0.0.1:2379"]) else { return };
+    let Some((lab, out)) = voting(4, &["--etcd", "127.0.0.1:2379"]) else { return };
     let file = app_file(&lab, "shop", &strict(&out));
     lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     runs(&lab, &out, 1);
@@ -209,7 +211,7 @@ fn some(lab: &Lab, out: &Path, what: &str, count: usize) {
 
 #[test]
 fn a_scheduled_run_happens_exactly_once_and_tasks_reach_the_lock_group() {
-    let Some((_permit, mut lab, out)) = voting(3, &["--minority-hold", "2s", "--etcd", "127.0.0.1:2379"]) else {
+    let Some((mut lab, out)) = voting(3, &["--minority-hold", "2s", "--etcd", "127.0.0.1:2379"]) else {
         return;
     };
     let text = format!(

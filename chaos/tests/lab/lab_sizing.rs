@@ -24,7 +24,7 @@ const APP: &str = "services:
 
 #[test]
 fn advice_follows_real_use_survives_a_restart_and_applies_as_a_patch() {
-    let Some((_permit, mut lab)) = cluster_of(2, 2) else { return };
+    let Some(mut lab) = cluster_of(2, 2) else { return };
     let file = app_file(&lab, "shop", APP).to_string_lossy().into_owned();
     lab.machine(0).done(&["deploy", "--app", "shop", "-f", &file]).unwrap();
     assert!(lab.machine(0).done(&["advise", "nothing"]).is_err());

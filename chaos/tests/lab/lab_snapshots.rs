@@ -120,13 +120,13 @@ fn restore_elsewhere(machine: &Machine, id: &str) {
 }
 
 #[test]
-#[ignore = "initialises and recovers PostgreSQL; `make soak` runs it"]
+#[ignore = "initialises and recovers PostgreSQL"]
 fn the_snapshot_of_a_busy_postgresql_is_consistent() {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let Some(programs) = versions.map(|version| version.path().join("bin")).max() else {
         return rialto_test_support::skip_without_external_data("PostgreSQL is missing; scripts/setup installs it");
     };
-    let Some((_permit, lab)) = cluster_of(2, 2) else { return };
+    let Some(lab) = cluster_of(2, 2) else { return };
     let (home, other) = (lab.machine(0), lab.machine(1));
     let services = FILES.to_owned() + &POSTGRES.replace("%PROGRAMS", programs.to_str().unwrap());
     home.done(&["volume", "create", "bank/data"]).unwrap();
@@ -149,7 +149,7 @@ fn the_snapshot_of_a_busy_postgresql_is_consistent() {
 
 #[test]
 fn snapshots_follow_their_schedule_and_are_never_lost_unnoticed() {
-    let Some((_permit, mut lab)) = cluster_of(2, 2) else { return };
+    let Some(mut lab) = cluster_of(2, 2) else { return };
     lab.machine(0).done(&["volume", "create", "bank/data"]).unwrap();
     deploy(&lab, lab.machine(1), "default", FILES, true, "");
     wait_for_writes(lab.machine(1));
@@ -219,7 +219,7 @@ fn assert_shim_thaws(machine: &Machine) {
 
 #[test]
 fn the_snapshots_of_a_mirror_survive_its_primary() {
-    let Some((_permit, mut lab)) = mirroring_cluster_of(3, 3) else { return };
+    let Some(mut lab) = mirroring_cluster_of(3, 3) else { return };
     deploy(
         &lab,
         lab.machine(0),

@@ -6,8 +6,7 @@ use std::process::{Child, Stdio};
 use rialto_chaos::netns::{GitServer, Lab, Machine, run, run_within, until};
 use rialto_operations::sources::{SourceRow, SourceState};
 
-use crate::permit::permit;
-use crate::{TIMEOUT, cluster_of, in_namespace, live, tool, wait_for_output};
+use crate::{TIMEOUT, cluster_of, in_namespace, live, require_lab, tool, wait_for_output};
 
 const COMPOSE: &str = "deploy/compose.yaml";
 
@@ -47,7 +46,9 @@ fn wait_for_task(machine: &Machine, page: &str, commit: &str) {
 
 #[test]
 fn an_app_follows_its_branch_through_bad_commits_and_the_loss_of_the_polling_peer() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--api", "0.0.0.0:7401"]);
     lab.found_with(3).unwrap();
@@ -115,7 +116,7 @@ impl Drop for Sshd {
 #[test]
 fn a_source_over_ssh_has_only_the_rights_of_its_namespace() {
     let Some(sshd) = tool("sshd") else { return };
-    let Some((_permit, lab)) = cluster_of(1, 1) else { return };
+    let Some(lab) = cluster_of(1, 1) else { return };
     let (machine, at) = (lab.machine(0), |name: &str| lab.folder().join(name).display().to_string());
     let server = GitServer::start(&lab, machine).unwrap();
     for key in ["host", "user"] {

@@ -5,11 +5,13 @@ use std::process::Stdio;
 
 use rialto_chaos::netns::{Binaries, Lab, run_within, until};
 
-use crate::{TIMEOUT, permit, wait_for_output};
+use crate::{TIMEOUT, require_lab, wait_for_output};
 
 #[test]
 fn a_peer_without_any_address_serves_its_api_and_admits_a_machine_later() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     let first = lab.machine(0);
     let shell = |script: &str| run_within(first.inside("sh").args(["-ec", script]), TIMEOUT).unwrap().ok().unwrap();

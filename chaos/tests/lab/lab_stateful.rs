@@ -50,7 +50,7 @@ fn an_etcd_cluster_keeps_its_data_through_a_dead_machine_and_a_full_stop() {
     if !Path::new("/usr/bin/etcd").exists() {
         return rialto_test_support::skip("etcd is not installed (scripts/setup)");
     }
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     let file = app_file(&lab, "store", APP);
     lab.machine(0).done(&["deploy", "-f", &file.to_string_lossy()]).unwrap();
     expect(&lab, 0, 1, "put before one", "OK");

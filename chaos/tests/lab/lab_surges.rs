@@ -3,11 +3,13 @@
 use rialto_chaos::netns::{Lab, Surges};
 use rialto_protocol::api::TaskRow;
 
-use crate::permit::permit;
+use crate::require_lab;
 
 #[test]
 fn spare_tasks_are_evicted_for_a_surge_and_return_after_it() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(1).unwrap();
     let surges = Surges::prepare(&mut lab).unwrap();
     assert!(!surges.run(lab.machine(0)).unwrap().was_killed);

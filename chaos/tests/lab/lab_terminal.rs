@@ -105,7 +105,7 @@ fn resize(end: &OwnedFd, columns: u16, rows: u16) {
 
 #[test]
 fn a_terminal_reaches_tasks_on_other_machines() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let text = "services:
   shell: {image: host, command: [sh], tty: true, stdin_open: true}
   reader: {image: host, command: [sh, -c, 'read line; echo got $$line; exit 5'], stdin_open: true, restart: 'no'}

@@ -8,8 +8,7 @@ use std::process::Command;
 use rialto_chaos::netns::{Lab, Output, run, run_within, until};
 use serde_json::Value;
 
-use crate::permit::permit;
-use crate::{TIMEOUT, at_most};
+use crate::{TIMEOUT, at_most, require_lab};
 
 /// The machine that acts as the user's computer.
 const LAPTOP: usize = 3;
@@ -68,7 +67,9 @@ fn wait_for(what: &str, holds: impl Fn() -> bool) {
 
 #[test]
 fn a_context_survives_its_first_peer_and_then_distrusts_it() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--api-tls", "0.0.0.0:7443"]);
     lab.found_with(1).unwrap();
@@ -134,7 +135,9 @@ fn a_context_survives_its_first_peer_and_then_distrusts_it() {
 
 #[test]
 fn an_operators_certificate_is_reloaded() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     let (directory, name) = (lab.folder(), format!("subjectAltName=IP:{}", lab.machine(0).address()));
     let path = |file: &str| directory.join(file).display().to_string();

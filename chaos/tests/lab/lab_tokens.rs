@@ -22,7 +22,7 @@ fn wait_for(what: &str, machine: &Machine, arguments: &[&str], is_expected: impl
 
 #[test]
 fn a_token_works_at_every_peer_until_it_is_revoked_or_its_signer_is_removed() {
-    let Some((_permit, lab)) = cluster_of(2, 2) else { return };
+    let Some(lab) = cluster_of(2, 2) else { return };
     let (first, second) = (lab.machine(0), lab.machine(1));
     let create = |machine: &Machine, role: &str| {
         let created = machine.done(&["token", "create", "--user", "ada", "--namespace", "default", "--role", role]);

@@ -16,8 +16,7 @@ use std::time::Duration;
 use rialto_chaos::netns::{Binaries, Lab, Machine, Output, run_within, until};
 use rialto_operations::upgrade::{UpgradeStatus, architecture};
 
-use crate::permit::{Permit, permit};
-use crate::{TIMEOUT, app_file};
+use crate::{TIMEOUT, app_file, require_lab};
 
 /// The timeout of a whole upgrade, which copies a program without optimisation several times.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(400);
@@ -55,12 +54,14 @@ fn shell(lab: &Lab, script: &str) {
 }
 
 /// A cluster whose peers each have their own program and trust `key`, one more machine, and the program `new`.
-fn cluster(peers: usize) -> Option<(Permit, Lab)> {
+fn cluster(peers: usize) -> Option<Lab> {
     ["ssh-keygen", "strip", "python3", "dpkg-deb"]
         .into_iter()
         .all(rialto_test_support::require_program)
         .then_some(())?;
-    let (permit, mut lab, built) = (permit()?, Lab::new(peers + 1).unwrap(), Binaries::find().unwrap());
+    require_lab().then_some(())?;
+    let mut lab = Lab::new(peers + 1).unwrap();
+    let built = Binaries::find().unwrap();
     let rialtod = built.rialtod.display();
     shell(&lab, &format!("strip -o old '{rialtod}'; ssh-keygen -q -t ed25519 -N '' -f key"));
     shell(&lab, &format!(r#"derive new "$('{rialtod}' --version | grep -o '(.*)')" '{NEW_COMMIT}'"#));
@@ -72,7 +73,7 @@ fn cluster(peers: usize) -> Option<(Permit, Lab)> {
         lab.machine_mut(index).set_binaries(Binaries { rialtod, ..built.clone() });
     }
     lab.found_with(peers).unwrap();
-    Some((permit, lab))
+    Some(lab)
 }
 
 fn program(machine: &Machine) -> PathBuf {
@@ -161,7 +162,7 @@ fn attempts(machine: &Machine) -> BTreeSet<String> {
 
 #[test]
 fn an_upgrade_under_load_restarts_no_task_and_loses_no_request_even_with_a_bad_package() {
-    let Some((_permit, lab)) = cluster(3) else { return };
+    let Some(lab) = cluster(3) else { return };
     lab.import_web(0).unwrap();
     lab.machine(0).done(&["deploy", "-f", &app_file(&lab, "shop", APP).to_string_lossy()]).unwrap();
     let (load, tasks) = (Load::start(&lab), attempts(lab.machine(0)));
@@ -195,7 +196,7 @@ fn an_upgrade_under_load_restarts_no_task_and_loses_no_request_even_with_a_bad_p
 
 #[test]
 fn a_power_failure_during_the_check_leaves_the_old_version_and_the_upgrade_resumes() {
-    let Some((_permit, mut lab)) = cluster(2) else { return };
+    let Some(mut lab) = cluster(2) else { return };
     let is_checking = |status: &UpgradeStatus| status.machines.iter().any(|row| row.stage == "checking");
     // A data directory of the first format has no such file.
     let format = lab.machine(1).data().join("format");
@@ -226,9 +227,9 @@ fn a_power_failure_during_the_check_leaves_the_old_version_and_the_upgrade_resum
 }
 
 #[test]
-#[ignore = "waits 50 s for a version that hangs; `make soak` runs it"]
+#[ignore = "waits 50 s for a version that hangs"]
 fn an_upgrade_outlives_the_peer_that_took_it_and_replaces_a_version_that_hangs() {
-    let Some((_permit, mut lab)) = cluster(3) else { return };
+    let Some(mut lab) = cluster(3) else { return };
     let stages = |status: &UpgradeStatus| status.machines.iter().map(|row| row.stage.clone()).collect::<Vec<_>>();
     let new = format!("new_{}.deb", architecture());
     shell(&lab, "pack new");

@@ -87,7 +87,7 @@ fn start_copy(lab: &Lab, at: usize, target: usize) -> String {
 
 #[test]
 fn volumes_move_with_every_write_and_a_drain_moves_them_again() {
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let [source, target, third] = deploy(&lab);
     let name = |at: usize| lab.machine(at).name();
 
@@ -118,7 +118,7 @@ fn volumes_move_with_every_write_and_a_drain_moves_them_again() {
 
 #[test]
 fn a_cancelled_or_broken_move_leaves_the_data_intact() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     let [source, target, third] = deploy(&lab);
     let failure =
         |lab: &Lab, id: &str| wait_for_move(lab.machine(third), id, |row| row.state == MoveState::Failed).reason;

@@ -37,7 +37,7 @@ fn wait_for_starts(machine: &Machine, count: usize) {
 
 #[test]
 fn a_task_waits_while_its_volume_is_missing() {
-    let Some((_permit, mut lab)) = cluster_of(1, 1) else { return };
+    let Some(mut lab) = cluster_of(1, 1) else { return };
     deploy(&lab, 0, "data:/data");
     wait_for_starts(lab.machine(0), 1);
     let (tar, away) = (lab.folder().join("data.tar"), lab.folder().join("away"));
@@ -77,7 +77,7 @@ fn a_task_waits_while_its_volume_is_missing() {
 
 #[test]
 fn anonymous_volumes_follow_their_replica_and_a_repair_forgets_no_volume() {
-    let Some((_permit, mut lab)) = cluster_of(2, 2) else { return };
+    let Some(mut lab) = cluster_of(2, 2) else { return };
     assert!(deploy(&lab, 0, "/data").contains("db has an anonymous volume at /data"));
     wait_for_starts(lab.machine(0), 1);
     lab.machine(0).done(&["restart", "shop.db"]).unwrap();

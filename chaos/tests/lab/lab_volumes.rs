@@ -7,7 +7,7 @@ use std::time::Duration;
 use rialto_chaos::netns::{Lab, until};
 use rialto_protocol::api::VolumeRow;
 
-use crate::{TIMEOUT, app_file, exactly, live, permit, three};
+use crate::{TIMEOUT, app_file, exactly, live, require_lab, three};
 
 /// Longer than it takes to mark a machine down and replace its tasks.
 const LONG_ENOUGH: Duration = Duration::from_secs(8);
@@ -22,7 +22,7 @@ fn printed(lab: &Lab, at: usize, words: &[&str], wanted: &str) {
 
 #[test]
 fn tasks_wait_for_their_volume_until_it_is_released() {
-    let Some((_permit, mut lab)) = three() else { return };
+    let Some(mut lab) = three() else { return };
     let text = "services:
   db:
     image: host
@@ -116,7 +116,9 @@ volumes: {data: {}}
 
 #[test]
 fn a_peer_survives_a_full_disk_with_remapped_users() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(1).unwrap();
     lab.set_flags(&["--userns-remap", "300000:65536"]);
     // A small tmpfs holds the whole data directory. It disappears with the machine's mount namespace.
@@ -189,7 +191,7 @@ volumes: {data: {}}
 #[test]
 fn a_secret_appears_in_no_ledger_log_or_event() {
     const SECRET: &str = "twelve-drowned-doges-3f9a";
-    let Some((_permit, lab)) = three() else { return };
+    let Some(lab) = three() else { return };
     let kept = lab.folder().join("key.txt");
     fs::write(&kept, SECRET).unwrap();
     let text = "services:

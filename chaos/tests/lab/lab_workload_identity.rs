@@ -2,8 +2,7 @@
 
 use rialto_chaos::netns::{Lab, Machine, Output, until};
 
-use crate::permit::permit;
-use crate::{TIMEOUT, app_file};
+use crate::{TIMEOUT, app_file, require_lab};
 
 /// A deployer on each machine, which calls the API as its first action, and a service without an identity.
 const APP: &str = r#"
@@ -29,7 +28,9 @@ fn inside(machine: &Machine, task: &str, script: &str) -> Output {
 
 #[test]
 fn a_task_calls_the_api_with_its_role_in_its_namespace() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(2).unwrap();
     let program = std::fs::canonicalize(lab.machine(0).cli_command(&[]).get_program()).unwrap();
     let program = program.to_str().unwrap();

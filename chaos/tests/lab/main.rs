@@ -1,7 +1,7 @@
 //! Lab tests: real peers and containers in network namespaces, under injected faults. They need root.
 //!
 //! Tests run in parallel, each in its own lab. A test whose name starts with `timed_` asserts a latency or a rate, and
-//! runs alone. See [`permit`].
+//! `scripts/nextest` runs it alone.
 
 mod builder;
 mod faulty_registry;
@@ -120,7 +120,6 @@ mod lab_volume_moves;
 mod lab_volume_presence;
 mod lab_volumes;
 mod lab_workload_identity;
-mod permit;
 mod registry;
 mod replicas;
 mod scripted_faults;
@@ -131,10 +130,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use rialto_chaos::netns::{Lab, Machine, Output, can_mirror, until};
+use rialto_chaos::netns::{Lab, Machine, Output, can_build, can_mirror, until};
 use rialto_protocol::api::{Envelope, Locks, TaskRow};
-
-use permit::{Permit, permit};
 
 /// The timeout for any step that has no target time.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -159,34 +156,45 @@ pub fn tool(name: &str) -> Option<PathBuf> {
     found
 }
 
+/// Returns whether this host can run a lab. Reports a skip if it cannot.
+pub fn require_lab() -> bool {
+    can_build().map_err(rialto_test_support::skip).is_ok()
+}
+
 /// `count` machines without peers.
-pub fn bare(count: usize) -> Option<(Permit, Lab)> {
-    let permit = permit()?;
-    Some((permit, Lab::bare(count).expect("machines")))
+pub fn bare(count: usize) -> Option<Lab> {
+    if !require_lab() {
+        return None;
+    }
+    Some(Lab::bare(count).expect("machines"))
 }
 
 /// `count` machines, of which the first `peers` form a cluster.
-pub fn cluster_of(peers: usize, count: usize) -> Option<(Permit, Lab)> {
-    let permit = permit()?;
+pub fn cluster_of(peers: usize, count: usize) -> Option<Lab> {
+    if !require_lab() {
+        return None;
+    }
     let mut lab = Lab::new(count).expect("machines");
     lab.found_with(peers).expect("a cluster");
-    Some((permit, lab))
+    Some(lab)
 }
 
 /// Like [`cluster_of`], on a host that supports block volumes. Reports a skip on any other.
-pub fn mirroring_cluster_of(peers: usize, count: usize) -> Option<(Permit, Lab)> {
+pub fn mirroring_cluster_of(peers: usize, count: usize) -> Option<Lab> {
     can_mirror().map_err(rialto_test_support::skip_without_external_data).ok()?;
     cluster_of(peers, count)
 }
 
 /// Three peers.
-pub fn three() -> Option<(Permit, Lab)> {
+pub fn three() -> Option<Lab> {
     cluster_of(3, 3)
 }
 
 /// Three voting peers that serve the etcd API on port 2379 of `host`.
-pub fn three_voters(host: &str) -> Option<(Permit, Lab)> {
-    let permit = permit()?;
+pub fn three_voters(host: &str) -> Option<Lab> {
+    if !require_lab() {
+        return None;
+    }
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--etcd", &format!("{host}:2379")]);
     lab.found().unwrap();
@@ -195,15 +203,15 @@ pub fn three_voters(host: &str) -> Option<(Permit, Lab)> {
         other => Err(format!("{other:?}")),
     };
     until("three voters", TIMEOUT, votes).unwrap();
-    Some((permit, lab))
+    Some(lab)
 }
 
 /// Three peers that run `examples/web`.
-pub fn three_with_web() -> Option<(Permit, Lab)> {
-    let (permit, lab) = three()?;
+pub fn three_with_web() -> Option<Lab> {
+    let lab = three()?;
     lab.import_web(0).expect("the image");
     lab.deploy_web(1).expect("the app");
-    Some((permit, lab))
+    Some(lab)
 }
 
 /// Writes an app file into the lab's directory.

@@ -338,7 +338,7 @@ fn a_cluster_of_16_confines_runs_while_it_is_busy() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn a_cluster_of_15_confines_nothing() {
     assert_eq!(confined_after_a_burst(15), 0);
 }

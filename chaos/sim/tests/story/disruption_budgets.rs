@@ -32,7 +32,7 @@ fn budgets_hold_under_random_faults() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn budgets_hold_in_many_seeds() {
     check_seeds_of_environment(run);
 }

@@ -78,7 +78,7 @@ fn three_tenants_reach_their_dominant_shares() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn three_tenants_reach_their_dominant_shares_on_100_machines() {
     for (seed, needs) in [(1, &ONE_BOTTLENECK), (2, &TIGHT)] {
         for (order, pause_ms) in [([0, 1, 2], 0), ([0, 1, 2], 20_000), ([2, 1, 0], 20_000)] {
@@ -120,7 +120,7 @@ fn finite_tasks_get_their_dominant_shares() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn finite_tasks_get_their_dominant_shares_on_100_machines() {
     finite_tasks_converge(100);
 }

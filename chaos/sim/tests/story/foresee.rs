@@ -362,7 +362,7 @@ fn many(machines: usize, tasks: usize) {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn hundreds_of_machines_are_foreseen() {
     many(200, 1_000);
 }

@@ -29,7 +29,7 @@ fn no_task_is_lost_left_behind_or_started_twice_under_random_faults() {
 
 /// `SEED=n` replays one seed with a trace, and `SEEDS=a..b` runs a range.
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn the_guarantees_hold_in_many_seeds() {
     check_seeds(rialto_test_support::seeds(500), std::env::var_os("SEED").is_some());
 }

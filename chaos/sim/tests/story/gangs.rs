@@ -190,7 +190,7 @@ fn a_gang_is_whole_after_random_faults() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn a_gang_is_whole_in_many_seeds() {
     check_seeds_of_environment(run);
 }

@@ -24,7 +24,7 @@ fn hard_limits_hold_and_are_reached_under_random_faults() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn hard_limits_hold_in_many_seeds() {
     check_seeds_of_environment(run);
 }

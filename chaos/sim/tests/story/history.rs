@@ -176,7 +176,7 @@ fn crash_loops_and_schedules_reach_a_steady_state() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn fifty_crash_loops_and_schedules_stay_level_for_a_day() {
     check_steady_state(50, 24);
 }

@@ -29,7 +29,7 @@ fn mirrors_recover_from_random_faults() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn mirrors_recover_in_many_seeds() {
     check_seeds_of_environment(run);
 }

@@ -22,7 +22,7 @@ fn hosts_get_one_owner_under_random_faults() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn hosts_get_one_owner_in_many_seeds() {
     check_seeds_of_environment(run);
 }

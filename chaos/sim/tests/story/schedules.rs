@@ -179,7 +179,7 @@ fn live(days: u64, calm_ms: u64) {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn every_instant_of_some_days_is_run() {
     live(2, 8 * HOUR_MS);
 }

@@ -29,7 +29,7 @@ fn sleep_follows_the_requests_under_random_faults() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn sleep_follows_the_requests_in_many_seeds() {
     check_seeds_of_environment(run);
 }

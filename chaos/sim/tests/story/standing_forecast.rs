@@ -279,7 +279,7 @@ fn the_answer_matches_the_outcome_in_random_clusters() {
 }
 
 #[test]
-#[ignore = "a measurement; `make soak` runs it"]
+#[ignore = "a measurement"]
 fn the_cost_of_one_loss_among_fifty_machines() {
     let cpu_ms = || {
         let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();

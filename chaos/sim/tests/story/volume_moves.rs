@@ -25,7 +25,7 @@ fn moves_lose_nothing_under_random_faults() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn moves_lose_nothing_in_many_seeds() {
     check_seeds_of_environment(run);
 }

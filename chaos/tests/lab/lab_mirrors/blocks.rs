@@ -72,9 +72,9 @@ fn write_during(lab: &mut Lab, at: usize, generation: u32, fault: impl FnOnce(&m
 }
 
 #[test]
-#[ignore = "takes five minutes; `make soak` runs it"]
+#[ignore = "takes five minutes"]
 fn flushed_blocks_survive_partitions_restarts_and_power_losses() {
-    let Some((_permit, mut lab)) = power::cluster(0) else { return };
+    let Some(mut lab) = power::cluster(0) else { return };
     let file = app_file(&lab, "blocks", APP);
     let mut deploy = lab.machine(0).cli_command(&["deploy", "-f", file.to_str().unwrap()]);
     run_within(&mut deploy, PATIENCE).unwrap().ok().unwrap();

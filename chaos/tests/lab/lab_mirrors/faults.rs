@@ -8,7 +8,7 @@ use rialto_chaos::netns::{Lab, can_mirror, example, run_within, until};
 use rialto_protocol::api::{MIRROR_HEALTHY, MirrorStatus, VolumeDetails};
 
 use super::{PATIENCE, wait_for_voters};
-use crate::{mirroring_cluster_of, permit, wait_for_output};
+use crate::{mirroring_cluster_of, require_lab, wait_for_output};
 
 const VOLUME: &str = "diary/data";
 const TASK: &str = "diary.db.1";
@@ -63,7 +63,7 @@ fn flip_a_bit(lab: &Lab, at: usize) {
 
 #[test]
 fn a_mirror_is_repaired_drained_and_rebuilt() {
-    let Some((_permit, mut lab)) = mirroring_cluster_of(3, 3) else { return };
+    let Some(mut lab) = mirroring_cluster_of(3, 3) else { return };
     let [first, second] = deploy(&lab)[..] else { panic!("two copies") };
     let (third, names) = (3 - first - second, [first, second].map(|at| lab.machine(at).name().to_owned()));
 
@@ -99,9 +99,9 @@ fn a_mirror_is_repaired_drained_and_rebuilt() {
 }
 
 #[test]
-#[ignore = "waits for several timeouts; `make soak` runs it"]
+#[ignore = "waits for several timeouts"]
 fn an_isolated_primary_acknowledges_nothing() {
-    let Some((_permit, mut lab)) = mirroring_cluster_of(3, 3) else { return };
+    let Some(mut lab) = mirroring_cluster_of(3, 3) else { return };
     let [first, second] = deploy(&lab)[..] else { panic!("two copies") };
     lab.isolate(first).unwrap();
     let mut write = lab.machine(first).cli_command(&["exec", TASK, "--", "sh", "-c", "touch /data/stale; sync /data"]);
@@ -115,10 +115,11 @@ fn an_isolated_primary_acknowledges_nothing() {
 }
 
 #[test]
-#[ignore = "needs 2 GiB of memory for its disks; `make soak` runs it"]
+#[ignore = "needs 2 GiB of memory for its disks"]
 fn a_primary_with_a_full_disk_fails_over() {
-    let supported = can_mirror().map_err(rialto_test_support::skip_without_external_data).ok();
-    let Some(_permit) = supported.and_then(|()| permit()) else { return };
+    if can_mirror().map_err(rialto_test_support::skip_without_external_data).is_err() || !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     for machine in lab.machines() {
         let script = r#"mkdir -p -m 700 "$0" "$0/volumes" && mount -t tmpfs -o size=640m volumes "$0/volumes""#;

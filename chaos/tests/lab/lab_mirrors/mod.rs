@@ -40,7 +40,7 @@ fn settle(lab: &Lab) -> usize {
 }
 
 fn kill_the_primary(count: u32) {
-    let Some((_permit, lab)) = mirroring_cluster_of(3, 4) else { return };
+    let Some(lab) = mirroring_cluster_of(3, 4) else { return };
     lose_the_primary(lab, count, |lab, victim| lab.die(victim).unwrap(), |lab, victim| lab.revive(victim).unwrap());
 }
 
@@ -83,16 +83,16 @@ fn databases_survive_their_machines() {
 }
 
 #[test]
-#[ignore = "takes half an hour; `make soak` runs it"]
+#[ignore = "takes half an hour"]
 fn databases_survive_a_hundred_kills() {
     kill_the_primary(kills_or(100));
 }
 
 /// All machines lose their unflushed writes, and the primary's stays away. The second copy must have every commit.
 #[test]
-#[ignore = "takes a quarter of an hour; `make soak` runs it"]
+#[ignore = "takes a quarter of an hour"]
 fn databases_survive_power_losses() {
-    let Some((_permit, lab)) = power::cluster(1) else { return };
+    let Some(lab) = power::cluster(1) else { return };
     let cut_all = |lab: &mut Lab, victim: usize| {
         power::cut(lab, &[0, 1, 2]);
         (0..OUTSIDE).filter(|at| *at != victim).for_each(|at| power::restore(lab, at));

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use rialto_chaos::netns::{Lab, Machine, can_mirror, run, run_within, until};
 
 use super::PATIENCE;
-use crate::{Permit, permit};
+use crate::require_lab;
 
 /// From `linux/ext4.h`.
 const GOING_FLAGS_NOLOGFLUSH: u32 = 2;
@@ -35,13 +35,16 @@ fn shell(machine: &Machine, script: &str) {
 }
 
 /// Starts a cluster of three machines on such disks, and `outsiders` further machines without a peer.
-pub fn cluster(outsiders: usize) -> Option<(Permit, Lab)> {
+pub fn cluster(outsiders: usize) -> Option<Lab> {
     can_mirror().map_err(rialto_test_support::skip_without_external_data).ok()?;
-    let (permit, mut lab) = (permit()?, Lab::new(3 + outsiders).unwrap());
+    if !require_lab() {
+        return None;
+    }
+    let mut lab = Lab::new(3 + outsiders).unwrap();
     lab.machines()[..3].iter().for_each(mount_disk);
     lab.found_with(3).unwrap();
     assert_cuts_are_real(&mut lab, 1);
-    Some((permit, lab))
+    Some(lab)
 }
 
 /// Mounts a booted machine's disk, and creates it first if necessary.

@@ -45,10 +45,10 @@ fn advance(lab: &Lab, at: usize) -> usize {
 }
 
 #[test]
-#[ignore = "takes half an hour; `make soak` runs it"]
+#[ignore = "takes half an hour"]
 fn copies_leave_and_return_at_a_memory_limit() {
     let minutes: u64 = std::env::var("RIALTO_SOAK_MINUTES").map_or(30, |minutes| minutes.parse().unwrap());
-    let Some((_permit, mut lab)) = mirroring_cluster_of(3, 3) else { return };
+    let Some(mut lab) = mirroring_cluster_of(3, 3) else { return };
     wait_for_voters(&lab);
     let file = app_file(&lab, "load", APP);
     let mut deploy = lab.machine(0).cli_command(&["deploy", "--detach", "-f", file.to_str().unwrap()]);

@@ -25,7 +25,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::permit;
+use crate::require_lab;
 use perform::Sequence;
 
 /// The default length of a sequence. It has every kind of step.
@@ -37,14 +37,18 @@ fn setting(name: &str) -> Option<u64> {
 
 #[test]
 fn a_fixed_sequence_loses_nothing_and_misreports_nothing() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     run_all(1..2, STEPS, 1, Duration::MAX);
 }
 
 #[test]
-#[ignore = "takes an hour; run by make model"]
+#[ignore = "takes an hour"]
 fn random_sequences_lose_nothing_and_misreport_nothing() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let first = setting("RIALTO_MODEL_SEED").unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs());
     let sequences = setting("RIALTO_MODEL_SEQUENCES");
     let minutes = setting("RIALTO_MODEL_MINUTES").or(sequences.is_none().then_some(60));

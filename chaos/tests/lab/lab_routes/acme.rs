@@ -7,8 +7,7 @@ use rialto_protocol::api::{Envelope, Locks};
 
 use super::deploy;
 use super::pebble::Pebble;
-use crate::permit::permit;
-use crate::{TIMEOUT, cluster_of};
+use crate::{TIMEOUT, cluster_of, require_lab};
 
 const LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 const SHOP: &str = "https://shop.example.com/";
@@ -28,7 +27,7 @@ fn until_served(lab: &Lab, pebble: &Pebble, machines: impl IntoIterator<Item = u
 
 #[test]
 fn five_machines_get_a_certificate_although_the_ordering_peer_dies() {
-    let Some((_permit, mut lab)) = cluster_of(5, 6) else { return };
+    let Some(mut lab) = cluster_of(5, 6) else { return };
     let Some(pebble) = Pebble::start(&lab, 5, LIFETIME) else { return };
     deploy_route(&lab, "shop.example.com");
     pebble.enable(lab.machine(0));
@@ -44,9 +43,11 @@ fn five_machines_get_a_certificate_although_the_ordering_peer_dies() {
 }
 
 #[test]
-#[ignore = "a second cluster for another challenge: make soak"]
+#[ignore = "a second cluster for another challenge"]
 fn another_machine_answers_tls_alpn_when_http_is_off() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--http", "none"]);
     lab.found_with(3).unwrap();
@@ -60,9 +61,11 @@ fn another_machine_answers_tls_alpn_when_http_is_off() {
 }
 
 #[test]
-#[ignore = "a second cluster for another challenge: make soak"]
+#[ignore = "a second cluster for another challenge"]
 fn the_only_machine_with_a_dns_command_orders_a_wildcard() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let mut lab = Lab::new(4).unwrap();
     let Some(pebble) = Pebble::start(&lab, 3, LIFETIME) else { return };
     let command = pebble.dns_command();
@@ -78,10 +81,10 @@ fn the_only_machine_with_a_dns_command_orders_a_wildcard() {
 }
 
 #[test]
-#[ignore = "waits for a certificate to expire: make soak"]
+#[ignore = "waits for a certificate to expire"]
 fn the_last_machine_renews_without_a_quorum() {
     let lifetime = Duration::from_secs(150);
-    let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
+    let Some(mut lab) = cluster_of(3, 4) else { return };
     let Some(pebble) = Pebble::start(&lab, 3, lifetime) else { return };
     let until_locks = |lab: &Lab, at: usize, quorum: bool| {
         let probe = || match lab.machine(at).api::<Envelope<Locks>>("/v1/locks") {

@@ -8,7 +8,7 @@ use rialto_protocol::api::BACKUP_PASSPHRASE_VARIABLE;
 
 use super::client::Client;
 use super::deploy;
-use crate::{TIMEOUT, permit};
+use crate::{TIMEOUT, require_lab};
 
 const PASSPHRASE: (&str, &str) = (BACKUP_PASSPHRASE_VARIABLE, "correct horse");
 const APP: &str = "services:
@@ -45,7 +45,9 @@ fn wait_for_warning(machine: &Machine, text: &str) {
 
 #[test]
 fn private_names_and_a_users_certificate_are_served_and_restored() {
-    let Some(_permit) = permit().filter(|_| rialto_test_support::require_program("openssl")) else { return };
+    if !require_lab() || !rialto_test_support::require_program("openssl") {
+        return;
+    }
     let mut lab = Lab::new(3).unwrap();
     lab.found_with(2).unwrap();
     let (first, key) = set_certificate(&lab, "own.example.com");

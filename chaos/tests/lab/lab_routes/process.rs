@@ -55,7 +55,7 @@ fn assert_served(connection: &mut BufReader<TcpStream>) {
 #[test]
 fn every_machine_serves_a_route_across_crashes_restarts_and_upgrades() {
     let Some(_) = tool("ufw") else { return };
-    let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
+    let Some(mut lab) = cluster_of(3, 4) else { return };
     let (client, addresses) = (Client::new(&lab, 3), [0, 1, 2, 3].map(|at| lab.machine(at).address()));
     assert!(lab.machines().iter().all(|machine| has_free_ports(machine) && proxies(machine).is_empty()));
 

@@ -31,7 +31,7 @@ socket.onmessage = ({data}) => { console.log(data); process.exit(0); };";
 
 #[test]
 fn real_clients_reach_their_services_and_are_counted() {
-    let Some((_permit, mut lab)) = cluster_of(2, 3) else { return };
+    let Some(mut lab) = cluster_of(2, 3) else { return };
     let first = lab.machine(0);
     assert!(first.done(&["route", "ls"]).unwrap().stderr.contains("no routes yet"));
     assert!(!first.metrics().unwrap().keys().any(|name| name.starts_with("rialto_proxy_")));

@@ -66,7 +66,7 @@ fn shop_tasks(at: &Machine) -> Vec<(String, Option<String>)> {
 
 #[test]
 fn a_service_sleeps_and_wakes_and_a_bad_canary_is_rolled_back() {
-    let Some((_permit, lab)) = cluster_of(2, 2) else { return };
+    let Some(lab) = cluster_of(2, 2) else { return };
     let (one, other) = (lab.machine(0), lab.machine(1));
     let client = Client::new(&lab, 0);
     deploy(&lab, "shop", SHOP);
@@ -119,7 +119,7 @@ fn a_service_sleeps_and_wakes_and_a_bad_canary_is_rolled_back() {
 #[ignore = "prints a measurement"]
 fn timed_waking() {
     const ROUNDS: usize = 20;
-    let Some((_permit, lab)) = cluster_of(3, 3) else { return };
+    let Some(lab) = cluster_of(3, 3) else { return };
     let client = Client::new(&lab, 0);
     let service = |name: &str, more: &str| {
         let route = format!("routes: [{{host: {name}.test, port: 8000, plain_http: true}}]");

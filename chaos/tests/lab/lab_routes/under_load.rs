@@ -41,13 +41,13 @@ fn no_request_fails_in_a_rollout_a_drain_a_restart_or_an_upgrade() {
 }
 
 #[test]
-#[ignore = "takes five minutes; make soak runs it"]
+#[ignore = "takes five minutes"]
 fn no_request_fails_in_twenty_rollouts() {
     replace_everything(20);
 }
 
 fn replace_everything(rollouts: usize) {
-    let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
+    let Some(mut lab) = cluster_of(3, 4) else { return };
     deploy(&lab, "shop", &app(0));
     let client = Client::new(&lab, OUTSIDE).trusting_cluster(lab.machine(0));
     let doors = [0, 1].map(|at| lab.machine(at).address());

@@ -18,7 +18,7 @@ fn dropped_packets(machine: &Machine) -> f64 {
 
 #[test]
 fn a_connection_outlasts_a_restart_an_upgrade_a_crash_and_a_new_address() {
-    let Some((_permit, mut lab)) = in_sites(&[Site::Cloud, Site::Cone, Site::Symmetric]) else { return };
+    let Some(mut lab) = in_sites(&[Site::Cloud, Site::Cone, Site::Symmetric]) else { return };
     let capture = lab.internet().capture().unwrap();
     form(&mut lab, 3);
     // A peer without tasks would end its tunnel when it stops.
@@ -75,7 +75,7 @@ fn a_connection_outlasts_a_restart_an_upgrade_a_crash_and_a_new_address() {
 #[test]
 fn pairs_punch_through_nat_or_use_another_relay_or_tcp() {
     let sites = [Site::Public, Site::Public, Site::Cone, Site::Symmetric, Site::Cone];
-    let Some((_permit, mut lab)) = in_sites(&sites) else { return };
+    let Some(mut lab) = in_sites(&sites) else { return };
     let capture = lab.internet().capture().unwrap();
     form(&mut lab, 4);
     wait_for_path(lab.machine(2), "m4", &json!({"state": "ok", "kind": "relayed"}));

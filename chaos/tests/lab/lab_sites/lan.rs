@@ -9,7 +9,7 @@ use crate::{TIMEOUT, three};
 
 #[test]
 fn a_lan_has_no_tunnel_until_a_machine_asks_for_encryption() {
-    let Some((_permit, mut lab)) = three().filter(|_| has_tun()) else { return };
+    let Some(mut lab) = three().filter(|_| has_tun()) else { return };
     deploy_on(&lab, &["m2"]);
     Connection::open(lab.machine(2), "m2");
     let plain = json!({"state": "ok", "kind": "direct", "encrypted": false, "site": "default"});

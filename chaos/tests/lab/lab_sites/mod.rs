@@ -13,20 +13,21 @@ use rialto_chaos::netns::{Lab, Machine, Site, until};
 use rialto_protocol::api::Locks;
 use serde_json::Value;
 
-use crate::permit::{Permit, permit};
-use crate::{TIMEOUT, live};
+use crate::{TIMEOUT, live, require_lab};
 
 const LONG: Duration = TIMEOUT.saturating_mul(3);
 /// Every payload of these tests contains it.
 const MARKER: &str = "nobody-between-the-sites-may-read-this";
 
 /// Machines without peers.
-fn in_sites(sites: &[Site]) -> Option<(Permit, Lab)> {
-    let permit = permit()?;
+fn in_sites(sites: &[Site]) -> Option<Lab> {
+    if !require_lab() {
+        return None;
+    }
     if !has_tun() {
         return None;
     }
-    Some((permit, Lab::in_sites(sites).unwrap()))
+    Some(Lab::in_sites(sites).unwrap())
 }
 
 fn has_tun() -> bool {

@@ -38,7 +38,7 @@ fn etcdctl(machine: &Machine, arguments: &[&str]) -> Option<String> {
 
 #[test]
 fn a_public_a_cone_and_a_symmetric_site_form_one_private_cluster() {
-    let Some((_permit, mut lab)) = in_sites(&[Site::Public, Site::Cone, Site::Symmetric]) else { return };
+    let Some(mut lab) = in_sites(&[Site::Public, Site::Cone, Site::Symmetric]) else { return };
     lab.set_flags(&["--etcd", ETCD]);
     let (capture, cloud) = (lab.internet().capture().unwrap(), lab.machine(0).address());
     lab.machine(1).within(|| UdpSocket::bind("0.0.0.0:0")?.send_to(MARKER.as_bytes(), (cloud, 9))).unwrap().unwrap();

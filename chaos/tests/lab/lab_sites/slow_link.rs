@@ -25,9 +25,9 @@ fn verdicts(machine: &Machine) -> String {
 }
 
 #[test]
-#[ignore = "takes ten minutes; `make soak` runs it"]
+#[ignore = "takes ten minutes"]
 fn deploys_locks_and_a_singleton_work_on_a_slow_link() {
-    let Some((_permit, mut lab)) = in_sites(&[Site::Public, Site::Cone, Site::Symmetric]) else { return };
+    let Some(mut lab) = in_sites(&[Site::Public, Site::Cone, Site::Symmetric]) else { return };
     lab.internet().slow_down(Duration::from_millis(300), 0.02).unwrap();
     let capture = lab.internet().capture().unwrap();
     form(&mut lab, 3);

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rialto_chaos::netns::Lab;
 use rialto_sim::rng::SimRng;
 
-use crate::permit;
+use crate::require_lab;
 use faults::Fault;
 use workload::Workload;
 
@@ -35,9 +35,11 @@ fn setting(name: &str) -> Option<u64> {
 }
 
 #[test]
-#[ignore = "takes 30 minutes; run by make faults"]
+#[ignore = "takes 30 minutes"]
 fn random_faults_lose_nothing_and_leave_exactly_the_desired_tasks() {
-    let Some(_permit) = permit() else { return };
+    if !require_lab() {
+        return;
+    }
     let duration = Duration::from_secs(60 * setting("RIALTO_SOAK_MINUTES").unwrap_or(30));
     let seed = setting("RIALTO_SOAK_SEED").unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs());
     println!("RIALTO_SOAK_SEED={seed}");

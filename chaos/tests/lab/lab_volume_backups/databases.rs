@@ -81,7 +81,7 @@ fn back_up_under_load(volume: &str, program: Option<&Path>) {
     let Some(programs) = versions.map(|version| version.path().join("bin")).max() else {
         return rialto_test_support::skip_without_external_data("PostgreSQL is missing; scripts/setup installs it");
     };
-    let Some((_permit, mut lab, directory)) = machines(4) else { return };
+    let Some((mut lab, directory)) = machines(4) else { return };
     for (machine, program) in lab.machines().iter().zip(program.iter().cycle()) {
         assert!(machine.inside("mount").arg("--bind").arg(program).arg("/usr/bin/restic").status().unwrap().success());
     }
@@ -136,13 +136,13 @@ fn back_up_under_load(volume: &str, program: Option<&Path>) {
 }
 
 #[test]
-#[ignore = "takes minutes; `make soak` runs it"]
+#[ignore = "takes minutes"]
 fn a_database_on_a_plain_volume_is_restored_from_each_target() {
     back_up_under_load("", None);
 }
 
 #[test]
-#[ignore = "takes minutes; `make soak` runs it"]
+#[ignore = "takes minutes"]
 fn a_database_on_a_mirror_is_restored_from_each_target_with_a_current_restic() {
     if can_mirror().map_err(rialto_test_support::skip_without_external_data).is_ok() {
         back_up_under_load("copies: 2, size: 2g", tool("restic").as_deref());

@@ -38,10 +38,10 @@ fn count(machine: &Machine) -> usize {
 }
 
 #[test]
-#[ignore = "takes minutes; `make soak` runs it"]
+#[ignore = "takes minutes"]
 fn a_failed_backup_is_explained_and_loses_nothing() {
     const NEVER: &str = "0 0 29 2 *";
-    let Some((_permit, mut lab, target)) = machines(1) else { return };
+    let Some((mut lab, target)) = machines(1) else { return };
     // The mounts disappear with the machine's mount namespace.
     let mount = |machine: &Machine, arguments: &[&str]| {
         assert!(machine.inside("mount").args(arguments).status().unwrap().success())

@@ -12,21 +12,23 @@ use std::process::Command;
 use rialto_chaos::netns::{Lab, Machine, Output, run, run_within};
 use rialto_protocol::api::{VolumeBackupRow, VolumeRow};
 
-use crate::permit::{Permit, permit};
-use crate::{TIMEOUT, in_namespace, wait_for_output};
+use crate::{TIMEOUT, in_namespace, require_lab, wait_for_output};
 
 const PASSWORD: &str = "correct horse battery";
 
 /// Machines without peers, and a directory below which they allow backups.
-fn machines(count: usize) -> Option<(Permit, Lab, PathBuf)> {
+fn machines(count: usize) -> Option<(Lab, PathBuf)> {
     if Command::new("restic").arg("version").output().is_err() {
         rialto_test_support::skip("restic is missing; scripts/setup installs it");
         return None;
     }
-    let (permit, mut lab) = (permit()?, Lab::new(count).unwrap());
+    if !require_lab() {
+        return None;
+    }
+    let mut lab = Lab::new(count).unwrap();
     let target = lab.folder().join("backups");
     lab.set_flags(&["--allow", &format!("bind={}/*", target.display())]);
-    Some((permit, lab, target))
+    Some((lab, target))
 }
 
 /// Sets the secret `key` of a namespace.
@@ -58,7 +60,7 @@ fn metadata(directory: &Path) -> (Vec<[u32; 3]>, String) {
 
 #[test]
 fn a_volume_is_backed_up_by_default_and_restored_after_the_loss_of_its_machine() {
-    let Some((_permit, mut lab, target)) = machines(2) else { return };
+    let Some((mut lab, target)) = machines(2) else { return };
     lab.found().unwrap();
     let (to, first, second) = (target.to_str().unwrap(), lab.machine(0), lab.machine(1));
     let default =

@@ -35,7 +35,7 @@ fn the_first_seeds_violate_no_invariant() {
 }
 
 #[test]
-#[ignore = "takes minutes; `make soak` runs it"]
+#[ignore = "takes minutes"]
 fn many_seeds_violate_no_invariant() {
     let seeds = std::env::var("RIALTO_VOLUME_SEEDS").unwrap_or("1..2000".into());
     let (first, last) = seeds.split_once("..").unwrap_or((&seeds, &seeds));

@@ -167,7 +167,7 @@ fn stories_and_random_faults_pass() {
 }
 
 #[test]
-#[ignore = "takes minutes; `make soak` runs it"]
+#[ignore = "takes minutes"]
 fn many_seeds_pass() {
     let seeds = rialto_test_support::seeds(2000);
     let count = seeds.end() - seeds.start() + 1;

@@ -93,7 +93,7 @@ fn the_guarantees_hold_under_random_faults() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn the_guarantees_hold_for_many_seeds() {
     check_seeds(rialto_test_support::seeds(200));
 }

@@ -370,7 +370,7 @@ fn random_runs_keep_their_guarantees_under_faults() {
 }
 
 #[test]
-#[ignore = "run by make soak"]
+#[ignore = "slow"]
 fn random_runs_keep_their_guarantees_for_many_seeds() {
     try_seeds(rialto_test_support::seeds(200));
 }
