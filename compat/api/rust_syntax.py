@@ -18,12 +18,16 @@ _FOREIGN_PATHS = [
     (r"std::result::Result", "Result"),
     (r"std::collections::(btree|hash)::(map|set)::(?!BTree|Hash)(\w+)", r"std::collections::\1_\2::\3"),
     (r"std::(sync::atomic|sync::mpsc|os::fd|os::unix::\w+|\w+)::(?:.*::)?(\w+)", r"std::\1::\2"),
-    (r"(axum|bytes|hyper|redb|schemars|serde_json)::(?:.*::)?(\w+)", r"\1::\2"),
+    (r"(axum|bytes|rcgen|redb|rustls|schemars|serde_bytes|serde_json|tar)::(?:.*::)?(\w+)", r"\1::\2"),
+    (r"hyper::(body|service)::(?:.*::)?(\w+)", r"hyper::\1::\2"),
+    (r"hyper::(?:.*::)?(\w+)", r"hyper::\1"),
     (r"axum_core::(\w+)::(?:.*::)?(\w+)", r"axum::\1::\2"),
     (r"clap_builder::error::Error", "clap::error::Error"),
     (r"clap_builder::(?:.*::)?(\w+)", r"clap::\1"),
     (r"http::(?:.*::)?(\w+)", r"axum::http::\1"),
     (r"futures_core::(stream|future)::(\w+)", r"futures::\1::\2"),
+    (r"http_body::Body", "hyper::body::Body"),
+    (r"nix::.*", r"\g<0>"),
     (r"serde_core::(.*)", r"serde::\1"),
     (r"tokio::(sync::(?:mpsc|oneshot|watch|broadcast)|\w+)::(?:.*::)?(\w+)", r"tokio::\1::\2"),
     (r"(tokio_util|toml)::(\w+)::(?:.*::)?(\w+)", r"\1::\2::\3"),
@@ -65,7 +69,7 @@ class Syntax:
         key = key_of(self.crate, item)
         if key == self.subject:
             return "It"
-        if key in self.items.definitions:
+        if key in self.items.paths:
             return self.items.paths[key][0]
         path = re.sub(r"^(core|alloc)::", "std::", key[1])
         for pattern, public in _FOREIGN_PATHS:

@@ -29,7 +29,8 @@ def run(arguments: list[str], directory: Path, environment: dict[str, str]) -> J
         command = ["rustdoc", *arguments, *_FLAGS, "--cap-lints=allow", "-o", output]
         subprocess.run(command, cwd=directory, env=environment | {"RUSTC_BOOTSTRAP": "1"}, check=True)
         (file,) = Path(output).glob("*.json")
-        return _pruned(json.loads(file.read_bytes()))
+        # A constant that is built from CARGO_MANIFEST_DIR holds a path of this machine.
+        return _pruned(json.loads(file.read_text().replace(f"{directory}/", "")))
 
 
 def describe(workspace: Path, build: Path, libraries: Collection[str]) -> dict[str, Json]:

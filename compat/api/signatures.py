@@ -77,6 +77,8 @@ def _checks(items: PublicItems, key: Key) -> Iterator[str]:
             yield from _enum(syntax, item)
         case "trait":
             yield from _trait(syntax, it)
+        case "proc_macro":
+            return  # A macro has only its path.
         case _:
             raise ValueError(f"the generator does not support the {kind} {key[1]}")
     impls = [impl["inner"]["impl"] for impl in _children(syntax, it.get("impls") or it.get("implementations", []))]
@@ -223,14 +225,18 @@ def _trait_impls(syntax: Syntax, impls: list[Json]) -> Iterator[str]:
 def _trait(syntax: Syntax, trait: Json) -> Iterator[str]:
     """Calls each method, and implements the trait twice: with the required methods, and with all of them."""
     members = _children(syntax, trait["items"])
-    if trait["generics"]["params"] or any("function" not in member["inner"] for member in members):
-        raise ValueError(f"the generator supports only traits of methods, without parameters: {syntax.subject[1]}")
+    if trait["generics"]["params"] or any("assoc_type" in member["inner"] for member in members):
+        raise ValueError(f"the generator supports no trait with parameters or associated types: {syntax.subject[1]}")
     supertraits = syntax.bounds(trait["bounds"])
     if supertraits:
         yield f"fn needs<T: {supertraits}>() {{}} fn has<T: It>() {{ needs::<T>() }}"
     if trait["is_dyn_compatible"]:
         yield "fn object(it: &dyn It) {}"
     for member in members:
+        if "assoc_const" in member["inner"]:
+            kind = syntax.type(member["inner"]["assoc_const"]["type"])
+            yield f"fn {member['name']}_<Any: It>() {{ let it = &Any::{member['name']}; typed!(it: {kind}); }}"
+            continue
         function = member["inner"]["function"]
         yield _call(
             replace(syntax, self_type="Any"),
@@ -242,7 +248,7 @@ def _trait(syntax: Syntax, trait: Json) -> Iterator[str]:
         )
     if any("generic" in impl["inner"]["impl"]["for"] for impl in _children(syntax, trait["implementations"])):
         return  # A blanket impl excludes other impls.
-    required = [member for member in members if not member["inner"]["function"]["has_body"]]
+    required = [member for member in members if not _has_default(member)]
     for name, methods in ("Least", required), ("Most", members):
         if name == "Least" or len(required) < len(members):
             yield f"struct {name}<T>(T);"
@@ -251,7 +257,14 @@ def _trait(syntax: Syntax, trait: Json) -> Iterator[str]:
             yield "}"
 
 
+def _has_default(member: Json) -> bool:
+    kind, it = variant(member["inner"])
+    return bool(it["has_body"] if kind == "function" else it["value"])
+
+
 def _implementation(syntax: Syntax, method: Json) -> str:
+    if "assoc_const" in method["inner"]:
+        return f"const {method['name']}: {syntax.type(method['inner']['assoc_const']['type'])} = unreachable!();"
     function = method["inner"]["function"]
     generics, output = function["generics"], function["sig"]["output"]
     inputs = [f"{'self' if name == 'self' else '_'}: {syntax.type(kind)}" for name, kind in function["sig"]["inputs"]]

@@ -18,6 +18,7 @@ pub const LIMIT: u8 = 1;
 pub async fn wait(name: &str) {}
 impl Closed { pub fn get(&self, key: &str) -> &str { &self.name } }
 pub trait Port: Send { fn send(&self, byte: u8); fn flush(&self) {} }
+pub trait Topic { const NAME: &'static str; const MAX: u32 = 1; }
 #[doc(hidden)] pub use Closed as Former;
 """
 
@@ -74,6 +75,13 @@ def test_a_compatible_change_compiles(errors, old, new):
         ("fn flush(&self) {}", "", "E0407"),
         ("byte: u8", "byte: u16", "E0053"),
         ("Port: Send", "Port: Send + Sync", "E0277"),
+        ("MAX: u32", "MAX: u64", "E0326"),
+        ("MAX: u32 = 1", "MAX: u32", "E0046"),
+        ("pub struct Other;", "", "E0432"),
+        ("pub async fn wait", "async fn wait", "E0603"),
+        ("pub fn get(&self, key: &str) -> &str { &self.name }", "", "E0599"),
+        ("pub size: u8", "", "E0026"),
+        ("One,", "", "E0599"),
         ("pub use Closed as Former", "pub use Other as Former", "ambiguous"),
         ("#[doc(hidden)] pub use Closed as Former;", "", "E0432"),
     ],
