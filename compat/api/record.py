@@ -10,16 +10,48 @@ import rustdoc
 import signatures
 from rustdoc import Json
 
+# Every library that `rialtod` or `rialto` links, and `rialto_chaos` and `rialto_locks_sim`, which 5dfb702c released.
 LIBRARIES = [
     "rialto_chaos",
+    "rialto_cli",
     "rialto_client",
+    "rialto_linger",
     "rialto_locks",
     "rialto_locks_service",
     "rialto_locks_sim",
     "rialto_node",
+    "rialto_node_acme",
+    "rialto_node_api",
+    "rialto_node_audit",
+    "rialto_node_backups",
+    "rialto_node_base",
+    "rialto_node_block",
+    "rialto_node_dns",
+    "rialto_node_driver",
+    "rialto_node_executor",
+    "rialto_node_floating",
+    "rialto_node_images",
+    "rialto_node_logs",
+    "rialto_node_mesh",
+    "rialto_node_mirror",
+    "rialto_node_network",
+    "rialto_node_notify",
+    "rialto_node_oidc",
+    "rialto_node_otlp",
+    "rialto_node_outbound",
+    "rialto_node_pools",
+    "rialto_node_proxy",
+    "rialto_node_task",
+    "rialto_node_tunnel",
+    "rialto_node_upgrade",
+    "rialto_operations",
+    "rialto_paths",
+    "rialto_pools",
     "rialto_protocol",
     "rialto_sim",
+    "rialto_sizing",
     "rialto_storage",
+    "rialto_version",
 ]
 
 

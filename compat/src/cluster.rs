@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use rialto_chaos::netns::{Binaries, Lab, Machine, until};
@@ -86,4 +86,9 @@ pub fn wait_for(machine: &Machine, path: &str, is_ready: impl Fn(&Value) -> bool
         ensure!(is_ready(&body), "{body}");
         Ok(body)
     })
+}
+
+/// Returns the host's time, in seconds since 1970.
+pub fn now() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_secs() as i64)
 }

@@ -20,10 +20,10 @@ use rialto_chaos::netns::{Binaries, Output, run_within};
 
 use crate::cluster::TIMEOUT;
 use crate::facts::Facts;
-use crate::settings::SETTINGS;
+use crate::settings::{ADDED_SETTINGS, SETTINGS};
 
 /// Values to try for a flag, each with the text that its help must contain. The recording keeps the first accepted one.
-const SAMPLES: [(&str, &str); 16] = [
+const SAMPLES: &[(&str, &str)] = &[
     ("<URL>", "http://peer.example:7401"),
     ("<TIME>", "30s"),
     ("<SIZE>", "512m"),
@@ -37,6 +37,17 @@ const SAMPLES: [(&str, &str); 16] = [
     ("<viewer|", "viewer"),
     ("<ROLE>", "viewer"),
     ("<CONDITION>", "node.labels.zone==a"),
+    ("<NAME=COUNT>", "licence=1"),
+    ("<NAME=VALUE>", "A=1"),
+    ("<IP>", "192.0.2.1"),
+    ("<CIDR,", "192.0.2.0/24"),
+    ("<CRON>", "@daily"),
+    ("<DOMAIN>", "apps.example.com"),
+    ("<MAIL>", "ada@example.com"),
+    ("<SOURCE:PATH", "/nonexistent/files:/data"),
+    ("<TARGET>", "/nonexistent/backups"),
+    ("<ok|", "ok"),
+    ("<ordinary|", "spare"),
     ("", "sample"),
     ("", "1"),
     ("", "host"),
@@ -80,7 +91,8 @@ fn accepted_uses(binaries: &Binaries, command: &str, flag: &str, with_value: Opt
     if !possible.is_empty() {
         return Ok(possible);
     }
-    let settings = SETTINGS.iter().filter(|(name, ..)| command.starts_with("rialtod") && flag == format!("--{name}"));
+    let settings = SETTINGS.iter().chain(ADDED_SETTINGS);
+    let settings = settings.filter(|(name, ..)| command.starts_with("rialtod") && flag == format!("--{name}"));
     let samples = SAMPLES.iter().filter(|(hint, _)| entry.text.contains(hint)).map(|(_, value)| *value);
     for value in settings.map(|(_, value, _)| *value).chain(samples) {
         if probe(binaries, &format!("{command} {flag} {value} --help"))?.code == 0 {

@@ -10,21 +10,23 @@
 //! | `reverted` | A failed deploy that the steward rolled back |
 //! | `removed` | An app that was removed |
 //!
-//! Since release 5dfb702c, a recording also has the content of [`crate::tenants`], a TLS root and a backup file.
+//! Since release 5dfb702c, a recording also has the content of [`crate::tenants`], a TLS root and a backup file. Since
+//! release 293ea295, it has the content of [`crate::features`] and a scheduled backup.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rialto_chaos::netns::{Binaries, Lab, Machine, run, run_within};
+use rialto_chaos::netns::{Binaries, Lab, Machine, run_within};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::{self, ETCD, TIMEOUT, retry, wait_for};
+use crate::archive;
+use crate::cluster::{self, ETCD, TIMEOUT, now, retry, wait_for};
+use crate::features::{self, Features, LEAP_DAY, Servers, acme, logs, shared};
 use crate::http::{Request, elements, get, text};
 use crate::image::{GREETING, Image};
 use crate::tenants::{self, Tenants};
@@ -38,7 +40,6 @@ pub const VOLUME_FILE: &str = "written by the release";
 /// The apps whose rollback target is recorded.
 pub const ROLLED_BACK: [&str; 5] = ["shop", "batch", "paused", "reverted", "removed"];
 
-const ARCHIVE: &str = "data.tar.gz";
 const BACKUP: &str = "cluster.backup";
 const PASSPHRASE: (&str, &str) = ("RIALTO_BACKUP_PASSPHRASE", "the passphrase of the fixture");
 const STATE: &str = "state.json";
@@ -77,6 +78,8 @@ pub struct State {
     /// The responses after the release restored its backup file, by path.
     #[serde(default)]
     pub restored: BTreeMap<String, Value>,
+    /// The data of protocol 4, since release 293ea295.
+    pub features: Option<Features>,
 }
 
 impl State {
@@ -88,12 +91,23 @@ impl State {
 
 /// Records the data directories, a backup file and their content into the directory `release`.
 pub fn record(binaries: &Binaries, release: &Path) -> Result<()> {
-    let mut lab = cluster::machines(3, binaries)?;
+    let mut lab = cluster::machines(4, binaries)?;
+    features::prepare(&mut lab)?;
     lab.machine_mut(0).set_flags(&cluster::TLS_FLAGS);
+    logs::create_forgotten_run(binaries, lab.machine(0))?;
     cluster::bootstrap(&mut lab)?;
     deploy_apps(&lab)?;
     let tenants = Some(Tenants::create(&lab)?);
-    let mut state = State { tenants, ..describe(&lab)? };
+    let servers = Servers::start(&lab)?;
+    let mut features = Features::create(&lab, &servers)?;
+    acme::order(&lab, &mut features.roots, |enable| enable.fetch(lab.machine(0)))?;
+    for machine in &lab.machines()[..3] {
+        features.check(machine, &servers, now())?;
+    }
+    let mut state = State { tenants, features: Some(features), ..describe(&lab)? };
+    let mut enable = lab.machine(0).cli_command(&["backups", "enable", shared::RESTIC, "--schedule", LEAP_DAY]);
+    run_within(enable.envs([PASSPHRASE]), TIMEOUT)?.ok()?;
+    state.permanent.extend(features::definitions(lab.machine(0))?);
     let mut backup = lab.machine(0).cli_command(&["backup", &release.join(BACKUP).to_string_lossy()]);
     run_within(backup.envs([PASSPHRASE]), TIMEOUT)?.ok()?;
     // The peers stop as for an upgrade and leave their tasks running. Then the machines lose power.
@@ -104,10 +118,12 @@ pub fn record(binaries: &Binaries, release: &Path) -> Result<()> {
         lab.die(index)?;
     }
     state.recorded_at = now();
-    archive(&lab, &release.join(ARCHIVE))?;
+    archive::pack(&lab, binaries, release)?;
+    drop(servers);
     drop(lab);
 
     let mut lab = cluster::machines(3, binaries)?;
+    features::prepare(&mut lab)?;
     restore(&mut lab, release, state.recorded_at + 60)?;
     for app in ROLLED_BACK {
         state.rollbacks.insert(app.into(), roll_back(lab.machine(0), app)?);
@@ -121,6 +137,7 @@ pub fn record(binaries: &Binaries, release: &Path) -> Result<()> {
         let response = stable_part(get(lab.machine(0), &path)?);
         state.restored.insert(path, response);
     }
+    state.restored.extend(features::definitions(lab.machine(0))?);
     Ok(fs::write(release.join(STATE), serde_json::to_string_pretty(&state)? + "\n")?)
 }
 
@@ -129,8 +146,7 @@ pub fn record(binaries: &Binaries, release: &Path) -> Result<()> {
 ///
 /// The clocks of all peers in the lab start at `time`, in seconds since 1970, so the result does not depend on today's date.
 pub fn restore(lab: &mut Lab, release: &Path, time: i64) -> Result<()> {
-    let (archive, directory) = (release.join(ARCHIVE), lab.folder());
-    run("tar", &["--numeric-owner", "-xzf", &archive.to_string_lossy(), "-C", &directory.to_string_lossy()])?;
+    archive::unpack(lab, release, &[])?;
     let offset = time - now();
     for machine in lab.machines() {
         machine.set_clock(offset)?;
@@ -146,8 +162,19 @@ pub fn restore(lab: &mut Lab, release: &Path, time: i64) -> Result<()> {
 
 /// Starts a new cluster from the recorded backup file. The peer's clock starts at `time`, in seconds since 1970.
 pub fn restore_backup(machine: &mut Machine, release: &Path, time: i64) -> Result<()> {
+    start_from(machine, &release.join(BACKUP).to_string_lossy(), time)
+}
+
+/// Like [`restore_backup`], from the recorded restic repository and on the first machine.
+pub fn restore_scheduled_backup(lab: &mut Lab, release: &Path, time: i64) -> Result<()> {
+    features::prepare(lab)?;
+    archive::unpack(lab, release, &[shared::NAME])?;
+    start_from(lab.machine_mut(0), shared::RESTIC, time)
+}
+
+fn start_from(machine: &mut Machine, backup: &str, time: i64) -> Result<()> {
     machine.set_clock(time - now())?;
-    machine.spawn_with_variables(&["--restore", &release.join(BACKUP).to_string_lossy()], &[PASSPHRASE])?;
+    machine.spawn_with_variables(&["--restore", backup], &[PASSPHRASE])?;
     cluster::wait_until_ready(machine)
 }
 
@@ -185,10 +212,6 @@ pub fn hold_lock(machine: &Machine, name: &str) -> Result<i64> {
     let body = json!({"session": session["session"], "value": "holder"});
     let line = Request::new(&format!("POST /v1/locks/queues/{name}")).json(body).fetch(machine)?;
     line["held"]["token"].as_i64().with_context(|| format!("the lock {name} was not granted: {line}"))
-}
-
-fn now() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_secs() as i64)
 }
 
 fn deploy_apps(lab: &Lab) -> Result<()> {
@@ -327,36 +350,4 @@ fn stable_part(mut value: Value) -> Value {
         _ => {}
     }
     value
-}
-
-/// Archives the data directories without any trace of the recording host.
-fn archive(lab: &Lab, file: &Path) -> Result<()> {
-    let directory = lab.folder().to_string_lossy().into_owned();
-    let mut arguments = vec!["--numeric-owner", "--sort=name", "--use-compress-program=gzip -9n", "-C", &directory];
-    for machine in lab.machines() {
-        // This directory is a copy of parts of the host's `/etc`. The peer makes it again at every start.
-        fs::remove_dir_all(machine.data().join("executor/etc"))?;
-        replace_paths(&machine.data(), &machine.data().to_string_lossy(), &directory)?;
-    }
-    let file = std::path::absolute(file)?.to_string_lossy().into_owned();
-    arguments.extend(["-cf", &file, "m1/data", "m2/data", "m3/data"]);
-    run("tar", &arguments)?;
-    Ok(())
-}
-
-/// Replaces the lab's data directory with the default one in the JSON files below `path`. Fails if any file still names
-/// the lab's directory.
-fn replace_paths(path: &Path, data: &str, lab: &str) -> Result<()> {
-    let kind = fs::symlink_metadata(path)?.file_type();
-    if kind.is_dir() {
-        for entry in fs::read_dir(path)? {
-            replace_paths(&entry?.path(), data, lab)?;
-        }
-    } else if kind.is_file() {
-        if path.extension().is_some_and(|extension| extension == "json") {
-            fs::write(path, fs::read_to_string(path)?.replace(data, "/var/lib/rialto"))?;
-        }
-        ensure!(!String::from_utf8_lossy(&fs::read(path)?).contains(lab), "{} names {lab}", path.display());
-    }
-    Ok(())
 }

@@ -157,3 +157,16 @@ pub fn elements(value: &Value) -> &[Value] {
 pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
+
+/// Returns whether `actual` equals `expected` apart from additional fields.
+pub fn contains(actual: &Value, expected: &Value) -> bool {
+    match (actual, expected) {
+        (Value::Object(actual), Value::Object(expected)) => {
+            expected.iter().all(|(name, field)| actual.get(name).is_some_and(|found| contains(found, field)))
+        }
+        (Value::Array(actual), Value::Array(expected)) => {
+            actual.len() == expected.len() && actual.iter().zip(expected).all(|(found, item)| contains(found, item))
+        }
+        _ => actual == expected,
+    }
+}

@@ -87,7 +87,7 @@ fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
 }
 
 /// Returns a static x86-64 ELF executable that prints `greeting` and then sleeps forever.
-fn program(greeting: &str) -> Vec<u8> {
+pub(crate) fn program(greeting: &str) -> Vec<u8> {
     const BASE: u64 = 0x40_0000;
     const HEADERS: u64 = 64 + 56;
     let length = u8::try_from(greeting.len()).expect("a short greeting");

@@ -6,27 +6,31 @@
 //! |---|---|
 //! | [`data`] | Fills, archives and restores the data directories of three peers |
 //! | [`tenants`] | Creates and checks namespaces, tokens, a hard limit, a framework and shipped content |
+//! | [`features`] | Creates and checks mirrors, backups, routes and the other data of protocol 4 |
 //! | [`commands`], [`settings`] | Commands, flags, environment variables and configuration keys |
 //! | [`routes`] | Calls every HTTP route and describes the responses |
 //! | [`facts`] | The text format of the recordings |
-//! | [`cluster`], [`http`], [`image`] | A lab cluster, an HTTP client and a tiny container image |
+//! | [`cluster`], [`http`], [`image`], [`user`] | A lab cluster, an HTTP client, a tiny container image and common commands |
 
+mod archive;
 pub mod cluster;
 pub mod commands;
 pub mod data;
 pub mod facts;
+pub mod features;
 pub mod http;
 pub mod image;
 pub mod routes;
 pub mod settings;
 pub mod tenants;
+pub mod user;
 
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
 /// The commits of the releases, oldest first. Each names a directory in [`releases`].
-pub const RELEASES: [&str; 2] = ["0a461c7", "5dfb702c"];
+pub const RELEASES: [&str; 3] = ["0a461c7", "5dfb702c", "293ea295"];
 
 /// Returns the directory that holds one directory of frozen files for each release.
 pub fn releases() -> PathBuf {

@@ -49,6 +49,26 @@ pub const SETTINGS: &[(&str, &str, &str)] = &[
     ("log-format", "json", r#"log-format = "json""#),
 ];
 
+/// The settings that release 293ea295 added, in the form of [`SETTINGS`]. The daemon's `Config` has no fields for them.
+///
+/// The daemon reads the file of `acme-dns-key` with its settings, so it must run in the directory of this crate.
+pub const ADDED_SETTINGS: &[(&str, &str, &str)] = &[
+    ("volume-port", "7510", "volume-port = 7510"),
+    ("http", "192.0.2.1:8080", r#"http = "192.0.2.1:8080""#),
+    ("https", "none", r#"https = "none""#),
+    ("address-command", "/nonexistent/move-address", r#"address-command = "/nonexistent/move-address""#),
+    ("upgrade-keys", "/nonexistent/upgrade-keys", r#"upgrade-keys = "/nonexistent/upgrade-keys""#),
+    ("keep-logs", "30d", r#"keep-logs = "30d""#),
+    ("log-budget", "1GiB", r#"log-budget = "1GiB""#),
+    ("acme-dns-command", "/nonexistent/acme-dns", r#"acme-dns-command = "/nonexistent/acme-dns""#),
+    ("acme-dns-server", "192.0.2.1:53", r#"acme-dns-server = "192.0.2.1:53""#),
+    ("acme-dns-key", "tsig.key", r#"acme-dns-key = "tsig.key""#),
+    ("acme-dns-check", "192.0.2.1:53", r#"acme-dns-check = "192.0.2.1:53""#),
+    ("site", "office", r#"site = "office""#),
+    ("encrypt", "always", r#"encrypt = "always""#),
+    ("relay", "never", r#"relay = "never""#),
+];
+
 /// Keys of the configuration file that have no flag.
 const FILE_ONLY: &[&str] = &[
     "stop-tasks = true",
@@ -63,11 +83,14 @@ const FILE_ONLY: &[&str] = &[
     r#"registries.host."registry.example".credentials = "/nonexistent/config.json""#,
 ];
 
-/// Returns the flags without which `rialtod` rejects a setting.
+/// Returns the flags without which `rialtod` rejects or ignores a setting.
 pub fn companions_of(flag: &str) -> &'static [&'static str] {
     match flag {
         "api-tls-cert" => &["--api-tls=192.0.2.1:7443", "--api-tls-key=/nonexistent/key.pem"],
         "api-tls-key" => &["--api-tls=192.0.2.1:7443", "--api-tls-cert=/nonexistent/chain.pem"],
+        "acme-dns-server" => &["--acme-dns-key=tsig.key"],
+        "acme-dns-key" => &["--acme-dns-server=192.0.2.1:53"],
+        "acme-dns-check" => &["--acme-dns-command=/nonexistent/acme-dns"],
         _ => &[],
     }
 }
@@ -93,11 +116,11 @@ fn observe_daemon(rialtod: &Path, directory: &Path, facts: &mut Facts) -> Result
     let exit_code = |flags: &[&str], variable: Option<(&str, &str)>, toml: &str| -> Result<i32> {
         std::fs::write(&file, toml)?;
         let mut command = Command::new(rialtod);
-        command.env_clear().env("RIALTO_CONFIG", &file).envs(variable);
+        command.current_dir(env!("CARGO_MANIFEST_DIR")).env_clear().env("RIALTO_CONFIG", &file).envs(variable);
         command.arg("--stop-tasks").arg("--data").arg(directory.join("absent")).args(flags);
         Ok(run_within(&mut command, TIMEOUT)?.code)
     };
-    let samples = SETTINGS.iter().filter(|(flag, ..)| *flag != "join");
+    let samples = SETTINGS.iter().chain(ADDED_SETTINGS).filter(|(flag, ..)| *flag != "join");
     let variables = samples.clone().map(|(flag, value, _)| (*flag, *value)).chain([("stop-tasks", "true")]);
     for (flag, sample) in variables {
         // A rejected value shows that the daemon reads the variable.

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{API, retry, wait_for};
 use crate::http::{Request, elements, get, text};
+use crate::user::SLEEPER;
 
 /// The paths whose responses describe the namespaces, and which a backup preserves.
 pub const BACKED_UP: [&str; 7] = [
@@ -33,7 +34,6 @@ pub const LOCK: &str = "/v1/locks/queues/nightly?namespace=research";
 
 const FRAMEWORK: &str = "/v1/frameworks/workers";
 const RESEARCH: &str = "namespace=research";
-const SLEEPER: &str = "image: host, init: true, command: sleep infinity";
 /// The hard limit of `team` and the reservation of each replica of `crowd`, in thousandths of a core.
 const LIMIT: u64 = 1000;
 const RESERVATION: u64 = 400;

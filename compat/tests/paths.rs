@@ -10,3 +10,8 @@ mod release_0a461c7;
 #[allow(warnings, unused_must_use, clippy::all)]
 #[path = "../releases/5dfb702c/signatures.rs"]
 mod release_5dfb702c;
+
+#[rustfmt::skip]
+#[allow(warnings, unused_must_use, clippy::all)]
+#[path = "../releases/293ea295/signatures.rs"]
+mod release_293ea295;

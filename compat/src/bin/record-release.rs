@@ -1,12 +1,11 @@
 //! Records the fixtures of a release with its binaries. Needs root.
 //!
-//! Usage: `record-release BINARIES OUTPUT [data] [cli] [http]`. Without a part, it records all three.
+//! Usage: `record-release BINARIES OUTPUT [data] [cli] [http] [http-4]`. Without a part, it records all.
 
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use rialto_chaos::netns::Binaries;
 use rialto_compat::facts::Facts;
 use rialto_compat::{cluster, commands, data, routes, settings};
 
@@ -16,11 +15,11 @@ const HTTP_RUNS: usize = 3;
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [binaries, output, parts @ ..] = &arguments[..] else {
-        bail!("usage: record-release BINARIES OUTPUT [data] [cli] [http]");
+        bail!("usage: record-release BINARIES OUTPUT [data] [cli] [http] [http-4]");
     };
     let (binaries, output) = (cluster::binaries_in(Path::new(binaries))?, &std::path::absolute(output)?);
     fs::create_dir_all(output)?;
-    let all = ["data", "cli", "http"].map(String::from);
+    let all = ["data", "cli", "http", "http-4"].map(String::from);
     for part in if parts.is_empty() { &all } else { parts } {
         match part.as_str() {
             "data" => data::record(&binaries, output)?,
@@ -28,16 +27,22 @@ fn main() -> Result<()> {
                 fs::write(output.join("commands.txt"), commands::discover(&binaries)?.to_string())?;
                 fs::write(output.join("settings.txt"), settings::observe(&binaries)?.to_string())?;
             }
-            "http" => fs::write(output.join("http.txt"), record_http(&binaries)?.to_string())?,
-            _ => bail!("unknown part `{part}`; use data, cli or http"),
+            "http" => {
+                let observe = || routes::observe(&mut cluster::machines(3, &binaries)?, &Facts::default());
+                fs::write(output.join("http.txt"), record_http(observe)?.to_string())?;
+            }
+            "http-4" => {
+                let observe = || routes::observe_protocol_4(&mut cluster::machines(4, &binaries)?, &Facts::default());
+                fs::write(output.join("http-4.txt"), record_http(observe)?.to_string())?;
+            }
+            _ => bail!("unknown part `{part}`; use data, cli, http or http-4"),
         }
         eprintln!("recorded {part}");
     }
     Ok(())
 }
 
-fn record_http(binaries: &Binaries) -> Result<Facts> {
-    let observe = || routes::observe(&mut cluster::machines(3, binaries)?, &Facts::default());
+fn record_http(observe: impl Fn() -> Result<Facts>) -> Result<Facts> {
     let mut facts = observe()?;
     for _ in 1..HTTP_RUNS {
         facts.intersect(&observe()?);

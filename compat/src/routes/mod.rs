@@ -7,10 +7,12 @@
 //! |---|---|
 //! | `scenario` | The requests, in order |
 //! | `protocol_3` | The requests for the routes that release 5dfb702c added |
+//! | `protocol_4` | The requests for the routes that release 293ea295 added, in a cluster of their own |
 //! | `shape` | Turns a response into facts |
 //! | `registry` | A registry that holds a download open, so that a pull can be observed |
 
 mod protocol_3;
+mod protocol_4;
 mod registry;
 mod scenario;
 mod shape;
@@ -21,9 +23,10 @@ use serde_json::Value;
 
 use crate::cluster::{self, retry};
 use crate::facts::Facts;
+use crate::features;
 use crate::http::{Request, Response};
 
-/// Starts a cluster on three new machines, calls every route and returns the facts of the responses.
+/// Starts a cluster on three new machines, calls every route of protocol 3 and returns the facts of the responses.
 ///
 /// Requests that only read are repeated until their response has all facts of `expected`, because optional fields can
 /// appear late.
@@ -35,6 +38,16 @@ pub fn observe(lab: &mut Lab, expected: &Facts) -> Result<Facts> {
     scenario::with_all_machines(&mut observer, lab)?;
     lab.die(2)?;
     scenario::with_a_machine_down(&mut Observer { machine: lab.machine(0), expected, facts: &mut facts })?;
+    Ok(facts)
+}
+
+/// Like [`observe`], for the routes of protocol 4. It needs a fourth machine, block volumes, Pebble, `curl`,
+/// `ssh-keygen` and [`features::PROGRAMS`].
+pub fn observe_protocol_4(lab: &mut Lab, expected: &Facts) -> Result<Facts> {
+    features::prepare(lab)?;
+    cluster::bootstrap(lab)?;
+    let mut facts = Facts::default();
+    protocol_4::run(&mut Observer { machine: lab.machine(0), expected, facts: &mut facts }, lab)?;
     Ok(facts)
 }
 
@@ -130,14 +143,18 @@ impl Observer<'_> {
         self.read_until(section, &mut stream, is_last)
     }
 
+    fn open_session(&mut self, section: &str, path: &str) -> Result<Response> {
+        let request = Request::new(&format!("GET {path}")).header("Connection", "upgrade");
+        self.open(section, request.header("Upgrade", "rialto-session"))
+    }
+
     /// Runs a session to its last frame. Notes the kinds of the frames and the fields of a failure.
     fn session(&mut self, section: &str, path: &str, open: Value, input: Option<&[u8]>) -> Result<()> {
         const OPEN: u8 = 1;
         const INPUT: u8 = 2;
         const ENDED: u8 = 8;
         const FAILED: u8 = 9;
-        let request = Request::new(&format!("GET {path}")).header("Connection", "upgrade");
-        let mut session = self.open(section, request.header("Upgrade", "rialto-session"))?;
+        let mut session = self.open_session(section, path)?;
         session.send_frame(OPEN, open.to_string().as_bytes())?;
         if let Some(input) = input {
             session.send_frame(INPUT, input)?;

@@ -9,8 +9,7 @@ use super::scenario::{any, change, changing, deploy, spec};
 use crate::cluster::{API, retry, wait_for};
 use crate::http::{Request, elements, text};
 use crate::image::digest;
-
-const SLEEPER: &str = "image: host, init: true, command: sleep infinity";
+use crate::user::SLEEPER;
 
 pub(super) fn with_all_machines(api: &mut Observer) -> Result<()> {
     namespaces(api)?;

@@ -9,12 +9,14 @@ use anyhow::ensure;
 use rialto_chaos::netns::{Lab, Machine};
 use rialto_compat::cluster::{API, TIMEOUT, retry};
 use rialto_compat::data::{self, CONFIG, SECRET, State, VOLUME_FILE};
-use rialto_compat::http::{Request, elements, get};
+use rialto_compat::features::endpoint::Endpoint;
+use rialto_compat::features::{self, Servers, pools, sign_on, targets, volumes};
+use rialto_compat::http::{Request, contains, elements, get, text};
 use rialto_compat::image::{self, GREETING, Image};
 use rialto_compat::{releases, tenants};
 use serde_json::{Value, json};
 
-use crate::machines;
+use crate::{can_run_features, machines};
 
 const DAY: i64 = 86_400;
 
@@ -34,7 +36,12 @@ impl Restored {
         let release = releases().join(release);
         let recording = File::open(&release).unwrap();
         recording.lock().unwrap();
-        let (mut lab, state) = (machines(4)?, State::read(&release).unwrap());
+        let state = State::read(&release).unwrap();
+        let mut lab = machines(if state.features.is_some() { 5 } else { 4 })?;
+        if state.features.is_some() {
+            can_run_features().then_some(())?;
+            features::prepare(&mut lab).unwrap();
+        }
         let started_at = state.recorded_at + seconds;
         data::restore(&mut lab, &release, started_at).unwrap();
         Some(Self { lab, state, started_at, _recording: recording })
@@ -84,9 +91,7 @@ impl Restored {
             self.expect_output(&["exec", "store.db.1", "--", "cat", path], content);
         }
 
-        let layer = Image::new(GREETING).layer;
-        let mut blob = Request::new(&format!("GET /v1/blobs/{}", image::digest(&layer))).send(machine).unwrap();
-        assert!(blob.bytes().unwrap() == layer, "the layer of the imported image differs");
+        check_image_layer(machine);
         if image::runs_here() {
             // A new app, so that the output cannot come from a recorded log.
             machine.done(&["run", "--detach", "--name", "fresh", "tiny"]).unwrap();
@@ -133,6 +138,17 @@ impl Restored {
         tenants::raise_hard_limit(machine).unwrap();
     }
 
+    /// Returns the servers that the checks have used, if the recording has the data of protocol 4.
+    fn check_features(&self) -> Option<Servers> {
+        let features = self.state.features.as_ref()?;
+        let servers = Servers::start(&self.lab).unwrap();
+        for machine in self.peers() {
+            features.check(machine, &servers, self.started_at).unwrap();
+        }
+        features.check_copies(self.lab.machine(0)).unwrap();
+        Some(servers)
+    }
+
     fn check_permanent_content(&self) {
         self.check_identities();
         self.check_responses(&self.state.permanent);
@@ -157,7 +173,7 @@ impl Restored {
 fn check_responses(machine: &Machine, recorded: &BTreeMap<String, Value>) {
     for (path, expected) in recorded {
         retry(&format!("GET {path} at {}", machine.name()), || {
-            let actual = get(machine, path)?;
+            let actual = without_provider_runs(get(machine, path)?);
             ensure!(contains(&actual, expected), "expected {expected}, found {actual}");
             Ok(())
         })
@@ -165,17 +181,19 @@ fn check_responses(machine: &Machine, recorded: &BTreeMap<String, Value>) {
     }
 }
 
-/// Returns whether `actual` equals `expected` apart from additional fields.
-fn contains(actual: &Value, expected: &Value) -> bool {
-    match (actual, expected) {
-        (Value::Object(actual), Value::Object(expected)) => {
-            expected.iter().all(|(name, field)| actual.get(name).is_some_and(|found| contains(found, field)))
-        }
-        (Value::Array(actual), Value::Array(expected)) => {
-            actual.len() == expected.len() && actual.iter().zip(expected).all(|(found, item)| contains(found, item))
-        }
-        _ => actual == expected,
+/// Removes the runs of a pool's provider from the users of secrets. They are new, and a failed one stays for its log.
+fn without_provider_runs(mut response: Value) -> Value {
+    let secrets = response.get_mut("secrets").and_then(Value::as_array_mut).into_iter().flatten();
+    for services in secrets.filter_map(|secret| secret.get_mut("services")?.as_array_mut()) {
+        services.retain(|service| !text(service).ends_with("/provider"));
     }
+    response
+}
+
+fn check_image_layer(machine: &Machine) {
+    let layer = Image::new(GREETING).layer;
+    let mut blob = Request::new(&format!("GET /v1/blobs/{}", image::digest(&layer))).send(machine).unwrap();
+    assert!(blob.bytes().unwrap() == layer, "the layer of the imported image differs");
 }
 
 fn check_a_minute_later(release: &str) {
@@ -185,6 +203,9 @@ fn check_a_minute_later(release: &str) {
     let logs = cluster.lab.machine(0).done(&["logs", "once"]).unwrap();
     assert!(logs.stdout.contains("out\n") && (logs.stdout + &logs.stderr).contains("err\n"));
     cluster.check_permanent_content();
+    if let Some((features, servers)) = cluster.state.features.as_ref().zip(cluster.check_features()) {
+        features.check_transfers(cluster.lab.machine(0), &servers).unwrap();
+    }
     data::ROLLED_BACK.iter().for_each(|app| cluster.check_rollback(app));
     if let Some(tenants) = &cluster.state.tenants {
         tenants.check_framework(cluster.lab.machine(1), "second").unwrap();
@@ -192,12 +213,16 @@ fn check_a_minute_later(release: &str) {
 
     cluster.lab.machine_mut(3).start(&["--join", &cluster.state.invitation]).unwrap();
     cluster.lab.machine(1).sees(4, TIMEOUT).unwrap();
+    if let Some(features) = &cluster.state.features {
+        pools::check_join(&mut cluster.lab, &features.pool_request).unwrap();
+    }
     cluster.stop();
 }
 
 fn check_a_year_later(release: &str) {
     let Some(cluster) = Restored::after(release, 400 * DAY) else { return };
     cluster.check_permanent_content();
+    cluster.check_features();
     cluster.check_rollback("shop");
     cluster.stop();
 }
@@ -223,13 +248,17 @@ fn the_data_of_5dfb702c_opens_a_year_after_the_recording() {
 }
 
 #[test]
-fn the_backup_of_5dfb702c_is_restored() {
-    let Some(mut lab) = machines(1) else { return };
-    let release = releases().join("5dfb702c");
-    let state = State::read(&release).unwrap();
-    data::restore_backup(lab.machine_mut(0), &release, state.recorded_at + 60).unwrap();
-    let machine = lab.machine(0);
+fn the_data_of_293ea295_opens_a_minute_after_the_recording() {
+    check_a_minute_later("293ea295");
+}
 
+#[test]
+fn the_data_of_293ea295_opens_a_year_after_the_recording() {
+    check_a_year_later("293ea295");
+}
+
+/// Checks the only machine of a cluster that was restored from a backup.
+fn check_backup_content(machine: &Machine, state: &State) {
     assert!(!state.restored.is_empty());
     check_responses(machine, &state.restored);
     // A backup omits the keys that have a lease.
@@ -238,6 +267,45 @@ fn the_backup_of_5dfb702c_is_restored() {
     assert!(retry("a write", || data::etcd_put(machine, "new", "value")).unwrap() > state.etcd_revision);
     tenants::check_shipped_content(machine).unwrap();
     tenants::check_hard_limit(machine).unwrap();
-    state.tenants.unwrap().check_tokens_are_refused(machine).unwrap();
+    state.tenants.as_ref().unwrap().check_tokens_are_refused(machine).unwrap();
+
+    let Some(features) = &state.features else { return };
+    let endpoint = Endpoint::start(std::slice::from_ref(machine)).unwrap();
+    features.roots.check(machine, state.recorded_at).unwrap();
+    features.roots.check_floating_address(machine, state.recorded_at).unwrap();
+    targets::check_notification(machine, &endpoint).unwrap();
+    sign_on::check(machine, state.recorded_at).unwrap();
+}
+
+fn check_backup_file(release: &str) {
+    let Some(mut lab) = machines(1) else { return };
+    let release = releases().join(release);
+    let state = State::read(&release).unwrap();
+    data::restore_backup(lab.machine_mut(0), &release, state.recorded_at + 60).unwrap();
+    check_backup_content(lab.machine(0), &state);
+    assert_eq!(lab.machine_mut(0).stop(TIMEOUT).unwrap(), 0);
+}
+
+#[test]
+fn the_backup_of_5dfb702c_is_restored() {
+    check_backup_file("5dfb702c");
+}
+
+#[test]
+fn the_backup_of_293ea295_is_restored() {
+    if can_run_features() {
+        check_backup_file("293ea295");
+    }
+}
+
+#[test]
+fn the_scheduled_backup_of_293ea295_is_restored_with_its_image_and_volume() {
+    let Some(mut lab) = machines(1).filter(|_| can_run_features()) else { return };
+    let release = releases().join("293ea295");
+    let state = State::read(&release).unwrap();
+    data::restore_scheduled_backup(&mut lab, &release, state.recorded_at + 60).unwrap();
+    check_backup_content(lab.machine(0), &state);
+    check_image_layer(lab.machine(0));
+    volumes::check_backup_content(lab.machine(0)).unwrap();
     assert_eq!(lab.machine_mut(0).stop(TIMEOUT).unwrap(), 0);
 }

@@ -6,20 +6,25 @@ use std::process::Stdio;
 use rialto_compat::cluster::{API, retry};
 use rialto_compat::facts::Facts;
 use rialto_compat::http::Request;
-use rialto_compat::settings::{SETTINGS, companions_of, variable_of};
+use rialto_compat::settings::{ADDED_SETTINGS, SETTINGS, companions_of, variable_of};
 use rialto_compat::{RELEASES, commands, releases, routes, settings};
-use rialto_node::config::{Config, ExecutorKind, Overlay, Surroundings};
+use rialto_node::config::{Config, ExecutorKind, Overlay, Settings, Surroundings};
 
-use crate::{current, machines};
+use crate::{can_run_features, current, machines};
 
 /// Returns the facts that any release has in this file, so that a fact of several releases is checked once.
 fn recorded(file: &str) -> Facts {
+    recorded_since(RELEASES[0], file)
+}
+
+fn recorded_since(first: &str, file: &str) -> Facts {
     let mut all = Facts::default();
-    for release in RELEASES {
+    for release in RELEASES.into_iter().skip_while(|release| *release != first) {
         for (section, facts) in Facts::read(&releases().join(release).join(file)).unwrap().sections {
             all.add(&section, facts);
         }
     }
+    assert!(!all.sections.is_empty());
     all
 }
 
@@ -34,6 +39,16 @@ fn every_http_route_keeps_its_fields() {
     let Some(mut lab) = machines(3) else { return };
     let recorded = recorded("http.txt");
     assert_kept(&recorded, &routes::observe(&mut lab, &recorded).unwrap());
+}
+
+#[test]
+fn every_http_route_of_protocol_4_keeps_its_fields() {
+    if !can_run_features() || !["curl", "pebble", "ssh-keygen"].into_iter().all(rialto_test_support::require_program) {
+        return;
+    }
+    let Some(mut lab) = machines(4) else { return };
+    let recorded = recorded_since("293ea295", "http-4.txt");
+    assert_kept(&recorded, &routes::observe_protocol_4(&mut lab, &recorded).unwrap());
 }
 
 #[test]
@@ -93,6 +108,36 @@ fn a_flag_its_variable_and_its_key_mean_the_same_and_the_defaults_are_unchanged(
 }
 
 #[test]
+fn an_added_flag_its_variable_and_its_key_mean_the_same_and_the_defaults_are_unchanged() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    // `Settings` has private fields and no `PartialEq`, so the test compares its debug output.
+    let read = |flags: &[&str], variable: Option<(String, &str)>, toml: &str| {
+        std::fs::write(file.path(), toml).unwrap();
+        let mut arguments = vec!["rialtod".to_owned(), format!("--config={}", file.path().display())];
+        arguments.extend(flags.iter().map(|flag| flag.to_string()));
+        let variable =
+            |name: &str| variable.as_ref().filter(|(set, _)| set == name).map(|(_, value)| value.to_string());
+        let surroundings = Surroundings { variable: &variable, is_root: true, host_name: "host".into() };
+        Settings::read(&arguments, &surroundings).map(|settings| format!("{settings:?}"))
+    };
+    for (flag, value, line) in ADDED_SETTINGS {
+        let companions = companions_of(flag);
+        let by_flag = read(&[companions, &[&format!("--{flag}={value}")]].concat(), None, "").unwrap();
+        assert_ne!(read(companions, None, "").ok().as_ref(), Some(&by_flag), "--{flag}");
+        assert_eq!(read(companions, Some((variable_of(flag), value)), "").unwrap(), by_flag, "{}", variable_of(flag));
+        assert_eq!(read(companions, None, line).unwrap(), by_flag, "{line}");
+    }
+    let defaults = [
+        "--keep-logs=7d",
+        "--log-budget=2GiB",
+        "--encrypt=auto",
+        "--relay=auto",
+        "--upgrade-keys=/etc/rialto/upgrade-keys",
+    ];
+    assert_eq!(read(&[], None, "").unwrap(), read(&defaults, None, "").unwrap());
+}
+
+#[test]
 fn the_daemon_reads_its_api_token_and_log_filter_from_the_environment() {
     const TOKEN: &str = "a-token-from-the-environment-of-the-daemon";
     let Some(lab) = machines(1) else { return };
@@ -123,6 +168,11 @@ fn the_manual_lists_the_settings_that_a_downgrade_must_remove() {
     assert!(!added.is_empty());
     let page = std::fs::read_to_string(releases().join("../../docs/clusters/upgrades.md")).unwrap();
     let section = page.split("\n## ").find(|section| section.starts_with("Downgrading")).unwrap();
-    let missing: Vec<_> = added.iter().filter(|key| !section.contains(&format!("`{key}`"))).collect();
+    // The page may name a family of keys, such as `acme-dns-*`.
+    let is_listed = |key: &str| {
+        let family = key.rsplit_once('-').map(|(prefix, _)| format!("`{prefix}-*`"));
+        section.contains(&format!("`{key}`")) || family.is_some_and(|family| section.contains(&family))
+    };
+    let missing: Vec<_> = added.iter().filter(|key| !is_listed(key)).collect();
     assert!(missing.is_empty(), "the section Downgrading of docs/clusters/upgrades.md lacks {missing:?}");
 }
