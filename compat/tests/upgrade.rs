@@ -9,13 +9,12 @@ use anyhow::ensure;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rialto_chaos::netns::{Binaries, Lab, Machine, REPLICAS, WEB, can_build, example};
-use rialto_compat::cluster::{self, TIMEOUT, retry};
+use rialto_compat::cluster::{self, TIMEOUT, now, retry};
 use rialto_compat::data;
+use rialto_compat::features::{self, Features, OUTSIDE, Servers, logs, pools};
 use rialto_compat::http::get;
 use rialto_compat::tenants::{self, Tenants};
 
-/// The index of the machine that runs `wrk` and no peer.
-const OUTSIDE: usize = 3;
 /// How long the load continues after each step.
 const SOAK: Duration = Duration::from_secs(5);
 
@@ -99,6 +98,13 @@ fn check_tenants(lab: &Lab, tenants: &Tenants, step: usize) {
     }
 }
 
+/// Asks a peer of a cluster of its own, because the flags of the upgraded cluster depend on the answer.
+fn protocol_of(binaries: &Binaries) -> u64 {
+    let mut lab = cluster::machines(1, binaries).unwrap();
+    lab.machine_mut(0).start(&[]).unwrap();
+    get(lab.machine(0), "/v1/version").unwrap()["protocol"].as_u64().unwrap()
+}
+
 #[test]
 #[ignore = "needs the released binaries in RIALTO_RELEASE_BIN; `make upgrade` runs it"]
 fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
@@ -108,7 +114,12 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
         return;
     }
     let (released, current) = (cluster::binaries_in(Path::new(&directory)).unwrap(), Binaries::find().unwrap());
-    let mut lab = cluster::machines(4, &released).unwrap();
+    let protocol = protocol_of(&released);
+    let mut lab = cluster::machines(5, &released).unwrap();
+    if protocol >= 4 {
+        features::prepare(&mut lab).unwrap();
+        logs::create_forgotten_run(&released, lab.machine(0)).unwrap();
+    }
     cluster::bootstrap(&mut lab).unwrap();
     lab.import_web(0).unwrap();
     deploy_web_spread(&lab);
@@ -117,8 +128,9 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
     }
     data::etcd_put(lab.machine(0), "upgrade/key", "value").unwrap();
     data::hold_lock(lab.machine(0), "nightly").unwrap();
-    let has_namespaces = get(lab.machine(0), "/v1/version").unwrap()["protocol"].as_u64().unwrap() >= 3;
-    let tenants = has_namespaces.then(|| Tenants::create(&lab).unwrap());
+    let tenants = (protocol >= 3).then(|| Tenants::create(&lab).unwrap());
+    let outside = (protocol >= 4).then(|| Servers::start(&lab).unwrap());
+    let features = outside.as_ref().map(|outside| (Features::create(&lab, outside).unwrap(), outside));
     let (tasks, processes) = (attempts(lab.machine(0)), servers(&lab));
 
     let loads: Vec<Load> = lab.machines()[..3].iter().map(|target| Load::start(&lab, target)).collect();
@@ -149,6 +161,9 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
         if let Some(tenants) = &tenants {
             check_tenants(&lab, tenants, index);
         }
+        if let Some((features, outside)) = &features {
+            lab.machines()[..3].iter().for_each(|machine| features.check(machine, outside, now()).unwrap());
+        }
     }
     let requests: Vec<u64> = loads.into_iter().map(Load::finish).collect();
     println!(
@@ -164,4 +179,11 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
     lab.machine(0).done(&["restart", "shop"]).unwrap();
     lab.machine(0).serves(WEB, REPLICAS, TIMEOUT).unwrap();
     assert!(servers(&lab).is_disjoint(&processes));
+
+    if let Some((features, outside)) = &features {
+        features.check_copies(lab.machine(0)).unwrap();
+        features.check_transfers(lab.machine(0), outside).unwrap();
+        // The pool's machine runs the release, as one from an old disk image would.
+        pools::check_join(&mut lab, &features.pool_request).unwrap();
+    }
 }
