@@ -9,8 +9,8 @@
 # make soak         random seeds, faults and fuzzing in turn (MINUTES, PARTS, FIRST_SEED)
 #
 # make lab          only the lab tests
-# make examples     the examples on real peers
-# make upgrade      upgrade a cluster from each release under load, one peer at a time (RELEASES=COMMIT for one)
+# make examples     the examples on real peers, except the small ones of make test
+# make upgrade      upgrade a cluster from each release under load, one peer at a time (RELEASES names some in compat/releases)
 # make package-test the package and `cargo install` on a clean Debian root, and the arm64 package under emulation
 # make macos        type-check the CLI for macOS
 # make guest        cgroup v2, AppArmor and NFS, in a virtual machine (GUEST_ACCEL=kvm if available)
@@ -85,7 +85,7 @@ lab: setup
 	scripts/test lab
 
 verify:
-	@$(verify) $(if $(AGAIN),--again) $(if $(STATUS),--status) $(PARTS)
+	@$(verify) $(if $(filter-out 0,$(AGAIN)),--again) $(if $(filter-out 0,$(STATUS)),--status) $(PARTS)
 
 soak:
 	@python3 -B scripts/checks/soak.py $(addprefix --minutes=,$(MINUTES)) $(addprefix --seed=,$(FIRST_SEED)) $(PARTS)

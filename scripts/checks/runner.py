@@ -1,6 +1,7 @@
 """Runs one part of `make verify` or `make soak` within its time limit, and prints tables of results."""
 
 import contextlib
+import fcntl
 import os
 import signal
 import subprocess
@@ -10,10 +11,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-TARGET = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve()
+TARGET = (ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")).resolve()
 PART_SECONDS_MAX = 40 * 60
 # A lab or a guest gets this long to remove its resources.
 GRACE_SECONDS = 30
+# A part does not inherit these variables, which would narrow its tests or hide its failures.
+WITHHELD = {"SEED", "SEEDS", "MAKEFLAGS", "MFLAGS", "PYTEST_ADDOPTS", "RIALTO_UI_TESTS"}
 
 PASSED = "passed"
 FAILED = "FAILED"
@@ -44,13 +47,14 @@ def run(part: Part, log: Path, seconds_max: float = PART_SECONDS_MAX) -> Result:
     log.parent.mkdir(parents=True, exist_ok=True)
     skips = log.with_suffix(".skipped")
     skips.write_text("")
+    inherited = {name: value for name, value in os.environ.items() if name not in WITHHELD}
     began = time.monotonic()
     with log.open("w") as output:
         print(f"$ {part.command}", file=output, flush=True)
         process = subprocess.Popen(
             ["bash", "-euo", "pipefail", "-c", part.command],
             cwd=ROOT,
-            env={**os.environ, "target": str(TARGET), "RIALTO_SKIP_LOG": str(skips)},
+            env={**inherited, "target": str(TARGET), "RIALTO_SKIP_LOG": str(skips)},
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -81,6 +85,15 @@ def end_group(leader: subprocess.Popen[bytes]) -> None:
             os.killpg(leader.pid, 0)
         os.killpg(leader.pid, signal.SIGKILL)
     leader.wait()
+
+
+def lock(directory: Path) -> None:
+    """Reserves a directory of results until this process ends."""
+    directory.mkdir(parents=True, exist_ok=True)
+    try:
+        fcntl.flock(os.open(directory, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise SystemExit(f"another run is using {directory}; wait for it to end") from None
 
 
 def interrupt_on_termination() -> None:

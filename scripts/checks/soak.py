@@ -53,6 +53,7 @@ def main() -> int:
         parser.error("the minutes and the seed must not be negative")
     names = [part.name for part in parts.select(parts.soak(arguments.seed), arguments.parts)]
     directory = runner.TARGET / "soak"
+    runner.lock(directory)
     runner.interrupt_on_termination()
     for part in (parts.SETUP, parts.BUILD):
         log = directory / f"{part.name}.log"

@@ -9,7 +9,7 @@ import parts
 import runner
 import soak
 from runner import Part
-from verify import Verification, hash_sources
+from verify import SourcesChanged, Verification, hash_sources
 
 
 def verify(directory, sources="one", again=False, **commands):
@@ -20,7 +20,7 @@ def verify(directory, sources="one", again=False, **commands):
         Part(name, f"echo {name} >>{ran}; {command}", ("base",) if name == "user" else ())
         for name, command in commands.items()
     ]
-    verification = Verification(table, directory, sources)
+    verification = Verification(table, directory, lambda: sources)
     verification.resume(list(commands), again)
     return ran.read_text().split(), [verification.stored(name)[0].verdict for name in commands]
 
@@ -62,6 +62,27 @@ def test_the_sources_include_files_that_are_not_committed(tmp_path):
     (tmp_path / "new").write_text("1")
     assert hash_sources(tmp_path) != empty
     assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b"?? new\n"
+
+
+def test_an_edit_stops_the_run_and_discards_only_the_current_part(tmp_path):
+    source = tmp_path / "source"
+    source.write_text("1")
+    table = [Part("a", "true", ()), Part("b", f"echo 2 >{source}", ())]
+    verification = Verification(table, tmp_path, source.read_text)
+    with pytest.raises(SourcesChanged):
+        verification.resume(["a", "b"])
+    assert [verification.has_passed(name) for name in "ab"] == [True, False]
+
+
+def test_a_second_run_is_refused(tmp_path):
+    runner.lock(tmp_path)
+    with pytest.raises(SystemExit, match="another run"):
+        runner.lock(tmp_path)
+
+
+def test_a_stray_seed_does_not_narrow_a_part(tmp_path, monkeypatch):
+    monkeypatch.setenv("SEED", "7")
+    assert verify(tmp_path, a="[[ ! -v SEED ]]")[1] == ["passed"]
 
 
 def test_names_select_one_part_or_a_family():

@@ -9,6 +9,7 @@ import os
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
 import parts
@@ -16,10 +17,18 @@ import runner
 from runner import PASSED, Part, Result
 
 NOT_RUN = "not run"
+UNKNOWN_SOURCES = os.urandom(20).hex()
+
+
+class SourcesChanged(Exception):
+    """The working tree changed while a part ran."""
 
 
 def hash_sources(root: Path) -> str:
     """Git's hash of the working tree, with the changes that are not committed."""
+    if not (root / ".git").exists():
+        # Nothing identifies these sources, so no later run resumes this one.
+        return UNKNOWN_SOURCES
     with tempfile.TemporaryDirectory() as directory:
         variables = {**os.environ, "GIT_INDEX_FILE": f"{directory}/index"}
         subprocess.run(["git", "add", "--all"], cwd=root, env=variables, check=True)
@@ -29,10 +38,11 @@ def hash_sources(root: Path) -> str:
 class Verification:
     """The latest result of each part. It is stored in a directory, beside the part's log."""
 
-    def __init__(self, table: list[Part], directory: Path, sources: str) -> None:
+    def __init__(self, table: list[Part], directory: Path, read_sources: Callable[[], str]) -> None:
         self.table = {part.name: part for part in table}
         self.directory = directory
-        self.sources = sources
+        self.read_sources = read_sources
+        self.sources = read_sources()
         self.tried: set[str] = set()
 
     def stored(self, name: str) -> tuple[Result, str]:
@@ -66,12 +76,17 @@ class Verification:
                 return
         print(f"{name} ... ", end="", flush=True)
         result = runner.run(part, self.directory / f"{name}.log")
+        if self.read_sources() != self.sources:
+            raise SourcesChanged
         print(result.verdict, flush=True)
         self.store(name, result)
 
     def resume(self, names: list[str], again: bool = False) -> None:
+        if again:
+            for name in names:
+                self.store(name, Result(NOT_RUN, 0))
         for name in names:
-            if again or not self.has_passed(name):
+            if not self.has_passed(name):
                 self.run(name)
 
     def print_table(self, names: list[str]) -> None:
@@ -96,21 +111,19 @@ def main() -> int:
     parser.add_argument("--status", action="store_true", help="only print the table")
     arguments = parser.parse_args()
     names = [part.name for part in parts.select(parts.VERIFY, arguments.parts)]
-    verification = Verification(parts.VERIFY, runner.TARGET / "verify", hash_sources(runner.ROOT))
+    verification = Verification(parts.VERIFY, runner.TARGET / "verify", lambda: hash_sources(runner.ROOT))
     if arguments.status:
         verification.print_table(names)
         return 0
+    runner.lock(verification.directory)
     runner.interrupt_on_termination()
     try:
         verification.resume(names, arguments.again)
     except KeyboardInterrupt:
         print("interrupted")
+    except SourcesChanged:
+        print("the sources changed, so this part does not count")
     verification.print_table(names)
-    if hash_sources(runner.ROOT) != verification.sources:
-        print("The sources changed during the run, so these results do not count.")
-        for name in verification.tried:
-            verification.store(name, Result(NOT_RUN, 0))
-        return 1
     return 0 if all(map(verification.has_passed, names)) else 1
 
 
