@@ -1,11 +1,13 @@
 //! The phase of holds. A stream of small jobs fills the cluster, and two gangs wait for the same machines. One must get a
-//! hold within five minutes, that hold must end with its steward, and both must run after the faults.
+//! hold within five minutes, and that hold must end with its steward. Both must run after the faults, unless those have
+//! moved services so that a gang would not fit even without the stream.
 //!
 //! Some seeds of the random workload end with this phase. [`run`] performs it alone on a new cluster.
 
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::base::injected_bug::HoldBug;
 use rialto_protocol::event::{Input, Request};
+use rialto_protocol::model::resources::CPU_MILLIS;
 use rialto_protocol::model::{Restart, ServiceSpec};
 use rialto_protocol::view::explain::Subject;
 use rialto_protocol::view::holds::CapacityHold;
@@ -19,6 +21,7 @@ use crate::world::World;
 
 const STREAM: &str = "stream";
 const GANGS: [&str; 2] = ["large-a", "large-b"];
+const GANG_SIZE: u32 = 2;
 /// The size of the stream's tasks, in millicores.
 const SMALL_MILLIS: u64 = 1_000;
 /// The deadlines for a hold, for its end after its steward's death, and for both gangs after the faults, in ms.
@@ -65,11 +68,12 @@ impl World {
         let second = counts[counts.len() - 2];
         if second >= 2 {
             phase.world.trace.line(phase.world.now_us, || "** two gangs starve".into());
+            let member_millis = second * SMALL_MILLIS;
             for app in GANGS {
-                phase.world.promises.gangs.expect(app, "main", 2);
-                phase.submit_job(app, ServiceSpec { gang: true, ..job(2, second * SMALL_MILLIS, 5_000) });
+                phase.world.promises.gangs.expect(app, "main", GANG_SIZE);
+                phase.submit_job(app, ServiceSpec { gang: true, ..job(GANG_SIZE, member_millis, 5_000) });
             }
-            phase.outwait_stream();
+            phase.outwait_stream(member_millis);
         }
         for app in GANGS.into_iter().chain([STREAM]) {
             let (at, change) = (phase.any_machine(), ChangeId(phase.rng.bytes()));
@@ -92,7 +96,7 @@ impl Phase<'_, Option<HoldBug>> {
         }
     }
 
-    fn outwait_stream(&mut self) {
+    fn outwait_stream(&mut self, member_millis: u64) {
         let is_held = |phase: &Self| phase.gangs_have_run() || phase.known_holds().next().is_some();
         self.require(HELD_MS, is_held, "no capacity is held for two gangs after five minutes");
         let steward = self.known_holds().next().map(|hold| hold.steward);
@@ -115,7 +119,9 @@ impl Phase<'_, Option<HoldBug>> {
         });
         self.end_faults();
         self.inject();
-        self.require(STARTED_MS, Self::gangs_have_run, "a gang starves behind a stream of small jobs");
+        if !self.wait(STARTED_MS, Self::gangs_have_run) && self.room_for(member_millis) >= GANG_SIZE.into() {
+            self.fail("a gang starves behind a stream of small jobs");
+        }
         let is_over = |phase: &Self| phase.known_holds().next().is_none();
         self.require(STARTED_MS, is_over, "a hold has outlasted the wait of its gang");
     }
@@ -130,8 +136,27 @@ impl Phase<'_, Option<HoldBug>> {
         GANGS.iter().all(|app| self.world.promises.history.all().any(|(task, _)| task.app.name == *app))
     }
 
+    /// How many tasks of this size would fit without the stream. It counts containers, so no peer's view affects it.
+    fn room_for(&self, cpu_millis: u64) -> u64 {
+        let mut room = 0;
+        for at in &self.machines {
+            let machine = &self.world.machines[*at];
+            let tasks = machine.executor.live.values().map(|container| &container.spec);
+            let staying = tasks.filter(|spec| spec.task.app.name != STREAM);
+            let reserved: u64 = staying.map(|spec| spec.reserved_cpu_millis).sum();
+            room += machine.capacity.get(CPU_MILLIS).saturating_sub(reserved) / cpu_millis;
+        }
+        room
+    }
+
     fn require(&mut self, within_ms: u64, condition: impl Fn(&Self) -> bool, text: &str) {
-        if !self.wait(within_ms, condition) && self.world.promises.is_kept() {
+        if !self.wait(within_ms, condition) {
+            self.fail(text);
+        }
+    }
+
+    fn fail(&mut self, text: &str) {
+        if self.world.promises.is_kept() {
             self.trace_explanations();
             self.world.promises.broken(HOLDS, self.world.now_ms(), text.into());
         }
