@@ -280,7 +280,8 @@ impl Pair {
     pub fn status(&self, tcp: bool, now: Micros) -> Status {
         match self.current() {
             None if now >= self.lacking + FIRST_LIMIT => Status::Silent,
-            Some(_) if self.failed(now) => Status::Silent,
+            // A relayed route fails after two lost probes, so that traffic moves soon. The report waits for one more.
+            Some(_) if self.fails_at().is_some_and(|at| at + self.retry() <= now) => Status::Silent,
             Some(&Route { via, round_trip, confirmed, .. }) if within(confirmed, OUTDATED, now) => {
                 Status::Working { relay: via.relay(), tcp, endpoint: via.endpoint(), round_trip }
             }

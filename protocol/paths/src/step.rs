@@ -20,6 +20,9 @@ const ROUNDS: u32 = 6;
 /// Retries slow down to this interval while somebody waits, and for the first `EAGER_TRIES`. Then they follow `KEEPALIVE`.
 const EAGER: Micros = 2 * SECOND;
 const EAGER_TRIES: u32 = 16;
+/// An overdue probe is repeated at this interval until its route fails. The rounds of a search alone would fit only three
+/// probes into that time, and random loss often takes three.
+const REPEAT: Micros = 250 * MS;
 /// The limit on the addresses of a peer that are dialled.
 const MAX_DIALS: usize = 4;
 /// A TCP connection is closed after this time without an answer.
@@ -79,6 +82,7 @@ impl Paths {
         self.keep_relays(id, &pair, now);
         self.search(id, &mut pair, wanted, agenda);
         self.check(id, &mut pair, wanted, agenda);
+        self.repeat_probe(id, &mut pair, agenda);
         if wanted {
             self.shake_hands(id, &mut pair, agenda);
         }
@@ -140,6 +144,16 @@ impl Paths {
         };
         if route.probed.is_none_or(|probed| agenda.due(probed + interval)) {
             self.send_probe(id, pair, route.via, false, now);
+        }
+    }
+
+    /// Tells loss from a failure of the current route.
+    fn repeat_probe(&mut self, id: Id, pair: &mut Pair, agenda: &mut Agenda) {
+        let now = agenda.now;
+        let Some(&Route { via, probed: Some(probed), .. }) = pair.current() else { return };
+        if pair.troubled(now) && !pair.failed(now) && agenda.due(probed + REPEAT) {
+            self.send_probe(id, pair, via, false, now);
+            agenda.due(now + REPEAT);
         }
     }
 

@@ -167,6 +167,13 @@ fn stories_and_random_faults_pass() {
 }
 
 #[test]
+fn a_few_lost_probes_neither_move_a_path_nor_make_it_silent() {
+    // The first seed loses three answers in a row. The second loses one, and TCP delays the next probe.
+    stories::a_slow_path_stays(60, None).unwrap();
+    stories::udp_is_blocked(1609, None).unwrap();
+}
+
+#[test]
 #[ignore = "takes minutes"]
 fn many_seeds_pass() {
     let seeds = rialto_test_support::seeds(2000);
