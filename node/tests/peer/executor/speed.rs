@@ -156,8 +156,8 @@ impl Crun {
         unsafe {
             crun.pre_exec(move || Ok(nix::sched::setns(&namespace, nix::sched::CloneFlags::CLONE_NEWNS)?));
         }
-        let done = crun.status();
-        assert!(done.is_ok_and(|status| status.success()));
+        let status = crun.status().expect("cannot start crun; `scripts/setup bench` installs it");
+        assert!(status.success(), "crun failed: {status}");
     }
 }
 
