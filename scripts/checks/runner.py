@@ -60,18 +60,27 @@ def run(part: Part, log: Path, seconds_max: float = PART_SECONDS_MAX) -> Result:
             stderr=output,
             start_new_session=True,
         )
+        guard = start_guard(process)
         try:
             verdict = PASSED if process.wait(seconds_max) == 0 else FAILED
         except subprocess.TimeoutExpired:
             verdict = TIMED_OUT
         finally:
             end_group(process)
+            guard.kill()
+            guard.communicate()
         skipped = skips.read_text().splitlines()
         output.writelines(f"skipped: {line}\n" for line in skipped)
     skips.unlink()
     if verdict == PASSED and skipped:
         verdict = INCOMPLETE
     return Result(verdict, time.monotonic() - began)
+
+
+def start_guard(leader: subprocess.Popen[bytes]) -> subprocess.Popen[bytes]:
+    """Starts a process that ends a part if this one is killed. The kernel then closes the pipe that it reads."""
+    script = f"read -r; kill -TERM -- -{leader.pid}"
+    return subprocess.Popen(["bash", "-c", script], stdin=subprocess.PIPE, start_new_session=True)
 
 
 def end_group(leader: subprocess.Popen[bytes]) -> None:

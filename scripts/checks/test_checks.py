@@ -2,6 +2,7 @@
 
 import itertools
 import subprocess
+import sys
 
 import pytest
 
@@ -56,12 +57,32 @@ def test_a_part_ends_with_its_children_at_its_time_limit(tmp_path):
     assert subprocess.call(["flock", "--nonblock", lock, "true"]) == 0
 
 
+def test_a_part_ends_when_its_runner_is_killed(tmp_path):
+    lock = tmp_path / "lock"
+    # The part kills the runner once the guard, its second child, exists.
+    command = f"exec 9>{lock}; flock 9; until (($(pgrep -cP $PPID) == 2)); do sleep 0.01; done; kill -9 $PPID; sleep 99"
+    script = f"import runner; runner.run(runner.Part('a', {command!r}), runner.Path({str(tmp_path / 'a.log')!r}))"
+    assert subprocess.call([sys.executable, "-B", "-c", script], cwd=runner.ROOT / "scripts/checks") == -9
+    assert subprocess.call(["flock", "--timeout", "60", lock, "true"]) == 0
+
+
 def test_the_sources_include_files_that_are_not_committed(tmp_path):
     subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
-    empty = hash_sources(tmp_path)
+    empty = hash_sources(tmp_path, tmp_path / "target")
     (tmp_path / "new").write_text("1")
-    assert hash_sources(tmp_path) != empty
+    assert hash_sources(tmp_path, tmp_path / "target") != empty
     assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b"?? new\n"
+
+
+@pytest.mark.parametrize("ignored", ["", "/my target/"])
+def test_the_sources_exclude_the_target_directory(tmp_path, ignored):
+    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
+    (tmp_path / ".gitignore").write_text(ignored)
+    target = tmp_path / "my target"
+    before = hash_sources(tmp_path, target)
+    target.mkdir()
+    (target / "result").write_text("1")
+    assert hash_sources(tmp_path, target) == before
 
 
 def test_an_edit_stops_the_run_and_discards_only_the_current_part(tmp_path):

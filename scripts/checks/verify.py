@@ -24,14 +24,22 @@ class SourcesChanged(Exception):
     """The working tree changed while a part ran."""
 
 
-def hash_sources(root: Path) -> str:
-    """Git's hash of the working tree, with the changes that are not committed."""
+def is_ignored(root: Path, directory: Path) -> bool:
+    """Whether Git ignores a directory. `git add` fails if it is told to exclude such a directory."""
+    return subprocess.call(["git", "check-ignore", "--quiet", f"{directory}/"], cwd=root) == 0
+
+
+def hash_sources(root: Path, target: Path) -> str:
+    """Git's hash of the working tree, with the changes that are not committed and without the target directory."""
     if not (root / ".git").exists():
         # Nothing identifies these sources, so no later run resumes this one.
         return UNKNOWN_SOURCES
     with tempfile.TemporaryDirectory() as directory:
         variables = {**os.environ, "GIT_INDEX_FILE": f"{directory}/index"}
-        subprocess.run(["git", "add", "--all"], cwd=root, env=variables, check=True)
+        paths = ["."]
+        if target.is_relative_to(root) and not is_ignored(root, target):
+            paths.append(f":(exclude,literal){target.relative_to(root)}")
+        subprocess.run(["git", "add", "--all", "--", *paths], cwd=root, env=variables, check=True)
         return subprocess.check_output(["git", "write-tree"], cwd=root, env=variables, text=True).strip()
 
 
@@ -111,7 +119,8 @@ def main() -> int:
     parser.add_argument("--status", action="store_true", help="only print the table")
     arguments = parser.parse_args()
     names = [part.name for part in parts.select(parts.VERIFY, arguments.parts)]
-    verification = Verification(parts.VERIFY, runner.TARGET / "verify", lambda: hash_sources(runner.ROOT))
+    directory = runner.TARGET / "verify"
+    verification = Verification(parts.VERIFY, directory, lambda: hash_sources(runner.ROOT, runner.TARGET))
     if arguments.status:
         verification.print_table(names)
         return 0
