@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use super::{LabError, Result};
 
 /// The timeout for a system tool such as `ip` or `nft`.
-const TOOL_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const TOOL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The output and exit code of a program.
 #[derive(Clone, Debug)]

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use rialto_protocol::api::TaskRow;
 
+use super::command::TOOL_TIMEOUT;
 use super::{LabError, Machine, Result, http, processes, run_within};
 
 /// The polling interval. It resolves one-second targets without loading a busy host.
@@ -95,7 +96,8 @@ impl Machine {
         let (ip, port) = self.dns();
         let mut command = self.inside("dig");
         command.args([&format!("@{ip}"), "-p", &port.to_string(), "+time=1", "+tries=1", "+noall", "+comments"]);
-        let output = run_within(command.args(["+answer", name, kind]).args(more), PROBE_TIMEOUT)?;
+        // The peer has one second to answer. Starting `dig` can take longer than that on a busy host.
+        let output = run_within(command.args(["+answer", name, kind]).args(more), TOOL_TIMEOUT)?;
         let status = output.stdout.split_once("status: ").and_then(|(_, rest)| rest.split(',').next());
         let status = status.unwrap_or("no answer").to_owned();
         let answers = output.stdout.lines().filter(|line| !line.starts_with(';') && !line.is_empty());
