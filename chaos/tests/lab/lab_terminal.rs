@@ -2,14 +2,15 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
-use nix::pty::openpty;
+use nix::errno::Errno;
+use nix::libc;
+use nix::pty::{Winsize, openpty};
 use nix::sys::termios::{LocalFlags, tcgetattr};
-use nix::unistd::ttyname;
-use rialto_chaos::netns::{Machine, run, until};
+use rialto_chaos::netns::{Machine, until};
 
 use crate::{TIMEOUT, app_file, at_most, live, three};
 
@@ -98,9 +99,11 @@ impl Drop for Terminal {
     }
 }
 
+/// Sets both dimensions at once, as a terminal emulator does. `stty` sets one after the other.
 fn resize(end: &OwnedFd, columns: u16, rows: u16) {
-    let name = ttyname(end.as_fd()).unwrap().display().to_string();
-    run("stty", &["-F", &name, "columns", &columns.to_string(), "rows", &rows.to_string()]).unwrap();
+    let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
+    // SAFETY: the request only reads the size, which outlives the call.
+    Errno::result(unsafe { libc::ioctl(end.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) }).unwrap();
 }
 
 #[test]
