@@ -6,11 +6,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, run_within};
+use rialto_test_support::quick_or_full;
 
 use crate::require_lab;
 
 const ADDRESS: &str = "127.0.0.1:7401";
-const LIMIT: Duration = Duration::from_secs(480);
 const CLIENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab/clients");
 
 /// The programs of the Python environment that scripts/setup creates in the target directory.
@@ -43,7 +43,9 @@ fn beside_peer(lab: &Lab, token: &str, program: &Path) -> Command {
 }
 
 fn succeed(command: &mut Command) {
-    let output = run_within(command, LIMIT).unwrap();
+    // The limit ends a tool that hangs. A full run generates three times as many requests.
+    let limit = Duration::from_secs(quick_or_full(480, 1_440));
+    let output = run_within(command, limit).unwrap();
     assert_eq!(output.code, 0, "{}{}", output.stdout, output.stderr);
     println!("{}", output.stdout);
 }
@@ -59,7 +61,7 @@ fn every_response_matches_the_description() {
     let mut command = beside_peer(&lab, &token, &tools.join("schemathesis"));
     command.args(["--config-file", &format!("{CLIENTS}/schemathesis.toml")]);
     command.args(["run", "--no-color", &format!("http://{ADDRESS}/v1/openapi.json")]);
-    command.args(["--max-examples", rialto_test_support::quick_or_full("3", "10")]);
+    command.args(["--max-examples", quick_or_full("3", "10")]);
     command.args(["--header", &format!("Authorization: Bearer {token}")]);
     succeed(command.env("SCHEMATHESIS_HOOKS", format!("{CLIENTS}/schemathesis_hooks.py")));
 
