@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rialto_chaos::netns::{Binaries, Lab, run_within};
@@ -12,6 +13,8 @@ use crate::cluster::TIMEOUT;
 use crate::features::shared;
 
 const FILE: &str = "data.tar.gz";
+/// An archive with a mirrored volume unpacks to 600 MB, on a disk that other tests use too.
+const TAR_TIMEOUT: Duration = Duration::from_secs(300);
 const MEMBERS: [&str; 4] = ["m1/data", "m2/data", "m3/data", shared::NAME];
 
 /// Archives the directories. Fails if a file still names the lab's directory or that of the programs.
@@ -38,7 +41,7 @@ pub fn unpack(lab: &Lab, release: &Path, members: &[&str]) -> Result<()> {
 fn tar(lab: &Lab, release: &Path, arguments: &[&str]) -> Result<()> {
     let mut tar = Command::new("tar");
     tar.args(["--numeric-owner", "--file"]).arg(release.join(FILE)).arg("-C").arg(lab.folder()).args(arguments);
-    run_within(&mut tar, TIMEOUT)?.ok()?;
+    run_within(&mut tar, TAR_TIMEOUT)?.ok()?;
     Ok(())
 }
 
