@@ -1,5 +1,7 @@
 //! etcd's Lease service: grant, revoke, keep alive, inspect and list.
 
+use std::time::Duration;
+
 use futures::{Stream, StreamExt};
 use rialto_locks::kv::{Applied, LeaseState, Op, OpResult, RequestError};
 use rialto_locks::wire::Request;
@@ -8,6 +10,9 @@ use tonic::Status;
 use super::messages::*;
 use super::{ResponseStream, header, kv, rejected, to_status};
 use crate::Group;
+
+/// How long a response about a missing lease waits for this replica to apply earlier writes.
+const CATCH_UP: Duration = Duration::from_millis(500);
 
 /// A shorter TTL is raised to this, as in etcd with its default election timeout.
 const TTL_SECONDS_MIN: i64 = 2;
@@ -30,6 +35,13 @@ pub async fn revoke(group: Group, params: LeaseId) -> Result<OnlyHeader, Status>
     Ok(OnlyHeader { header: header(&group, revision) })
 }
 
+/// The revision for a response about a missing lease. The leader's refusal carries none, and this replica may lag.
+async fn latest_revision(group: &Group) -> i64 {
+    // The client must learn of the loss even if this replica cannot catch up.
+    let _ = tokio::time::timeout(CATCH_UP, group.fresh()).await;
+    group.told().revision
+}
+
 /// Renews each requested lease. The response for an expired or unknown lease has a TTL of 0.
 pub fn keep_alive<S>(group: Group, params: S) -> ResponseStream<LeaseKeepAliveResponse>
 where
@@ -45,7 +57,7 @@ where
                     Ok(LeaseKeepAliveResponse { header: header(&group, revision), id, ttl: granted_seconds })
                 }
                 Err(RequestError::LeaseNotFound) => {
-                    Ok(LeaseKeepAliveResponse { header: header(&group, group.told().revision), id, ttl: 0 })
+                    Ok(LeaseKeepAliveResponse { header: header(&group, latest_revision(&group).await), id, ttl: 0 })
                 }
                 Err(error) => Err(to_status(error)),
                 Ok(_) => Err(kv::other()),
@@ -66,7 +78,7 @@ pub async fn time_to_live(group: Group, params: LeaseTimeToLiveRequest) -> Resul
             Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl: state.granted_seconds, keys })
         }
         Err(RequestError::LeaseNotFound) => {
-            let header = header(&group, group.told().revision);
+            let header = header(&group, latest_revision(&group).await);
             Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() })
         }
         Err(error) => Err(to_status(error)),
