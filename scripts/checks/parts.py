@@ -79,7 +79,7 @@ def soak(first: int) -> list[Part]:
         *seeded(first),
         ignored("faults", labs("soak"), f"RIALTO_SOAK_SEED={first}"),
         ignored("model", labs("model"), f"RIALTO_MODEL_SEED={first} RIALTO_MODEL_MINUTES=30"),
-        Part("fuzz", "make fuzz FUZZ_SECONDS=300"),
+        Part("fuzz", f"make fuzz FUZZ_SECONDS={min(300, 100 * CORES)}"),
         tests("bit-flips", "binary(lab) & test(flipped_bits)", f"RIALTO_FLIPS=200 RIALTO_FLIPS_SEED={first}"),
         ignored("lock-histories", labs("histories")),
         ignored("mirror-kills", KILLS),

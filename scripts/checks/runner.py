@@ -1,22 +1,39 @@
 """Runs one part of `make verify` or `make soak` within its time limit, and prints tables of results."""
 
-import contextlib
 import fcntl
 import os
 import signal
 import subprocess
+import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NoReturn
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = (ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")).resolve()
 PART_SECONDS_MAX = 40 * 60
-# A lab or a guest gets this long to remove its resources.
-GRACE_SECONDS = 30
 # A part does not inherit these variables, which would narrow its tests or hide its failures.
-WITHHELD = {"SEED", "SEEDS", "MAKEFLAGS", "MFLAGS", "PYTEST_ADDOPTS", "RIALTO_UI_TESTS"}
+WITHHELD = {
+    "FUZZ",
+    "GUEST_POWER_LOSSES",
+    "INSTA_UPDATE",
+    "KEEP",
+    "MAKEFLAGS",
+    "MFLAGS",
+    "PYTEST_ADDOPTS",
+    "SEED",
+    "SEEDS",
+}
+# Of the project's own variables, it inherits only those that locate files or help with debugging.
+INHERITED = {
+    "RIALTO_COMPOSE_CORPUS",
+    "RIALTO_COMPOSE_PROJECTS",
+    "RIALTO_DOCKER_COMPOSE",
+    "RIALTO_LAB_KEEP",
+    "RIALTO_LOG",
+}
 
 PASSED = "passed"
 FAILED = "FAILED"
@@ -42,12 +59,16 @@ class Result:
     seconds: float
 
 
+def is_inherited(variable: str) -> bool:
+    return variable in INHERITED if variable.startswith("RIALTO_") else variable not in WITHHELD
+
+
 def run(part: Part, log: Path, seconds_max: float = PART_SECONDS_MAX) -> Result:
     """Runs a part, and writes its output and its skipped tests to `log`."""
     log.parent.mkdir(parents=True, exist_ok=True)
     skips = log.with_suffix(".skipped")
     skips.write_text("")
-    inherited = {name: value for name, value in os.environ.items() if name not in WITHHELD}
+    inherited = {name: value for name, value in os.environ.items() if is_inherited(name)}
     began = time.monotonic()
     with log.open("w") as output:
         print(f"$ {part.command}", file=output, flush=True)
@@ -60,16 +81,22 @@ def run(part: Part, log: Path, seconds_max: float = PART_SECONDS_MAX) -> Result:
             stderr=output,
             start_new_session=True,
         )
-        guard = start_guard(process)
+        guard = subprocess.Popen(
+            [sys.executable, "-B", Path(__file__).with_name("guard.py"), str(process.pid)],
+            stdin=subprocess.PIPE,
+            start_new_session=True,
+        )
         try:
             verdict = PASSED if process.wait(seconds_max) == 0 else FAILED
         except subprocess.TimeoutExpired:
             verdict = TIMED_OUT
         finally:
-            end_group(process)
-            guard.kill()
+            # What is left of this part must not disturb the next one.
             guard.communicate()
-        skipped = skips.read_text().splitlines()
+            process.poll()
+        if verdict == TIMED_OUT:
+            print(f"timed out after {duration(seconds_max)}", file=output)
+        skipped = skips.read_text(errors="replace").splitlines()
         output.writelines(f"skipped: {line}\n" for line in skipped)
     skips.unlink()
     if verdict == PASSED and skipped:
@@ -77,32 +104,26 @@ def run(part: Part, log: Path, seconds_max: float = PART_SECONDS_MAX) -> Result:
     return Result(verdict, time.monotonic() - began)
 
 
-def start_guard(leader: subprocess.Popen[bytes]) -> subprocess.Popen[bytes]:
-    """Starts a process that ends a part if this one is killed. The kernel then closes the pipe that it reads."""
-    script = f"read -r; kill -TERM -- -{leader.pid}"
-    return subprocess.Popen(["bash", "-c", script], stdin=subprocess.PIPE, start_new_session=True)
-
-
-def end_group(leader: subprocess.Popen[bytes]) -> None:
-    """Ends whatever is left of a process group, so that it cannot disturb the next part."""
-    deadline = time.monotonic() + GRACE_SECONDS
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(leader.pid, signal.SIGTERM)
-        while time.monotonic() < deadline:
-            time.sleep(0.1)
-            leader.poll()
-            os.killpg(leader.pid, 0)
-        os.killpg(leader.pid, signal.SIGKILL)
-    leader.wait()
-
-
-def lock(directory: Path) -> None:
-    """Reserves a directory of results until this process ends."""
+def lock(directory: Path = TARGET) -> None:
+    """Reserves the target directory until this process ends. A second run would disturb the timed tests."""
     directory.mkdir(parents=True, exist_ok=True)
     try:
         fcntl.flock(os.open(directory, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         raise SystemExit(f"another run is using {directory}; wait for it to end") from None
+
+
+def exit_with(main: Callable[[], int]) -> NoReturn:
+    """Runs a program, and exits without a traceback if it is interrupted or its reader has gone."""
+    try:
+        code = main()
+        sys.stdout.flush()
+    except KeyboardInterrupt:
+        sys.exit("interrupted")
+    except BrokenPipeError:
+        # A normal exit would flush the output again.
+        os._exit(1)
+    sys.exit(code)
 
 
 def interrupt_on_termination() -> None:

@@ -14,6 +14,9 @@ from runner import PASSED, Part
 
 # No part takes more seeds than this in one turn.
 SEEDS_PER_TURN = 10_000
+# The soak ends when this many turns in a row have not passed.
+FAILURES_MAX = 10
+INTERRUPTED = "INTERRUPTED"
 
 
 def turns(names: list[str], seed: int) -> Iterator[tuple[Part, int]]:
@@ -25,19 +28,24 @@ def turns(names: list[str], seed: int) -> Iterator[tuple[Part, int]]:
 
 
 def soak(queue: Iterator[tuple[Part, int]], seconds: float, directory: Path) -> bool:
-    """Starts turns until the time is over. Returns whether at least one has ended, and all have passed."""
+    """Starts turns until the time is over. Returns whether all have passed."""
     deadline = time.monotonic() + seconds
-    rows = []
+    rows: list[list[str]] = []
+    failures = 0
     try:
         for part, seed in queue:
+            rows.append([part.name, str(seed), INTERRUPTED, ""])
             print(f"{part.name}, seed {seed} ... ", end="", flush=True)
             result = runner.run(part, directory / f"{part.name}-{seed}.log")
+            rows[-1][2:] = result.verdict, runner.duration(result.seconds)
             print(result.verdict, flush=True)
-            rows.append([part.name, str(seed), result.verdict, runner.duration(result.seconds)])
-            if time.monotonic() >= deadline:
+            failures = 0 if result.verdict == PASSED else failures + 1
+            if time.monotonic() >= deadline or failures == FAILURES_MAX:
                 break
     except KeyboardInterrupt:
         print("interrupted")
+    except OSError as error:
+        print(error)
     runner.print_table([["PART", "SEED", "RESULT", "TIME"], *rows])
     print(f"\nThe logs are in {directory}. Repeat a turn with: make soak PARTS=PART FIRST_SEED=SEED MINUTES=0")
     return {verdict for _, _, verdict, _ in rows} == {PASSED}
@@ -53,7 +61,7 @@ def main() -> int:
         parser.error("the minutes and the seed must not be negative")
     names = [part.name for part in parts.select(parts.soak(arguments.seed), arguments.parts)]
     directory = runner.TARGET / "soak"
-    runner.lock(directory)
+    runner.lock()
     runner.interrupt_on_termination()
     for part in (parts.SETUP, parts.BUILD):
         log = directory / f"{part.name}.log"
@@ -64,4 +72,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    runner.exit_with(main)

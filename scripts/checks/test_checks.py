@@ -3,9 +3,11 @@
 import itertools
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 
+import guard
 import parts
 import runner
 import soak
@@ -46,15 +48,25 @@ def test_a_part_runs_only_after_a_fresh_build(tmp_path):
 
 
 def test_a_part_that_skips_a_test_has_not_passed(tmp_path):
-    assert verify(tmp_path, a='echo "no root" >>"$RIALTO_SKIP_LOG"')[1] == ["INCOMPLETE"]
+    assert verify(tmp_path, a=r'printf "\xed\nno root\n" >>"$RIALTO_SKIP_LOG"')[1] == ["INCOMPLETE"]
     assert (tmp_path / "a.log").read_text().endswith("skipped: no root\n")
 
 
 def test_a_part_ends_with_its_children_at_its_time_limit(tmp_path):
     lock = tmp_path / "lock"
-    part = Part("a", f"flock {lock} sleep 600 & wait")
+    # With `set -m`, the child has its own process group.
+    part = Part("a", f"set -m; flock {lock} sleep 600 & wait")
     assert runner.run(part, tmp_path / "a.log", 0.5).verdict == "TIMED OUT"
     assert subprocess.call(["flock", "--nonblock", lock, "true"]) == 0
+
+
+def test_a_process_that_ignores_sigterm_is_killed(monkeypatch):
+    monkeypatch.setattr(guard, "GRACE_SECONDS", 0.1)
+    command = ["bash", "-c", "trap '' TERM; echo; exec sleep 600"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True) as process:
+        process.stdout.readline()
+        guard.end(process.pid)
+        assert process.wait() == -9
 
 
 def test_a_part_ends_when_its_runner_is_killed(tmp_path):
@@ -72,6 +84,7 @@ def test_the_sources_include_files_that_are_not_committed(tmp_path):
     (tmp_path / "new").write_text("1")
     assert hash_sources(tmp_path, tmp_path / "target") != empty
     assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b"?? new\n"
+    assert subprocess.check_output(["git", "count-objects"], cwd=tmp_path).startswith(b"0 objects")
 
 
 @pytest.mark.parametrize("ignored", ["", "/my target/"])
@@ -101,9 +114,11 @@ def test_a_second_run_is_refused(tmp_path):
         runner.lock(tmp_path)
 
 
-def test_a_stray_seed_does_not_narrow_a_part(tmp_path, monkeypatch):
-    monkeypatch.setenv("SEED", "7")
-    assert verify(tmp_path, a="[[ ! -v SEED ]]")[1] == ["passed"]
+@pytest.mark.parametrize("variable", ["SEED", "RIALTO_FORECAST_SEEDS", "RIALTO_WRITE", "INSTA_UPDATE"])
+def test_a_stray_variable_does_not_narrow_a_part(tmp_path, monkeypatch, variable):
+    monkeypatch.setenv(variable, "7")
+    monkeypatch.setenv("RIALTO_LOG", "debug")
+    assert verify(tmp_path, a=f"[[ ! -v {variable} && -v RIALTO_LOG ]]")[1] == ["passed"]
 
 
 def test_names_select_one_part_or_a_family():
@@ -133,3 +148,14 @@ def test_a_soak_continues_after_a_failure_until_its_time_is_over(tmp_path):
     assert not soak.soak(iter([(Part("a", "false"), 1), (Part("b", "true"), 2)]), 600, tmp_path)
     assert (tmp_path / "b-2.log").exists()
     assert soak.soak(iter([(Part("c", "true"), 1), (Part("d", "false"), 2)]), 0, tmp_path)
+
+
+def test_a_soak_ends_when_every_turn_fails(tmp_path):
+    assert not soak.soak(((Part("a", "false"), seed) for seed in itertools.count()), 600, tmp_path)
+    assert len(list(tmp_path.iterdir())) == soak.FAILURES_MAX
+
+
+def test_an_interrupted_soak_has_not_passed_and_names_its_last_turn(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(runner, "run", Mock(side_effect=[runner.Result("passed", 1), KeyboardInterrupt]))
+    assert not soak.soak(iter([(Part("a", ""), 1), (Part("b", ""), 2)]), 600, tmp_path)
+    assert "b     2     INTERRUPTED" in capsys.readouterr().out

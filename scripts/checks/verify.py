@@ -4,11 +4,10 @@ A part that has passed with the current sources does not run again, so an interr
 """
 
 import argparse
+import hashlib
 import json
 import os
 import subprocess
-import sys
-import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -24,23 +23,24 @@ class SourcesChanged(Exception):
     """The working tree changed while a part ran."""
 
 
-def is_ignored(root: Path, directory: Path) -> bool:
-    """Whether Git ignores a directory. `git add` fails if it is told to exclude such a directory."""
-    return subprocess.call(["git", "check-ignore", "--quiet", f"{directory}/"], cwd=root) == 0
-
-
 def hash_sources(root: Path, target: Path) -> str:
-    """Git's hash of the working tree, with the changes that are not committed and without the target directory."""
+    """Hashes the files of the working tree, except the ignored ones and the target directory."""
     if not (root / ".git").exists():
         # Nothing identifies these sources, so no later run resumes this one.
         return UNKNOWN_SOURCES
-    with tempfile.TemporaryDirectory() as directory:
-        variables = {**os.environ, "GIT_INDEX_FILE": f"{directory}/index"}
-        paths = ["."]
-        if target.is_relative_to(root) and not is_ignored(root, target):
-            paths.append(f":(exclude,literal){target.relative_to(root)}")
-        subprocess.run(["git", "add", "--all", "--", *paths], cwd=root, env=variables, check=True)
-        return subprocess.check_output(["git", "write-tree"], cwd=root, env=variables, text=True).strip()
+    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", "."]
+    if target.is_relative_to(root):
+        command.append(f":(exclude,literal){target.relative_to(root)}")
+    listing = subprocess.run(command, cwd=root, stdout=subprocess.PIPE)
+    if listing.returncode != 0:
+        raise SystemExit("Git cannot list the sources")
+    digest = hashlib.sha256()
+    for name in sorted(set(listing.stdout.split(b"\0"))):
+        path = root / os.fsdecode(name)
+        if path.is_file():
+            content = hashlib.sha256(path.read_bytes()).digest()
+            digest.update(repr((name, os.access(path, os.X_OK), content)).encode())
+    return digest.hexdigest()
 
 
 class Verification:
@@ -86,8 +86,8 @@ class Verification:
         result = runner.run(part, self.directory / f"{name}.log")
         if self.read_sources() != self.sources:
             raise SourcesChanged
-        print(result.verdict, flush=True)
         self.store(name, result)
+        print(result.verdict, flush=True)
 
     def resume(self, names: list[str], again: bool = False) -> None:
         if again:
@@ -124,17 +124,19 @@ def main() -> int:
     if arguments.status:
         verification.print_table(names)
         return 0
-    runner.lock(verification.directory)
+    runner.lock()
     runner.interrupt_on_termination()
     try:
         verification.resume(names, arguments.again)
     except KeyboardInterrupt:
         print("interrupted")
     except SourcesChanged:
-        print("the sources changed, so this part does not count")
+        print("the sources changed, so this part does not count; see `git status`")
+    except OSError as error:
+        print(error)
     verification.print_table(names)
     return 0 if all(map(verification.has_passed, names)) else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    runner.exit_with(main)
