@@ -26,7 +26,8 @@
 # make yardstick    the failure detector compared with SWIM (YARDSTICK="--machines 100" for a short run)
 # make size         traffic and cost with 100, 1,000 and 10,000 simulated peers; takes 20 minutes and 9 GiB
 
-TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
+# The quotes are for the shell.
+TARGET_DIR := "$(or $(CARGO_TARGET_DIR),target)"
 TARGET := $(TARGET_DIR)/release
 BENCH ?=
 OPENB ?= ../shared/traces/openb
@@ -53,7 +54,7 @@ build: setup-build
 
 # This target builds nothing, because root may have no Rust toolchain.
 install:
-	@test -x $(TARGET)/rialtod || { echo "rialtod is missing in $(TARGET); run make build first" >&2; exit 1; }
+	@test -x $(TARGET)/rialtod || { echo rialtod is missing in $(TARGET)"; run make build first" >&2; exit 1; }
 	install -D -m 755 $(TARGET)/rialtod $(DESTDIR)/usr/local/bin/rialtod
 	$(call link-cli,$(DESTDIR)/usr/local/bin)
 	install -D -m 644 packaging/rialtod.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod.service
@@ -101,7 +102,7 @@ package-test:
 
 foreign-package-test: build
 	rm -rf $(TARGET_DIR)/package/foreign
-	$(MAKE) deb ARCH=$(filter-out $(NATIVE_ARCH),amd64 arm64) DEB_DIR=$(TARGET_DIR)/package/foreign
+	$(MAKE) deb ARCH=$(filter-out $(NATIVE_ARCH),amd64 arm64) DEB_DIR='$(TARGET_DIR)/package/foreign'
 	chaos/package/emulated $(TARGET_DIR)/package/foreign/*.deb $(TARGET)
 
 guest: setup build
