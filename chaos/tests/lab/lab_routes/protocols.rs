@@ -1,6 +1,7 @@
 //! Real clients of each protocol, and what `rialto route ls` and the metrics then show.
 
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use rialto_chaos::netns::{Lab, example, run_within, until};
@@ -44,7 +45,7 @@ fn real_clients_reach_their_services_and_are_counted() {
 
     both_versions_of_http_work(&lab, &client);
     events_arrive_while_their_stream_is_open(&lab, &client);
-    if let Some(node) = tool("node") {
+    if let Some(node) = tool("node").filter(|node| has_websockets(node)) {
         let mut node = lab.machine(OUTSIDE).inside(node);
         node.args(["--experimental-websocket", "-e", WEBSOCKET]).env("NODE_EXTRA_CA_CERTS", client.roots());
         assert_eq!(succeed(&mut node), "hello\n");
@@ -163,4 +164,13 @@ fn a_namespace_sees_only_its_routes(lab: &Lab) {
     assert!(all.lines().any(|line| line.starts_with("default") && line.contains("https://shop.test")), "{all}");
     first.done(&["stop", "shop"]).unwrap();
     wait_for_output("the stopped route", first, &["route", "ls"], |output| output.stdout.contains("stopped"));
+}
+
+/// Returns whether this version of Node.js has a WebSocket client. Reports a skip if it has none.
+fn has_websockets(node: &Path) -> bool {
+    let probe = Command::new(node).args(["--experimental-websocket", "-e", ""]).output().unwrap();
+    if !probe.status.success() {
+        rialto_test_support::skip_without_external_data("the WebSocket client needs Node.js 20.10");
+    }
+    probe.status.success()
 }
