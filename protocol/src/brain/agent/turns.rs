@@ -74,9 +74,7 @@ impl Agent {
             entries.insert(at, None);
             contenders.insert(at, Contender { namespace, amounts: quota_amounts(&solicit.need), count });
         }
-        // The ledger does not show the spare capacity of other machines.
-        let machines = if is_spare { 1 } else { shares.machines_dividing(&free, &contenders) };
-        let counts = shares.tier(is_spare).divide(free, &contenders, machines);
+        let counts = shares.tier(is_spare).divide(free, &contenders);
         let left = entries.iter().position(Option::is_none).map(|at| counts[at]);
         if left.is_some() && left == wanted {
             return None;
