@@ -151,6 +151,8 @@ pub(crate) struct Shares {
     guaranteed: Resources,
     /// The sum of [`Account::committed`].
     committed: Resources,
+    /// The sum of [`Account::active`].
+    active: Resources,
     accounts: BTreeMap<String, Account>,
     over_limit: BTreeSet<String>,
     /// The accounts of the spare claims alone. They have the weights, but no guarantees and no limits.
@@ -255,6 +257,7 @@ impl Shares {
             return;
         }
         apply(&mut account.active, &amounts);
+        apply(&mut self.active, &amounts);
         if claim.pinned {
             self.committed.sub(&account.committed());
             apply(&mut account.pinned, &amounts);
@@ -331,31 +334,64 @@ impl Shares {
         Headroom(at_risk.map(|(name, _)| left(name)).collect())
     }
 
+    /// Estimates how many machines divide as much as `free` at this moment, from the capacity that the ledger shows as
+    /// free in the whole cluster.
+    pub fn machines_dividing(&self, free: &Headroom, contenders: &[Contender<'_>]) -> u32 {
+        let all = Headroom::under(&self.capacity, &self.active);
+        let ratio = |one: &Contender<'_>| all.copies(&one.amounts).checked_div(free.copies(&one.amounts));
+        contenders.iter().filter_map(ratio).min().unwrap_or(1).max(1)
+    }
+
     /// Divides a machine's free capacity by progressive filling, and returns the number of tasks of each contender. Of
     /// two contenders with the same turn, the earlier one is served first.
-    pub fn divide(&self, mut free: Headroom, contenders: &[Contender<'_>]) -> Vec<u32> {
-        let mut gained: BTreeMap<&str, (Resources, Headroom)> = BTreeMap::new();
+    ///
+    /// A task raises its namespace's level as if each of `machines` had started one. Otherwise they would all give
+    /// everything to the namespace that is slightly behind.
+    pub fn divide(&self, mut free: Headroom, contenders: &[Contender<'_>], machines: u32) -> Vec<u32> {
+        let mut standings: BTreeMap<&str, Standing<'_>> = BTreeMap::new();
         for Contender { namespace, .. } in contenders {
-            let Account { quota, held, active, .. } = self.account(namespace);
-            gained.entry(namespace).or_insert_with(|| (active.clone(), Headroom::under(&quota.limit, held)));
+            standings.entry(namespace).or_insert_with(|| Standing::of(self.account(namespace)));
         }
         let mut counts = vec![0; contenders.len()];
         loop {
             let open = contenders.iter().enumerate().filter_map(|(at, one)| {
-                let (active, limit) = &gained[one.namespace];
+                let standing = &standings[one.namespace];
                 let fits = free.copies(&one.amounts);
-                let step = fits.div_ceil(STEPS).min(limit.copies(&one.amounts)).min(one.count - counts[at]);
-                (step > 0).then(|| (self.turn(self.account(one.namespace), active, &one.amounts), at, step))
+                let step = fits.div_ceil(STEPS).min(standing.limit.copies(&one.amounts)).min(one.count - counts[at]);
+                (step > 0).then(|| (standing.turn(self, &one.amounts), at, step))
             });
             let Some((_, at, step)) = open.min() else { return counts };
             let Contender { namespace, amounts, .. } = &contenders[at];
             counts[at] += step;
             free.take(amounts, step);
-            if let Some((active, limit)) = gained.get_mut(namespace) {
-                active.add(&times(amounts, step));
-                limit.take(amounts, step);
+            if let Some(standing) = standings.get_mut(namespace) {
+                standing.active.add(&times(amounts, step));
+                standing.expected.add(&times(amounts, step.saturating_mul(machines)));
+                standing.limit.take(amounts, step);
             }
         }
+    }
+}
+
+/// The amounts of one namespace during [`Shares::divide`].
+struct Standing<'a> {
+    account: &'a Account,
+    /// With the tasks that this machine has handed out. A guarantee does not rely on an estimate.
+    active: Resources,
+    /// With the tasks that the other machines probably hand out too.
+    expected: Resources,
+    limit: Headroom,
+}
+
+impl<'a> Standing<'a> {
+    fn of(account: &'a Account) -> Self {
+        let limit = Headroom::under(&account.quota.limit, &account.held);
+        Self { account, active: account.active.clone(), expected: account.active.clone(), limit }
+    }
+
+    fn turn(&self, shares: &Shares, amounts: &Resources) -> Turn {
+        let beyond_guarantee = self.account.guaranteed_copies(&self.active, amounts) == 0;
+        Turn { beyond_guarantee, level: shares.level(self.account, &self.expected) }
     }
 }
 
@@ -452,13 +488,27 @@ pub(super) mod tests {
             let free = Headroom::under(&capacity, &Resources::default());
             let [a, b] = needs;
             let all = [("a", a), ("b", b)].map(|(namespace, amounts)| Contender { namespace, amounts, count: 99 });
-            cluster(capacity, quotas, &[]).divide(free, &all)
+            cluster(capacity, quotas, &[]).divide(free, &all, 1)
         };
         assert_eq!(divide(Resources::of(9, 18), &[], [Resources::of(1, 4), Resources::of(3, 1)]), [3, 2]);
         let same = || [cpu(1), cpu(1)];
         assert_eq!(divide(cpu(12), &[("b", Quota { weight: 2, ..Quota::default() })], same()), [4, 8]);
         assert_eq!(divide(cpu(12), &[("b", guarantee(10))], same()), [2, 10]);
         assert_eq!(divide(cpu(12), &[("a", Quota { limit: cpu(1), ..Quota::default() })], same()), [1, 11]);
+    }
+
+    #[test]
+    fn machines_that_divide_at_once_do_not_all_favour_the_namespace_that_is_slightly_behind() {
+        let divide = |capacity: u64, quota: Quota| {
+            let shares = cluster(cpu(capacity), &[("a", quota)], &[claim(1, "a", cpu(90)), claim(2, "b", cpu(110))]);
+            let free = Headroom::under(&cpu(10), &Resources::default());
+            let all = ["a", "b"].map(|namespace| Contender { namespace, amounts: cpu(1), count: 99 });
+            let machines = shares.machines_dividing(&free, &all);
+            (machines, shares.divide(free, &all, machines))
+        };
+        assert_eq!(divide(210, Quota::default()), (1, vec![10, 0]));
+        assert_eq!(divide(300, Quota::default()), (10, vec![6, 4]), "both namespaces end at 150");
+        assert_eq!(divide(300, guarantee(98)), (10, vec![8, 2]));
     }
 
     #[test]

@@ -202,6 +202,9 @@ impl Agent {
         self.order.held.remove(&claim.id);
         self.awaited.remove(&claim.id);
         self.evictions.count += u64::from(claim.state == ClaimState::Preempted && claim.need.is_spare());
+        if claim.state == ClaimState::Exited {
+            self.turns.exited_ms = Some(env.cx.now().ms);
+        }
         self.rest_address(env, claim);
         self.stop_guests(env, claim);
 

@@ -26,6 +26,8 @@ const ORDER_MS: u64 = 50;
 /// The delay before capacity from a released offer goes to the next service, in ms. The steward that released it may
 /// be about to solicit it.
 const RELEASED_MS: u64 = 100;
+/// How long after a task's exit this machine expects that others divide freed capacity too, in ms.
+const EXITED_MS: u64 = 2_000;
 
 /// The order of the namespaces that have pending services.
 #[derive(Debug, Default)]
@@ -35,6 +37,8 @@ pub(super) struct Turns {
     sorted_ms: u64,
     /// The monotonic time at which free capacity is offered again, in ms.
     pub(super) again_ms: Option<u64>,
+    /// The monotonic time at which a task last exited by itself, in ms.
+    pub(super) exited_ms: Option<u64>,
 }
 
 impl Agent {
@@ -74,7 +78,10 @@ impl Agent {
             entries.insert(at, None);
             contenders.insert(at, Contender { namespace, amounts: quota_amounts(&solicit.need), count });
         }
-        let counts = shares.tier(is_spare).divide(free, &contenders);
+        // Jobs that start together end together. The ledger does not show the spare capacity of other machines.
+        let has_exit = self.turns.exited_ms.is_some_and(|exited_ms| env.cx.now().ms < exited_ms + EXITED_MS);
+        let machines = if has_exit && !is_spare { shares.machines_dividing(&free, &contenders) } else { 1 };
+        let counts = shares.tier(is_spare).divide(free, &contenders, machines);
         let left = entries.iter().position(Option::is_none).map(|at| counts[at]);
         if left.is_some() && left == wanted {
             return None;
