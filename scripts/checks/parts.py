@@ -106,7 +106,8 @@ VERIFY = [
         f"{stories('confined fair_share foresee history schedules standing_forecast start_rate')} - {SWEEPS} - {YEAR}",
         jobs=CORES,
     ),
-    ignored("calendar", f"{YEAR} | test(a_year_of_minutes)", jobs=CORES),
+    ignored("calendar-cluster", YEAR, jobs=CORES),
+    ignored("calendar-steward", "test(a_year_of_minutes)"),
     # `make bench` takes its figures from these. Here they only have to work.
     ignored("measurements", "binary(peer) & (test(::speed::) | test(api::dashboard::))"),
     tests("full-stories", "binary(stories)", FULL),

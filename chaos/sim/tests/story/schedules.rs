@@ -40,8 +40,9 @@ struct Calendar {
 }
 
 impl Calendar {
-    fn new(seed: u64, apart_ms: u64, services: BTreeMap<String, ServiceSpec>) -> Self {
+    fn new(seed: u64, first_day: u64, apart_ms: u64, services: BTreeMap<String, ServiceSpec>) -> Self {
         let mut world = World::new(seed, 3);
+        world.run_until(first_day * DAY_MS);
         world.network.weather = NetworkConditions::FAIR;
         world.gather();
         let (rng, broken, judged) = (SimRng::new(seed, "calendar"), Vec::new(), 0);
@@ -136,9 +137,9 @@ fn example() -> BTreeMap<String, ServiceSpec> {
     file.spec.services
 }
 
-/// Runs the example nightly for `days`, together with a job that runs every minute. A fault occurs at least every
-/// `calm_ms`.
-fn live(days: u64, calm_ms: u64) {
+/// Runs the example nightly for `days` from `first_day`, together with a job that runs every minute. A fault occurs at
+/// least every `calm_ms`.
+fn live(first_day: u64, days: u64, calm_ms: u64) {
     let began = Instant::now();
     let mut services = example();
     let night = services.get_mut("report").and_then(|report| report.schedule.as_mut()).expect("it has a schedule");
@@ -154,7 +155,7 @@ fn live(days: u64, calm_ms: u64) {
         ..ServiceSpec::default()
     };
     services.insert("minutely".into(), minutely);
-    let mut calendar = Calendar::new(1, SPLIT_MS, services);
+    let mut calendar = Calendar::new(1 + first_day, first_day, SPLIT_MS, services);
     let start = calendar.world.now_ms();
     while calendar.world.now_ms() < start + days * DAY_MS {
         let calm = calendar.rng.between(calm_ms / 4, calm_ms);
@@ -181,18 +182,25 @@ fn live(days: u64, calm_ms: u64) {
 #[test]
 #[ignore = "slow"]
 fn every_instant_of_some_days_is_run() {
-    live(2, 8 * HOUR_MS);
+    live(0, 2, 8 * HOUR_MS);
+}
+
+// A whole year on one core exceeds the time limit of `make verify`. Each half has one change of daylight saving time.
+#[test]
+#[ignore = "a year takes long"]
+fn every_instant_of_a_year_is_run_in_its_first_half() {
+    live(0, 183, 10 * DAY_MS);
 }
 
 #[test]
 #[ignore = "a year takes long"]
-fn every_instant_of_a_year_is_run() {
-    live(365, 10 * DAY_MS);
+fn every_instant_of_a_year_is_run_in_its_second_half() {
+    live(183, 182, 10 * DAY_MS);
 }
 
 #[test]
 fn the_nightly_example_runs_as_written() {
-    let mut calendar = Calendar::new(2, 3 * MINUTE_MS, example());
+    let mut calendar = Calendar::new(2, 0, 3 * MINUTE_MS, example());
     for _ in 0..4 {
         calendar.run(5 * MINUTE_MS);
         calendar.trouble();
