@@ -65,8 +65,10 @@ fn deploy_web(lab: &Lab) {
 
 /// Fails with the links, tables, chains and listening sockets of probes. The machine must run no task.
 fn is_clean(machine: &Machine) -> Result<(), String> {
-    let list =
-        "(ip -o link; nft list chains; ss -Hltn) | grep -E ': rt|rialtop_|door_|service_|:3([01].|2[0-6]).. ' || true";
+    // Each list has its own pattern, because the end of a MAC address can match that of a port.
+    let list = "ip -o link | grep ': rt' || true
+        nft list chains | grep -E 'rialtop_|door_|service_' || true
+        ss -Hltn | grep -E ':3([01].|2[0-6]).. ' || true";
     Some(shell(machine, list)).filter(|found| !found.is_empty()).map_or(Ok(()), Err)
 }
 
