@@ -5,10 +5,9 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { get } from "node:http";
 import { createInterface } from "node:readline";
-import { test } from "node:test";
 
 import { countBytes } from "./browser.js";
-import { deploy, lab, newPage, open, rialto, until } from "./harness.js";
+import { deploy, lab, newPage, open, rialto, test, until } from "./harness.js";
 
 test("a user signs in with a token, and is signed out when it is revoked", async (t) => {
   const create = ["-o", "json", "token", "create", "--user", "grace", "--role", "viewer", "--namespace", "default"];

@@ -4,9 +4,8 @@
 import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
-import { test } from "node:test";
 
-import { HOSTILE, lab, open, rialto, tokenFor, until } from "./harness.js";
+import { HOSTILE, lab, open, rialto, test, tokenFor, until } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 

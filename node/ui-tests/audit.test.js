@@ -1,9 +1,8 @@
 // The audit log.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
 
-import { HOSTILE, lab, open, rialto } from "./harness.js";
+import { HOSTILE, lab, open, rialto, test } from "./harness.js";
 
 test("an administrator finds a change and a refusal, and sets the retention", async (t) => {
   await rialto(["secret", "set", "audited"], { input: "hunter2", at: "m2" });

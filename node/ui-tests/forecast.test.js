@@ -1,9 +1,8 @@
 // The card with the standing forecast.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
 
-import { HOSTILE, open, rialto } from "./harness.js";
+import { HOSTILE, open, rialto, test } from "./harness.js";
 
 test("the cluster page shows the standing forecast, and an administrator switches it", async (t) => {
   const { page } = await open(t);

@@ -1,8 +1,6 @@
 // Log receivers, and the command that forwards a port.
 
-import { test } from "node:test";
-
-import { deploy, open, rialto } from "./harness.js";
+import { deploy, open, rialto, test } from "./harness.js";
 
 const COMPOSE = `name: talker
 services:

@@ -5,6 +5,7 @@ import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { connect } from "node:net";
+import { test as unlimitedTest } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { launch } from "./browser.js";
@@ -20,6 +21,14 @@ export const HOSTILE = `<img src=x onerror=alert(1)><b id="hostile">'&amp;</b>`;
 /** @type {{machines: Record<MachineName, {socket: string, url: string, tls: string}>, faults: string, cli: string, directory: string}} */
 export const lab = JSON.parse(process.env.RIALTO_TEST_LAB ?? "null");
 export const browser = await launch();
+
+/**
+ * Declares a test with a time limit, because commands and requests have none of their own.
+ * @param {string} name @param {(t: TestContext) => Promise<void>} body
+ */
+export function test(name, body) {
+  void unlimitedTest(name, { timeout: 4 * TIMEOUT_MS }, body);
+}
 
 /**
  * Runs the CLI as the cluster's operator, and returns its output.

@@ -1,9 +1,8 @@
 // The machine pages, the paths in the picture, the keyboard and the phone layout.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
 
-import { HOSTILE, open, rialto, until } from "./harness.js";
+import { HOSTILE, open, rialto, test, until } from "./harness.js";
 
 test("an administrator labels and drains a machine, and invites another", async (t) => {
   const { page } = await open(t);

@@ -1,9 +1,8 @@
 // The targets of notifications.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
 
-import { lab, open, rialto, until } from "./harness.js";
+import { lab, open, rialto, test, until } from "./harness.js";
 
 test("an administrator adds a target, sees why its test fails, and removes it", async (t) => {
   const { page } = await open(t, { path: "/notifications" });

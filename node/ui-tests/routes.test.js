@@ -1,9 +1,8 @@
 // The list of routes, and the links on an app's page.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
 
-import { deploy, open, rialto, until } from "./harness.js";
+import { deploy, open, rialto, test, until } from "./harness.js";
 
 const COMPOSE = `name: site
 services:

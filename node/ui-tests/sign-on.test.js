@@ -5,9 +5,9 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
-import { after, before, describe, test } from "node:test";
+import { after, before, describe } from "node:test";
 
-import { fault, lab, newPage, open, rialto, until } from "./harness.js";
+import { fault, lab, newPage, open, rialto, test, until } from "./harness.js";
 import { CLIENT_SECRET, startProvider } from "./identity-provider.js";
 
 /** @typedef {import("playwright-core").Page} Page */

@@ -1,9 +1,8 @@
 // The comparison of reservations with use.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
 
-import { deploy, open, rialto, until } from "./harness.js";
+import { deploy, open, rialto, test, until } from "./harness.js";
 
 const COMPOSE = `name: roomy
 services:

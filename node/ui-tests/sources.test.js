@@ -4,9 +4,8 @@ import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
-import { test } from "node:test";
 
-import { HOSTILE, lab, open, rialto, until } from "./harness.js";
+import { HOSTILE, lab, open, rialto, test, until } from "./harness.js";
 
 const COMPOSE = `services: {web: {image: host, command: [sleep, "600"], stop_grace_period: 0s}}`;
 
@@ -20,7 +19,9 @@ test("a deployer adds a source and undoes its drift", async (t) => {
   git("-c", "user.name=Ada", "-c", "user.email=ada@example.com", "commit", "--message", HOSTILE);
   // `git daemon` would leave this program running when it is killed.
   const program = `${execFileSync("git", ["--exec-path"]).toString().trim()}/git-daemon`;
-  const daemon = spawn(program, ["--export-all", `--base-path=${lab.directory}`, directory, `${directory}/.git`]);
+  const options = ["--export-all", `--base-path=${lab.directory}`, directory, `${directory}/.git`];
+  // A child of the daemon outlives it if its client has vanished, and would hold a pipe open.
+  const daemon = spawn(program, options, { stdio: "ignore" });
   t.after(() => daemon.kill());
   const addresses = Object.values(networkInterfaces()).flat();
   const url = `git://${addresses.find((one) => one?.family === "IPv4" && !one.internal)?.address}/repository`;

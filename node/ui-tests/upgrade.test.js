@@ -3,9 +3,8 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { copyFileSync } from "node:fs";
-import { test } from "node:test";
 
-import { lab, open, rialto } from "./harness.js";
+import { lab, open, rialto, test } from "./harness.js";
 
 test("an administrator sees why an upgrade has stopped, and dismisses it", async (t) => {
   const [key, file] = [`${lab.directory}/foreign-key`, `${lab.directory}/<b id=hostile>`];

@@ -1,9 +1,8 @@
 // The forecast of a machine's failure, and the failure itself. This file runs last, because m3 stays off.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
 
-import { deploy, fault, lab, open, until } from "./harness.js";
+import { deploy, fault, lab, open, test, until } from "./harness.js";
 
 const APP = `
 name: moving

@@ -36,6 +36,8 @@ fn the_dashboard_passes_its_browser_tests() {
         "directory": lab.folder(),
     });
     let mut tests = lab.machine(LAPTOP).inside(node.get_program());
+    // A process or socket that a test leaves open would keep Node.js running.
+    tests.arg("--test-force-exit");
     tests.args(node.get_args()).envs(node.get_envs().filter_map(|(name, value)| Some((name, value?))));
     tests.env("RIALTO_TEST_LAB", description.to_string()).env("HOME", lab.folder()).env("TMPDIR", lab.folder());
     assert!(run_with_faults(&mut lab, &mut tests, &faults, LIMIT), "the browser tests failed; their report is above");

@@ -19,7 +19,11 @@ pub fn run_with_faults(lab: &mut Lab, tests: &mut Command, socket: &Path, limit:
     while tests.try_wait().unwrap().is_none() {
         match listener.accept() {
             Ok((request, _)) => inject(lab, request),
-            Err(_) if began.elapsed() > limit => tests.kill().unwrap(),
+            Err(_) if began.elapsed() > limit => {
+                tests.kill().unwrap();
+                tests.wait().unwrap();
+                panic!("the tests did not end within {limit:?}; their report is above");
+            }
             Err(_) => std::thread::sleep(Duration::from_millis(20)),
         }
     }
