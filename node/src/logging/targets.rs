@@ -4,7 +4,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 /// Each module and its released target. A module comes before the crate that contains it.
-const TARGETS: [(&str, &str); 32] = [
+const TARGETS: [(&str, &str); 35] = [
     ("rialto_node_api::backup", "rialto_node::backup"),
     ("rialto_node_api::certificates", "rialto_node::certificates"),
     ("rialto_node_api", "rialto_node::api"),
@@ -33,6 +33,9 @@ const TARGETS: [(&str, &str); 32] = [
     ("rialto_node_otlp", "rialto_node::otlp"),
     ("rialto_node_oidc", "rialto_node::oidc"),
     ("rialto_node_upgrade", "rialto_node::upgrade"),
+    ("rialto_node_process", "rialto_node::process"),
+    ("rialto_node_runner", "rialto_node::runner"),
+    ("rialto_node_workers", "rialto_node::api"),
     ("rialto_node_proxy", "rialto_node::proxy"),
     ("rialto_node_tunnel", "rialto_node::tunnel"),
     ("rialto_node_task::transfer", "rialto_node::executor::transfer"),
