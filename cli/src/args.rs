@@ -446,6 +446,9 @@ pub struct Doctor {
     /// Check only the peer's machine, and start no probe.
     #[arg(long, conflicts_with = "fix")]
     pub no_probe: bool,
+    /// List only the peer's background workers, with the last success and error of each.
+    #[arg(long, conflicts_with = "fix")]
+    pub workers: bool,
 }
 
 /// Print the versions of this program and of the peer.

@@ -201,3 +201,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the DNS queries to {{ $labels.instance }} fail. Check its name servers."
+      - alert: RialtoWorkerFailing
+        expr: rialto_worker_failing == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The worker {{ $labels.worker }} keeps failing on {{ $labels.instance }}. Run `rialto doctor` there."
+      - alert: RialtoWorkerPanicked
+        expr: increase(rialto_worker_panics_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The worker {{ $labels.worker }} has panicked on {{ $labels.instance }}. Run `rialto doctor` there."

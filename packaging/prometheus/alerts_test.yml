@@ -419,3 +419,26 @@ tests:
           - exp_labels: {job: rialto, instance: m1, severity: critical}
             exp_annotations:
               summary: "The proxy of m1 does not serve its routes. See `rialto status`."
+
+  - name: workers
+    interval: 1m
+    input_series:
+      - series: 'rialto_worker_failing{job="rialto", instance="m1", worker="proxy"}'
+        values: 0x9 1x20
+      - series: 'rialto_worker_panics_total{job="rialto", instance="m1", worker="proxy"}'
+        values: 0x9 1x80
+    alert_rule_test:
+      - {alertname: RialtoWorkerFailing, eval_time: 15m}
+      - alertname: RialtoWorkerFailing
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: rialto, instance: m1, worker: proxy, severity: warning}
+            exp_annotations:
+              summary: "The worker proxy keeps failing on m1. Run `rialto doctor` there."
+      - alertname: RialtoWorkerPanicked
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {job: rialto, instance: m1, worker: proxy, severity: warning}
+            exp_annotations:
+              summary: "The worker proxy has panicked on m1. Run `rialto doctor` there."
+      - {alertname: RialtoWorkerPanicked, eval_time: 80m}

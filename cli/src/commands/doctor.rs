@@ -40,8 +40,9 @@ pub async fn doctor(client: &Client, out: Output, args: Doctor) -> Result<Exit, 
 }
 
 async fn examine(client: &Client, args: &Doctor) -> Result<Vec<ProbeCheck>, Failure> {
-    let mut checks: Vec<ProbeCheck> = client.doctor().await?.data.checks.into_iter().map(ProbeCheck::from).collect();
-    if args.no_probe {
+    let local = if args.workers { client.workers().await? } else { client.doctor().await? };
+    let mut checks: Vec<ProbeCheck> = local.data.checks.into_iter().map(ProbeCheck::from).collect();
+    if args.no_probe || args.workers {
         return Ok(checks);
     }
     let why = match client.probe().await {

@@ -56,6 +56,11 @@ impl Client {
         self.call_json(Call::get("/v1/doctor")).await
     }
 
+    /// Returns one check for each of the peer's background workers (`GET /v1/doctor/workers`).
+    pub async fn workers(&self) -> Result<Envelope<Doctor>, Error> {
+        self.call_json(Call::get("/v1/doctor/workers")).await
+    }
+
     /// Tests the task network with a probe on some machines (`POST /v1/doctor/probe`).
     pub async fn probe(&self) -> Result<Envelope<ProbeReport>, Error> {
         self.call_json(Call::bare(Method::POST, "/v1/doctor/probe")).await

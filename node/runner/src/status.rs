@@ -35,7 +35,6 @@ pub struct Status {
     pub running: usize,
     /// The running workers that have not succeeded since their last error or panic.
     pub failing: usize,
-    pub errors: u64,
     pub panics: u64,
     pub last_success: Option<SystemTime>,
     pub last_error: Option<Incident>,
@@ -122,10 +121,7 @@ impl Instance {
     pub(crate) fn record_error(&self, message: &str) {
         let incident = Incident::new(message);
         let was_failing = self.is_failing.load(Ordering::Relaxed);
-        let earlier = self.update(true, |status| {
-            status.errors += 1;
-            status.last_error.replace(incident.clone())
-        });
+        let earlier = self.update(true, |status| status.last_error.replace(incident.clone()));
         if !was_failing || earlier.is_none_or(|earlier| earlier.message != incident.message) {
             tracing::warn!(worker = self.name.as_str(), "{}", incident.message);
         }

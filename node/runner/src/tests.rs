@@ -113,7 +113,7 @@ async fn errors_back_off_until_a_success() {
     let delays: Vec<_> = worker.times().windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert_eq!(delays, [250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000, 1_000, 250]);
     let status = status(name);
-    assert_eq!((status.errors, status.panics, status.failing), (10, 0, 0));
+    assert_eq!((status.panics, status.failing), (0, 0));
     assert_eq!(status.last_error.unwrap().message, "the disk is  [1mfull");
 }
 
@@ -153,5 +153,6 @@ async fn a_server_keeps_its_queue_through_its_own_panic_and_that_of_a_job() {
     assert_eq!([received.recv().await, received.recv().await], [Some(6), Some(4)]);
     drop(sender);
     server.await.unwrap();
-    assert_eq!((status(name).panics, status(name).errors, status(name).running), (2, 0, 0));
+    assert_eq!((status(name).panics, status(name).running), (2, 0));
+    assert!(status(name).last_error.is_none());
 }

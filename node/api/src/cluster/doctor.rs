@@ -78,6 +78,7 @@ pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
             Err(text) => check("restic", Finding::Failed, text),
         });
     }
+    checks.extend(super::workers::summary());
     for warning in api.warnings.lock().expect("the lock is not poisoned").iter() {
         checks.push(check("warning", Finding::Warning, warning));
     }

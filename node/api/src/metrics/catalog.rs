@@ -303,6 +303,15 @@ catalog! {
              overflow)";
     }
 
+    "Workers", "A peer reports each of its [workers](../clusters/monitoring.md#background-work) that has started." {
+        WORKER_FAILING: GAUGE "rialto_worker_failing" [worker] "1 from an error or a panic until the next success";
+        WORKER_PANICS: COUNTER "rialto_worker_panics" [worker] "Panics, after each of which the worker was restarted";
+        WORKER_LAST_SUCCESS: GAUGE "rialto_worker_last_success_timestamp_seconds" [worker]
+            "The time of the last success, or 0";
+        WORKER_LAST_ERROR: GAUGE "rialto_worker_last_error_timestamp_seconds" [worker]
+            "The time of the last error or panic, or 0";
+    }
+
     "Process", "These cover the daemon, without its tasks and their shims." {
         PROCESS_CPU: COUNTER "process_cpu_seconds" [] "Total user and system CPU time in seconds";
         PROCESS_MEMORY: GAUGE "process_resident_memory_bytes" [] "Resident memory size in bytes";

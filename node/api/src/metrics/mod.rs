@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `catalog`, `reference` | The definition of each metric, and the page that lists them |
 //! | `sample`, `scrape` | Samples and their encoding |
-//! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `sources`, `logs`, `volume_backups`, `forwarding`, `notify`, `requests` | The collectors |
+//! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `sources`, `logs`, `volume_backups`, `forwarding`, `notify`, `requests`, `workers` | The collectors |
 //! | `discovery` | The lists of targets |
 
 pub mod catalog;
@@ -27,6 +27,7 @@ mod scrape;
 mod sources;
 mod tasks;
 mod volume_backups;
+mod workers;
 
 use axum::http::HeaderMap;
 use axum::response::Response;
@@ -46,6 +47,7 @@ pub(super) async fn all(api: Shared, headers: HeaderMap) -> Result<Response, Pro
     paths::collect(&mut scrape, &api).await?;
     forecast::collect(&mut scrape, &api).await?;
     logs::collect(&mut scrape, &api).await;
+    workers::collect(&mut scrape);
     namespaces::collect(&mut scrape, &api, None).await?;
     Ok(scrape.respond(&headers))
 }

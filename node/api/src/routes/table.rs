@@ -85,6 +85,8 @@ fn cluster_routes() -> Section {
              of machines and the cluster.",
         ),
         get("/v1/doctor", CLUSTER, cluster::doctor::examine).about("Run the peer's diagnostic checks."),
+        get("/v1/doctor/workers", CLUSTER, cluster::workers::list)
+            .about("List the peer's background workers, with the last success and error of each."),
         post("/v1/doctor/probe", CLUSTER, cluster::probe::run)
             .about("Test the task network. See [Testing the network](clusters/network.md#testing-the-network)."),
         get("/v1/rebalance", CLUSTER, cluster::rebalance::plan).about("Plan moves that even out the load."),

@@ -69,6 +69,7 @@ const EXPECTED: &str = "
     POST   /v1/compose/plan                   deployer
     GET    /v1/dependents                     viewer
     GET    /v1/doctor                         cluster
+    GET    /v1/doctor/workers                 cluster
     POST   /v1/doctor/probe                   cluster
     POST   /v1/doctor/steps                   cluster  peer
     GET    /v1/events                         viewer
