@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use rialto_primitives::Backoff;
+
 use crate::pair::{OUTDATED, Pair, within};
 use crate::{Action, Id, MS, Micros, Paths, Published, RELAYS, SECOND};
 
@@ -12,8 +14,8 @@ use crate::{Action, Id, MS, Micros, Paths, Published, RELAYS, SECOND};
 const SURVEY: usize = 8;
 /// A survey keeps its sessions for this time. Surveys are at least this far apart, unless the candidates change.
 const SURVEY_TIME: Micros = 5 * SECOND;
-/// The interval between surveys while a relay is missing, at its longest, and while none is.
-const SHORT_INTERVAL: Micros = 60 * SECOND;
+/// The interval between surveys while a relay is missing, and while none is.
+const SHORT_INTERVAL: Backoff = Backoff::from_ms(SURVEY_TIME / MS, 60_000);
 const FULL_INTERVAL: Micros = 600 * SECOND;
 /// A silent relay is replaced after the first time, or dropped without a replacement after the second.
 const REPLACE_AFTER: Micros = 5 * SECOND;
@@ -206,7 +208,7 @@ impl Paths {
             0 if short || settling => SECOND,
             _ if !short => FULL_INTERVAL,
             _ if none => SURVEY_TIME,
-            _ => (SURVEY_TIME << (surveys - 1).min(8)).min(SHORT_INTERVAL),
+            _ => SHORT_INTERVAL.delay_ms(surveys - 1) * MS,
         };
         if let Some(at) = self.relays.surveyed.map(|last| last + interval(self.relays.surveys)).filter(|&at| at > now) {
             return Some(at);

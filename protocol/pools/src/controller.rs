@@ -12,7 +12,7 @@ use rialto_protocol::model::machine_pool::{PoolChange, PoolReport};
 use crate::job::{Action, Job, Outcome};
 use crate::register::{Register, Slot, State};
 use crate::survey::Survey;
-use crate::timers::{Backoff, Sustained};
+use crate::timers::{Retry, Sustained};
 
 /// The maximum number of concurrent creations, and of other jobs that concern one machine each.
 pub(crate) const CALLS_MAX: usize = 8;
@@ -55,7 +55,7 @@ pub(crate) struct Watch {
     deleted_ms: Option<u64>,
     /// When a drain, a removal or a deletion may be requested again.
     again_ms: u64,
-    retry: Backoff,
+    retry: Retry,
 }
 
 /// The provider's latest list.
@@ -97,10 +97,10 @@ pub struct Controller {
     change_ms: u64,
     pub(crate) watches: BTreeMap<String, Watch>,
     pub(crate) listing: Option<Listing>,
-    list_retry: Backoff,
+    list_retry: Retry,
     /// The names that this controller has proposed and not yet created, each with the time by which it must.
     pub(crate) proposed: BTreeMap<String, u64>,
-    pub(crate) create_retry: Backoff,
+    pub(crate) create_retry: Retry,
     pub(crate) deficit: Sustained,
     pub(crate) surplus: Sustained,
     /// After a drain was undone: the reason, and the time before which no other begins.
@@ -124,7 +124,7 @@ impl Controller {
         if std::mem::replace(&mut self.definition, survey.pool.version) != survey.pool.version {
             // The administrator may have corrected the provider.
             (self.create_retry, self.list_retry, self.undone) = Default::default();
-            self.watches.values_mut().for_each(|watch| watch.retry = Backoff::default());
+            self.watches.values_mut().for_each(|watch| watch.retry = Retry::default());
         }
         self.cluster = survey.cluster;
         if survey.pool.spec.paused {
@@ -170,7 +170,7 @@ impl Controller {
             (Running::Register, Outcome::Register(stored)) => self.take_register(now_ms, began_ms, stored).err(),
             (Running::List, Outcome::Machines(names)) => {
                 self.listing = Some(Listing { began_ms, names: names.into_iter().collect() });
-                self.list_retry = Backoff::default();
+                self.list_retry = Retry::default();
                 None
             }
             (_, Outcome::Failed(error)) => Some(error),
@@ -193,11 +193,11 @@ impl Controller {
                 self.watches.entry(name).and_modify(|watch| watch.retry.fail(now_ms, error));
             }
             (Running::Delete(name), None) => {
-                let update = |watch: &mut Watch| (watch.deleted_ms, watch.retry) = (Some(now_ms), Backoff::default());
+                let update = |watch: &mut Watch| (watch.deleted_ms, watch.retry) = (Some(now_ms), Retry::default());
                 self.watches.entry(name).and_modify(update);
             }
             (Running::Member(name), None) => {
-                self.watches.entry(name).and_modify(|watch| watch.retry = Backoff::default());
+                self.watches.entry(name).and_modify(|watch| watch.retry = Retry::default());
             }
         }
     }
@@ -221,10 +221,10 @@ impl Controller {
                 is_created: None,
                 deleted_ms: None,
                 again_ms: 0,
-                retry: Backoff::default(),
+                retry: Retry::default(),
             });
             if watch.slot.state != slot.state {
-                (watch.state_ms, watch.again_ms, watch.retry) = (now_ms, 0, Backoff::default());
+                (watch.state_ms, watch.again_ms, watch.retry) = (now_ms, 0, Retry::default());
             }
             if watch.slot.window_ms != slot.window_ms {
                 watch.window_ms = now_ms;

@@ -1,23 +1,23 @@
 //! Backoff, and amounts that must last before they count. All times are monotonic, in ms.
 
-/// The delay after the first failure, and the longest one.
-const FIRST_DELAY_MS: u64 = 5_000;
-const DELAY_MS_MAX: u64 = 600_000;
+use rialto_primitives::Backoff;
+
+const DELAY: Backoff = Backoff::from_ms(5_000, 600_000);
 
 /// Delays an action after failures.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Backoff {
+pub(crate) struct Retry {
     failures: u32,
     until_ms: u64,
     /// The message of the last failure.
     pub error: Option<String>,
 }
 
-impl Backoff {
+impl Retry {
     /// Failures within one delay count once, because they come from concurrent calls.
     pub fn fail(&mut self, now_ms: u64, error: String) {
         if self.is_due(now_ms) {
-            self.until_ms = now_ms + (FIRST_DELAY_MS << self.failures.min(16)).min(DELAY_MS_MAX);
+            self.until_ms = now_ms + DELAY.delay_ms(self.failures);
             self.failures = self.failures.saturating_add(1);
         }
         self.error = Some(error);
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn the_delay_doubles_up_to_a_limit() {
-        let (mut backoff, mut now_ms, mut delays) = (Backoff::default(), 0, Vec::new());
+        let (mut backoff, mut now_ms, mut delays) = (Retry::default(), 0, Vec::new());
         for _ in 0..40 {
             backoff.fail(now_ms, "full".into());
             backoff.fail(now_ms + 1, "also full".into());

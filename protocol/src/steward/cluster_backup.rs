@@ -5,15 +5,16 @@
 
 use std::cmp::Reverse;
 
+use rialto_primitives::Backoff;
+
 use super::cron::next_run;
 use crate::base::ids::{PeerId, rendezvous};
 use crate::base::order::OrderBy;
 use crate::ledger::index::cluster_backups::ClusterBackups;
 use crate::model::cluster_backup::{ClusterBackupPolicy, Failure, Runs, Success};
 
-/// The delay after a first failure, in ms. It doubles with each further one, up to the maximum.
-const RETRY_MS: u64 = 15_000;
-const RETRY_MS_MAX: u64 = 3_600_000;
+/// The delay after a failure.
+const RETRY: Backoff = Backoff::from_ms(15_000, 3_600_000);
 /// How long after its scheduled time a backup is overdue, in ms.
 const OVERDUE_MS: u64 = 3_600_000;
 /// A result that is further ahead of the clock does not count, or one wrong clock could suspend the backups.
@@ -108,7 +109,7 @@ impl<'a> History<'a> {
 pub(crate) fn retry_at<'a>(failures: impl Iterator<Item = &'a Failure>) -> u64 {
     let (last, count) =
         failures.fold((0, 0_u32), |(last, count), one| (one.at.max(last), count.saturating_add(one.count)));
-    count.checked_sub(1).map_or(0, |earlier| last.saturating_add((RETRY_MS << earlier.min(16)).min(RETRY_MS_MAX)))
+    count.checked_sub(1).map_or(0, |earlier| last.saturating_add(RETRY.delay_ms(earlier)))
 }
 
 #[cfg(test)]

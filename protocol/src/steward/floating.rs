@@ -5,6 +5,8 @@
 //! never while the holder's kernel still answers. A machine that moves the address with a command cannot probe, and waits
 //! until the holder is down. The terms in the reports resolve the conflicts that partitions leave.
 
+use rialto_primitives::Backoff;
+
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::FloatingBug;
 use crate::model::floating::Report;
@@ -173,7 +175,7 @@ impl Keeper {
     pub fn done(&mut self, now_ms: u64, result: Result<Option<String>, String>) {
         match (self.action, result) {
             (_, Err(message)) => {
-                self.retry_ms = now_ms + PAUSE_MAX_MS.min(1_000 << self.report.failures.min(16));
+                self.retry_ms = now_ms + Backoff::from_ms(1_000, PAUSE_MAX_MS).delay_ms(self.report.failures);
                 self.report.failures = self.report.failures.saturating_add(1);
                 self.report.failure = Some(message.chars().take(MESSAGE_CHARS_MAX).collect());
             }

@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use rialto_primitives::Backoff;
+
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::order::OrderBy;
 use crate::base::time::Now;
@@ -14,10 +16,8 @@ use crate::wire::market::Slot;
 use super::array;
 use super::reconcile::{ClusterState, Plan, Wait};
 
-/// The initial back-off after a quick exit, in ms. It doubles with each further one.
-const BACKOFF_MS: u64 = 100;
-/// The maximum back-off, in ms.
-const BACKOFF_MAX_MS: u64 = 60_000;
+/// The back-off after a quick exit.
+const BACKOFF: Backoff = Backoff::from_ms(100, 60_000);
 /// The maximum length of the reason in an outcome, in characters.
 const REASON_CHARS_MAX: usize = 100;
 /// A task that runs for this long resets the back-off, in ms.
@@ -302,7 +302,7 @@ pub fn last_machine(entries: &[ClaimEntry]) -> Option<PeerId> {
 /// claims, latest attempt first.
 pub(super) fn back_off(ended: &[&ClaimEntry]) -> (u32, u64) {
     let quick = ended.iter().take_while(|entry| ended_soon(entry)).count() as u32;
-    let wait_ms = BACKOFF_MS.saturating_mul(1 << quick.saturating_sub(1).min(16)).min(BACKOFF_MAX_MS);
+    let wait_ms = BACKOFF.delay_ms(quick.saturating_sub(1));
     // Use this peer's clock, because the machine's may be wrong.
     (quick, if quick > 0 { ended[0].ended_ms.saturating_add(wait_ms) } else { 0 })
 }

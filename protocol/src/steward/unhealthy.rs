@@ -4,6 +4,8 @@
 //! therefore replaced one at a time, and the pause doubles whenever a replacement turns unhealthy too. All of this
 //! follows from the claims, so a new steward keeps the pace.
 
+use rialto_primitives::Backoff;
+
 use super::failures::STABLE_MS;
 use super::slot::ran_ms;
 use crate::base::time::Now;
@@ -79,7 +81,7 @@ pub(crate) fn next<'a>(
             futile += u32::from(age_ms < MEMORY_MS && successor.is_some_and(relapsed));
         }
     }
-    let pause_ms = (PAUSE_MS << futile.min(16)).min(PAUSE_MAX_MS);
+    let pause_ms = Backoff::from_ms(PAUSE_MS, PAUSE_MAX_MS).delay_ms(futile);
     let due_ms = last_ms.map_or(0, |last_ms| last_ms.saturating_add(pause_ms)).max(due_ms);
     if now.ms < due_ms { Next::Wait(due_ms) } else { Next::Replace(first) }
 }

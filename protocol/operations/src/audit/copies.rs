@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use rialto_primitives::Backoff;
 use rialto_protocol::base::ids::{PeerId, rendezvous};
 
 use super::{Segment, Segments};
@@ -17,8 +18,7 @@ const HOLDERS: usize = 2;
 pub const REQUEST_BYTES_MAX: u64 = 1 << 20;
 const REQUEST_FILES_MAX: usize = 256;
 /// The time for which another machine replaces a holder that has failed. It doubles with each failure.
-const PAUSE_MS_MIN: u64 = 1_000;
-const PAUSE_MS_MAX: u64 = 600_000;
+const PAUSE: Backoff = Backoff::from_ms(1_000, 600_000);
 
 /// A part of a file. An empty one only asks for the length of the holder's copy.
 pub type Span = (Segment, Range<u64>);
@@ -28,8 +28,8 @@ pub struct Copier {
     me: PeerId,
     /// The lengths that the current holders have confirmed.
     confirmed: BTreeMap<PeerId, Segments>,
-    /// The length and the end of each failed machine's pause.
-    pauses: BTreeMap<PeerId, (u64, u64)>,
+    /// Each failed machine's number of earlier failures, and the end of its pause.
+    pauses: BTreeMap<PeerId, (u32, u64)>,
 }
 
 impl Copier {
@@ -90,8 +90,8 @@ impl Copier {
 
     /// Records a failed request.
     pub fn fail(&mut self, holder: PeerId, now: u64) {
-        let pause = self.pauses.get(&holder).map_or(PAUSE_MS_MIN, |(last, _)| (last * 2).min(PAUSE_MS_MAX));
-        self.pauses.insert(holder, (pause, now + pause));
+        let earlier = self.pauses.get(&holder).map_or(0, |(earlier, _)| earlier.saturating_add(1));
+        self.pauses.insert(holder, (earlier, now + PAUSE.delay_ms(earlier)));
     }
 
     /// The time at which the next pause ends.
@@ -159,7 +159,7 @@ mod tests {
 
         /// Runs until nothing is left to send, and checks the number of complete copies.
         fn settle(&mut self, written: &Segments) {
-            self.now += PAUSE_MS_MAX;
+            self.now += PAUSE.delay_ms(u32::MAX);
             assert!((0..100).any(|_| self.round(0) + self.round(0) + self.round(0) == 0), "copying never ends");
             for (segment, length) in written {
                 let copies = self.machines.values().filter(|(_, disk)| disk.get(segment) == Some(length)).count();

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rialto_primitives::Backoff;
 use rialto_protocol::view::Trouble;
 
 use super::digest;
@@ -21,8 +22,8 @@ const FLAPS_MIN: u32 = 2;
 const GROUP_MS: u64 = 5_000;
 /// The least time between two messages, in ms.
 const INTERVAL_MS: u64 = 15_000;
-/// The first and the longest delay after a failed attempt, in ms.
-const RETRY_MS: (u64, u64) = (5_000, 300_000);
+/// The delay after a failed attempt.
+const RETRY: Backoff = Backoff::from_ms(5_000, 300_000);
 /// The maximum number of single incidents of the cluster itself, and of those of all namespaces together.
 pub(super) const INCIDENTS_MAX: usize = 30;
 
@@ -71,7 +72,7 @@ impl Sender {
         let delay = match journal.last.failures {
             _ if journal.last.number == 0 => 0,
             0 => INTERVAL_MS,
-            failures => (RETRY_MS.0 << (failures - 1).min(16)).min(RETRY_MS.1),
+            failures => RETRY.delay_ms(failures - 1),
         };
         // A late event about a trouble that has just ended would mislead. Its recovery describes it.
         let is_true =

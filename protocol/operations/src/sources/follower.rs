@@ -5,6 +5,7 @@
 //! on both sides of a partition may change the app. The remaining one then finds changes that its status does not
 //! account for, and deploys the branch again.
 
+use rialto_primitives::Backoff;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::change::ChangeKind;
 use rialto_protocol::view::View;
@@ -211,7 +212,8 @@ impl Follower {
         let found = match result {
             Ok(found) => found,
             Err(error) => {
-                self.due_ms = scene.now_ms + scene.spec.interval_ms.min(RETRY_MS << self.failed_polls.min(16));
+                self.due_ms =
+                    scene.now_ms + Backoff::from_ms(RETRY_MS, scene.spec.interval_ms).delay_ms(self.failed_polls);
                 self.failed_polls = self.failed_polls.saturating_add(1);
                 let error = line(&format!("cannot fetch {}: {error}", scene.spec.repo), TEXT_CHARS_MAX);
                 // Git's messages contain durations, and each new report wakes every peer.

@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use rialto_primitives::Backoff;
+
 use super::claims::is_confinable;
 use super::{Confined, HOLDERS_MAX, RECORDS_MAX};
 use crate::base::codec::decode;
@@ -21,12 +23,12 @@ use crate::model::Claim;
 use crate::model::event_log::LogName;
 use crate::wire::runs::{RunMessage, RunState};
 
-/// The first and the longest delay before a state is sent again, in ms.
-const RESEND_MS: (u64, u64) = (500, 30_000);
+/// The delay before a state is sent again.
+const RESEND: Backoff = Backoff::from_ms(500, 30_000);
 /// A holder first asks for news after this time, in ms: if it knows no claim, and if it knows one.
 const FIRST_ASK_MS: (u64, u64) = (3_000, 15_000);
-/// The first and the longest interval between later requests, in ms.
-const ASK_MS: (u64, u64) = (4_000, 30_000);
+/// The interval between later requests.
+const ASK: Backoff = Backoff::from_ms(4_000, 30_000);
 /// After this many requests, a restarted holder acts without the responses that are still missing.
 const DOUBTING_ASKS: u32 = 3;
 /// The maximum number of entries. A peer that has more accepts no further run.
@@ -210,7 +212,7 @@ pub(super) fn ask_if_due(env: &mut Env, app: &AppId) -> Option<u64> {
     if due_ms <= now_ms {
         // The known holders come first. They may know that the run has finished.
         let highest = if asks > 0 { env.holders_for(app) } else { Vec::new() };
-        due_ms = now_ms + env.wait_for_all_ms((ASK_MS.0 << asks.min(8)).min(ASK_MS.1), 8);
+        due_ms = now_ms + env.wait_for_all_ms(ASK.delay_ms(asks), 8);
         let run = env.state.confined_mut().get_mut(app)?;
         let holders = run.holders.len();
         highest.into_iter().for_each(|peer| _ = run.add_holder(peer));
@@ -249,7 +251,7 @@ pub(super) fn send_due(env: &mut Env, app: &AppId) -> Option<u64> {
     let (round, sends, is_old) = (run.progress.round, run.progress.sends, run.progress.asks > 0);
     let mut due = if run.progress.send_ms <= now_ms { run.unconfirmed.clone() } else { Vec::new() };
     if !due.is_empty() {
-        let wait_ms = env.wait_for_all_ms((RESEND_MS.0 << sends.min(8)).min(RESEND_MS.1), 6);
+        let wait_ms = env.wait_for_all_ms(RESEND.delay_ms(sends), 6);
         let progress = &mut env.state.confined_mut().get_mut(app)?.progress;
         (progress.sends, progress.send_ms) = (sends + 1, now_ms + wait_ms);
     }

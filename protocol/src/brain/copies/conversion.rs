@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use rialto_primitives::Backoff;
+
 use super::layout::GROW_PERCENT;
 use super::users::{Cause, stop_users, unfinished_work, users_of};
 use super::{BUSY_MS, Copies, Demand, log, may_declare};
@@ -42,8 +44,8 @@ const STUCK_MS: u64 = 300_000;
 /// A pass that is longer or older than this leaves many changes behind, so another precedes the stop, in ms.
 const LONG_PASS_MS: u64 = 20_000;
 const PASSES_MAX: u32 = 4;
-/// The delay after the first failure, in ms. It is four times as long after each further one, up to the maximum.
-const RETRY_MS: u64 = 60_000;
+/// The delay after a failure.
+const RETRY: Backoff = Backoff::from_ms(60_000, RETRY_MS_MAX).with_factor(4);
 const RETRY_MS_MAX: u64 = 86_400_000;
 /// A volume younger than this that no task has used is deleted after its conversion, in ms.
 const FRESH_MS: u64 = 600_000;
@@ -419,7 +421,7 @@ impl Work<'_> {
     }
 
     fn fail(&self, env: &mut Env, attempt: &mut Attempt, record: Conversion, reason: &str) {
-        let delay_ms = RETRY_MS.saturating_mul(1 << (2 * record.failures.min(8))).min(RETRY_MS_MAX);
+        let delay_ms = RETRY.delay_ms(record.failures);
         let (record, again_at) =
             (Conversion { failures: record.failures.saturating_add(1), ..record }, env.cx.now().wall + delay_ms);
         abandon(env, &self.volume.id, attempt, record, reason, again_at);

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rialto_primitives::Backoff;
+
 use super::far_bids::{awaits_far_bid, awaits_needed_bid, last_round_ms, round_end_ms};
 use super::frameworks::{awaits_preferred, framework_slots};
 use super::pacing::{UNPACED_SIZE_MAX, app_size};
@@ -35,8 +37,8 @@ use crate::placement::spread::SpreadCounts;
 use crate::wire::Message;
 use crate::wire::market::{Bid, Decline, DeclineReason, Offer, Release, Slot, Solicit};
 
-/// Maximum backoff for tasks that do not fit, in ms.
-const RETRY_MAX_MS: u64 = 10_000;
+/// The backoff for tasks that do not fit.
+const RETRY: Backoff = Backoff::from_ms(250, 10_000);
 /// A machine is the last choice if its clock report is older than both this and three report intervals, in ms.
 const STALE_MS: u64 = 60_000;
 /// An auction of confined work chooses among this many machines with room for each bid that it wants.
@@ -439,8 +441,7 @@ impl Steward {
         // A service that got part of the room under its limit keeps its claim to the rest.
         let hold = before.filter(|_| progressed).and_then(|before| before.hold);
         let tries = before.filter(|_| !progressed).map_or(0, |before| before.tries + 1);
-        let most_ms = 250u64.saturating_mul(1 << tries.min(8)).min(RETRY_MAX_MS);
-        let most_ms = most_ms.min(backoff_cap_ms(env, app, service, tries));
+        let most_ms = RETRY.delay_ms(tries).min(backoff_cap_ms(env, app, service, tries));
         let Some(stewarded) = self.stewarded.get_mut(app) else { return };
         // Add jitter. Two stewards that retry in step could block each other's capacity forever.
         let again_ms = if progressed { ms } else { ms + most_ms / 2 + chance % (most_ms / 2 + 1) };

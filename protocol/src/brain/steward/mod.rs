@@ -71,6 +71,8 @@ mod volumes;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use rialto_primitives::Backoff;
+
 use self::migration::Migration;
 use self::pacing::{Lanes, Place, StopQuota};
 use self::plan::{ServiceState, inherit_service_states};
@@ -210,7 +212,7 @@ pub(crate) struct Waiting {
 impl Waiting {
     /// The time of a retry after some capacity was freed. The delay grows with the number of failed attempts.
     fn soon(&self, now_ms: u64) -> u64 {
-        self.again_ms.min(now_ms + (100 << self.tries.min(6))).max(now_ms)
+        self.again_ms.min(now_ms + Backoff::from_ms(100, 6_400).delay_ms(self.tries)).max(now_ms)
     }
 }
 

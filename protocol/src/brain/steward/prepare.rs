@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(super) use self::standby::Standby;
+use rialto_primitives::Backoff;
+
 use super::Steward;
 use super::migration::Purpose;
 use super::replicas::solicit_for_slot;
@@ -149,7 +151,7 @@ impl Preparation {
             true => (FAILURE_BACKOFF_MIN_MS, FAILURE_BACKOFF_MAX_MS),
             false => (BACKOFF_MS, BACKOFF_MAX_MS),
         };
-        self.next_ms = now_ms + (BACKOFF_MS << self.rounds.min(8)).clamp(least_ms, most_ms);
+        self.next_ms = now_ms + Backoff::from_ms(BACKOFF_MS, most_ms).delay_ms(self.rounds).max(least_ms);
         self.rounds = self.rounds.saturating_add(1);
         self.rejections.clear();
         self.obstacle = (self.rounds >= ROUNDS_TOLERATED).then_some(obstacle);

@@ -16,6 +16,7 @@ mod hold;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rialto_primitives::Backoff;
 use serde::{Deserialize, Serialize};
 
 use self::gate::Usage;
@@ -422,7 +423,7 @@ impl Agent {
         let (now, most_ms) = (env.cx.now().ms, RETRY_MS_MAX.max(live_machines(env) * SPREAD_MS_PER_MACHINE));
         let state = self.rights.of(namespace, now);
         state.holder.failed();
-        let delay_ms = (PAUSE_MS << state.failures.min(8)).min(most_ms);
+        let delay_ms = Backoff::from_ms(PAUSE_MS, most_ms.min(64_000)).delay_ms(state.failures);
         (state.failures, state.due_ms) = (state.failures.saturating_add(1), u64::MAX);
         let awards = std::mem::take(&mut state.awards);
         // Stewards solicit only some machines, so one with spare rights makes offers.

@@ -13,6 +13,8 @@ mod site;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use rialto_primitives::Backoff;
+
 use self::relays::Relays;
 use self::segments::Segments;
 use super::Cluster;
@@ -188,5 +190,5 @@ fn seniority(env: &Env, peer: &PeerId) -> (u64, PeerId) {
 
 /// The wait after this many attempts, in ms: half a second, and then four times longer each time, up to ten minutes.
 fn backoff_ms(attempts: u32) -> u64 {
-    (500_u64 << (2 * attempts.saturating_sub(1).min(8))).min(600_000)
+    Backoff::from_ms(500, 600_000).with_factor(4).delay_ms(attempts.saturating_sub(1))
 }

@@ -12,6 +12,8 @@ mod quota;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rialto_primitives::Backoff;
+
 use self::machines::Choice;
 use super::{Steward, StewardedApp};
 use crate::base::codec::encode;
@@ -33,9 +35,8 @@ const PLACING_MS: u64 = 30_000;
 const TRIES_MIN: u32 = 5;
 /// The maximum number of an app's starving services that one review considers.
 const CONSIDERED_MAX: usize = 8;
-/// How long a hold may make no progress, in ms. This doubles each time, so that jobs of any length are outwaited.
-const PATIENCE_MS: u64 = 900_000;
-const DOUBLINGS_MAX: u32 = 8;
+/// How long a hold may make no progress. This doubles each time, so that jobs of any length are outwaited.
+const PATIENCE: Backoff = Backoff::from_ms(900_000, 64 * 3_600_000);
 
 /// Why a starving service has no hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +87,7 @@ impl Starvation {
             Some(progress) if is_same && progress.0 <= jobs => progress,
             other => other.insert((jobs, now)),
         };
-        let patience_ms = PATIENCE_MS << self.stalls.min(DOUBLINGS_MAX);
+        let patience_ms = PATIENCE.delay_ms(self.stalls);
         let is_expected = machines.values().any(|held| held.starts_at > env.majority_now().wall);
         if now < since_ms + patience_ms || is_expected {
             return false;
