@@ -14,12 +14,13 @@ use crate::model::namespace::Namespace;
 use crate::model::network::OverflowSetting;
 use crate::model::secret::{Seal, Secret};
 use crate::model::snapshots::SnapshotRecord;
+pub use crate::model::task::TaskReport;
 use crate::model::tls::TlsListener;
 use crate::model::token::{Authority, Grant, TokenBody};
 use crate::model::traffic::Traffic;
 use crate::model::volume_move::TransferReport;
 use crate::model::volume_scan::VolumeScan;
-use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
+use crate::model::{AppSpec, Executor, Range, Resources, RolloutCommand};
 use crate::permits::Permits;
 use crate::rights::RightsResponse;
 use crate::wire::{Message, PeerMessage};
@@ -252,29 +253,6 @@ pub enum Event {
     CpuMeasured { tasks: Vec<(ClaimId, u64)> },
     /// A request from a client. The brain responds with [`crate::Effect::Reply`].
     Request { id: u64, request: Request },
-}
-
-/// The status of a task's container.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TaskReport {
-    /// The image is being pulled, or the container created.
-    Starting,
-    /// The container is running the image `image_digest`. This is reported again whenever its health changes. For an
-    /// unhealthy task, `ailment` is the result of the last check, if known.
-    Running { image_digest: Option<String>, started_at: u64, health: Health, ailment: Option<String> },
-    /// The container has exited. `exit_code` is 128 + n if signal n ended it.
-    Exited { exit_code: i32, oom_killed: bool, ended_at: u64 },
-    /// The container was stopped because its lease from the lock group ended.
-    Expired { exit_code: i32, ended_at: u64 },
-    /// The container never ran, and has been cleaned up.
-    Failed { reason: String },
-}
-
-impl TaskReport {
-    /// Whether the container is gone.
-    pub fn is_end(&self) -> bool {
-        !matches!(self, TaskReport::Starting | TaskReport::Running { .. })
-    }
 }
 
 /// A request from a client to a brain.

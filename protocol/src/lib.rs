@@ -27,12 +27,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | [`base`] | Identifiers, time, CBOR and copy-on-write collections |
-//! | [`model`] | Apps, tasks, machines and resources, with their validation |
-//! | [`framework`] | The state of programs that manage their own tasks |
-//! | [`placement`] | Scoring, spreading, preemption and rebalancing |
-//! | [`ledger`] | Replicated records, documents and their index |
-//! | [`wire`] | Messages between peers |
+//! | [`base`], [`model`], [`framework`], [`placement`], [`ledger`], [`wire`] | Re-exported from [`rialto_data`] |
 //! | [`membership`] | Failure detection and the mass-failure guard |
 //! | [`market`] | Auctions and bids |
 //! | [`steward`] | Reconciliation, rolling updates and schedules |
@@ -40,36 +35,33 @@
 //! | [`permits`] | Permits under disruption budgets |
 //! | [`lease`] | Leases for tasks that must not run twice |
 //! | [`event`], [`effect`] | The inputs and outputs of a brain |
-//! | [`api`] | The types of the HTTP API |
+//! | [`api`] | The types of the HTTP API, from [`rialto_data`] |
 //! | [`brain`] | The state machine that connects all of the above |
 //! | [`view`] | Read-only queries on a brain |
 //! | [`backup`] | Cluster backups, and the first ledger of a restored cluster |
-//! | [`compose`] | The parser for Compose app files |
+//! | [`compose`] | The parser for Compose app files, from [`rialto_compose`] |
 
-pub mod api;
+#[macro_use(build)]
+extern crate rialto_data;
+
 pub mod backup;
-pub mod base;
 pub mod brain;
 pub mod compose;
 pub mod effect;
 pub mod event;
-pub mod framework;
 pub mod lease;
-pub mod ledger;
 pub mod market;
 pub mod membership;
-pub mod model;
 pub mod permits;
-pub mod placement;
 pub mod rights;
 pub mod steward;
 pub mod view;
-pub mod wire;
 
 pub use base::time::Now;
 pub use brain::{Brain, Config, FORGET_AFTER_MS, Restored};
 pub use effect::{Effect, Output};
 pub use event::{Event, Input};
+pub use rialto_data::{api, base, framework, ledger, model, placement, wire};
 
 // Names of release 0a461c7.
 #[doc(hidden)]

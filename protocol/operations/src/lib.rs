@@ -14,10 +14,10 @@
 
 pub mod audit;
 pub mod forecast;
-pub mod forwarding;
-pub mod logs;
 pub mod notify;
 pub mod outbound;
 pub mod sign_in;
 pub mod sources;
 pub mod upgrade;
+
+pub use rialto_data::{forwarding, logs};

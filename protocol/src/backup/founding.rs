@@ -106,7 +106,8 @@ impl Founding {
         for spec in &backup.pools {
             check(Kind::POOL, &spec.name, spec.fault().map(|(_, message)| message))?;
             // The old cluster's machines may still exist, and this cluster can neither count nor delete them.
-            let pool = Pool { spec: PoolSpec { paused: true, ..spec.clone() }, version: 1, ..Pool::default() };
+            let pool =
+                build!(Pool { spec: build!(PoolSpec { paused: true, ..spec.clone() }), version: 1, ..Pool::default() });
             self.write(Kind::POOL, &spec.name, encode(&pool));
         }
         for (key, entry) in &backup.settings {
@@ -252,7 +253,7 @@ mod tests {
             cursors: BTreeMap::new(),
             exactly_once: Vec::new(),
         };
-        let mut pool = PoolSpec { name: "cloud".into(), ..PoolSpec::default() };
+        let mut pool = build!(PoolSpec { name: "cloud".into(), ..PoolSpec::default() });
         (pool.shape.resources, pool.provider.service.image) = (crate::model::Resources::of(1, 1), "cloud".into());
         let backup = LedgerBackup {
             apps: vec![app],
@@ -265,7 +266,7 @@ mod tests {
             namespaces: vec![NamespaceRecord { namespace: Namespace::new("team"), version: 1, removed: false }],
             acme: Some(AcmePolicy::new("https://ca.example/directory".into(), "ada@example.com".into(), None)),
             schedule: Some(ClusterBackupPolicy::new("/backups".into(), "@daily".into(), Default::default(), true)),
-            route_settings: crate::model::route::RouteSettings { access_log: true, ..Default::default() },
+            route_settings: build!(crate::model::route::RouteSettings { access_log: true, ..Default::default() }),
         };
         let key = KeyId([1; 16]);
         let secret = Secret { name: "password".into(), at: 1, key, sealed: Some(vec![0; 64]) };

@@ -326,27 +326,29 @@ impl Brain {
                 self.agent.free_space_measured(&mut self.env, bytes);
                 Event::Woke
             }
-            Input::Peer { from, message: PeerMessage::Message(message), verified } => {
-                Event::Received { from, message, verified }
-            }
-            Input::Peer { from, message: PeerMessage::Traffic(message), .. } => {
-                dispatch::traffic_received(&mut self.env, &self.agent, &mut self.steward, from, message);
-                Event::Woke
-            }
-            Input::Peer { from, message: PeerMessage::Run(message), .. } => {
-                self.confined.receive(&mut self.env, &mut self.agent, from, message);
-                Event::Woke
-            }
+            #[deny(clippy::wildcard_enum_match_arm)]
+            Input::Peer { from, message, verified } => match message {
+                PeerMessage::Message(message) => Event::Received { from, message, verified },
+                PeerMessage::Traffic(message) => {
+                    dispatch::traffic_received(&mut self.env, &self.agent, &mut self.steward, from, message);
+                    Event::Woke
+                }
+                PeerMessage::Run(message) => {
+                    self.confined.receive(&mut self.env, &mut self.agent, from, message);
+                    Event::Woke
+                }
+                PeerMessage::Failover(message) => {
+                    dispatch::failover_received(&mut self.env, &mut self.agent, from, message);
+                    Event::Woke
+                }
+                _ => unreachable!(),
+            },
             Input::Request { id, request: ClientRequest::FetchRuns { namespace, name } } => {
                 self.confined.fetch(&mut self.env, id, (namespace, name));
                 Event::Woke
             }
             Input::ConfineRuns(bug) => {
                 (self.env.confinement.is_forced, self.env.confinement.bug) = (true, bug);
-                Event::Woke
-            }
-            Input::Peer { from, message: PeerMessage::Failover(message), .. } => {
-                dispatch::failover_received(&mut self.env, &mut self.agent, from, message);
                 Event::Woke
             }
             Input::LinkProbed { peer, is_unacknowledged } => {

@@ -103,10 +103,10 @@ fn wrapped_requests_and_messages_are_handled() {
 fn task_options_reach_the_executor_and_service_options_restart_nothing() {
     let mut driver = Driver::start(Brain::open(config(), Restored::default(), BEGIN));
     let mut service = ServiceSpec { image: "host".into(), replicas: 1, ..ServiceSpec::default() };
-    service.container.set_options(TaskOptions { example: true, ..TaskOptions::default() });
+    service.container.set_options(build!(TaskOptions { eager_checks: true, ..TaskOptions::default() }));
     for (id, copies) in [(2, 0), (3, 2), (4, 0)] {
         let mut options = ServiceOptions::default();
-        options.set_volume("/data", VolumeOptions { copies, ..VolumeOptions::default() });
+        options.set_volume("/data", build!(VolumeOptions { copies, ..VolumeOptions::default() }));
         service.set_options(options);
         let spec = AppSpec { services: [("web".into(), service.clone())].into(), single_run: false };
         driver.ask(

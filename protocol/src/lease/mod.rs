@@ -14,6 +14,7 @@ pub use renewer::{LeaseAction, LeaseRenewer};
 
 use std::ops::Range;
 
+pub use crate::model::lease::{KILL_MS, TERM_MS_MAX, kill_at, term_at};
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{AppId, ClaimId, TaskId};
@@ -32,26 +33,12 @@ pub const RETRY_MS: u64 = 250;
 /// The percentage of a lease's lifetime that is relied on. Two clocks that each drift by up to 1 % differ by just over
 /// 2 %.
 const SURE_PERCENT: u64 = 97;
-/// The time between SIGKILL and the lease's expiry, in ms. The kernel needs a moment to end a container.
-pub const KILL_MS: u64 = 300;
-/// The maximum time between the stop signal and SIGKILL, in ms.
-pub const TERM_MS_MAX: u64 = 2_000;
 /// How far behind a schedule's newest run the lock group remembers exactly-once runs, in ms.
 const REMEMBERED_MS: u64 = 86_400_000;
 
 /// The time until which a lease is certainly valid, given when its request was sent.
 pub fn until(sent_ms: u64) -> u64 {
     sent_ms + TTL_SECONDS as u64 * 1000 * SURE_PERCENT / 100
-}
-
-/// When to send SIGKILL to a task whose lease is valid until `until_ms`.
-pub fn kill_at(until_ms: u64) -> u64 {
-    until_ms.saturating_sub(KILL_MS)
-}
-
-/// When to send the stop signal to such a task.
-pub fn term_at(until_ms: u64, grace_ms: u64) -> u64 {
-    kill_at(until_ms).saturating_sub(grace_ms.min(TERM_MS_MAX))
 }
 
 /// The guarantee that a task needs from the lock group.

@@ -61,7 +61,7 @@ impl Holder {
             let used = at.used.get(&dimension);
             let (need, spare) = (after.get(&dimension) - used, self.rights.get(&dimension).saturating_sub(used));
             let is_short = held.is_none_or(|held| missing > limit.saturating_sub(held));
-            is_short.then_some(Shortfall { dimension, need, spare, limit, held })
+            is_short.then_some(build!(Shortfall { dimension, need, spare, limit, held }))
         })
     }
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::ids::{ChangeId, TaskId};
+use crate::base::ids::ChangeId;
 use crate::ledger::index::ClaimEntry;
 use crate::model::schedule::instant_of;
+pub use crate::model::slot::{anonymous_owner, parts};
 use crate::model::{ClaimState, Restart, ServiceSpec};
 
 /// The slot names of one run. `run` is the run's name, or `None` for the service's own slots `1`, `2`, …
@@ -14,22 +15,6 @@ pub fn slots(run: Option<&str>, size: u32) -> impl Iterator<Item = String> + use
         Some(run) if size == 1 => run.to_string(),
         Some(run) => format!("{run}-{index}"),
     })
-}
-
-/// Splits a slot name into its run and its one-based index. The run is `None` for the service's own slots, and the
-/// index is 0 if the name has none.
-pub fn parts(slot: &str) -> (Option<&str>, u32) {
-    if let Ok(index) = slot.parse::<u32>() {
-        return (None, index);
-    }
-    let (run, index) = slot.rsplit_once('-').unwrap_or((slot, "1"));
-    if is_run(run) { (Some(run), index.parse().unwrap_or(1)) } else { (None, 0) }
-}
-
-/// Whether this is the name of a scheduled or a requested run.
-fn is_run(name: &str) -> bool {
-    let asked = |name: &str| name.len() == 8 && name.bytes().skip(1).all(|byte| byte.is_ascii_hexdigit());
-    instant_of(name).is_some() || (name.starts_with('r') && asked(name))
 }
 
 /// The name of a requested run, derived from the ID of the change that requests it.
@@ -45,17 +30,6 @@ pub fn instant(slot: &str) -> Option<u64> {
 /// Whether a slot is one of the service's own, `1` to `replicas`.
 pub fn is_own(slot: &str, replicas: u32) -> bool {
     matches!(parts(slot), (None, index) if (1..=replicas).contains(&index))
-}
-
-/// The task under whose name a machine keeps the anonymous volumes of `task`. `None` for a task of a run or of a
-/// framework, which has no successor. The slot of a global task is left empty, because it follows the machine's name.
-pub fn anonymous_owner(task: &TaskId) -> Option<TaskId> {
-    match parts(&task.slot) {
-        _ if task.app.is_drawn() || task.app.is_framework() => None,
-        (Some(_), _) => None,
-        (None, 0) => Some(TaskId { slot: String::new(), ..task.clone() }),
-        (None, _) => Some(task.clone()),
-    }
 }
 
 /// The claim that finishes a batch task, if any: one that succeeded, or the last failure once no retries are left.

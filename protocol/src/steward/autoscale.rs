@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     fn policy(delay_s: u64) -> Autoscale {
-        Autoscale { scale_down_delay_ms: Some(delay_s * 1_000), ..Autoscale::new(1, 40, 50) }
+        build!(Autoscale { scale_down_delay_ms: Some(delay_s * 1_000), ..Autoscale::new(1, 40, 50) })
     }
 
     #[test]

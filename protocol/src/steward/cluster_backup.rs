@@ -122,7 +122,7 @@ mod tests {
     const PEERS: [PeerId; 3] = [PeerId([1; 32]), PeerId([2; 32]), PeerId([3; 32])];
 
     fn hourly() -> ClusterBackups {
-        let policy = ClusterBackupPolicy { schedule: "@hourly".into(), ..ClusterBackupPolicy::default() };
+        let policy = build!(ClusterBackupPolicy { schedule: "@hourly".into(), ..ClusterBackupPolicy::default() });
         let settings =
             [(PEERS[0], Setting { policy: Some(policy), version: 1, since: SINCE, restored_from: None })].into();
         ClusterBackups { settings, ..ClusterBackups::default() }

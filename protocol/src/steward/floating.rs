@@ -185,7 +185,7 @@ impl Keeper {
                 self.report.answered_by = answer.filter(|_| self.watched.is_none());
             }
             (Action::Take, Ok(_)) => {
-                self.report = Report { term: self.report.term, holds: true, ..Report::default() };
+                self.report = build!(Report { term: self.report.term, holds: true, ..Report::default() });
                 // The first announcement may get lost.
                 (self.renew_ms, self.silences, self.heard) = (now_ms + IDLE_MS, 0, None);
             }
@@ -198,7 +198,7 @@ impl Keeper {
     fn resume(&mut self, survey: &Survey, host: &Host) {
         let own = survey.own.clone().unwrap_or_default();
         // With a command, the kernel of a former holder may still have the address.
-        self.report = Report { term: own.term, holds: own.holds || !host.uses_command, ..Report::default() };
+        self.report = build!(Report { term: own.term, holds: own.holds || !host.uses_command, ..Report::default() });
         if own.holds {
             (self.report.failures, self.report.failure) = (own.failures, own.failure);
         }
@@ -364,7 +364,7 @@ mod tests {
     #[test]
     fn an_ailing_holder_releases_the_address_before_it_says_so_and_only_to_a_healthy_machine() {
         let mut host = Host { has_address: true, ailment: Some("no proxy".into()), ..Host::default() };
-        let own = Some(Report { term: 1, holds: true, ..Report::default() });
+        let own = Some(build!(Report { term: 1, holds: true, ..Report::default() }));
         let (mut keeper, mut survey) = (Keeper::default(), Survey { own, has_relief: true, ..survey() });
         assert_eq!((keeper.step(&survey, &host), keeper.news(&survey)), (Action::Renew, None));
         (survey.now_ms, survey.has_relief) = (survey.now_ms + AILING_MS, false);

@@ -116,12 +116,17 @@ pub(crate) fn decide(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::auto_resources::tests::auto_service;
+    use crate::model::auto_resources::AutoResources;
 
     const HOUR_MS: u64 = 3_600_000;
 
     fn service() -> ServiceSpec {
-        auto_service(Resources::default(), Resources::of(0, 8_000), Resources::default())
+        let mut service = ServiceSpec { replicas: 1, reservations: Resources::of(500, 1_000), ..Default::default() };
+        let mut options = service.options().clone();
+        options.resources = Some(AutoResources::new(Resources::default(), Resources::of(0, 8_000)));
+        service.set_options(options);
+        service.set_applied_size(AppliedSize::default());
+        service
     }
 
     fn recommend(wall: u64, cpu: u64, memory: u64) -> Facts {

@@ -17,18 +17,6 @@ use super::slot::Outdated;
 /// The longest that a task on a draining machine waits for its replacement or for the service's other tasks, in ms.
 pub(crate) const LEAVE_MS: u64 = 30_000;
 
-impl Progress {
-    /// Whether the rollout is unfinished.
-    pub fn is_on(&self) -> bool {
-        self.phase != Phase::Done
-    }
-
-    /// The last revision that was fully rolled out: `to` if this rollout has finished, else `from`.
-    pub fn last_done(&self) -> u64 {
-        if self.is_on() { self.from } else { self.to }
-    }
-}
-
 /// The timers of a service's rollout, which only the current steward has. Times are in monotonic ms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RolloutTimers {

@@ -50,7 +50,7 @@ mod tests {
     const NOW: u64 = 60 * HOUR;
 
     fn daily() -> SnapshotPolicy {
-        SnapshotPolicy { schedule: "@daily".into(), keep: Retention::of_last(1) }
+        build!(SnapshotPolicy { schedule: "@daily".into(), keep: Retention::of_last(1) })
     }
 
     fn at(hour: u64, origin: Origin) -> Snapshot {

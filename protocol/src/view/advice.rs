@@ -22,7 +22,7 @@ impl AdviceDraft {
     /// Counts the machines.
     pub fn finish(self) -> Advice {
         let [before, after] = self.packings.map(Packing::machines_needed);
-        Advice { machines_freed: before as i64 - after as i64, ..self.advice }
+        build!(Advice { machines_freed: before as i64 - after as i64, ..self.advice })
     }
 }
 
@@ -71,7 +71,8 @@ impl View<'_> {
         let service = &spec.services[name];
         let claims = self.brain.index().slots(app, name).into_iter().flat_map(|slots| slots.values().flatten());
         let tasks = claims.filter(|entry| !entry.claim.state.has_ended()).count() as u32;
-        let mut row = ServiceAdvice { app: app.name.clone(), service: name.into(), tasks, ..ServiceAdvice::default() };
+        let mut row =
+            build!(ServiceAdvice { app: app.name.clone(), service: name.into(), tasks, ..ServiceAdvice::default() });
         if let Some(owner) = service.sidecar_of() {
             row.remarks.push(format!("{owner} reserves for this sidecar"));
         } else {

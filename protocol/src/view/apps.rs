@@ -59,7 +59,7 @@ impl View<'_> {
     pub fn outdated_secrets(&self, app: &str) -> Option<OutdatedSecrets> {
         let mut outdated = edits::changed_secrets(&self.brain.env, self.brain.state().app_named(self.namespace, app)?);
         outdated.values_mut().flatten().for_each(|secret| *secret = unqualify(secret).1.to_string());
-        Some(OutdatedSecrets { outdated })
+        Some(build!(OutdatedSecrets { outdated }))
     }
 
     /// Warnings about concurrent changes to the named app, or to all apps.

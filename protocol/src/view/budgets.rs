@@ -36,9 +36,11 @@ impl View<'_> {
             slots => format!("{allowed}, and the replicas {} are down", listed(slots.iter().cloned())),
         };
         let describe = |entry: &ClaimEntry| {
+            #[deny(clippy::wildcard_enum_match_arm)]
             let reason = match entry.claim.permit_wait? {
                 PermitWait::Budget => exhausted.as_str(),
                 PermitWait::Quorum => "a permit needs a quorum of the lock group",
+                _ => unreachable!(),
             };
             let (task, machine) =
                 (self.titled(&app.namespace, entry.claim.task.to_string()), self.name_of(&entry.owner));

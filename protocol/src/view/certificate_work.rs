@@ -93,7 +93,7 @@ impl<'a> View<'a> {
     /// The answer in a live machine's record of a host's orders.
     fn answer_of(&self, ((host, owner), orders): (&(String, PeerId), &Orders)) -> Option<ChallengeAnswer> {
         let key_authorization = orders.running.as_ref()?.key_authorization.clone()?;
-        self.is_up_now(owner).then(|| ChallengeAnswer { host: host.clone(), key_authorization })
+        self.is_up_now(owner).then(|| build!(ChallengeAnswer { host: host.clone(), key_authorization }))
     }
 
     /// The answers to a host's challenges that this peer knows.
@@ -174,7 +174,7 @@ impl<'a> View<'a> {
                 Next::Order { by, challenge, is_renewal } if by == self.brain.me() => {
                     let (app, policy) = (hosts[host].app, planner.policy.clone());
                     let (host, namespace, app) = (host.into(), app.namespace.clone(), app.name.clone());
-                    work.orders.push(Order { host, challenge, policy, namespace, app, is_renewal });
+                    work.orders.push(build!(Order { host, challenge, policy, namespace, app, is_renewal }));
                 }
                 Next::Renew(at) | Next::Retry(at) | Next::Limited(_, at) => {
                     work.delay_ms = work.delay_ms.min(Some(at.saturating_sub(planner.now)));

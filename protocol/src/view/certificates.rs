@@ -125,14 +125,14 @@ impl<'a> View<'a> {
             types.iter().for_each(|one| challenges.entry(one.to_string()).or_default().push(self.name_of(peer)));
         }
         challenges.values_mut().for_each(|machines| machines.sort());
-        AcmeStatus { policy: all.policy().cloned(), challenges }
+        build!(AcmeStatus { policy: all.policy().cloned(), challenges })
     }
 
     /// The certificates of the hosts of the view's namespace.
     pub fn route_certificates(&self) -> BTreeMap<String, RouteCertificate> {
         let row = |Report { host, source, expires, problem, .. }| {
             let (expires_at, problem) = (expires.map(rfc3339), problem.map(Problem::into_text));
-            (host, RouteCertificate { source: source.into(), expires_at, problem })
+            (host, build!(RouteCertificate { source: source.into(), expires_at, problem }))
         };
         self.certificate_reports(Some(self.namespace)).into_iter().map(row).collect()
     }

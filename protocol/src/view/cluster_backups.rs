@@ -89,23 +89,23 @@ impl View<'_> {
         let to = &history.policy.to;
         let failure =
             history.failures().pop().map(|(peer, one)| format!("on {}: {}", self.name_of(&peer), one.message));
-        Some(ClusterBackupStatus {
+        Some(build!(ClusterBackupStatus {
             policy: Some(history.policy.clone()),
-            last: history.last_success().map(|(peer, success)| ClusterBackupRow {
+            last: history.last_success().map(|(peer, success)| build!(ClusterBackupRow {
                 id: success.saved.id.clone(),
                 taken_at: rfc3339(success.began_at),
                 age_seconds: self.cluster_time().saturating_sub(success.began_at) / 1000,
                 machine: self.name_of(&peer),
                 bytes: success.saved.bytes,
                 warning: success.saved.warning.clone(),
-            }),
+            })),
             running_on: history.running_on(|peer| self.is_up_now(peer)).map(|peer| self.name_of(&peer)),
             next_at: history.due().map(rfc3339),
             requested: history.is_requested(),
             error: self.backup_machines(to).is_empty().then(|| unallowed_target(to)).or(failure),
             overdue: history.is_overdue(),
             awaited: Vec::new(),
-        })
+        }))
     }
 
     /// Warnings about a backup that has failed, is overdue or is incomplete. Only cluster administrators get them.

@@ -27,7 +27,7 @@ struct Active<'a> {
 
 impl Active<'_> {
     fn dependent(&self, through: Option<String>) -> Dependent {
-        Dependent { name: format!("{}.{}", self.app.name, self.name), through }
+        build!(Dependent { name: format!("{}.{}", self.app.name, self.name), through })
     }
 
     fn volumes(&self) -> impl Iterator<Item = String> {
@@ -50,7 +50,7 @@ impl Active<'_> {
 }
 
 fn sorted(dependents: impl Iterator<Item = Dependent>) -> Dependents {
-    Dependents { dependents: dependents.collect::<BTreeSet<_>>().into_iter().collect(), warnings: Vec::new() }
+    build!(Dependents { dependents: dependents.collect::<BTreeSet<_>>().into_iter().collect(), warnings: Vec::new() })
 }
 
 /// An image name without the default tag.
@@ -131,7 +131,10 @@ impl View<'_> {
             volumes.find(|(owner, volume)| volume.id == *id && volumes::volume_counts(&self.brain.env, owner, volume));
         let Some((stored, name)) = found.and_then(|(_, volume)| Some((&volume.name, self.local_name(&volume.name)?)))
         else {
-            return Dependents { warnings: self.snapshot_loss(id).into_iter().collect(), ..Dependents::default() };
+            return build!(Dependents {
+                warnings: self.snapshot_loss(id).into_iter().collect(),
+                ..Dependents::default()
+            });
         };
         let mounts = |one: &Active<'_>, replicas: u32| {
             self.brain.state().mounts_volume((one.app, one.name, one.spec), replicas, stored)
@@ -151,7 +154,7 @@ impl View<'_> {
                 listed(stopped)
             )
         });
-        Dependents { warnings: warning.into_iter().chain(self.snapshot_loss(id)).collect(), ..users }
+        build!(Dependents { warnings: warning.into_iter().chain(self.snapshot_loss(id)).collect(), ..users })
     }
 
     /// The services of other apps that share a network or a volume with an app.
@@ -172,8 +175,10 @@ impl View<'_> {
         let (index, is_up) = (self.brain.index(), self.brain.members().state(peer) <= State::Suspect);
         // The claims of a machine that is down never end, although their tasks are replaced.
         let claims = index.claims_of(peer).filter(|claim| is_up && !claim.state.has_ended());
-        let titled = |namespace: &str, user: Dependent| Dependent { name: self.titled(namespace, user.name), ..user };
-        let unrelated = |namespace: &str, name: String| titled(namespace, Dependent { name, through: None });
+        let titled = |namespace: &str, user: Dependent| {
+            build!(Dependent { name: self.titled(namespace, user.name.clone()), ..user })
+        };
+        let unrelated = |namespace: &str, name: String| titled(namespace, build!(Dependent { name, through: None }));
         let mut found: Vec<Dependent> =
             claims.map(|claim| unrelated(&claim.task.app.namespace, claim.task.to_string())).collect();
         let mut emptied = Vec::new();
@@ -191,7 +196,9 @@ impl View<'_> {
                 found.push(unrelated(namespace, through.clone()));
             }
             found.extend(
-                users.into_iter().map(|user| titled(namespace, Dependent { through: Some(through.clone()), ..user })),
+                users
+                    .into_iter()
+                    .map(|user| titled(namespace, build!(Dependent { through: Some(through.clone()), ..user }))),
             );
         }
         for (service, image) in self.image_needs(Reach::Cluster) {
@@ -210,6 +217,6 @@ impl View<'_> {
                 listed(emptied)
             ));
         }
-        Dependents { warnings, ..sorted(found.into_iter()) }
+        build!(Dependents { warnings, ..sorted(found.into_iter()) })
     }
 }

@@ -14,7 +14,7 @@ const WARNINGS_MAX: usize = 10;
 impl View<'_> {
     /// Like [`View::apps`], with the failed runs of their schedules.
     pub fn app_list(&self) -> AppList {
-        AppList { list: Apps { apps: self.apps() }, failed_runs: self.failed_runs(None) }
+        build!(AppList { list: Apps { apps: self.apps() }, failed_runs: self.failed_runs(None) })
     }
 
     /// The active schedules of the named app, or of all apps, whose latest run has failed.
@@ -37,12 +37,12 @@ impl View<'_> {
             true => "out of memory".into(),
             false => ending(claim.exit_code, claim.reason.as_deref()),
         };
-        Some(FailedRun {
+        Some(build!(FailedRun {
             app: document.app.name.clone(),
             service: service.into(),
             task: claim.task.to_string(),
             reason,
-        })
+        }))
     }
 
     /// One warning for each failed schedule, and for each failed job whose success another service depends on.

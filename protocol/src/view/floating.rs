@@ -74,9 +74,9 @@ impl View<'_> {
             let standby = self.floating_standby(address, holder);
             let (machine, problems) =
                 (holder.map(|peer| self.name_of(&peer)), self.floating_problems(address, holder, standby));
-            FloatingAddressRow { address: address.to_string(), machine, standby, problems }
+            build!(FloatingAddressRow { address: address.to_string(), machine, standby, problems })
         };
-        FloatingAddresses { addresses: self.brain.index().floating.addresses().map(row).collect() }
+        build!(FloatingAddresses { addresses: self.brain.index().floating.addresses().map(row).collect() })
     }
 
     /// The warnings for a cluster administrator.

@@ -42,10 +42,10 @@ impl View<'_> {
                 Event { submission: *submission, before: state, state, cause, at: task.at, is_duplicate: false };
             self.event(&app, table.cursor(visible), &event, task)
         };
-        Ok(FrameworkDetail {
+        Ok(build!(FrameworkDetail {
             summary: self.summary(&app, stream, table),
             tasks: tasks.into_iter().map(latest).collect(),
-        })
+        }))
     }
 
     /// At most `most` events after a cursor, or after the last acknowledged event. The events of a closed framework
@@ -61,12 +61,12 @@ impl View<'_> {
             last = number;
         }
         let is_over = !table.is_open() && last == table.last_event() && !table.has_unfinished();
-        Ok(FrameworkEvents {
+        Ok(build!(FrameworkEvents {
             events,
             cursor: table.cursor(last),
             epoch: frameworks::newest_epoch(&self.brain.env, &app),
             is_over,
-        })
+        }))
     }
 
     /// The head of a framework, unless it belongs to an earlier namespace of the same name.
@@ -85,7 +85,7 @@ impl View<'_> {
             true => Some("a second copy started during a partition, and is being stopped".to_string()),
             false => task.reason.clone().filter(|_| is_current || event.cause.is_some() && event.cause == task.cause),
         };
-        FrameworkEvent {
+        build!(FrameworkEvent {
             cursor,
             id: task.id.clone(),
             task: format!("{}.{}.{}", app.name, task.service, task.id),
@@ -101,7 +101,7 @@ impl View<'_> {
             rank: task.rank.filter(|_| is_placed).map(|(rank, _)| rank),
             duplicate: event.is_duplicate,
             labels: task.overrides.labels.clone(),
-        }
+        })
     }
 
     fn summary(&self, app: &AppId, stream: &Stream, table: &Table) -> FrameworkSummary {
@@ -125,17 +125,17 @@ impl View<'_> {
         let group = |(name, want): (&String, u32)| {
             let template: &ServiceSpec = table.template(name)?;
             let (pending, active) = workers.get(name.as_str()).copied().unwrap_or_default();
-            Some(FrameworkGroup {
+            Some(build!(FrameworkGroup {
                 name: name.clone(),
                 image: template.image.clone(),
                 want,
                 gang: template.gang,
                 pending,
                 active,
-            })
+            }))
         };
         let session = table.session();
-        FrameworkSummary {
+        build!(FrameworkSummary {
             name: app.name.clone(),
             epoch: session.epoch,
             failover_seconds: session.failover_ms / 1_000,
@@ -149,7 +149,7 @@ impl View<'_> {
             allocated,
             cursor: table.cursor(stream.visible(self.brain.me())),
             acknowledged: table.cursor(table.header().acked),
-        }
+        })
     }
 
     /// The largest fraction that these amounts take of the namespace's limit, its guarantee or the cluster.

@@ -82,7 +82,7 @@ impl View<'_> {
                     app.generation,
                     Document::place(&change.bytes),
                     record.stamp,
-                    TypedRevision { row, kind, by_steward },
+                    build!(TypedRevision { row, kind, by_steward }),
                 ));
             }
         }
@@ -99,12 +99,12 @@ impl View<'_> {
         let mut conflicts = document.conflicts.clone();
         let said = || "the app was removed and changed concurrently".to_string();
         conflicts.extend(is_lost.then(said));
-        Some(TypedHistory {
+        Some(build!(TypedHistory {
             app: name.into(),
             generation: last.generation,
             revisions: rows.into_iter().map(|(_, _, _, row)| row).collect(),
             conflicts,
-        })
+        }))
     }
 }
 

@@ -10,41 +10,13 @@ use crate::brain::rules;
 use crate::ledger::index::images::ImageCopy;
 use crate::model::PullPolicy;
 use crate::model::app::registry_of;
+pub use crate::model::images::ImageBuild;
 use crate::model::images::{built_repository, digest_of, tag_of, without_digest};
 use crate::model::shipped::{COPIES, is_shipped};
 use crate::wire::PROTOCOL_POOL;
 
 /// The maximum number of warnings about images that no reachable machine has.
 const WARNINGS_MAX: usize = 10;
-
-/// One digest of a tag.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ImageBuild {
-    /// The tag for its newest build, and `TAG@DIGEST` for the others.
-    pub name: String,
-    pub digest: String,
-    /// Whether the tag stands for this build.
-    pub is_newest: bool,
-    /// Whether it may exist nowhere outside the cluster.
-    pub is_imported: bool,
-    /// When a user imported or pulled it, in ms since the Unix epoch, or 0.
-    pub brought_at: u64,
-    /// Whether it may be deleted unless an app or a recent revision names it.
-    pub is_superseded: bool,
-    /// The reachable machines that have it.
-    pub holders: Vec<PeerId>,
-    /// The machines that must fetch it to complete its copies.
-    pub wanted_on: Vec<PeerId>,
-    /// The machines that must store it as `name`, because the tag has moved.
-    pub misnamed_on: Vec<PeerId>,
-    /// Whether this machine has one of the copies that must stay.
-    pub is_kept_here: bool,
-    /// Its names on this machine.
-    pub local_names: Vec<String>,
-    /// The digests under the tag on this machine whose import or pull is already in the ledger.
-    pub recorded_here: Vec<String>,
-}
 
 /// This machine's part in storing the images of one namespace.
 #[derive(Clone, Debug, Default)]
@@ -79,9 +51,8 @@ impl View<'_> {
                 recorded_here.push(copy.image.digest.clone());
             }
         }
-        let build = |copies: Vec<ImageCopy<'_>>| ImageBuild {
-            recorded_here: recorded_here.clone(),
-            ..self.image_build(&copies, newest)
+        let build = |copies: Vec<ImageCopy<'_>>| {
+            build!(ImageBuild { recorded_here: recorded_here.clone(), ..self.image_build(&copies, newest) })
         };
         by_digest.into_values().map(build).collect()
     }
@@ -110,7 +81,7 @@ impl View<'_> {
         let is_kept_here = holders.contains(&me)
             && (lasting.len() < COPIES || self.machines_for_copies(&[], lasting, ring, COPIES).contains(&me));
         let is_brought_by_digest = copies.iter().any(|copy| !copy.has_tag() && copy.image.at > 0);
-        ImageBuild {
+        build!(ImageBuild {
             name: own_tag.map_or_else(|| format!("{}@{digest}", without_digest(first.name)), |tag| tag.name.into()),
             is_newest: own_tag.is_some(),
             is_imported,
@@ -123,7 +94,7 @@ impl View<'_> {
             recorded_here: Vec::new(),
             digest,
             holders,
-        }
+        })
     }
 
     /// This machine's part in storing the namespace's images. `None` if the namespace has none.
@@ -145,13 +116,13 @@ impl View<'_> {
                 && image.copies(&self.brain.env, self.namespace).is_empty()
             {
                 let (name, digest) = (format!("{}@{digest}", without_digest(&image.name)), digest.clone());
-                unrecorded.push(ImageBuild {
+                unrecorded.push(build!(ImageBuild {
                     name,
                     digest,
                     is_imported: true,
                     is_kept_here: true,
                     ..Default::default()
-                });
+                }));
             }
         }
         Some(ImageSurvey { builds, deployed, unrecorded, latest_import })

@@ -9,19 +9,10 @@ use crate::base::time::rfc3339;
 use crate::brain::cluster;
 use crate::ledger::index::invitations::{InvitationRecord, Terms};
 use crate::membership::State;
+pub use crate::model::machine::InvitationRoute;
 use crate::view::View;
 use crate::view::lookup::{ID_DIGITS_MIN, LookupError};
 use crate::wire::PROTOCOL_SAFETY;
-
-/// What a member can do for a machine that holds an invitation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum InvitationRoute {
-    /// Every member honours the invitation.
-    Here { secret_hash: [u8; 32] },
-    /// Only the inviter does. These are its current addresses.
-    Inviter { addresses: Vec<String> },
-}
 
 impl View<'_> {
     /// Where an open invitation can be presented. Returns `None` for any other invitation, and on a removed machine.
@@ -56,13 +47,15 @@ impl View<'_> {
     /// The open invitations of all members.
     pub fn invitations(&self) -> Invitations {
         let mut joined = self.joined();
-        let row = |(id, (inviter, record)): (InvitationId, (PeerId, &InvitationRecord))| InvitationRow {
-            id: id.hex(),
-            inviter: self.name_of(&inviter),
-            reusable: record.is_reusable(),
-            uses_left: if let Terms::Counted { uses_left } = record.terms { Some(uses_left) } else { None },
-            expires_at: rfc3339(record.expires),
-            machines: joined.remove(&id).unwrap_or_default(),
+        let row = |(id, (inviter, record)): (InvitationId, (PeerId, &InvitationRecord))| {
+            build!(InvitationRow {
+                id: id.hex(),
+                inviter: self.name_of(&inviter),
+                reusable: record.is_reusable(),
+                uses_left: if let Terms::Counted { uses_left } = record.terms { Some(uses_left) } else { None },
+                expires_at: rfc3339(record.expires),
+                machines: joined.remove(&id).unwrap_or_default(),
+            })
         };
         let mut invitations: Vec<InvitationRow> = self.open_invitations().into_iter().map(row).collect();
         invitations.order_by(|one, other| one.expires_at.cmp(&other.expires_at));
@@ -71,7 +64,7 @@ impl View<'_> {
             let names = self.brain.state().machine_names(&older);
             format!("the invitations of older peers are not listed; upgrade rialtod on {names}")
         });
-        Invitations { invitations, remarks: remark.into_iter().collect() }
+        build!(Invitations { invitations, remarks: remark.into_iter().collect() })
     }
 
     /// The sorted names of the members, by the invitation that they joined with.

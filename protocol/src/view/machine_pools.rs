@@ -135,28 +135,32 @@ impl<'a> View<'a> {
 
     /// All pools.
     pub fn pool_list(&self) -> Pools {
-        Pools { pools: self.brain.index().pools.iter().filter_map(|pool| self.pool_row(&pool.spec.name)).collect() }
+        build!(Pools {
+            pools: self.brain.index().pools.iter().filter_map(|pool| self.pool_row(&pool.spec.name)).collect()
+        })
     }
 
     /// One pool and its machines.
     pub fn pool_row(&self, name: &str) -> Option<PoolRow> {
         let (pool, report) = (self.pool(name)?, self.pool_report(name).cloned().unwrap_or_default());
         let members = self.pool_members(pool).into_iter().filter(|member| member.has_joined && !member.has_departed);
-        let rows = members.map(|PoolMember { name, peer, is_up, is_draining, .. }| PoolMachineRow {
-            name,
-            id: peer.hex(),
-            state: match (is_up, is_draining) {
-                (false, _) => "down",
-                (true, true) => "draining",
-                (true, false) => "alive",
-            }
-            .into(),
-            kept_because: self.volume_keeping(&peer).or_else(|| self.work_keeping(&peer).filter(|_| is_up)),
+        let rows = members.map(|PoolMember { name, peer, is_up, is_draining, .. }| {
+            build!(PoolMachineRow {
+                name,
+                id: peer.hex(),
+                state: match (is_up, is_draining) {
+                    (false, _) => "down",
+                    (true, true) => "draining",
+                    (true, false) => "alive",
+                }
+                .into(),
+                kept_because: self.volume_keeping(&peer).or_else(|| self.work_keeping(&peer).filter(|_| is_up)),
+            })
         });
         let mut machines: Vec<PoolMachineRow> = rows.collect();
         machines.order_by(|one, other| one.name.cmp(&other.name));
         let state = if pool.is_being_removed() { "removing" } else { "active" };
-        Some(PoolRow {
+        Some(build!(PoolRow {
             spec: pool.spec.clone(),
             state: if pool.spec.paused { "paused" } else { state }.into(),
             controller: self.pool_controller().map(|peer| self.name_of(&peer)),
@@ -164,7 +168,7 @@ impl<'a> View<'a> {
             starting: report.starting,
             deleting: report.deleting,
             problems: self.pool_problems(pool),
-        })
+        }))
     }
 
     fn pool_problems(&self, pool: &Pool) -> Vec<String> {

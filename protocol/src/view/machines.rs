@@ -217,7 +217,7 @@ impl View<'_> {
     /// Like [`View::status`], and also identifies the warning about held replacements.
     pub fn typed_status(&self) -> TypedStatus {
         let pools = self.pool_list().pools.into_iter().map(crate::api::PoolRow::summary).collect();
-        TypedStatus { backup: self.cluster_backup(), pools, ..self.typed(Reach::Cluster) }
+        build!(TypedStatus { backup: self.cluster_backup(), pools, ..self.typed(Reach::Cluster) })
     }
 
     /// Like [`View::typed_status`], but counts and names only the tasks of the view's namespace.
@@ -231,13 +231,13 @@ impl View<'_> {
         let detail = (status.holding_back > 0).then(|| self.hold_detail(status.holding_back)).flatten();
         let hold = detail.and_then(|detail| {
             let index = status.warnings.iter().position(|warning| *warning == hold_warning(&detail))?;
-            Some(HoldWarning { index, detail })
+            Some(build!(HoldWarning { index, detail }))
         });
         let (services_sleeping, spare) = (self.sleeping(reach).count() as u32, self.spare_status(reach));
         let site = self.brain.index().machines.get(&self.brain.me()).map(|own| own.site().to_string());
         // The driver knows the paths.
         let (sites, paths, relays) = (self.site_rows(), Vec::new(), Vec::new());
-        TypedStatus {
+        build!(TypedStatus {
             status,
             hold,
             volume_backups,
@@ -249,7 +249,7 @@ impl View<'_> {
             sites,
             paths,
             relays,
-        }
+        })
     }
 
     /// Warnings about peers that exceed their write budget.

@@ -35,14 +35,14 @@ impl View<'_> {
         let mut copies: Vec<CopyRow> =
             members.map(|(machine, record)| self.copy_row(block, &machine, &record.report)).collect();
         copies.order_by(|one, other| (!one.is_primary, &one.machine).cmp(&(!other.is_primary, &other.machine)));
-        let mut status = MirrorStatus {
+        let mut status = build!(MirrorStatus {
             wanted: layout.wanted,
             epoch: block.epoch(),
             size: layout.size,
             used: block.copy(&primary).map_or(0, |record| record.report.used),
             copies,
             ..MirrorStatus::default()
-        };
+        });
         let (state, problem) = self.mirror_state(id, stored, block, &status);
         status.state = state.into();
         let problems = problem.into_iter().chain(minor_problems(stored, block, &status));
@@ -61,28 +61,34 @@ impl View<'_> {
         let percent = primary.and_then(|primary| primary.resyncing.get(machine)).copied();
         let state = match &report.fault {
             _ if self.is_copy_down(machine) => "down",
-            Some(Fault::DiskFull) => "disk full",
-            Some(Fault::Missing) => "missing",
-            Some(Fault::Failed(_)) => "failed",
+            #[deny(clippy::wildcard_enum_match_arm)]
+            Some(fault) => match fault {
+                Fault::DiskFull => "disk full",
+                Fault::Missing => "missing",
+                Fault::Failed(_) => "failed",
+                _ => unreachable!(),
+            },
             None if primary.is_some_and(|primary| primary.silent.contains(machine)) => "silent",
             None if percent.is_some() => MIRROR_RESYNCING,
             None if block.is_in_sync(machine) => COPY_IN_SYNC,
             None => "behind",
         };
-        let scrub = Some(report.scrub).filter(|scrub| scrub.began_at > 0).map(|scrub| ScrubRow {
-            began_at: rfc3339(scrub.began_at),
-            percent: scrub.percent,
-            repaired: scrub.repaired,
-            damaged: scrub.damaged,
+        let scrub = Some(report.scrub).filter(|scrub| scrub.began_at > 0).map(|scrub| {
+            build!(ScrubRow {
+                began_at: rfc3339(scrub.began_at),
+                percent: scrub.percent,
+                repaired: scrub.repaired,
+                damaged: scrub.damaged,
+            })
         });
-        CopyRow {
+        build!(CopyRow {
             machine: self.name_of(machine),
             is_primary: *machine == block.primary(),
             state: state.into(),
             percent: percent.filter(|_| state == MIRROR_RESYNCING),
             is_outdated: report.is_outdated,
             scrub,
-        }
+        })
     }
 
     fn is_copy_down(&self, machine: &PeerId) -> bool {
@@ -220,9 +226,13 @@ fn copy_problem(row: &CopyRow, report: &CopyReport) -> String {
     let machine = &row.machine;
     match (row.state.as_str(), &report.fault) {
         ("down", _) => format!("{machine} is down"),
-        (_, Some(Fault::DiskFull)) => format!("the disk of {machine} is full"),
-        (_, Some(Fault::Missing)) => format!("the files of the copy on {machine} are missing"),
-        (_, Some(Fault::Failed(reason))) => format!("the copy on {machine} has failed: {reason}"),
+        #[deny(clippy::wildcard_enum_match_arm)]
+        (_, Some(fault)) => match fault {
+            Fault::DiskFull => format!("the disk of {machine} is full"),
+            Fault::Missing => format!("the files of the copy on {machine} are missing"),
+            Fault::Failed(reason) => format!("the copy on {machine} has failed: {reason}"),
+            _ => unreachable!(),
+        },
         ("silent", None) => format!("the copy on {machine} does not answer"),
         (_, None) => format!("the copy on {machine} is behind"),
     }

@@ -2,84 +2,18 @@
 //! applies it to the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 
-use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::ids::AppId;
 use crate::base::injected_bug::InjectedBug;
 use crate::base::order::OrderBy;
 use crate::base::table::Table;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
+pub use crate::model::desired_network::{AppNet, MachineNet, Machines, ServiceNet, TaskNet};
 use crate::model::namespace::{qualify, unqualify};
-use crate::model::network::OverflowRange;
-use crate::model::{ClaimState, PortBinding, PortSpec, Range, Ranges, Subnet};
+use crate::model::{ClaimState, PortSpec, Range};
 use crate::view::View;
 use crate::view::network_members::INTERNAL;
-
-/// A machine that has a task subnet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MachineNet {
-    pub peer: PeerId,
-    pub name: String,
-    pub subnet: Subnet,
-    /// The addresses of its peer, as `IP:PORT`.
-    pub addresses: Vec<String>,
-}
-
-/// The machines of the task network.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Machines {
-    /// This machine's range and subnet, once it has them.
-    pub own: Option<(Range, Subnet)>,
-    /// The overflow range, once a machine has a subnet in it.
-    pub overflow: Option<OverflowRange>,
-    /// The other machines that are not down, sorted by id.
-    pub others: Vec<MachineNet>,
-    /// All IPv4 addresses of each member that has reported them, including this machine.
-    pub addresses: BTreeMap<PeerId, Vec<Ipv4Addr>>,
-}
-
-impl Machines {
-    /// The addresses that the task network covers, once this machine has a subnet.
-    pub fn ranges(&self) -> Option<Ranges> {
-        self.own.map(|(range, _)| Ranges::new(range, self.overflow))
-    }
-}
-
-/// The network state of one app.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AppNet {
-    pub services: Vec<ServiceNet>,
-    /// The addresses of the tasks that may reach each other, by network name.
-    pub members: BTreeMap<String, BTreeSet<Ipv4Addr>>,
-    /// The app's tasks on this machine.
-    pub here: Vec<TaskNet>,
-}
-
-/// A service and its backends.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceNet {
-    pub name: String,
-    /// The service's virtual IP address.
-    pub address: Option<Ipv4Addr>,
-    /// The sorted addresses of the tasks that get this machine's new connections.
-    pub tasks: Vec<Ipv4Addr>,
-    /// The single ports that every machine publishes on all addresses, as (published port, protocol, task port).
-    pub ingress: Vec<(u16, String, u16)>,
-    /// The other ingress ports: ranges, and ports at one address.
-    pub other_ingress: Vec<PortBinding>,
-}
-
-/// A task on this machine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TaskNet {
-    pub claim: ClaimId,
-    pub address: Ipv4Addr,
-    /// The names of the task's networks.
-    pub networks: Vec<String>,
-    /// The host ports that this machine forwards to the task while it runs.
-    pub lent: Vec<PortBinding>,
-}
 
 impl View<'_> {
     /// The machines of the task network.

@@ -3,11 +3,8 @@
 use super::View;
 use crate::base::ids::{ClaimId, TaskId};
 use crate::model::attachment::{DEFAULT_NETWORK, private_network};
+pub use crate::model::desired_network::INTERNAL;
 use crate::model::namespace::qualify;
-
-/// The entry in [`super::network::TaskNet::networks`] of a local task whose networks are all internal. It is not a
-/// network and has no members.
-pub const INTERNAL: &str = "internal";
 
 impl View<'_> {
     /// The cluster-wide names of a task's networks. A framework's task is also on those of its driver.

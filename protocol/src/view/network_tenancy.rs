@@ -1,55 +1,16 @@
 //! The part of the task network's desired state that separates namespaces.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use super::View;
 use super::network::selected;
-use crate::base::ids::PeerId;
 use crate::membership::State;
 use crate::model::ClaimState;
 use crate::model::app::NAMESPACE;
-use crate::model::listeners::Listeners;
+pub use crate::model::desired_network::{HostPort, NamespaceNet, Tenancy};
 use crate::model::namespace::{Namespace, qualify};
 use crate::model::policy::MACHINE_ADDRESSES;
-
-/// The namespaces, and the machines from which their tasks are kept.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Tenancy {
-    pub namespaces: BTreeMap<String, NamespaceNet>,
-    /// The other members, including those that are down. The addresses include the advertised ones.
-    pub machines: BTreeMap<PeerId, Listeners>,
-    /// The floating addresses, which count as addresses of machines whether or not one holds them.
-    pub floating: Vec<Ipv4Addr>,
-    /// The holder of each floating address that has one. `None` is this machine.
-    pub holders: BTreeMap<Ipv4Addr, Option<PeerId>>,
-}
-
-/// The network settings of a namespace.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct NamespaceNet {
-    pub incarnation: u32,
-    /// Whether its tasks may reach machine and link-local addresses.
-    pub reaches_machines: bool,
-}
-
-/// A port that a running task publishes on its own machine only.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct HostPort {
-    /// The task's machine, or `None` for this one.
-    pub machine: Option<PeerId>,
-    pub port: u16,
-    pub protocol: String,
-    /// The task's address and port, or `None` if the task listens on the machine's network.
-    pub backend: Option<(Ipv4Addr, u16)>,
-    /// The only address at which the port is published.
-    pub ip: Option<IpAddr>,
-    /// The number of consecutive ports that follow `port` in a range.
-    pub following: u16,
-}
 
 impl View<'_> {
     /// Whether the task network must tell namespaces apart. A removed namespace counts, because a machine that was cut
@@ -65,8 +26,10 @@ impl View<'_> {
             return None;
         }
         let namespaces = self.namespaces().map(|namespace| {
-            let net =
-                NamespaceNet { incarnation: namespace.incarnation, reaches_machines: reaches_machines(namespace) };
+            let net = build!(NamespaceNet {
+                incarnation: namespace.incarnation,
+                reaches_machines: reaches_machines(namespace)
+            });
             (namespace.name.clone(), net)
         });
         let index = self.brain.index();
@@ -87,7 +50,7 @@ impl View<'_> {
             Some((*address, (holder != self.brain.me()).then_some(holder)))
         });
         let holders = holders.collect();
-        Some(Tenancy { namespaces: namespaces.collect(), machines: machines.collect(), floating, holders })
+        Some(build!(Tenancy { namespaces: namespaces.collect(), machines: machines.collect(), floating, holders }))
     }
 
     /// The host ports of the named apps, or of all apps, with the keys of [`View::network_apps`]. It is empty unless
@@ -104,14 +67,14 @@ impl View<'_> {
                     continue;
                 }
                 for port in claim.ports.iter().filter(|port| !port.ingress || claim.address.is_none()) {
-                    found.entry(qualify(&app.namespace, &app.name)).or_default().push(HostPort {
+                    found.entry(qualify(&app.namespace, &app.name)).or_default().push(build!(HostPort {
                         machine: Some(entry.owner).filter(|owner| *owner != self.brain.me()),
                         port: port.host,
                         protocol: port.protocol.clone(),
                         backend: claim.address.map(|address| (address, port.container)),
                         ip: port.host_ip.filter(|_| claim.address.is_some()),
                         following: port.following,
-                    });
+                    }));
                 }
             }
         }

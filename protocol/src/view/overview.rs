@@ -44,7 +44,7 @@ impl View<'_> {
                 [capacity.saturating_sub(machine.capacity.free(self.brain.index().used(peer), name)), capacity]
             };
             let own = tasks.remove(peer).filter(|_| state <= State::Suspect).unwrap_or_default();
-            let row = OverviewMachine {
+            let row = build!(OverviewMachine {
                 name: machine.name.clone(),
                 state: self.machine_state(peer, machine).into(),
                 cpu: amounts(CPU_MILLIS),
@@ -52,10 +52,10 @@ impl View<'_> {
                 tasks: own.into_iter().map(|(state, names)| (state.to_string(), names)).collect(),
                 site: Some(machine.site()).filter(|site| *site != Machine::DEFAULT_SITE).map(String::from),
                 path: None,
-            };
+            });
             machines.insert(short(peer), row);
         }
-        Overview { this: short(&self.brain.me()), machines, pending, ..Overview::default() }
+        build!(Overview { this: short(&self.brain.me()), machines, pending, ..Overview::default() })
     }
 
     /// The members: those that are up, then those that are down.

@@ -64,6 +64,7 @@ impl View<'_> {
             *alive += u32::from(self.brain.members().state(peer) <= State::Suspect);
         }
         let rows = sites.into_iter();
-        rows.map(|(name, (machines, machines_alive))| SiteRow { name: name.into(), machines, machines_alive }).collect()
+        rows.map(|(name, (machines, machines_alive))| build!(SiteRow { name: name.into(), machines, machines_alive }))
+            .collect()
     }
 }

@@ -2,39 +2,15 @@
 //!
 //! Every change to these results is reported as a change of the machines.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use super::View;
 use crate::base::ids::PeerId;
 use crate::membership::State;
 use crate::model::Subnet;
-use crate::model::place::{ENCRYPT_ALWAYS, PairMode, Place, Reach, TunnelRecord};
+pub use crate::model::desired_network::Pair;
+use crate::model::place::{ENCRYPT_ALWAYS, PairMode, Place};
 use crate::wire::PROTOCOL_POOL;
-
-/// Another member, as the other end of a path from this machine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Pair {
-    pub peer: PeerId,
-    pub name: String,
-    pub mode: PairMode,
-    /// Whether its peer is too old for the tunnel. The pair is then plain, or has no path under `--encrypt always`.
-    pub is_older: bool,
-    pub is_down: bool,
-    /// Its task subnet, if it owns one.
-    pub subnet: Option<Subnet>,
-    /// Its advertised addresses, and then its other local ones. They have the port of the mesh and the tunnel.
-    pub addresses: Vec<SocketAddr>,
-    /// Its addresses on the segments that it has proved to share with this machine, advertised ones first. A plain pair
-    /// without any is in a named site or has an older peer. Otherwise plain traffic must use one of these.
-    pub neighbour_at: Vec<IpAddr>,
-    /// Its addresses that belong to other hosts on this machine's segments, as when two homes use one prefix.
-    pub elsewhere_at: Vec<IpAddr>,
-    pub tunnel: Option<TunnelRecord>,
-    pub reach: Reach,
-    /// Whether it is reachable and willing to relay.
-    pub is_relay: bool,
-}
 
 impl<'a> View<'a> {
     /// The mode of any two machines. The order does not matter.
@@ -54,7 +30,7 @@ impl<'a> View<'a> {
             let place = index.place(peer);
             let shared = index.place(&me).zip(place).into_iter().flat_map(|(own, theirs)| own.shared(theirs));
             let elsewhere = index.place(&me).zip(place).into_iter().flat_map(|(own, theirs)| own.elsewhere(theirs));
-            Pair {
+            build!(Pair {
                 peer: *peer,
                 name: machine.name.clone(),
                 mode: index.pair_mode(&me, peer),
@@ -67,7 +43,7 @@ impl<'a> View<'a> {
                 tunnel: place.and_then(|place| place.tunnel.clone()),
                 reach: place.map(|place| place.reach).unwrap_or_default(),
                 is_relay: place.is_some_and(Place::is_relay),
-            }
+            })
         });
         pairs.collect()
     }

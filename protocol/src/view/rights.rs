@@ -51,19 +51,21 @@ impl View<'_> {
     pub fn describe_rights(&self, namespace: &str, limit: &Resources, listed: RightsResponse) -> NamespaceRights {
         let mut uses = self.use_by_machine(namespace, limit);
         let mut states: BTreeMap<String, String> = self.machines().into_iter().map(|row| (row.id, row.state)).collect();
-        let describe = |(peer, held): (PeerId, Resources)| MachineRights {
-            machine: self.name_of(&peer),
-            id: peer.hex(),
-            state: states.remove(&peer.hex()).unwrap_or_else(|| "unknown".into()),
-            held: limited(&held, limit),
-            used: uses.remove(&peer).unwrap_or_default(),
+        let describe = |(peer, held): (PeerId, Resources)| {
+            build!(MachineRights {
+                machine: self.name_of(&peer),
+                id: peer.hex(),
+                state: states.remove(&peer.hex()).unwrap_or_else(|| "unknown".into()),
+                held: limited(&held, limit),
+                used: uses.remove(&peer).unwrap_or_default(),
+            })
         };
-        NamespaceRights {
+        build!(NamespaceRights {
             limit: in_force(limit, &listed.limit),
             held: limited(&listed.held, limit),
             machines: listed.accounts.into_iter().map(describe).collect(),
             unlisted: listed.unlisted,
-        }
+        })
     }
 
     /// Whether this machine is about to draw or return rights, and expects to reach the lock group.

@@ -35,7 +35,7 @@ impl View<'_> {
                 (None, None) => (entry.availability.word(), None),
             };
             let url = format!("{scheme}://{}{port}{}", entry.host, entry.route.path.trim_end_matches('/'));
-            let row = RouteRow {
+            let row = build!(RouteRow {
                 url: if entry.host == AUTO { String::new() } else { url },
                 certificate: certificates.get(&entry.host).filter(|_| id.is_some()).cloned(),
                 host: entry.host,
@@ -46,7 +46,7 @@ impl View<'_> {
                 reason,
                 ready_tasks: entry.backends.len() as u32,
                 traffic: RouteTraffic::default(),
-            };
+            });
             (id, row)
         };
         let apps = self.brain.state().routed_apps().keys().filter(|app| app.namespace == self.namespace);

@@ -17,7 +17,7 @@ impl View<'_> {
             let services = document.spec.services.iter();
             services.filter_map(move |(name, service)| self.schedule_row(document, name, service))
         });
-        ScheduleList { schedules: rows.collect() }
+        build!(ScheduleList { schedules: rows.collect() })
     }
 
     fn schedule_row(&self, document: &Document, name: &str, service: &ServiceSpec) -> Option<ScheduleRow> {
@@ -27,7 +27,7 @@ impl View<'_> {
         let running = claims.flatten().filter(|entry| {
             entry.claim.state == ClaimState::Running && self.brain.members().state(&entry.owner) <= State::Suspect
         });
-        Some(ScheduleRow {
+        Some(build!(ScheduleRow {
             app: document.app.name.clone(),
             service: name.into(),
             cron: schedule.cron.clone(),
@@ -36,14 +36,14 @@ impl View<'_> {
             running: running.count() as u32,
             last_run: self.last_run(document, name, service, now),
             next_run: schedule.instants().filter(|_| !stopped).and_then(|times| times.after(now)).map(rfc3339),
-        })
+        }))
     }
 
     fn last_run(&self, document: &Document, name: &str, service: &ServiceSpec, now: u64) -> Option<RunResult> {
         let result = |slot: &str, exit_code: Option<i32>, reason: String, ended_at: Option<u64>| {
             let (task, succeeded) = (format!("{}.{name}.{slot}", document.app.name), exit_code == Some(0));
             let reason = Some(reason).filter(|_| !succeeded);
-            (ended_at, RunResult { task, succeeded, exit_code, reason, ended_at: ended_at.map(rfc3339) })
+            (ended_at, build!(RunResult { task, succeeded, exit_code, reason, ended_at: ended_at.map(rfc3339) }))
         };
         let slots = self.brain.index().slots(&document.app, name);
         let scheduled = slots.and_then(|slots| last_result(service, slots, now)).map(|entry| {

@@ -45,9 +45,7 @@ impl View<'_> {
     fn read_reports<T: Topic>(&self, key: &str, owners: &Owners) -> Vec<Report<T>> {
         let index = self.brain.index();
         let current = owners.iter().filter(|(peer, entry)| !self.has_departed(peer) && index.is_in_effect(key, entry));
-        let reports = current.filter_map(|(peer, entry)| {
-            read((key, entry)).map(|Setting { scope, name, value, .. }| Report { peer: *peer, scope, name, value })
-        });
+        let reports = current.filter_map(|(peer, entry)| read((key, entry)).map(|setting| Report::new(*peer, setting)));
         reports.collect()
     }
 
@@ -67,6 +65,5 @@ impl View<'_> {
 
 fn read<T: Topic>((key, entry): (&str, &Entry)) -> Option<Setting<T>> {
     let ((scope, name), value) = (scope_and_name(key)?, decode(entry.value.as_deref()?).ok()?);
-    let Entry { version, at, .. } = *entry;
-    Some(Setting { scope: scope.into(), name: name.into(), version, user: entry.user.clone(), at, value })
+    Some(Setting::new(scope, name, entry, value))
 }

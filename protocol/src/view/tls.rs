@@ -36,6 +36,6 @@ impl View<'_> {
             let chosen = ranked.iter().filter(|(_, custom, _)| *custom == wanted).take(ADDRESSES_MAX);
             chosen.map(|(.., address)| format!("https://{address}")).collect()
         };
-        TlsInfo { addresses: of(false), custom_addresses: of(true), ..TlsInfo::default() }
+        build!(TlsInfo { addresses: of(false), custom_addresses: of(true), ..TlsInfo::default() })
     }
 }

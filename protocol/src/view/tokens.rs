@@ -24,14 +24,14 @@ impl View<'_> {
 
     /// Describes a caller.
     pub fn who_is(&self, authority: &Authority) -> WhoAmI {
-        WhoAmI {
+        build!(WhoAmI {
             user: authority.user().into(),
             role: authority.role(),
             cluster_admin: authority.is_cluster_admin(),
             namespaces: self.token_checker().namespaces_of(authority),
             token_id: authority.grant().map(|grant| grant.id.hex()),
             expires_at: authority.grant().map(|grant| rfc3339(grant.expires)),
-        }
+        })
     }
 
     /// The tokens that a caller manages, oldest first. `all` includes those that are no longer valid.
@@ -41,7 +41,7 @@ impl View<'_> {
         let is_listed = |grant: &Grant| is_managed(grant) && (all || checker.check(grant, 0).is_ok());
         let mut records: Vec<&TokenRecord> = self.token_records().filter(|record| is_listed(&record.grant)).collect();
         records.order_by_key(|record| record.created);
-        Tokens { tokens: records.into_iter().map(|record| self.token_row(&checker, record)).collect() }
+        build!(Tokens { tokens: records.into_iter().map(|record| self.token_row(&checker, record)).collect() })
     }
 
     /// The contents and the row of a token whose record this peer holds.
@@ -92,7 +92,7 @@ impl View<'_> {
             Err(TokenFault::Revoked) => "revoked",
             Err(_) => "void",
         };
-        TokenRow {
+        build!(TokenRow {
             id: grant.id.hex(),
             user: grant.user.clone(),
             role: grant.role,
@@ -104,6 +104,6 @@ impl View<'_> {
             created_by: record.creator.clone(),
             issuer: self.name_of(&grant.issuer),
             parent: grant.ancestors.last().map(|(id, _)| id.hex()),
-        }
+        })
     }
 }

@@ -10,20 +10,22 @@ impl View<'_> {
     /// The usage of the namespaces that `is_meant` selects, without measurements.
     pub fn usage(&self, is_meant: impl Fn(&str) -> bool) -> ClusterUsage {
         let shares = self.shares().into_iter().filter(|share| is_meant(&share.namespace));
-        let rows = shares.map(|share| UsageRow {
-            namespace: share.namespace,
-            allocated: share.allocated,
-            spare: share.spare,
-            used: Resources::default(),
-            guaranteed: share.quota.guaranteed,
-            limit: share.quota.limit,
-            hard: share.quota.hard,
-            weight: share.quota.weight,
-            share: share.dominant_share,
-            dominant_resource: share.dominant_resource,
-            pending_tasks: share.pending_tasks,
+        let rows = shares.map(|share| {
+            build!(UsageRow {
+                namespace: share.namespace,
+                allocated: share.allocated,
+                spare: share.spare,
+                used: Resources::default(),
+                guaranteed: share.quota.guaranteed,
+                limit: share.quota.limit,
+                hard: share.quota.hard,
+                weight: share.quota.weight,
+                share: share.dominant_share,
+                dominant_resource: share.dominant_resource,
+                pending_tasks: share.pending_tasks,
+            })
         });
-        ClusterUsage { capacity: self.shared_capacity(), namespaces: rows.collect(), unanswered: Vec::new() }
+        build!(ClusterUsage { capacity: self.shared_capacity(), namespaces: rows.collect(), unanswered: Vec::new() })
     }
 
     /// The members that run a task of a namespace that `is_meant` selects: those that are up, then those that are down.

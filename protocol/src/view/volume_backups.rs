@@ -210,7 +210,7 @@ impl View<'_> {
         let warning = success.and_then(|one| Some((Some(one.ended_at), one.stored.warning.as_deref()?)));
         let obstacle = held.and_then(|(holder, _)| self.backup_obstacle(stored, &settings, &holder));
         let current = failure.filter(|_| is_failing).or(obstacle.as_deref().map(|reason| (None, reason))).or(warning);
-        Some(VolumeBackupStatus {
+        Some(build!(VolumeBackupStatus {
             namespace: namespace.into(),
             volume: name.into(),
             succeeded_at: success.map(|success| rfc3339(success.started_at)),
@@ -222,7 +222,7 @@ impl View<'_> {
             failed: current.is_some(),
             overdue: timing.is_some_and(|timing| timing.is_overdue(is_up)),
             repository,
-        })
+        }))
     }
 
     /// The state of a listed volume's backup. A volume that another has replaced has none.

@@ -11,7 +11,7 @@ impl View<'_> {
     /// Like [`View::volumes`], with details.
     pub fn volume_list(&self) -> VolumeList {
         let volumes = self.volumes().into_iter().map(|row| self.volume_details(row)).collect();
-        VolumeList { volumes, copies_per_site: self.copies_per_site() }
+        build!(VolumeList { volumes, copies_per_site: self.copies_per_site() })
     }
 
     fn copies_per_site(&self) -> Option<u32> {
@@ -27,6 +27,6 @@ impl View<'_> {
     pub fn volume_details(&self, row: VolumeRow) -> VolumeDetails {
         let stored = qualify(self.namespace, &row.name);
         let mirror = VolumeId::from_hex(&row.id).and_then(|id| self.mirror_status(&id, &stored));
-        VolumeDetails { mirror, snapshots: self.snapshot_summary(&row), backup: self.backup_of_row(&row), row }
+        build!(VolumeDetails { mirror, snapshots: self.snapshot_summary(&row), backup: self.backup_of_row(&row), row })
     }
 }

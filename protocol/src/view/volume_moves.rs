@@ -65,7 +65,7 @@ impl View<'_> {
         let (state, reason) = self.move_state(key, record);
         let (bytes_done, bytes_total) =
             self.brain.moves.move_progress(&key.1).filter(|_| key.0 == self.brain.me()).unzip();
-        VolumeMoveRow {
+        build!(VolumeMoveRow {
             id: key.1.hex(),
             volumes: record.volumes.iter().map(|volume| unqualify(&volume.name).1.into()).collect(),
             from: self.name_of(&key.0),
@@ -75,7 +75,7 @@ impl View<'_> {
             began_at: rfc3339(record.began_at),
             bytes_done,
             bytes_total,
-        }
+        })
     }
 
     fn move_state(&self, key: &MoveKey, record: &VolumeMove) -> (MoveState, Option<String>) {

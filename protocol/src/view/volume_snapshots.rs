@@ -52,7 +52,7 @@ pub struct SnapshotDuty {
 
 /// Describes a snapshot for the API.
 fn row_of(at: &VolumeAt, snapshot: &Snapshot) -> SnapshotRow {
-    SnapshotRow {
+    build!(SnapshotRow {
         id: snapshot.id.clone(),
         volume: unqualify(&at.volume.name).1.into(),
         machine: at.machine.clone(),
@@ -60,7 +60,7 @@ fn row_of(at: &VolumeAt, snapshot: &Snapshot) -> SnapshotRow {
         origin: snapshot.origin.name().into(),
         bytes: snapshot.bytes,
         is_given_up: !at.counts,
-    }
+    })
 }
 
 impl SnapshotAt {
@@ -139,7 +139,7 @@ impl View<'_> {
             snapshots.extend(self.snapshots_of(at.volume.id).into_iter().map(|snapshot| (at, snapshot)));
         }
         snapshots.order_by_key(|(_, snapshot)| snapshot.taken_at);
-        Ok(SnapshotList { snapshots: snapshots.iter().map(|(at, snapshot)| row_of(at, snapshot)).collect() })
+        Ok(build!(SnapshotList { snapshots: snapshots.iter().map(|(at, snapshot)| row_of(at, snapshot)).collect() }))
     }
 
     /// The snapshots with this ID, in the volumes with this name or ID, or else in all of the namespace's.
@@ -159,11 +159,13 @@ impl View<'_> {
         let id = VolumeId::from_hex(&row.id)?;
         let snapshots = self.snapshots_of(id);
         let failure = self.snapshot_failure(&qualify(self.namespace, &row.name)).filter(|(failed, _)| *failed == id);
-        (!snapshots.is_empty() || failure.is_some()).then(|| SnapshotSummary {
-            count: snapshots.len() as u32,
-            bytes: snapshots.iter().map(|snapshot| snapshot.bytes).sum(),
-            last_at: snapshots.last().map(|snapshot| rfc3339(snapshot.taken_at)),
-            failure: failure.map(|(_, failure)| failure.message.clone()),
+        (!snapshots.is_empty() || failure.is_some()).then(|| {
+            build!(SnapshotSummary {
+                count: snapshots.len() as u32,
+                bytes: snapshots.iter().map(|snapshot| snapshot.bytes).sum(),
+                last_at: snapshots.last().map(|snapshot| rfc3339(snapshot.taken_at)),
+                failure: failure.map(|(_, failure)| failure.message.clone()),
+            })
         })
     }
 
@@ -187,7 +189,7 @@ impl View<'_> {
             let (namespace, name) = unqualify(&volume.name);
             let is_shown = volumes::volume_counts(&self.brain.env, owner, volume)
                 && self.only(reach).is_none_or(|only| only == namespace);
-            let (_, SnapshotFailure { at, message }) = self.snapshot_failure(&volume.name).filter(|_| is_shown)?;
+            let (_, SnapshotFailure { at, message, .. }) = self.snapshot_failure(&volume.name).filter(|_| is_shown)?;
             let volume = self.titled(namespace, format!("volume {name}"));
             Some(format!("the scheduled snapshot of {volume} failed at {}: {message}", rfc3339(*at)))
         };

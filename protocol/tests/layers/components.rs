@@ -141,13 +141,13 @@ fn brain_functions(source: &str) -> usize {
 
 #[test]
 fn components_call_only_lower_components() {
-    let violations = violations(COMPONENTS, &sources());
+    let violations = violations(COMPONENTS, &sources("src"));
     assert!(violations.is_empty(), "move the item down, or send a `Signal` instead:\n{}", violations.join("\n"));
 }
 
 #[test]
 fn brain_gains_no_functions() {
-    let count: usize = without_tests(&sources()).map(|(_, source)| brain_functions(source)).sum();
+    let count: usize = without_tests(&sources("src")).map(|(_, source)| brain_functions(source)).sum();
     assert!(count <= BRAIN_FUNCTIONS_MAX, "`Brain` has {count} functions; put new ones in a component");
     assert_eq!(count, BRAIN_FUNCTIONS_MAX, "lower BRAIN_FUNCTIONS_MAX");
 }

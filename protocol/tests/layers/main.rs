@@ -1,4 +1,4 @@
-//! Keeps the top-level modules of this crate free of import cycles.
+//! Keeps the top-level modules of this crate and of `rialto-data` free of import cycles.
 //!
 //! The modules form the ordered list [`LAYERS`], and a module may refer only to modules that come before it. The test
 //! scans the source text, including unit tests and re-exports. It ignores comments, so documentation may link anywhere.
@@ -17,6 +17,7 @@ use source::{Reference, Sources, expand, sources, tokenize};
 
 /// Every top-level module, lowest layer first.
 const LAYERS: &[&str] = &[
+    "build",
     "base",
     "model",
     "framework",
@@ -32,6 +33,8 @@ const LAYERS: &[&str] = &[
     "event",
     "effect",
     "api",
+    "logs",
+    "forwarding",
     "brain",
     "view",
     "backup",
@@ -46,7 +49,7 @@ fn root_names(lib: &str) -> BTreeMap<&str, &str> {
         expand(&tokens, at + 1, Vec::new(), &mut found);
     }
     let names = found.into_iter().filter_map(|Reference { segments, alias, .. }| {
-        let mut path = segments.into_iter().filter(|segment| !matches!(*segment, "crate" | "self"));
+        let mut path = segments.into_iter().filter(|segment| !matches!(*segment, "crate" | "self" | "rialto_data"));
         let module = path.next()?;
         Some((alias.or(path.next_back())?, module))
     });
@@ -109,7 +112,8 @@ fn violations(layers: &[&str], sources: &Sources) -> Vec<String> {
 
 #[test]
 fn modules_import_only_lower_layers() {
-    let sources = sources();
+    // This crate has the modules of `rialto-data` under the same names, so one order covers both.
+    let sources: Sources = ["data/src", "src"].into_iter().flat_map(sources).collect();
     for layer in LAYERS {
         let exists = [format!("{layer}.rs"), format!("{layer}/mod.rs")].iter().any(|file| sources.contains_key(file));
         assert!(exists, "LAYERS lists `{layer}`, which does not exist");

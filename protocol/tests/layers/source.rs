@@ -1,4 +1,4 @@
-//! Reads this crate's source text, and finds the tokens and paths in it.
+//! Reads a crate's source text, and finds the tokens and paths in it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -102,9 +102,9 @@ pub fn expand<'a>(
     at + if alias.is_some() { 3 } else { 1 }
 }
 
-/// Reads every file below `src`.
-pub fn sources() -> Sources {
-    let (root, mut sources) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), Sources::new());
+/// Reads every file below `directory`, which is relative to this package.
+pub fn sources(directory: &str) -> Sources {
+    let (root, mut sources) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), Sources::new());
     read_sources(&root, &root, &mut sources);
     sources
 }

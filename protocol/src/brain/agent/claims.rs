@@ -392,7 +392,7 @@ impl Agent {
             }
         }
         if env.state.can_sleep(&claim.task.app, &claim.task.service) {
-            spec.container.set_options(TaskOptions { eager_checks: true, ..spec.container.options().clone() });
+            spec.container.set_options(build!(TaskOptions { eager_checks: true, ..spec.container.options().clone() }));
         }
         if let Some(first) = claim.ports.first() {
             port_variable::assign(&mut spec, award.network_mode, &award.ports, listens(first));

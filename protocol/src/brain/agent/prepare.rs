@@ -79,7 +79,7 @@ impl Agent {
         let request = solicit.auction;
         self.withhold_from_replacement(env, &task, prepare);
         let earmarked = self.bidder.bind_selected_gpus(solicit).and_then(|bound| match bound {
-            Some(solicit) => self.earmark_for(env, &task, &Prepare { solicit, ..prepare.clone() }),
+            Some(solicit) => self.earmark_for(env, &task, &build!(Prepare { solicit, ..prepare.clone() })),
             None => self.earmark_for(env, &task, prepare),
         });
         self.bidder.held_back.0.clear();
@@ -113,7 +113,7 @@ impl Agent {
                 (PrepareStatus::Declined(reason), Vec::new())
             }
         };
-        env.cx.send(steward, Message::Prepared(Prepared { task, request, status, after }));
+        env.cx.send(steward, Message::Prepared(build!(Prepared { task, request, status, after })));
     }
 
     /// Obtains what a task needs at its steward's request, and earmarks nothing.
@@ -184,7 +184,7 @@ impl Agent {
         task: &TaskId,
         prepare: &Prepare,
     ) -> Result<(bool, Vec<ClaimId>), DeclineReason> {
-        let Prepare { replaces, solicit, award, outgoing } = prepare;
+        let Prepare { replaces, solicit, award, outgoing, .. } = prepare;
         let LocalPreparations { tasks, jobs } = &self.preparations;
         let is_known = tasks.get(task).is_some_and(|held| held.revision == award.revision);
         if !is_known && tasks.len().max(jobs.len()) >= PREPARATIONS_MAX {
@@ -248,8 +248,12 @@ impl Agent {
                 Ok(()) => PrepareStatus::Ready { in_place: preparation.in_place },
                 Err(reason) => PrepareStatus::Failed(reason.clone()),
             };
-            let prepared =
-                Prepared { task: task.clone(), request: preparation.request, status, after: preparation.after.clone() };
+            let prepared = build!(Prepared {
+                task: task.clone(),
+                request: preparation.request,
+                status,
+                after: preparation.after.clone()
+            });
             env.cx.send(preparation.steward, Message::Prepared(prepared));
             tasks.push(task.clone());
         }

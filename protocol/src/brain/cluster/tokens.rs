@@ -71,6 +71,7 @@ fn terms(body: &TokenBody) -> Result<(Role, u64), RequestError> {
 
 /// Checks that a caller may create a token, whether or not the token's namespaces exist.
 fn permit(checker: &TokenChecker, by: &Authority, body: &TokenBody) -> Result<(), RequestError> {
+    #[deny(clippy::wildcard_enum_match_arm)]
     match by {
         Authority::Task(_) => return denied("a task cannot create tokens, because they would outlive it"),
         Authority::Token(parent) if parent.ancestors.len() >= ANCESTORS_MAX => {
@@ -80,6 +81,7 @@ fn permit(checker: &TokenChecker, by: &Authority, body: &TokenBody) -> Result<()
         }
         Authority::Token(parent) => checker.check(parent, 0).or_else(|fault| denied(fault.to_string()))?,
         Authority::Operator { .. } => {}
+        _ => unreachable!(),
     }
     if by.is_cluster_admin() {
         return Ok(());
@@ -131,7 +133,7 @@ pub(in crate::brain) fn create_token(
         return denied("this machine was removed from the cluster; create the token on a member");
     }
     let (created, parent) = (env.majority_now().wall, by.grant());
-    let grant = Grant {
+    let grant = build!(Grant {
         id,
         cluster: env.cx.config().cluster,
         issuer: env.cx.me(),
@@ -141,7 +143,7 @@ pub(in crate::brain) fn create_token(
         cluster_admin: body.cluster_admin,
         expires: created.saturating_add(ttl_ms).min(parent.map_or(u64::MAX, |parent| parent.expires)),
         ancestors: parent.into_iter().flat_map(Grant::lineage).collect(),
-    };
+    });
     let record = TokenRecord { grant, creator: by.user().into(), delegated: !by.is_cluster_admin(), created };
     require_token_capacity(env, &record)?;
     env.require_protocol(PROTOCOL_SAFETY, "a user's token")?;

@@ -39,6 +39,7 @@ impl Confined {
         if !env.state.ledger().is_admitted(&from) || env.state.index().departed.contains_key(&from) {
             return;
         }
+        #[deny(clippy::wildcard_enum_match_arm)]
         let is_valid = match &message {
             RunMessage::HoldRun { run, .. } => is_valid(run),
             RunMessage::RunHeld { app, more, .. } => more.iter().all(|run| run.app == *app && is_valid(run)),
@@ -50,10 +51,12 @@ impl Confined {
             RunMessage::HoldClaims { claims } | RunMessage::PublishClaims { claims } => {
                 claims.iter().all(|claim| is_confinable(claim))
             }
+            _ => unreachable!(),
         };
         if !is_valid {
             return env.cx.report(Some(from), BadInput::Malformed);
         }
+        #[deny(clippy::wildcard_enum_match_arm)]
         match message {
             RunMessage::HoldRun { run, round, is_old } => hold(env, from, &run, round, is_old),
             RunMessage::RunHeld { app, round, more } => confirmed(env, from, app, round, more.as_deref()),
@@ -84,6 +87,7 @@ impl Confined {
                     agent.end_if_unknown(env, &claim);
                 }
             }
+            _ => unreachable!(),
         }
     }
 }
@@ -117,7 +121,7 @@ fn hold(env: &mut Env, from: PeerId, state: &RunState, round: Option<u64>, is_ol
     let has_expired = |run: &ConfinedRun| run.stage == Stage::Borrowed && run.ended_at.is_some();
     let is_gone = env.state.has_forgotten(app) || env.state.confined().get(app).is_some_and(has_expired);
     if is_gone || state.incarnation < env.state.incarnation(&app.namespace) {
-        let more = Some(Arc::new(RunState { app: app.clone(), is_gone: true, ..RunState::default() }));
+        let more = Some(Arc::new(build!(RunState { app: app.clone(), is_gone: true, ..RunState::default() })));
         return round.into_iter().for_each(|round| {
             env.cx.send(from, RunMessage::RunHeld { app: app.clone(), round, more: more.clone() });
         });

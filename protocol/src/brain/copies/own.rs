@@ -204,7 +204,7 @@ impl OwnCopy {
         let is_alone = block.copies().all(|(peer, _)| peer == env.cx.me());
         if record.report.role != Role::Deleted {
             let intent = Intent::Delete { is_last: block.is_removed() || is_alone && block.primary() == env.cx.me() };
-            self.set_order(CopyOrder { intent, size: record.layout.size, ..CopyOrder::default() });
+            self.set_order(build!(CopyOrder { intent, size: record.layout.size, ..CopyOrder::default() }));
             return Some(());
         }
         self.order = None;
@@ -282,7 +282,7 @@ fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volu
         let is_direct = gateway.is_none() || index.pair_mode(&me, &peer) == PairMode::Switching;
         let advertised = addresses.map(|address| address.ip()).filter(|_| is_direct);
         let hosts = gateway.map(Into::into).into_iter().chain(advertised).collect();
-        (peer, Member { hosts, contact: record.report.contact, round_trip_ms })
+        (peer, build!(Member { hosts, contact: record.report.contact, round_trip_ms }))
     };
     // A time in the future would make the copy scrub again and again.
     let requested = block.copies().map(|(_, record)| record.scrub_at).filter(|at| *at <= wall);
@@ -290,7 +290,7 @@ fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volu
     let monthly = (age_ms >= SCRUB_MS).then(|| wall - age_ms % SCRUB_MS);
     let converted =
         || index.volumes.copies.conversions(me).find(|(_, one)| one.to == *id).map(|(_, one)| one.name.clone());
-    CopyOrder {
+    build!(CopyOrder {
         name: volume.map(|volume| volume.name.clone()).or_else(converted).unwrap_or_default(),
         size: layout.size,
         min_copies: layout.required(),
@@ -299,5 +299,5 @@ fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volu
         intent,
         scrub_since: requested.chain(monthly).max().unwrap_or(0),
         round_trip_ms: rounded(env.slowest_round_trip_ms()),
-    }
+    })
 }

@@ -38,13 +38,15 @@ impl OwnCopy {
 
     /// The copy's state. A copy that has not reported since the peer started has no process.
     fn current_report(&self, env: &Env, published: &CopyReport) -> CopyReport {
-        let mut report = self.report.clone().unwrap_or_else(|| CopyReport {
-            role: if published.role == Role::Deleted { Role::Deleted } else { Role::Waiting },
-            is_mounted: false,
-            resyncing: Default::default(),
-            silent: Default::default(),
-            blocked: None,
-            ..published.clone()
+        let mut report = self.report.clone().unwrap_or_else(|| {
+            build!(CopyReport {
+                role: if published.role == Role::Deleted { Role::Deleted } else { Role::Waiting },
+                is_mounted: false,
+                resyncing: Default::default(),
+                silent: Default::default(),
+                blocked: None,
+                ..published.clone()
+            })
         });
         // A process that has just started, or has lost its files, must not take back what it has published.
         let age = |register: &Option<Register>| register.as_ref().map(|one| (one.epoch, one.version));
@@ -96,9 +98,13 @@ fn describe(env: &Env, before: &CopyReport, after: &CopyReport, former: Option<P
     }
     if after.fault != before.fault {
         happenings.push(match &after.fault {
-            Some(Fault::DiskFull) => format!("cannot use its copy on {here}: the disk is full"),
-            Some(Fault::Missing) => format!("cannot use its copy on {here}: the files are missing"),
-            Some(Fault::Failed(reason)) => format!("cannot use its copy on {here}: {reason}"),
+            #[deny(clippy::wildcard_enum_match_arm)]
+            Some(fault) => match fault {
+                Fault::DiskFull => format!("cannot use its copy on {here}: the disk is full"),
+                Fault::Missing => format!("cannot use its copy on {here}: the files are missing"),
+                Fault::Failed(reason) => format!("cannot use its copy on {here}: {reason}"),
+                _ => unreachable!(),
+            },
             None => format!("can use its copy on {here} again"),
         });
     }

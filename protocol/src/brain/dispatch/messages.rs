@@ -100,6 +100,7 @@ impl Brain {
             }
             for output in own {
                 let Output::Peer { message, .. } = output else { continue };
+                #[deny(clippy::wildcard_enum_match_arm)]
                 match message {
                     PeerMessage::Message(message) => self.received(me, message, true),
                     PeerMessage::Run(message) => self.confined.receive(&mut self.env, &mut self.agent, me, message),
@@ -107,6 +108,7 @@ impl Brain {
                     PeerMessage::Traffic(message) => {
                         traffic_received(&mut self.env, &self.agent, &mut self.steward, me, message);
                     }
+                    _ => unreachable!(),
                 }
                 self.deliver_changes();
             }
@@ -124,11 +126,13 @@ pub(in crate::brain) fn failover_received(env: &mut Env, agent: &mut Agent, from
     if !is_member(env, &from) {
         return;
     }
+    #[deny(clippy::wildcard_enum_match_arm)]
     match message {
         FailoverMessage::Unreachable { subject, life } => {
             env.peers.reported_unreachable(env.cx.now(), &from, &subject, life);
         }
         FailoverMessage::Prefetch(task) => agent.prefetch(env, &from, &task),
+        _ => unreachable!(),
     }
 }
 
@@ -143,6 +147,7 @@ pub(in crate::brain) fn traffic_received(
     if !is_member(env, &from) {
         return;
     }
+    #[deny(clippy::wildcard_enum_match_arm)]
     match message {
         TrafficMessage::Traffic(samples) => steward.handle_traffic(env, from, &samples),
         TrafficMessage::Peaks(reports) => steward.handle_peaks(env, reports),
@@ -150,5 +155,6 @@ pub(in crate::brain) fn traffic_received(
         TrafficMessage::Idle { app, service, round, idle_ms } => {
             steward.handle_idle(env, from, (&app, &service), round, idle_ms);
         }
+        _ => unreachable!(),
     }
 }

@@ -12,7 +12,7 @@ use crate::model::namespace::qualify;
 impl Brain {
     pub(super) fn requested(&mut self, id: u64, scope: &Scope, request: Request) {
         let env = &mut self.env;
-        let origin = |change, user| Origin { request: id, change, by: Scope { user, ..scope.clone() } };
+        let origin = |change, user| Origin { request: id, change, by: build!(Scope { user, ..scope.clone() }) };
         let refused = match request {
             Request::Scoped { scope, request } => {
                 if let Err(refusal) = requests::check_write_share(env, &scope.namespace, &request) {

@@ -128,7 +128,7 @@ impl Frameworks {
         journals: &mut Journals,
         steward: &mut Steward,
         from: PeerId,
-        FrameworkMessage { app, body }: FrameworkMessage,
+        FrameworkMessage { app, body, .. }: FrameworkMessage,
     ) {
         if !app.is_framework() && !matches!(body, Body::Go { .. }) {
             return env.cx.report(Some(from), crate::effect::BadInput::Malformed);

@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_machine_overwrites_the_network_settings_of_its_clone() {
-        let listeners = encode(&Listeners { addresses: vec![[10, 0, 0, 9].into()], ..Listeners::default() });
+        let listeners = encode(&build!(Listeners { addresses: vec![[10, 0, 0, 9].into()], ..Listeners::default() }));
         for (kind, value) in [(Kind::LISTENERS, listeners), (Kind::OVERFLOW, encode(&OverflowSetting::new(None, None)))]
         {
             let mut brain = founder();

@@ -31,7 +31,8 @@ impl Identity {
         let record = match host.change_from(&known.host, !env.has_other_members()) {
             Some(changed) => HardwareRecord { changed: Some(changed.into()), ..known.clone() },
             None => {
-                let host = Host { hardware: host.hardware.or(&known.host.hardware), boot: None, ..host.clone() };
+                let host =
+                    build!(Host { hardware: host.hardware.or(&known.host.hardware), boot: None, ..host.clone() });
                 HardwareRecord { host, changed: None, ..known.clone() }
             }
         };
@@ -95,7 +96,7 @@ impl Identity {
     fn confirm(&mut self, env: &mut Env, agent: &mut Agent, by: &str) {
         let Some(own) = self.own.as_mut().filter(|own| own.check_in.unconfirmed) else { return };
         let generation = own.record.generation.saturating_add(1);
-        let host = Host { boot: None, ..own.host.clone() };
+        let host = build!(Host { boot: None, ..own.host.clone() });
         own.record = HardwareRecord { host, generation, changed: None, ..own.record };
         (own.check_in.generation, own.check_in.unconfirmed) = (generation, false);
         own.announce();
@@ -110,7 +111,7 @@ impl Identity {
 /// The record of a machine that has none yet. An older version has recorded only the name and the addresses.
 fn first_record(env: &Env, host: &Host) -> HardwareRecord {
     let host = match env.own_machine() {
-        Some(machine) => Host { name: machine.name, addresses: machine.addresses, ..Host::default() },
+        Some(machine) => build!(Host { name: machine.name, addresses: machine.addresses, ..Host::default() }),
         None => host.clone(),
     };
     HardwareRecord { host, ..HardwareRecord::default() }
@@ -120,12 +121,12 @@ fn new_instance(env: &mut Env, host: &Host, known: &HardwareRecord, unconfirmed:
     let now = env.cx.now();
     // A copy that was made with its memory draws the same numbers, but not at the same time on the same hardware.
     let salt = host.hardware.macs.iter().chain(&host.hardware.product).fold(now.ms, |sum, one| sum ^ one);
-    let check_in = CheckIn {
+    let check_in = build!(CheckIn {
         id: InstanceId { run: rendezvous(env.cx.draw(), salt), branch: 0 },
         place: host.boot.zip(host.directory).map(|(boot, directory)| rendezvous(boot, directory)),
         generation: known.generation,
         ..CheckIn::default()
-    };
+    });
     let has_witnesses = has_witnesses(env);
     Instance {
         check_in,

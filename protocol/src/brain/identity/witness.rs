@@ -69,13 +69,13 @@ impl Identity {
             return env.cx.report(Some(from), BadInput::Malformed);
         }
         let record = env.state.hardware_of(&from).unwrap_or_default();
-        let sightings = Sightings {
+        let sightings = build!(Sightings {
             all: self.witness.record(env.cx.now().ms, from, check_in, rival_ms(env)),
             wall: env.majority_now().wall,
             yours: env.state.ledger().mark(&from),
             generation: record.generation,
             unconfirmed: record.changed.is_some(),
-        };
+        });
         env.cx.send(from, Message::Sightings(Box::new(sightings)));
     }
 }
@@ -89,7 +89,7 @@ mod tests {
     const PEER: PeerId = PeerId([1; 32]);
 
     fn check_in(run: u64, place: u64) -> CheckIn {
-        CheckIn { id: InstanceId { run, branch: 0 }, place: Some(place), ..CheckIn::default() }
+        build!(CheckIn { id: InstanceId { run, branch: 0 }, place: Some(place), ..CheckIn::default() })
     }
 
     fn ended(sightings: &[Sighting]) -> Vec<(u64, bool)> {

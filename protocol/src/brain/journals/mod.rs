@@ -110,7 +110,7 @@ impl Journals {
 }
 
 pub(super) fn send_about(env: &mut Env, to: PeerId, app: &AppId, body: Body) {
-    env.cx.send(to, Message::Framework(Box::new(FrameworkMessage { app: app.clone(), body })));
+    env.cx.send(to, Message::Framework(Box::new(build!(FrameworkMessage { app: app.clone(), body }))));
 }
 
 /// Whether this peer sees more than half of the machines.

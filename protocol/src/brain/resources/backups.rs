@@ -32,10 +32,12 @@ fn write(env: &mut Env, name: &str, event: BackupEvent) -> Result<(), RequestErr
     let version = last.map_or(0, |last| last.version).saturating_add(1);
     let last = last.filter(|last| last.incarnation == incarnation).cloned().unwrap_or_default();
     let mut record = BackupRecord { name: name.into(), incarnation, version, ..last };
+    #[deny(clippy::wildcard_enum_match_arm)]
     let happened = match &event {
         BackupEvent::Started { .. } => None,
         BackupEvent::Succeeded(stored) => Some(format!("was backed up as {}", stored.id)),
         BackupEvent::Failed(_) => Some("could not be backed up".into()),
+        _ => unreachable!(),
     };
     record.note(event, env.state.machine_name(&me), env.majority_now().wall);
     if let Some(message) = record.fault() {

@@ -40,6 +40,7 @@ pub(crate) fn planner(env: &Env, now_ms: u64, at: u64) -> Option<Planner<'_>> {
 /// Makes a change, and replies once it is durable.
 pub(in crate::brain) fn change_certificates(env: &mut Env, request: u64, change: CertificateChange) {
     let at = env.majority_now().wall;
+    #[deny(clippy::wildcard_enum_match_arm)]
     match change {
         CertificateChange::Inspected(all) => {
             env.inspections = all;
@@ -70,6 +71,7 @@ pub(in crate::brain) fn change_certificates(env: &mut Env, request: u64, change:
             end(env, at, &host, OrderEnd::Failed("its peer stopped during the order".into()));
         }
         CertificateChange::Forget { host } => env.write_and_apply(Kind::ORDER, &host, None, Urgency::Ordinary),
+        _ => unreachable!(),
     }
     env.cx.reply_when_durable(request, Reply::Done);
 }
@@ -121,6 +123,7 @@ fn end(env: &mut Env, at: u64, host: &str, how: OrderEnd) -> Option<String> {
             Some(Failure { began_at, ended_at, count, version, challenge, is_challenge, refused_until, message });
         Some(text)
     };
+    #[deny(clippy::wildcard_enum_match_arm)]
     let text = match how {
         OrderEnd::ChallengeFailed(message) => fail(&message, true, 0),
         OrderEnd::Failed(message) => fail(&message, false, 0),
@@ -137,6 +140,7 @@ fn end(env: &mut Env, at: u64, host: &str, how: OrderEnd) -> Option<String> {
             let expiry = rfc3339(not_after);
             Some(format!("obtained a certificate for {host} with {challenge}; it expires at {expiry}"))
         }
+        _ => unreachable!(),
     };
     write(env, host, &own);
     text

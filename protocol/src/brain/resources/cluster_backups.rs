@@ -20,6 +20,7 @@ pub(in crate::brain) fn change_backups(env: &mut Env, request: u64, at: u64, cha
 }
 
 fn apply(env: &mut Env, at: u64, change: BackupChange) -> Result<(), RequestError> {
+    #[deny(clippy::wildcard_enum_match_arm)]
     match change {
         BackupChange::Set { user, policy } => set(env, at, &user, policy)?,
         BackupChange::Request => {
@@ -47,6 +48,7 @@ fn apply(env: &mut Env, at: u64, change: BackupChange) -> Result<(), RequestErro
                 all.filter(|(_, owner)| *owner == env.cx.me()).map(|(name, _)| name.clone()).collect();
             own.iter().for_each(|volume| write_recovery(env, volume, None));
         }
+        _ => unreachable!(),
     }
     Ok(())
 }

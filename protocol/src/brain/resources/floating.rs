@@ -12,6 +12,7 @@ use crate::model::floating::{ADDRESSES_MAX, FEATURE, FloatingChange, Listing, Re
 use crate::wire::PROTOCOL_POOL;
 
 pub(in crate::brain) fn change_floating(env: &mut Env, request: u64, address: Ipv4Addr, change: FloatingChange) {
+    #[deny(clippy::wildcard_enum_match_arm)]
     let result = match change {
         FloatingChange::Add { user } => add(env, address, &user),
         FloatingChange::Remove { user } => remove(env, address, &user),
@@ -20,6 +21,7 @@ pub(in crate::brain) fn change_floating(env: &mut Env, request: u64, address: Ip
             write_report(env, address, report);
             return env.cx.emit(Effect::Reply { request, reply: Ok(Reply::Done) });
         }
+        _ => unreachable!(),
     };
     match result {
         Ok(()) => env.cx.reply_when_durable(request, Reply::Done),

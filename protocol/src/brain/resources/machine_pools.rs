@@ -10,23 +10,26 @@ use crate::wire::PROTOCOL_POOL;
 
 pub(in crate::brain) fn change_pool(env: &mut Env, request: u64, name: &str, change: PoolChange) {
     let pool = env.state.index().pools.get(name).cloned();
-    let result = match (change, pool) {
-        (PoolChange::Set { must_be_new: true, .. }, Some(_)) => {
+    let missing = || RequestError::NotFound(format!("pool {name}"));
+    #[deny(clippy::wildcard_enum_match_arm)]
+    let result = match change {
+        PoolChange::Set { must_be_new: true, .. } if pool.is_some() => {
             Err(RequestError::Invalid(format!("pool {name} exists; change it with `rialto pool update {name}`")))
         }
-        (PoolChange::Set { user, spec, .. }, before) => {
-            set(env, &user, PoolSpec { name: name.into(), ..*spec }, before)
-        }
-        (_, None) => Err(RequestError::NotFound(format!("pool {name}"))),
-        (PoolChange::Remove { user, force }, Some(pool)) => remove(env, &user, pool, force),
-        (PoolChange::End { version }, Some(pool)) => {
+        PoolChange::Set { user, spec, .. } => set(env, &user, build!(PoolSpec { name: name.into(), ..*spec }), pool),
+        PoolChange::Remove { user, force } => pool.ok_or_else(missing).and_then(|pool| remove(env, &user, pool, force)),
+        PoolChange::End { version } => pool.ok_or_else(missing).map(|pool| {
             // The version stays, so that a concurrent new definition wins.
             if pool.version <= version {
-                write(env, &Pool { version, stage: Stage::Removed, ..pool }, "has no machines left and has ended");
+                write(
+                    env,
+                    &build!(Pool { version, stage: Stage::Removed, ..pool }),
+                    "has no machines left and has ended",
+                );
             }
-            Ok(())
-        }
-        (PoolChange::Report(report), Some(_)) => write_report(env, name, &report),
+        }),
+        PoolChange::Report(report) => pool.ok_or_else(missing).and_then(|_| write_report(env, name, &report)),
+        _ => unreachable!(),
     };
     match result {
         Ok(()) => env.cx.reply_when_durable(request, Reply::Done),
@@ -47,7 +50,7 @@ fn set(env: &mut Env, user: &str, spec: PoolSpec, before: Option<Pool>) -> Resul
     let verb = if before.is_some() { "changed" } else { "created" };
     let same_shape = before.filter(|before| before.spec.shape == spec.shape);
     let shaped_at = same_shape.map_or(env.majority_now().wall, |before| before.shaped_at);
-    let pool = Pool { version: next_version(env, &spec.name), shaped_at, stage: Stage::Defined, spec };
+    let pool = build!(Pool { version: next_version(env, &spec.name), shaped_at, stage: Stage::Defined, spec });
     write(env, &pool, &format!("was {verb} by {user}"));
     Ok(())
 }
@@ -61,7 +64,7 @@ fn remove(env: &mut Env, user: &str, pool: Pool, force: bool) -> Result<(), Requ
     }
     let (stage, verb) = if force { (Stage::Removed, "was removed") } else { (Stage::Removing, "is being removed") };
     let version = next_version(env, name);
-    write(env, &Pool { version, stage, ..pool }, &format!("{verb} by {user}"));
+    write(env, &build!(Pool { version, stage, ..pool }), &format!("{verb} by {user}"));
     Ok(())
 }
 

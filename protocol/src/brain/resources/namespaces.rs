@@ -61,7 +61,7 @@ pub(in crate::brain) fn remove_namespace(
         let contents = listed(contents);
         return Err(RequestError::Invalid(format!("namespace {name} is not empty; remove these first: {contents}")));
     }
-    write_namespace(env, Namespace { incarnation, ..Namespace::new(name) }, true, user, "removed");
+    write_namespace(env, build!(Namespace { incarnation, ..Namespace::new(name) }), true, user, "removed");
     env.cx.reply_when_durable(request, Reply::Done);
     Ok(())
 }

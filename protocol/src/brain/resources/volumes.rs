@@ -143,7 +143,7 @@ pub(in crate::brain) fn volume_remove(
     if is_block {
         let none = || CopyRecord {
             is_dropped: true,
-            report: CopyReport { role: Role::Deleted, ..CopyReport::default() },
+            report: build!(CopyReport { role: Role::Deleted, ..CopyReport::default() }),
             ..CopyRecord::default()
         };
         let record = volumes::own_copy(env, id).cloned().unwrap_or_else(none);

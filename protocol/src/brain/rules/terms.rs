@@ -89,7 +89,7 @@ pub(in crate::brain) fn award(
     let image_at = holders.map(|copy| copy.peer).filter(|peer| seen.insert(*peer)).take(16).collect();
     let mut container = spec.container.clone();
     let log_bytes_max = spec.options().logging.bytes_max();
-    container.set_options(TaskOptions { log_bytes_max, ..container.options().clone() });
+    container.set_options(build!(TaskOptions { log_bytes_max, ..container.options().clone() }));
     Award {
         auction,
         bid,

@@ -223,7 +223,7 @@ impl State {
 
     /// Describes a run for another peer. This peer's claims are left out while a crash could undo them.
     pub(in crate::brain) fn run_state(&self, app: &AppId, me: PeerId) -> RunState {
-        let mut state = RunState { app: app.clone(), is_gone: self.has_forgotten(app), ..RunState::default() };
+        let mut state = build!(RunState { app: app.clone(), is_gone: self.has_forgotten(app), ..RunState::default() });
         if let Some(run) = self.confined.get(app) {
             let is_durable = self.confined.is_durable(app);
             let is_final = |record: &&Arc<Record>| is_durable || record.owner != me || record.key.kind != Kind::CLAIM;

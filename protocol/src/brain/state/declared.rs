@@ -38,7 +38,7 @@ impl State {
                 if named.is_external() && stated == VolumeOptions::default() && size.is_none() {
                     continue;
                 }
-                let DeclaredVolume { options, size: largest, backup_by } = found.get_or_insert_default();
+                let DeclaredVolume { options, size: largest, backup_by, .. } = found.get_or_insert_default();
                 *largest = size.copied().unwrap_or(0).max(*largest);
                 options.copies = options.copies.max(stated.copies);
                 options.min_copies = options.min_copies.max(stated.min_copies.min(stated.copies));
@@ -95,7 +95,10 @@ fn contradiction(one: (&AppId, &VolumeOptions), other: (&AppId, &VolumeOptions))
     let snapshots = both.map(|(_, one)| one.snapshots.clone().map(SnapshotPolicy::with_defaults));
     let backups = both.map(|(app, one)| {
         let policy = one.backup.as_ref()?;
-        Some((BackupPolicy { secret: None, ..policy.clone() }, policy.secret.as_ref().map(|name| name.stored(app))))
+        Some((
+            build!(BackupPolicy { secret: None, ..policy.clone() }),
+            policy.secret.as_ref().map(|name| name.stored(app)),
+        ))
     });
     [(differ(copies), "copies, min_copies or sync"), (differ(snapshots), "snapshots"), (differ(backups), "backup")]
         .into_iter()

@@ -27,6 +27,7 @@ impl State {
 
     /// Fails if a member is too old for an overflow range, and otherwise describes the fault in `found`. An older peer
     /// would treat the range as the outside world.
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn checked_overflow<T>(&self, peer: &PeerId, found: Result<T, OverflowFault>) -> Result<T, String> {
         if let Some(refusal) = self.older_members_refusal(PROTOCOL_SAFETY, OVERFLOW_FEATURE) {
             return Err(refusal);
@@ -55,6 +56,7 @@ impl State {
                 "the overflow range {range} is full; set a larger --overflow-range that contains it on every peer, or \
                  have an administrator free a subnet with `rialto machine rm`"
             ),
+            _ => unreachable!(),
         })
     }
 }

@@ -91,7 +91,8 @@ impl Steward {
             let open = self.open_requests_milli(env, app, service);
             // Proxies measure in whole ms, so a load of exactly N tasks can seem slightly higher.
             let (measured, used) = (cpu.started.len() as u32, (open - open / 200) / u64::from(target.max(1)));
-            let size = Load { measured, used, ..cpu }.recommend(&Autoscale { cpu_percent: 100, ..*policy }, size);
+            let size =
+                Load { measured, used, ..cpu }.recommend(&build!(Autoscale { cpu_percent: 100, ..*policy }), size);
             wanted.push((
                 size,
                 format!("{} open requests, target {target} for each task", open.saturating_add(500) / 1_000),

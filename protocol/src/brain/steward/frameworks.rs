@@ -138,7 +138,7 @@ impl Steward {
         let launch = |submission: &Submission| {
             let task = table.tasks().get(submission)?;
             let (command, environment) = (task.overrides.command.clone(), task.overrides.environment.clone());
-            Some((slot_of(task), Launch { submission: submission.0, command, environment }))
+            Some((slot_of(task), build!(Launch { submission: submission.0, command, environment })))
         };
         (award.slots, award.launches) = tasks.iter().filter_map(launch).unzip();
         let (app, service, bid) = (award.app.clone(), award.service.clone(), award.bid);

@@ -53,7 +53,7 @@ impl Steward {
         let addresses = addresses(env, (app, name, service));
         for (to, members) in by_machine {
             let body = Body::Go { members, addresses: addresses.clone() };
-            let message = Message::Framework(Box::new(FrameworkMessage { app: app.clone(), body }));
+            let message = Message::Framework(Box::new(build!(FrameworkMessage { app: app.clone(), body })));
             env.cx.hold(Effect::Send { to, message });
         }
     }

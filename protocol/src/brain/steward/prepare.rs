@@ -345,13 +345,13 @@ impl Steward {
         let solicit = solicit_for_slot(env, target.request, (app, name, service), &one.slot.slot, &target.machine);
         let award = rules::award(env, target.request, Default::default(), app, name, service, vec![one.slot.clone()]);
         let outgoing = outgoing.remove(&target.machine).unwrap_or_default();
-        let prepare = Prepare { replaces: one.replaces, solicit, award, outgoing };
+        let prepare = build!(Prepare { replaces: one.replaces, solicit, award, outgoing });
         env.cx.send(target.machine, Message::Prepare(Arc::new(prepare)));
     }
 
     /// Handles a machine's report about a preparation.
     pub(in crate::brain) fn handle_prepared(&mut self, env: &mut Env, from: PeerId, prepared: Prepared) {
-        let Prepared { task: TaskId { app, service, slot }, request, status, after } = prepared;
+        let Prepared { task: TaskId { app, service, slot }, request, status, after, .. } = prepared;
         let Some(one) = self.preparations_mut(&app, &service).and_then(|all| all.slots.get_mut(&slot)) else { return };
         let Some(target) = one.target.as_mut().filter(|target| (target.machine, target.request) == (from, request))
         else {
@@ -360,6 +360,7 @@ impl Steward {
         target.unanswered_ms = None;
         let is_same = one.after == after;
         one.after = after;
+        #[deny(clippy::wildcard_enum_match_arm)]
         match status {
             PrepareStatus::Pending => {
                 target.ready = None;
@@ -371,6 +372,7 @@ impl Steward {
             PrepareStatus::Ready { in_place } => (target.ready, one.obstacle) = (Some(in_place), None),
             PrepareStatus::Declined(reason) => one.reject(&reason.to_string(), false),
             PrepareStatus::Failed(reason) => one.reject(&reason, true),
+            _ => unreachable!(),
         }
         env.dirty.touch(app);
     }

@@ -63,7 +63,7 @@ impl Steward {
     /// Handles a machine's report.
     pub(in crate::brain) fn handle_traffic(&mut self, env: &Env, from: PeerId, samples: &[Traffic]) {
         let now = env.cx.now().ms;
-        for Traffic { app, service, is_used, concurrency_milli, responses } in samples {
+        for Traffic { app, service, is_used, concurrency_milli, responses, .. } in samples {
             let Some(spec) = env.state.documents().get(app).map(|document| &document.spec) else { continue };
             let leader = spec.leader(service);
             if *is_used && spec.can_sleep(leader) {

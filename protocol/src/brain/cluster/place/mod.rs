@@ -71,6 +71,7 @@ impl Contacts {
 
 impl Places {
     pub fn learn(&mut self, env: &Env, fact: PlaceFact) {
+        #[deny(clippy::wildcard_enum_match_arm)]
         match fact {
             PlaceFact::Configured { settings, segments, port, has_loopback } => {
                 let own = self.own.get_or_insert_with(|| first_place(env));
@@ -83,6 +84,7 @@ impl Places {
                 self.segments.proved(id, outcome);
                 self.relays.dialled(id);
             }
+            _ => unreachable!(),
         }
         self.review_soon();
     }
@@ -167,7 +169,7 @@ fn first_place(env: &Env) -> Place {
     }
     let is_upgraded = index.machines.contains_key(&me);
     let has_default_site = is_upgraded || env.cx.config().founding.is_some();
-    Place { is_upgraded, site: has_default_site.then(|| Machine::DEFAULT_SITE.into()), ..Place::default() }
+    build!(Place { is_upgraded, site: has_default_site.then(|| Machine::DEFAULT_SITE.into()), ..Place::default() })
 }
 
 /// The feature of this machine that must keep older peers from joining, unless they are kept out already.

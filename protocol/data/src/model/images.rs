@@ -1,0 +1,72 @@
+//! The names of image builds.
+//!
+//! A *build* is one digest of a tag. Machines store the newest build under the tag, and earlier ones as `TAG@DIGEST`.
+
+use crate::base::ids::PeerId;
+
+/// Separates the repository from the ID in the name of an image that a deploy built.
+pub const BUILD_TAG: &str = ":build-";
+/// The number of digits of that ID.
+pub const BUILD_ID_DIGITS: usize = 12;
+/// The entry in the layers of an `image` record that marks an imported image. The record and its request are closed
+/// types. Peers of protocol 3 see a layer that nobody asks for.
+pub const IMPORT_MARK: u64 = u64::MAX;
+
+/// A name without its digest.
+#[doc(hidden)]
+pub fn without_digest(image: &str) -> &str {
+    image.split_once('@').map_or(image, |(name, _)| name)
+}
+
+/// The part of a name that all builds of a tag share. `web` and `web:latest` are one tag.
+pub fn tag_of(image: &str) -> &str {
+    let name = without_digest(image);
+    name.strip_suffix(":latest").unwrap_or(name)
+}
+
+/// The digest in a name, if it has one.
+pub fn digest_of(image: &str) -> Option<&str> {
+    image.split_once('@').map(|(_, digest)| digest)
+}
+
+/// The repository of an image that a deploy built.
+#[doc(hidden)]
+pub fn built_repository(image: &str) -> Option<&str> {
+    let (repository, id) = image.rsplit_once(BUILD_TAG)?;
+    (id.len() == BUILD_ID_DIGITS && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(repository)
+}
+
+/// The start of a digest, for messages.
+#[doc(hidden)]
+pub fn short(digest: &str) -> String {
+    digest.trim_start_matches("sha256:").chars().take(12).collect()
+}
+
+/// One digest of a tag.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Build)]
+#[non_exhaustive]
+pub struct ImageBuild {
+    /// The tag for its newest build, and `TAG@DIGEST` for the others.
+    pub name: String,
+    pub digest: String,
+    /// Whether the tag stands for this build.
+    pub is_newest: bool,
+    /// Whether it may exist nowhere outside the cluster.
+    pub is_imported: bool,
+    /// When a user imported or pulled it, in ms since the Unix epoch, or 0.
+    pub brought_at: u64,
+    /// Whether it may be deleted unless an app or a recent revision names it.
+    pub is_superseded: bool,
+    /// The reachable machines that have it.
+    pub holders: Vec<PeerId>,
+    /// The machines that must fetch it to complete its copies.
+    pub wanted_on: Vec<PeerId>,
+    /// The machines that must store it as `name`, because the tag has moved.
+    pub misnamed_on: Vec<PeerId>,
+    /// Whether this machine has one of the copies that must stay.
+    pub is_kept_here: bool,
+    /// Its names on this machine.
+    pub local_names: Vec<String>,
+    /// The digests under the tag on this machine whose import or pull is already in the ledger.
+    pub recorded_here: Vec<String>,
+}
