@@ -20,6 +20,12 @@ class PublicItems:
         self.definitions: dict[Key, tuple[Json, Json]] = {}
         """The crate and the description of each item that one of the crates defines."""
         self._found: dict[Key, set[tuple[bool, int, str]]] = defaultdict(set)
+        self._modules = {
+            key_of(crate, item["id"]): (crate, item)
+            for crate in crates.values()
+            for item in crate["index"].values()
+            if "module" in item["inner"] and item["crate_id"] == 0 and str(item["id"]) in crate["paths"]
+        }
         for name, crate in crates.items():
             self._visit(crate, crate["root"], name, hidden=False, parents=())
         self.paths = {key: [path for *_, path in sorted(found)] for key, found in self._found.items()}
@@ -32,6 +38,9 @@ class PublicItems:
             self.definitions[key] = crate, item
             if "module" in item["inner"]:
                 self._visit_children(crate, item, path, hidden, parents)
+        elif key in self._modules:
+            # This is a module of another of the crates. Identifiers are unique only within a crate.
+            self._visit_children(*self._modules[key], path, hidden, parents=())
 
     def _visit_children(self, crate: Json, module: Json, path: str, hidden: bool, parents: tuple[int, ...]) -> None:
         if module["id"] in parents:

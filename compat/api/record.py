@@ -15,6 +15,8 @@ LIBRARIES = [
     "rialto_chaos",
     "rialto_cli",
     "rialto_client",
+    "rialto_compose",
+    "rialto_data",
     "rialto_linger",
     "rialto_locks",
     "rialto_locks_service",

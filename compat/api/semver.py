@@ -22,6 +22,8 @@ _FINDINGS_EXIT_CODE = 100
 _ALLOWED_LINTS = re.compile(
     r"(module|struct|enum|trait|function|pub_module_level_const|pub_static)_(missing|now_doc_hidden)"
 )
+# Libraries whose modules have moved to another crate under the same names. The tool compares them with that crate too.
+_MOVED_TO = {"rialto_protocol": "rialto_data", "rialto_operations": "rialto_data"}
 
 
 class Finding(NamedTuple):
@@ -73,21 +75,29 @@ def check(name: str, released: Json, current: Json, pinned: set[str]) -> tuple[l
     return breaking, len(found) - len(breaking)
 
 
+def renamed(crate: Json, name: str) -> Json:
+    """Returns the crate with `name` at the start of its public paths."""
+    root = str(crate["root"])
+    return crate | {"index": crate["index"] | {root: crate["index"][root] | {"name": name}}}
+
+
 def check_the_gate() -> None:
     """Exits unless the gate rejects a new field and a moved item without a pin, and allows the pinned items."""
 
-    def describe(source: str) -> Json:
+    def describe(name: str, source: str) -> Json:
         with tempfile.TemporaryDirectory() as scratch:
-            Path(scratch, "sample.rs").write_text(source)
-            return rustdoc.run(["sample.rs", "--crate-type=lib", "--edition=2024"], Path(scratch), dict(os.environ))
+            Path(scratch, f"{name}.rs").write_text(source)
+            return rustdoc.run([f"{name}.rs", "--crate-type=lib", "--edition=2024"], Path(scratch), dict(os.environ))
 
-    released = describe("pub struct Grows { pub old: u8 } pub struct Pinned; pub struct Unpinned; pub struct Former;")
-    current = describe("""
+    old = "pub struct Grows { pub old: u8 } pub struct Pinned; pub struct Unpinned; pub struct Former;"
+    new = """
         pub struct Grows { pub old: u8, pub new: u8 }
         pub use std::ops::{RangeFull as Pinned, RangeFull as Unpinned};
         pub struct Renamed;
         #[doc(hidden)] pub use Renamed as Former;
-    """)
+    """
+    released = describe("sample", old)
+    current = renamed(describe("moved", new), "sample")
     pinned = pinned_paths("pin!(sample::Grows {});\npin!(sample::Pinned {});\npin!(sample::Former {});")
     breaking, allowed = check("sample", released, current, pinned)
     rejected = sorted((finding.lint, finding.message.split()[1].rstrip(",")) for finding in breaking)
@@ -117,12 +127,14 @@ def main(release: str) -> int:
     pinned = pinned_paths((directory / "signatures.rs").read_text())
 
     released = json.loads(lzma.decompress((directory / "rustdoc.json.xz").read_bytes()))
-    current = rustdoc.describe(ROOT, TARGET, released)
+    current = rustdoc.describe(ROOT, TARGET, {*released, *_MOVED_TO.values()})
     version, recorded = (next(iter(crates.values()))["format_version"] for crates in (current, released))
     if version != recorded:
         released = rebuilt(release, list(released), version)
     for name in released:
         breaking, allowed = check(name, released[name], current[name], pinned)
+        if name in _MOVED_TO:
+            breaking += check(name, released[name], renamed(current[_MOVED_TO[name]], name), pinned)[0]
         print(f"{name}: {len(breaking)} breaking changes since {release}, {allowed} findings left to signatures.rs")
         for finding in breaking:
             print(f"  {finding.lint}: {finding.message}")

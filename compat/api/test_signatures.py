@@ -88,3 +88,15 @@ def test_a_compatible_change_compiles(errors, old, new):
 )
 def test_a_breaking_change_does_not_compile(errors, old, new, error):
     assert error in errors(old, new)
+
+
+def test_the_items_of_a_module_from_another_crate_are_pinned_under_both_paths(tmp_path):
+    flags = ["--edition=2024", "--crate-type=lib"]
+    (tmp_path / "low.rs").write_text("pub mod model { pub struct Moved; }")
+    (tmp_path / "top.rs").write_text("pub use low::model;")
+    subprocess.run(["rustc", "--emit=metadata", "low.rs", *flags], cwd=tmp_path, check=True)
+    crates = {
+        "low": rustdoc.run(["low.rs", *flags], tmp_path, dict(os.environ)),
+        "top": rustdoc.run(["top.rs", *flags, "--extern=low=liblow.rmeta"], tmp_path, dict(os.environ)),
+    }
+    assert "pin!(low::model::Moved = top::model::Moved {" in generate("sample", crates)
