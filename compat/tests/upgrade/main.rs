@@ -1,5 +1,8 @@
 //! Upgrades a cluster from the released binaries to the current ones, one peer at a time, under load.
 
+mod clients;
+mod processes;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -98,6 +101,12 @@ fn check_tenants(lab: &Lab, tenants: &Tenants, step: usize) {
     }
 }
 
+fn released_binaries() -> Binaries {
+    let directory =
+        std::env::var_os("RIALTO_RELEASE_BIN").expect("set RIALTO_RELEASE_BIN to $(scripts/build-release COMMIT)");
+    cluster::binaries_in(Path::new(&directory)).unwrap()
+}
+
 /// Asks a peer of a cluster of its own, because the flags of the upgraded cluster depend on the answer.
 fn protocol_of(binaries: &Binaries) -> u64 {
     let mut lab = cluster::machines(1, binaries).unwrap();
@@ -108,12 +117,11 @@ fn protocol_of(binaries: &Binaries) -> u64 {
 #[test]
 #[ignore = "needs the released binaries in RIALTO_RELEASE_BIN; `make upgrade` runs it"]
 fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
-    let directory =
-        std::env::var_os("RIALTO_RELEASE_BIN").expect("set RIALTO_RELEASE_BIN to $(scripts/build-release COMMIT)");
+    let released = released_binaries();
     if can_build().map_err(rialto_test_support::skip).is_err() || !rialto_test_support::require_program("wrk") {
         return;
     }
-    let (released, current) = (cluster::binaries_in(Path::new(&directory)).unwrap(), Binaries::find().unwrap());
+    let current = Binaries::find().unwrap();
     let protocol = protocol_of(&released);
     let mut lab = cluster::machines(5, &released).unwrap();
     if protocol >= 4 {
