@@ -8,6 +8,8 @@
 
 use std::io;
 
+use rialto_node_process::framing;
+use rialto_node_process::launch::Program;
 use rialto_protocol::base::codec;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::copies::{CopyOrder, CopyReport};
@@ -16,8 +18,6 @@ use serde::{Deserialize, Serialize};
 
 /// The newest version of this protocol.
 pub(crate) const VERSION: u32 = 1;
-/// The number of bytes that hold a message's length.
-pub(crate) const PREFIX: usize = 4;
 /// The exit code of a process whose files are missing.
 pub(crate) const EXIT_MISSING: i32 = 3;
 /// The exit code of a process that has no space to create its files.
@@ -120,29 +120,10 @@ pub(crate) enum Notice {
     TaskStarts,
 }
 
-/// Identifies the file of a running program. An upgrade replaces that file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Program {
-    device: u64,
-    inode: u64,
-}
-
-impl Program {
-    pub fn at(path: &std::path::Path) -> io::Result<Self> {
-        use std::os::unix::fs::MetadataExt;
-        std::fs::metadata(path).map(|file| Self { device: file.dev(), inode: file.ino() })
-    }
-}
+pub(crate) type Inbox = framing::Inbox<{ codec::MESSAGE_BYTES_MAX }>;
 
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
-    let body = codec::encode(message);
-    [&(body.len() as u32).to_be_bytes(), &body[..]].concat()
-}
-
-/// The length of the message that follows `prefix`.
-pub(crate) fn length(prefix: [u8; PREFIX]) -> io::Result<usize> {
-    let length = Some(u32::from_be_bytes(prefix) as usize).filter(|length| *length <= codec::MESSAGE_BYTES_MAX);
-    length.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a control message exceeds the size limit"))
+    framing::frame(&codec::encode(message))
 }
 
 #[cfg(test)]
@@ -155,7 +136,7 @@ mod tests {
     use super::*;
 
     fn read<T: DeserializeOwned>(message: &impl Serialize) -> Option<T> {
-        codec::decode(&encode(message)[PREFIX..]).ok()
+        codec::decode(&encode(message)[framing::PREFIX..]).ok()
     }
 
     /// Running processes of released versions send and expect these messages.

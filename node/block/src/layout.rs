@@ -16,8 +16,6 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use rialto_node_base::sys::process::Process;
@@ -25,7 +23,7 @@ use rialto_protocol::base::ids::VolumeId;
 
 const COPIES: &str = "volumes/copies";
 const MARKS: &str = "copy-marks";
-const SOCKET: &str = "control.sock";
+pub(crate) const SOCKET: &str = "control.sock";
 
 /// The paths of one copy.
 #[derive(Clone, Debug)]
@@ -105,20 +103,6 @@ impl Layout {
         let text = fs::read_link(self.dir().join("process")).ok()?;
         let (pid, start_time) = text.to_str()?.split_once(' ')?;
         Some(Process { pid: pid.parse().ok()?, start_time: start_time.parse().ok()? })
-    }
-
-    /// Binds the control socket, replacing an earlier one. The caller holds the lock.
-    pub fn listen(&self) -> io::Result<UnixListener> {
-        let _ = fs::remove_file(self.dir().join(SOCKET));
-        let (_dir, path) = self.socket()?;
-        UnixListener::bind(path)
-    }
-
-    /// The path of a socket has at most 107 bytes, so this one is valid only while the returned directory is open.
-    pub fn socket(&self) -> io::Result<(File, PathBuf)> {
-        let dir = File::open(self.dir())?;
-        let path = format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd());
-        Ok((dir, path.into()))
     }
 }
 

@@ -6,7 +6,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `supervisor` | Keeps one up-to-date process running while routes exist |
-//! | `link` | Starts or adopts one process, and carries its session |
+//! | `link` | Carries the session with one process |
 //! | `sockets` | Binds the listening sockets |
 //! | `totals` | Adds up the counters of all processes |
 

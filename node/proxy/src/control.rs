@@ -3,12 +3,12 @@
 //! A message is its length in four big-endian bytes, and then JSON. Listening sockets travel with it as ancillary data.
 //! A process outlives upgrades, so both sides skip the messages and fields that they do not know.
 
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use rialto_node_process::framing::{self, Inbox, frame};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
@@ -90,65 +90,20 @@ pub(crate) struct Channel(pub UnixStream);
 impl Channel {
     pub async fn send(&self, message: &impl Serialize, listeners: &[Listener]) -> io::Result<()> {
         let bindings: Vec<Binding> = listeners.iter().map(|listener| listener.binding).collect();
-        let mut bytes = vec![0; 4];
-        serde_json::to_writer(&mut bytes, &(message, bindings))?;
-        let length = (bytes.len() - 4) as u32;
-        bytes[..4].copy_from_slice(&length.to_be_bytes());
-        let sockets: Vec<RawFd> = listeners.iter().map(|listener| listener.socket.as_raw_fd()).collect();
-        let mut sent = 0;
-        while sent < bytes.len() {
-            let write = || {
-                let rights = (sent == 0 && !sockets.is_empty()).then(|| ControlMessage::ScmRights(&sockets));
-                let rest = [IoSlice::new(&bytes[sent..])];
-                Ok(sendmsg::<()>(self.0.as_raw_fd(), &rest, rights.as_slice(), MsgFlags::MSG_NOSIGNAL, None)?)
-            };
-            sent += self.0.async_io(Interest::WRITABLE, write).await?;
-        }
-        Ok(())
+        let sockets: Vec<&TcpListener> = listeners.iter().map(|listener| &*listener.socket).collect();
+        let bytes = frame(&serde_json::to_vec(&(message, bindings))?);
+        framing::send(&self.0, &bytes, &sockets).await
     }
 
     pub async fn receive<T: DeserializeOwned>(&self) -> io::Result<(T, Vec<Listener>)> {
-        loop {
-            let (mut prefix, mut sockets) = ([0; 4], Vec::new());
-            self.read(&mut prefix, &mut sockets).await?;
-            let length = u32::from_be_bytes(prefix) as usize;
-            if length > MESSAGE_MAX {
-                return Err(io::Error::other("a control message is too long"));
-            }
-            let mut body = vec![0; length];
-            self.read(&mut body, &mut sockets).await?;
-            // The parser's error could quote a key.
-            let Ok((message, bindings)) = serde_json::from_slice::<(T, Vec<Binding>)>(&body) else {
-                tracing::warn!(length, "skipped a control message of another version");
-                continue;
-            };
-            let listener =
-                |(binding, socket): (Binding, OwnedFd)| Listener { binding, socket: Arc::new(socket.into()) };
-            return Ok((message, bindings.into_iter().zip(sockets).map(listener).collect()));
+        let mut inbox = Inbox::<MESSAGE_MAX>::default();
+        let pull = || inbox.pull_json::<(T, Vec<Binding>)>(&self.0);
+        let ((message, bindings), sockets) = self.0.async_io(Interest::READABLE, pull).await?;
+        if sockets.len() < bindings.len() {
+            return Err(io::Error::other("no descriptor is free for a listening socket"));
         }
-    }
-
-    async fn read(&self, mut buffer: &mut [u8], sockets: &mut Vec<OwnedFd>) -> io::Result<()> {
-        while !buffer.is_empty() {
-            let read = || {
-                let (mut parts, mut space) = ([IoSliceMut::new(buffer)], nix::cmsg_space!([RawFd; 16]));
-                let received =
-                    recvmsg::<()>(self.0.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
-                for message in received.cmsgs()? {
-                    if let ControlMessageOwned::ScmRights(fds) = message {
-                        // SAFETY: the kernel has just created these descriptors for this process.
-                        sockets.extend(fds.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
-                    }
-                }
-                sockets.truncate(16);
-                Ok(received.bytes)
-            };
-            match self.0.async_io(Interest::READABLE, read).await? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                count => buffer = &mut buffer[count..],
-            }
-        }
-        Ok(())
+        let listener = |(binding, socket): (Binding, OwnedFd)| Listener { binding, socket: Arc::new(socket.into()) };
+        Ok((message, bindings.into_iter().zip(sockets).map(listener).collect()))
     }
 }
 

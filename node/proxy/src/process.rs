@@ -5,7 +5,6 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `confinement` | Gives up all privileges |
 //! | `acceptor` | Limits the connections, and distributes them among the workers |
 //! | `tls` | Certificates and handshakes |
 //! | `challenges` | Finds the answers to ACME challenges |
@@ -16,7 +15,6 @@
 mod acceptor;
 mod access_log;
 mod challenges;
-mod confinement;
 mod expiry;
 mod outbox;
 mod tls;
@@ -24,8 +22,7 @@ mod tls;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, Write};
-use std::os::fd::AsFd;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -33,6 +30,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use rialto_node_process::{confinement, inside};
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -61,30 +59,17 @@ const FAREWELL: Duration = Duration::from_millis(50);
 ///
 /// Call it before the process starts a second thread or keeps a file open.
 pub fn proxy_main(args: impl Iterator<Item = OsString>) -> ! {
-    let args: Vec<OsString> = args.collect();
-    let [dir, program] = &args[..] else { exit(2, "rialtod proxy is an internal command that the daemon starts") };
-    match run(Path::new(dir), program.to_string_lossy().into()) {
-        Ok(()) => std::process::exit(0),
-        Err(error) => exit(1, error),
-    }
-}
-
-/// The daemon shows the reason to users.
-fn exit(code: i32, reason: impl std::fmt::Display) -> ! {
-    let _ = writeln!(io::stderr(), "{reason}");
-    std::process::exit(code)
+    inside::run("proxy", args, run)
 }
 
 fn run(dir: &Path, program: String) -> io::Result<()> {
-    confinement::detach();
-    let control = std::os::unix::net::UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-    control.local_addr()?;
+    let control = inside::detach(c"rialto-proxy")?;
     control.set_nonblocking(true)?;
     let (outbox, notices) = Outbox::for_logs();
     let (directory, access_log) = (File::open(dir)?, AccessLog::open(dir));
     let workers = std::thread::available_parallelism().map_or(1, usize::from).min(WORKERS_MAX);
     let connections_max = acceptor::connections_max(confinement::raise_descriptor_limit()?);
-    confinement::apply(dir).map_err(|error| io::Error::other(format!("cannot drop privileges: {error}")))?;
+    confinement::apply(dir)?;
 
     let names = Arc::<Names>::default();
     let challenges = Arc::new(Challenges::new(names.clone(), outbox.clone()));

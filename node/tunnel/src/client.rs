@@ -5,7 +5,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `supervisor` | Keeps one up-to-date process running while a table exists |
-//! | `link` | Starts or adopts one process, and carries its session |
+//! | `link` | Carries the session with one process |
 //! | `descriptors` | Creates the device and the UDP socket |
 
 mod descriptors;

@@ -3,15 +3,11 @@
 //! A message is its length in four big-endian bytes, and then JSON. Descriptors travel with it as ancillary data. A process
 //! outlives upgrades, so both sides skip the messages and fields that they do not know.
 
-use std::collections::VecDeque;
-use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use rialto_node_process::framing;
 use rialto_paths::Learned;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::table::{Announcement, Counters, Mac, MachineId, Report, Table};
@@ -20,7 +16,8 @@ use crate::table::{Announcement, Counters, Mac, MachineId, Report, Table};
 pub(crate) const VERSION: u32 = 1;
 /// The longest message, in bytes.
 const MESSAGE_MAX: usize = 64 << 20;
-const DESCRIPTORS_MAX: usize = 8;
+
+pub(crate) type Inbox = framing::Inbox<MESSAGE_MAX>;
 
 /// A message from the daemon.
 #[derive(Serialize, Deserialize)]
@@ -81,92 +78,6 @@ pub(crate) struct Legacy {
     pub counters: Counters,
 }
 
-/// The messages that wait for the socket. Its owner bounds it, by adding no further ones until it is empty.
-#[derive(Default)]
-pub(crate) struct Outbox {
-    messages: VecDeque<(Vec<u8>, Vec<OwnedFd>)>,
-    /// The bytes of the first message that have left.
-    sent: usize,
-}
-
-impl Outbox {
-    pub fn is_empty(&self) -> bool {
-        self.messages.is_empty()
-    }
-
-    pub fn push(&mut self, message: &impl Serialize, descriptors: Vec<OwnedFd>) {
-        let mut bytes = vec![0; 4];
-        serde_json::to_writer(&mut bytes, message).expect("the keys of all maps are strings");
-        let length = (bytes.len() - 4) as u32;
-        bytes[..4].copy_from_slice(&length.to_be_bytes());
-        self.messages.push_back((bytes, descriptors));
-    }
-
-    /// Sends all messages, or fails with `WouldBlock` and continues at the next call.
-    pub fn flush(&mut self, socket: &impl AsRawFd) -> io::Result<()> {
-        while let Some((bytes, descriptors)) = self.messages.front_mut() {
-            let numbers: Vec<RawFd> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
-            let rights = (!numbers.is_empty()).then(|| ControlMessage::ScmRights(&numbers));
-            let (rest, flags) = ([IoSlice::new(&bytes[self.sent..])], MsgFlags::MSG_NOSIGNAL);
-            self.sent += sendmsg::<()>(socket.as_raw_fd(), &rest, rights.as_slice(), flags, None)?;
-            descriptors.clear();
-            if self.sent == bytes.len() {
-                self.sent = 0;
-                self.messages.pop_front();
-            }
-        }
-        Ok(())
-    }
-}
-
-/// The message that is arriving.
-#[derive(Default)]
-pub(crate) struct Inbox {
-    bytes: Vec<u8>,
-    received: usize,
-    descriptors: Vec<OwnedFd>,
-}
-
-impl Inbox {
-    /// Returns the next message, or fails with `WouldBlock` and continues at the next call.
-    pub fn pull<T: DeserializeOwned>(&mut self, socket: &impl AsRawFd) -> io::Result<(T, Vec<OwnedFd>)> {
-        loop {
-            let prefix = self.bytes[..self.received].first_chunk();
-            let length = 4 + prefix.map_or(0, |prefix| u32::from_be_bytes(*prefix) as usize);
-            if length > MESSAGE_MAX {
-                return Err(io::Error::other("a control message is too long"));
-            }
-            if self.received < length {
-                self.bytes.resize(length, 0);
-                self.read(socket.as_raw_fd())?;
-                continue;
-            }
-            let Self { bytes, descriptors, .. } = std::mem::take(self);
-            match serde_json::from_slice(&bytes[4..]) {
-                Ok(message) => return Ok((message, descriptors)),
-                // The parser's error could quote a key.
-                Err(_) => tracing::debug!(length, "skipped a control message of another version"),
-            }
-        }
-    }
-
-    fn read(&mut self, socket: RawFd) -> io::Result<()> {
-        let mut parts = [IoSliceMut::new(&mut self.bytes[self.received..])];
-        let mut space = nix::cmsg_space!([RawFd; DESCRIPTORS_MAX]);
-        let received = recvmsg::<()>(socket, &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
-        // A process without free descriptors gets the message without them.
-        for message in received.cmsgs().into_iter().flatten() {
-            if let ControlMessageOwned::ScmRights(numbers) = message {
-                // SAFETY: the kernel has just created these descriptors for this process.
-                self.descriptors.extend(numbers.into_iter().map(|number| unsafe { OwnedFd::from_raw_fd(number) }));
-            }
-        }
-        self.descriptors.truncate(DESCRIPTORS_MAX);
-        self.received += received.bytes;
-        if received.bytes == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write;
@@ -212,17 +123,17 @@ mod tests {
         let (mut one, other) = UnixStream::pair().unwrap();
         [&one, &other].map(|end| end.set_nonblocking(true)).into_iter().for_each(Result::unwrap);
         let descriptors = |count| (0..count).map(|_| other.try_clone().unwrap().into()).collect();
-        let (mut outbox, mut inbox) = (Outbox::default(), Inbox::default());
+        let (mut outbox, mut inbox) = (framing::Outbox::default(), Inbox::default());
         outbox.push(&json!({"later": "x".repeat(1 << 20)}), descriptors(2));
         outbox.push(&json!({"table": {"is_relay": true, "later": 1}}), descriptors(1));
         let received = std::iter::repeat_n((), 1_000).find_map(|()| {
             let _ = outbox.flush(&one);
-            inbox.pull(&other).ok()
+            inbox.pull_json(&other).ok()
         });
         assert!(
             matches!(received, Some((Command::Table(table), descriptors)) if table.is_relay && descriptors.len() == 1)
         );
         one.write_all(&[0xff; 4]).unwrap();
-        assert!(inbox.pull::<Value>(&other).unwrap_err().to_string().contains("too long"));
+        assert!(inbox.pull_json::<Value>(&other).unwrap_err().to_string().contains("too long"));
     }
 }

@@ -4,7 +4,6 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `confinement` | Gives up all privileges |
 //! | `events` | Waits for descriptors, and for changes of the machine's addresses |
 //! | `engine` | Moves packets between the device and the links, as `rialto-paths` decides |
 //! | `sessions` | WireGuard |
@@ -12,7 +11,6 @@
 //! | `udp`, `tcp` | The two kinds of links |
 //! | `tally` | The counters |
 
-mod confinement;
 mod engine;
 mod events;
 mod links;
@@ -23,17 +21,19 @@ mod udp;
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, ErrorKind, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Instant;
 
+use rialto_node_process::framing::Outbox;
+use rialto_node_process::{confinement, inside};
 use rialto_paths::Micros;
 
-use crate::control::{Command, Inbox, Notice, Outbox, Setup, State, VERSION};
+use crate::control::{Command, Inbox, Notice, Setup, State, VERSION};
 use engine::Engine;
 use events::{AddressMonitor, Poller, Source};
 
@@ -48,18 +48,7 @@ const COMMANDS_MAX: usize = 16;
 ///
 /// Call it before the process starts a second thread or keeps a file open.
 pub fn tunnel_main(args: impl Iterator<Item = OsString>) -> ! {
-    let args: Vec<OsString> = args.collect();
-    let [dir, program] = &args[..] else { exit(2, "rialtod tunnel is an internal command that the daemon starts") };
-    match Server::start(Path::new(dir), program.to_string_lossy().into()).and_then(Server::run) {
-        Ok(()) => std::process::exit(0),
-        Err(error) => exit(1, error),
-    }
-}
-
-/// The daemon shows the reason to users.
-fn exit(code: i32, reason: impl std::fmt::Display) -> ! {
-    let _ = writeln!(io::stderr(), "{reason}");
-    std::process::exit(code)
+    inside::run("tunnel", args, |dir, program| Server::start(dir, program)?.run())
 }
 
 fn return_free_memory() {
@@ -106,13 +95,13 @@ struct Server {
 impl Server {
     /// Waits for the first command. It fails if the daemon ends before, so that no process stays without a name.
     fn start(dir: &Path, program: String) -> io::Result<Self> {
-        confinement::detach();
-        let control = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+        let control = inside::detach(c"rialto-tunnel")?;
+        confinement::raise_descriptor_limit()?;
         let (directory, addresses) = (File::open(dir)?, AddressMonitor::open()?);
-        confinement::apply(dir).map_err(|error| io::Error::other(format!("cannot drop privileges: {error}")))?;
+        confinement::apply(dir)?;
         let mut daemon = Daemon::greet(control.accept()?.0, &program, None);
         daemon.outbox.flush(&daemon.stream)?;
-        let (command, descriptors) = daemon.inbox.pull(&daemon.stream)?;
+        let (command, descriptors) = daemon.inbox.pull_json(&daemon.stream)?;
         let (Command::Start { setup, table, legacy }, Ok([socket, device])) =
             (command, <[_; 2]>::try_from(descriptors))
         else {
@@ -213,7 +202,7 @@ impl Server {
     fn serve_daemon(&mut self) {
         let Some(mut daemon) = self.daemon.take() else { return };
         let read = (0..COMMANDS_MAX).try_for_each(|_| {
-            let (command, descriptors) = daemon.inbox.pull(&daemon.stream)?;
+            let (command, descriptors) = daemon.inbox.pull_json(&daemon.stream)?;
             self.perform(command, descriptors, &mut daemon.outbox)
         });
         let written = daemon.outbox.flush(&daemon.stream);

@@ -2,17 +2,13 @@
 
 use std::fs;
 use std::io;
-use std::os::fd::{FromRawFd, OwnedFd};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::libc;
+pub use rialto_node_process::pidfd::Pidfd;
 use serde::{Deserialize, Serialize};
 
 /// The `oom_score_adj` of task processes. Under memory pressure they are killed before the host's own services.
 pub const OOM_SCORE: &str = "200";
-/// How many milliseconds to wait for a killed process. Only one that is blocked in the kernel takes longer.
-const KILLED_MS_MAX: u16 = 10_000;
 
 /// Identifies one process within one boot of this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,62 +34,6 @@ impl Process {
         let pidfd = Pidfd::of(self.pid).ok()?;
         // Open the pidfd first and verify afterwards, because the PID could be reused.
         (Process::of(self.pid) == Some(self)).then_some(pidfd)
-    }
-}
-
-/// A process descriptor. It becomes readable when the process exits.
-pub struct Pidfd(pub OwnedFd);
-
-impl Pidfd {
-    /// Opens whatever process has `pid`.
-    pub fn of(pid: i32) -> io::Result<Self> {
-        // SAFETY: the call takes no pointers and returns a new descriptor.
-        let fd = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
-        // SAFETY: the descriptor was just created and has no other owner.
-        Ok(Self(unsafe { OwnedFd::from_raw_fd(fd as i32) }))
-    }
-
-    /// Sends a signal. It is not an error if the process has already exited.
-    pub fn signal(&self, signal: i32) -> io::Result<()> {
-        use std::os::fd::AsRawFd;
-        let info = std::ptr::null::<libc::siginfo_t>();
-        // SAFETY: a null siginfo asks the kernel to fill it in as kill(2) would.
-        let sent = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, self.0.as_raw_fd(), signal, info, 0) };
-        match Errno::result(sent) {
-            Ok(_) | Err(Errno::ESRCH) => Ok(()),
-            Err(errno) => Err(errno.into()),
-        }
-    }
-
-    /// Kills the process and waits a limited time for it to exit.
-    pub fn kill(&self) {
-        if self.signal(libc::SIGKILL).is_ok() {
-            self.wait(KILLED_MS_MAX);
-        }
-    }
-
-    /// Frees the private memory of a process that has been killed, without waiting for it to run. Before Linux 5.15 it
-    /// does nothing.
-    pub fn release_memory(&self) {
-        use std::os::fd::AsRawFd;
-        // SAFETY: the call takes only integers. After a failure, the process frees its memory when it exits.
-        unsafe { libc::syscall(libc::SYS_process_mrelease, self.0.as_raw_fd(), 0) };
-    }
-
-    /// Waits at most `ms_max` milliseconds for the process to exit. Returns whether it has.
-    pub fn wait(&self, ms_max: u16) -> bool {
-        use nix::poll::{PollFd, PollFlags, poll};
-        use std::os::fd::AsFd;
-        let mut fds = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
-        let began = Instant::now();
-        loop {
-            let waited_ms = u16::try_from(began.elapsed().as_millis()).unwrap_or(u16::MAX);
-            match poll(&mut fds, ms_max.saturating_sub(waited_ms)) {
-                // A signal handler has run, for example for the exit of another child. `SA_RESTART` does not cover `poll`.
-                Err(Errno::EINTR) => {}
-                result => return result == Ok(1),
-            }
-        }
     }
 }
 
@@ -128,10 +68,6 @@ pub fn wall_ms() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::thread::JoinHandleExt;
-
-    use nix::sys::signal::{SigHandler, Signal, signal};
-
     use super::*;
 
     #[test]
@@ -140,27 +76,6 @@ mod tests {
         for (name, expected) in [("CapEff", Some((1 << 41) - 1)), ("Cap", None), ("CapBnd", None), ("SigCgt", None)] {
             assert_eq!(mask(status, name), expected, "{name}");
         }
-    }
-
-    #[test]
-    fn signals_neither_shorten_nor_extend_a_wait() {
-        extern "C" fn ignore(_: i32) {}
-        // SAFETY: the handler does nothing.
-        unsafe { signal(Signal::SIGURG, SigHandler::Handler(ignore)) }.unwrap();
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
-        let pidfd = Pidfd::of(child.id() as i32).unwrap();
-        let waiter = std::thread::spawn(move || {
-            let began = Instant::now();
-            (pidfd.wait(200), began.elapsed())
-        });
-        while !waiter.is_finished() {
-            // SAFETY: the thread has not been joined, so its ID is valid.
-            unsafe { libc::pthread_kill(waiter.as_pthread_t(), libc::SIGURG) };
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        child.kill().and_then(|()| child.wait()).unwrap();
-        let (has_exited, waited) = waiter.join().unwrap();
-        assert!(!has_exited && waited >= Duration::from_millis(200), "{has_exited} after {waited:?}");
     }
 
     #[test]

@@ -2,31 +2,28 @@
 
 use std::io;
 
-use bytes::BytesMut;
+use rialto_node_process::launch;
 use rialto_protocol::base::codec;
 use serde::Serialize;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
-use crate::control::{self, PREFIX, Request, Response};
-use crate::layout::Layout;
-
-const READ_BYTES: usize = 1024;
+use crate::control::{self, Inbox, Request, Response};
+use crate::layout::{Layout, SOCKET};
 
 /// Fails at once if the copy has no process, or if that has stopped accepting.
 pub(super) async fn connect(layout: &Layout) -> io::Result<UnixStream> {
-    let (_dir, path) = layout.socket()?;
-    UnixStream::connect(path).await
+    launch::connect(&layout.dir(), SOCKET).await
 }
 
 pub(super) struct Connection {
     stream: UnixStream,
-    received: BytesMut,
+    inbox: Inbox,
 }
 
 impl Connection {
     pub async fn open(layout: &Layout, request: &Request) -> io::Result<Self> {
-        let mut connection = Self { stream: connect(layout).await?, received: BytesMut::new() };
+        let mut connection = Self { stream: connect(layout).await?, inbox: Inbox::default() };
         connection.send(request).await?;
         Ok(connection)
     }
@@ -36,17 +33,12 @@ impl Connection {
     }
 
     /// Returns the next message, still encoded. A cancelled call loses nothing.
-    pub async fn receive(&mut self) -> io::Result<BytesMut> {
-        loop {
-            if let Some(length) = self.received.first_chunk().copied().map(control::length).transpose()?
-                && self.received.len() >= PREFIX + length
-            {
-                return Ok(self.received.split_to(PREFIX + length).split_off(PREFIX));
+    pub async fn receive(&mut self) -> io::Result<Vec<u8>> {
+        match self.stream.async_io(Interest::READABLE, || self.inbox.pull(&self.stream)).await {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(io::Error::new(error.kind(), "the process of the volume's copy has ended"))
             }
-            self.received.reserve(READ_BYTES);
-            if self.stream.read_buf(&mut self.received).await? == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the process of the volume's copy has ended"));
-            }
+            received => Ok(received?.0),
         }
     }
 

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -10,21 +9,20 @@ use std::time::{Duration, Instant};
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::Pidfd;
 use rialto_node_base::sys::remove_tree::remove_tree;
+use rialto_node_process::launch::{self, LAST_WORDS_MAX};
 use rialto_protocol::model::copies::Fault;
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tracing::warn;
 
 use super::Settings;
 use crate::control::{self, EXIT_FULL, EXIT_MISSING, Request};
 use crate::frontend;
-use crate::layout::{Layout, sync_parent};
+use crate::layout::{Layout, SOCKET, sync_parent};
 use crate::tasks::Tasks;
 
 /// How long a process may take to flush and unmount its volume, and then to die of SIGKILL.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 const EXIT_POLL: Duration = Duration::from_millis(10);
-/// How much of a dead process's standard error explains its end, in bytes.
-const LAST_WORDS_MAX: usize = 500;
 
 /// The cgroup of a copy's process.
 pub(super) fn cgroup(settings: &Settings, layout: &Layout) -> String {
@@ -42,11 +40,9 @@ pub(super) fn start(settings: &Settings, layout: &Layout, size: u64) -> Result<O
         fs::DirBuilder::new().recursive(true).mode(0o711).create(layout.mount_point().with_file_name(""))?;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(layout.dir())?;
         let Some(lock) = layout.lock()? else { return Ok(None) };
-        let mut command = Command::new(&settings.program);
-        command.arg0("rialtod").arg("volume").arg(layout.dir());
+        let mut command = launch::command(&settings.program, "volume", &layout.dir(), SOCKET)?;
         command.args([settings.peer.hex(), size.to_string(), cgroup(settings, layout)]);
-        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).current_dir("/");
-        command.stdin(OwnedFd::from(layout.listen()?)).stdout(lock);
+        command.envs(std::env::var_os("PATH").map(|path| ("PATH", path))).stdout(lock);
         command.stderr(File::create(layout.stderr()).map_or_else(|_| Stdio::null(), Stdio::from));
         command.spawn().map(Some)
     };
@@ -60,7 +56,7 @@ pub(super) fn start(settings: &Settings, layout: &Layout, size: u64) -> Result<O
 pub(super) fn cause_of_death(layout: &Layout, status: Option<ExitStatus>) -> Fault {
     let mut words = [0; LAST_WORDS_MAX];
     let length = File::open(layout.stderr()).and_then(|file| file.read_at(&mut words, 0)).unwrap_or(0);
-    let words = String::from_utf8_lossy(&words[..length]).split_whitespace().collect::<Vec<_>>().join(" ");
+    let words = launch::last_words(&words[..length]);
     match status {
         Some(status) if status.code() == Some(EXIT_MISSING) => Fault::Missing,
         Some(status) if status.code() == Some(EXIT_FULL) => Fault::DiskFull,
@@ -73,7 +69,7 @@ pub(super) fn cause_of_death(layout: &Layout, status: Option<ExitStatus>) -> Fau
 /// Ends the process, if there is one, and removes what it leaves. It blocks.
 pub(super) fn end(layout: &Layout) -> io::Result<()> {
     let ask = || {
-        let (_dir, path) = layout.socket()?;
+        let (_dir, path) = launch::short_path(&layout.dir(), SOCKET)?;
         let mut stream = std::os::unix::net::UnixStream::connect(path)?;
         io::Write::write_all(&mut stream, &control::encode(&Request::Exit { if_unused: false }))
     };

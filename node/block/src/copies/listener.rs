@@ -1,14 +1,13 @@
 //! Accepts the connections of other machines' copies, and hands each to the process of its volume.
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use rialto_node_base::background;
+use rialto_node_process::framing;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -122,9 +121,5 @@ async fn hand_over(mut stream: TcpStream, data: PathBuf) -> io::Result<()> {
     stream.read_exact(&mut bytes).await?;
     let (volume, from) = greeting::decode(&bytes).ok_or(io::ErrorKind::InvalidData)?;
     let control = connection::connect(&Layout::new(&data, volume)).await?;
-    let (request, socket) = (control::encode(&Request::Link { from }), [stream.as_raw_fd()]);
-    // The buffer of a new connection has room for the request.
-    let (rights, flags) = ([ControlMessage::ScmRights(&socket)], MsgFlags::MSG_NOSIGNAL);
-    sendmsg::<()>(control.as_raw_fd(), &[IoSlice::new(&request)], &rights, flags, None)?;
-    Ok(())
+    framing::send(&control, &control::encode(&Request::Link { from }), &[stream]).await
 }

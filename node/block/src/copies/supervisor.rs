@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rialto_node_base::background::{self, spawn_blocking};
+use rialto_node_process::launch::Program;
 use rialto_protocol::base::codec;
 use rialto_protocol::model::copies::{CopyOrder, CopyReport, Fault, Intent, Role};
 use rialto_protocol::model::register::{Operation, RegisterReply, RegisterRequest};
@@ -17,7 +18,7 @@ use tracing::{info, warn};
 use super::connection::{Connection, connect};
 use super::listener::Port;
 use super::{Daemon, Settings, launch};
-use crate::control::{Command, Notice, Program, Request, VERSION};
+use crate::control::{Command, Notice, Request, VERSION};
 use crate::layout::Layout;
 use crate::{frontend, lock};
 

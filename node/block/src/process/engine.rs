@@ -17,7 +17,7 @@ use rialto_protocol::model::register::RegisterRequest;
 
 use super::link::Link;
 use super::memory::Memory;
-use super::{Driver, fail};
+use super::{Driver, exit};
 use crate::control::Notice;
 use crate::disk::FileDisk;
 use crate::frontend::{Done, ReadDone};
@@ -216,7 +216,7 @@ impl Driver {
                 Output::Step(step) => self.front.steps.push(step),
                 Output::Kill => must_kill = true,
                 Output::Report(report) => self.outbox.reports(|reports| reports.set_state(*report)),
-                _ => fail(1, "the copy's state machine has an output that its process does not know"),
+                _ => exit(1, "the copy's state machine has an output that its process does not know"),
             }
         }
         drop(guard);
@@ -252,11 +252,11 @@ impl Driver {
             match fault {
                 _ if matches!(role, Role::Stopped | Role::Deleted) => {
                     self.outbox.drain();
-                    fail(0, "the copy's process was stopped");
+                    exit(0, "the copy's process was stopped");
                 }
                 Some(Fault::Failed(reason)) if !is_mounted => {
                     if failed_since.get_or_insert_with(Instant::now).elapsed() > RETRY_AFTER {
-                        fail(1, reason);
+                        exit(1, reason);
                     }
                 }
                 _ => failed_since = None,

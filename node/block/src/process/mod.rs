@@ -33,13 +33,12 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::sync::Arc;
 
-use nix::libc;
 use rialto_node_base::identity::random;
 use rialto_node_mirror::store::{self, Store};
+use rialto_node_process::inside::{detach, exit};
 use rialto_protocol::base::ids::PeerId;
 
 use crate::control::{EXIT_FULL, EXIT_MISSING};
@@ -75,10 +74,10 @@ pub fn volume_main(args: impl Iterator<Item = OsString>) -> ! {
         Some((Layout::of_dir(Path::new(dir))?, peer, size, cgroup.to_str()?))
     };
     let Some((layout, peer, size, cgroup)) = parse() else {
-        fail(2, "rialtod volume is an internal command that the daemon starts with the directory of a copy");
+        exit(2, "rialtod volume is an internal command that the daemon starts with the directory of a copy");
     };
     // The other threads must not continue with a state that a panic has left.
-    std::panic::set_hook(Box::new(|panic| fail(1, panic)));
+    std::panic::set_hook(Box::new(|panic| exit(1, panic)));
     let Err(error) = run(layout, peer, size, cgroup);
     let code = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(store::Error::Missing) => EXIT_MISSING,
@@ -86,13 +85,12 @@ pub fn volume_main(args: impl Iterator<Item = OsString>) -> ! {
         _ if error.kind() == io::ErrorKind::StorageFull => EXIT_FULL,
         _ => 1,
     };
-    fail(code, format_args!("cannot open the copy: {error}"))
+    exit(code, format_args!("cannot open the copy: {error}"))
 }
 
 fn run(layout: Layout, peer: PeerId, size: u64, cgroup: &str) -> io::Result<std::convert::Infallible> {
-    // SAFETY: nothing in this process has opened a descriptor above 2 yet.
-    unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
-    let (listener, lock) = take_descriptors()?;
+    let listener = detach(c"rialto-volume")?;
+    let lock = take_lock()?;
     let outbox = Outbox::for_logs();
     let memory = protection::apply(cgroup)?;
     layout.set_process()?;
@@ -110,15 +108,13 @@ fn run(layout: Layout, peer: PeerId, size: u64, cgroup: &str) -> io::Result<std:
     copy.run_timer(memory)
 }
 
-/// Takes the control socket and the lock from descriptors 0 and 1, so that child processes do not inherit them.
-fn take_descriptors() -> io::Result<(UnixListener, File)> {
-    let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-    listener.local_addr()?;
+/// Takes the lock from descriptor 1. Child processes then inherit neither it nor the control socket.
+fn take_lock() -> io::Result<File> {
     let lock = io::stdout().as_fd().try_clone_to_owned()?;
     let null = File::options().read(true).write(true).open("/dev/null")?;
     nix::unistd::dup2_stdin(&null)?;
     nix::unistd::dup2_stdout(&null)?;
-    Ok((listener, lock.into()))
+    Ok(lock.into())
 }
 
 /// Creates the store only if this machine has never had the copy. The mark is durable before the store gets data.
@@ -143,12 +139,4 @@ fn open_store(layout: &Layout, size: u64) -> io::Result<Store<FileDisk>> {
 
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     std::thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(work).map(drop)
-}
-
-/// Exits at once. The daemon shows the reason to users.
-fn fail(code: i32, reason: impl std::fmt::Display) -> ! {
-    // `eprintln!` would panic on a full disk.
-    let _ = io::Write::write_all(&mut io::stderr(), format!("{reason}\n").as_bytes());
-    // SAFETY: the call takes only an integer.
-    unsafe { libc::_exit(code) }
 }

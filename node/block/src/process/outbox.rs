@@ -1,14 +1,12 @@
 //! The reports, requests and log lines on their way to the daemon. No sender waits, whatever the daemon does.
 
 use std::collections::VecDeque;
-use std::fmt::{self, Write as _};
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use tracing::field::Field;
-use tracing::{Event, Level, Metadata, Subscriber, span};
+use rialto_node_process::inside::forward_log;
 
 use super::reports::Reports;
 use crate::control::{self, Notice};
@@ -49,7 +47,8 @@ impl Outbox {
     /// Creates the outbox, and makes it the destination of the process's log.
     pub fn for_logs() -> Arc<Self> {
         let outbox = Arc::new(Self::default());
-        let _ = tracing::subscriber::set_global_default(Logger(outbox.clone()));
+        let log = outbox.clone();
+        forward_log(move |is_warning, text| log.send(Notice::Log { is_warning, text }));
         outbox
     }
 
@@ -117,36 +116,4 @@ impl Outbox {
         let busy = |state: &mut State| state.session.is_some() && (state.is_writing || !state.is_empty());
         drop(self.changed.wait_timeout_while(lock(&self.state), DRAIN_TIMEOUT, busy));
     }
-}
-
-/// Passes the log to the daemon, which knows its format and its destination.
-struct Logger(Arc<Outbox>);
-
-impl Subscriber for Logger {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && *metadata.level() <= Level::INFO
-    }
-
-    fn event(&self, event: &Event<'_>) {
-        let mut text = String::new();
-        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
-            let _ = match field.name() {
-                "message" => write!(text, "{value:?}"),
-                name => write!(text, " {name}={value:?}"),
-            };
-        });
-        self.0.send(Notice::Log { is_warning: *event.metadata().level() <= Level::WARN, text });
-    }
-
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        span::Id::from_u64(1)
-    }
-
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-
-    fn enter(&self, _: &span::Id) {}
-
-    fn exit(&self, _: &span::Id) {}
 }

@@ -1,4 +1,4 @@
-//! Detaches the process from the daemon, and keeps it working when memory is short.
+//! Keeps the process working when memory is short.
 //!
 //! The kernel frees memory by writing to the volume, so this process must neither wait for such writes nor be killed for
 //! memory. Two of the measures need `CAP_SYS_RESOURCE`, which a peer in a container may lack.
@@ -18,8 +18,6 @@ const PR_SET_IO_FLUSHER: libc::c_int = 57;
 
 /// Later threads inherit all of it.
 pub(super) fn apply(cgroup: &str) -> io::Result<Memory> {
-    let _ = nix::unistd::setsid();
-    let _ = nix::sys::prctl::set_name(c"rialto-volume");
     // SAFETY: the call takes only an integer.
     unsafe { libc::umask(0o022) };
     if let Err(error) = join(&Hierarchies::find()?, cgroup) {

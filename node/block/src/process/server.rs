@@ -1,21 +1,19 @@
 //! Serves the control socket. Only root can reach it.
 
-use std::io::{self, IoSliceMut, Read, Write};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::io::{self, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use rialto_node_mirror::Input;
-use rialto_protocol::base::codec::{self, DecodeError};
-use serde::de::DeserializeOwned;
+use rialto_node_process::launch::Program;
+use rialto_protocol::base::codec;
 use tracing::warn;
 
 use super::{Driver, spawn};
-use crate::control::{self, Command, Notice, PREFIX, Program, Request, Response, VERSION};
+use crate::control::{self, Command, Inbox, Notice, Request, Response, VERSION};
 
 const CONNECTIONS_MAX: usize = 256;
 /// The pause after a failed `accept`, for example without free descriptors.
@@ -41,12 +39,11 @@ impl Driver {
     }
 
     fn serve_connection(&'static self, stream: &Arc<UnixStream>) -> io::Result<()> {
-        let (first, socket) = first_byte(stream)?;
-        let mut input = first.chain(&**stream);
+        let (request, mut sockets) = Inbox::default().pull(stream)?;
         let respond = |response: io::Result<Response>| {
             (&**stream).write_all(&control::encode(&response.unwrap_or_else(|error| Response::refusal(&error))))
         };
-        let Ok(request) = receive(&mut input)? else {
+        let Ok(request) = codec::decode(&request) else {
             return respond(Err(io::Error::other("the copy's process is too old for this; restart the volume's task")));
         };
         match request {
@@ -54,18 +51,18 @@ impl Driver {
                 let hello = Notice::Hello { version: version.min(VERSION), program: own_program()? };
                 (&**stream).write_all(&control::encode(&hello))?;
                 self.outbox.begin(stream);
-                let ended = self.watch(stream, &mut input);
+                let ended = self.watch(stream);
                 self.outbox.end(stream);
                 ended
             }
-            Request::Link { from } => self.accept(from, socket.ok_or(io::ErrorKind::InvalidInput)?.into()),
+            Request::Link { from } => self.accept(from, sockets.pop().ok_or(io::ErrorKind::InvalidInput)?.into()),
             Request::Attach { cgroup } => respond(self.attach(cgroup).map(|()| Response::Done)),
             Request::Snapshot { label } => respond(self.snapshot(label).map(|id| Response::Snapshot { id })),
             Request::DeleteSnapshot { id } => respond(self.delete_snapshot(id).map(|()| Response::Done)),
             Request::MountSnapshot { id } => {
                 let hold = |name: &str| {
                     let _ = respond(Ok(Response::Mounted { name: name.into() }));
-                    let _ = io::copy(&mut input, &mut io::sink());
+                    let _ = io::copy(&mut &**stream, &mut io::sink());
                 };
                 self.with_snapshot(id, hold).or_else(|error| respond(Err(error)))
             }
@@ -73,14 +70,15 @@ impl Driver {
         }
     }
 
-    fn watch(&'static self, stream: &Arc<UnixStream>, input: &mut impl Read) -> io::Result<()> {
+    fn watch(&'static self, stream: &Arc<UnixStream>) -> io::Result<()> {
         let writer = stream.clone();
         spawn("volume-report", move || {
             let _ = self.outbox.write_to(&writer);
             self.outbox.end(&writer);
         })?;
         loop {
-            match receive(input)? {
+            let (command, _) = Inbox::default().pull(stream)?;
+            match codec::decode(&command) {
                 Ok(Command::Order(order)) => {
                     self.links.set_members(&order.others);
                     self.step(|state| state.order(*order));
@@ -95,28 +93,4 @@ impl Driver {
 
 fn own_program() -> io::Result<Program> {
     Program::at(Path::new("/proc/self/exe"))
-}
-
-/// Reads the first byte of a connection, and the descriptor that comes with it.
-fn first_byte(stream: &UnixStream) -> io::Result<(io::Cursor<[u8; 1]>, Option<OwnedFd>)> {
-    let (mut byte, mut space) = ([0], nix::cmsg_space!(RawFd));
-    let mut parts = [IoSliceMut::new(&mut byte)];
-    let message = recvmsg::<()>(stream.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
-    let mut descriptors = Vec::new();
-    for control in message.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(rights) = control {
-            // SAFETY: the kernel has just created these descriptors.
-            descriptors.extend(rights.into_iter().map(|descriptor| unsafe { OwnedFd::from_raw_fd(descriptor) }));
-        }
-    }
-    Ok((io::Cursor::new(byte), descriptors.pop()))
-}
-
-/// The inner error means that a newer daemon has sent the message.
-fn receive<T: DeserializeOwned>(input: &mut impl Read) -> io::Result<Result<T, DecodeError>> {
-    let mut prefix = [0; PREFIX];
-    input.read_exact(&mut prefix)?;
-    let mut message = vec![0; control::length(prefix)?];
-    input.read_exact(&mut message)?;
-    Ok(codec::decode(&message))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rialto_protocol::model::copies::{Fault, Role};
 
-use super::{Driver, fail};
+use super::{Driver, exit};
 use crate::control::EXIT_MISSING;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ impl Driver {
             // No daemon could reach the process any more, and its writes would be lost.
             if own_lock.metadata().is_ok_and(|file| file.nlink() == 0) {
                 self.front.kill_known_tasks();
-                fail(EXIT_MISSING, "the copy's directory was deleted");
+                exit(EXIT_MISSING, "the copy's directory was deleted");
             }
             idle_periods = if self.engine.take_progress() { 0 } else { idle_periods + 1 };
         }
@@ -35,6 +35,6 @@ impl Driver {
         });
         self.front.kill_known_tasks();
         self.outbox.drain();
-        fail(1, STALLED);
+        exit(1, STALLED);
     }
 }

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use rialto_node_process::child::unless_hung;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::link::{Process, RESPONSE_TIMEOUT};
+use super::link::Process;
 use super::{COUNT_TIMEOUT, Shared, Status, sockets};
 use crate::control::{Command, Listener};
 use crate::lock;
@@ -128,8 +129,8 @@ impl Supervisor {
     async fn start(&mut self) -> Result<(), String> {
         let process = Process::start(&self.shared).await.map_err(|error| error.to_string())?;
         process.link.send(Command::Listen { https_port: self.https_port() }, self.listeners.clone()).await;
-        if timeout(RESPONSE_TIMEOUT, process.link.count()).await != Ok(true) {
-            process.link.kill();
+        if unless_hung(process.link.count()).await != Some(true) {
+            process.link.child.kill();
             return Err(process.session.await.unwrap_or_default());
         }
         tracing::info!(listening = ?self.addresses(), "started the proxy");
@@ -163,7 +164,7 @@ impl Supervisor {
         // The response shows that the process has closed its listeners.
         let _ = timeout(COUNT_TIMEOUT, process.link.count()).await;
         self.finishing.push(process);
-        self.finishing.iter().rev().skip(FINISHING_MAX).for_each(|process| process.link.kill());
+        self.finishing.iter().rev().skip(FINISHING_MAX).for_each(|process| process.link.child.kill());
     }
 
     async fn stop(&mut self) {
@@ -171,7 +172,7 @@ impl Supervisor {
         let stop = |process: Process| async move {
             process.link.tell(Command::Retire { within_ms: STOP_WITHIN.as_millis() as u64 });
             let _ = timeout(STOP_WITHIN + COUNT_TIMEOUT, process.link.ended.cancelled()).await;
-            process.link.kill();
+            process.link.child.kill();
             let _ = process.session.await;
         };
         join_all(self.finishing.drain(..).chain(self.current.take()).map(stop)).await;

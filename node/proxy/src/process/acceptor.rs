@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use rialto_node_process::inside::exit;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc;
@@ -106,7 +107,7 @@ impl Acceptor {
         // SAFETY: the reference keeps the descriptor open.
         let socket = match unsafe { AsyncFd::register_with_interest(listener.socket.clone(), Interest::READABLE) } {
             Ok(socket) => socket,
-            Err(error) => super::exit(1, format_args!("cannot watch a listening socket: {error}")),
+            Err(error) => exit(1, format_args!("cannot watch a listening socket: {error}")),
         };
         loop {
             match socket.async_io(Interest::READABLE, |_| self.accept_one(&listener, https_port)).await {
@@ -135,7 +136,7 @@ impl Acceptor {
         };
         let worker = &self.workers[slot.worker];
         if worker.send(Job { stream, client, is_https: listener.binding.is_https, https_port, slot }).is_err() {
-            super::exit(1, "a worker thread has ended");
+            exit(1, "a worker thread has ended");
         }
         Ok(())
     }

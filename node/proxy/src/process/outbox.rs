@@ -1,12 +1,10 @@
 //! Queues the messages to the daemon. They include the log, because the daemon knows its format and its destination.
 
-use std::fmt::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use rialto_node_process::inside::forward_log;
 use tokio::sync::mpsc;
-use tracing::field::Field;
-use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use crate::control::Notice;
 
@@ -28,7 +26,8 @@ impl Outbox {
     /// Creates the outbox, and directs the process's log and its panics to it.
     pub fn for_logs() -> (Self, mpsc::Receiver<Notice>) {
         let (outbox, queued) = Self::new();
-        let _ = tracing::subscriber::set_global_default(outbox.clone());
+        let queue = outbox.queue.clone();
+        forward_log(move |is_warning, text| drop(queue.try_send(Notice::Log { is_warning, text })));
         std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
         (outbox, queued)
     }
@@ -45,33 +44,4 @@ impl Outbox {
     pub async fn respond(&self, notice: Notice) {
         let _ = self.queue.send(notice).await;
     }
-}
-
-impl Subscriber for Outbox {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && *metadata.level() <= Level::INFO && metadata.target().starts_with("rialto")
-    }
-
-    fn event(&self, event: &Event<'_>) {
-        let mut text = String::new();
-        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
-            let _ = match field.name() {
-                "message" => write!(text, "{value:?}"),
-                name => write!(text, " {name}={value:?}"),
-            };
-        });
-        let _ = self.queue.try_send(Notice::Log { is_warning: *event.metadata().level() <= Level::WARN, text });
-    }
-
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        span::Id::from_u64(1)
-    }
-
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-
-    fn enter(&self, _: &span::Id) {}
-
-    fn exit(&self, _: &span::Id) {}
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::net::if_::if_nametoindex;
+use rialto_node_process::child::Child;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep_until};
 
@@ -96,7 +97,8 @@ impl Supervisor {
     }
 
     async fn adopt(&mut self) {
-        for mut link in Link::find_all(&self.shared.settings.dir).await {
+        for found in Child::adopt_all(&self.shared.settings.dir).await {
+            let mut link = Link::new(found);
             match link.greeting(&self.shared.settings.program).await {
                 Ok((Some(setup), is_old)) if self.process.is_none() => {
                     let is_outdated = is_old || setup != self.setup;

@@ -172,7 +172,13 @@ fn a_connection_survives_the_daemon_an_upgrade_a_crash_and_the_loss_of_the_devic
     start(&[&one, &two]);
     let (connection, first, key) = (one.connect(&two), one.processes(), one.status().announcement.unwrap().key);
     let status = fs::read_to_string(format!("/proc/{}/status", first[0])).unwrap();
-    for line in ["Uid:\t65534\t65534", "CapPrm:\t0000000000000000", "NoNewPrivs:\t1", "Threads:\t1\n"] {
+    for line in [
+        "Uid:\t65534\t65534",
+        "CapPrm:\t0000000000000000",
+        "CapBnd:\t0000000000000000",
+        "NoNewPrivs:\t1",
+        "Threads:\t1\n",
+    ] {
         assert!(status.contains(line), "{status}");
     }
     one.stop_daemon();
