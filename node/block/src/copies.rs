@@ -20,6 +20,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use rialto_node_runner::{Failure, Name, supervise};
 use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::model::copies::{CopyOrder, CopyReport, Fault, Role};
 use rialto_protocol::model::register::{RegisterReply, RegisterRequest};
@@ -27,6 +28,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::control::{Request, Response};
@@ -126,7 +128,8 @@ impl Copies {
 
     fn add(&self, table: &mut Table, volume: VolumeId, order: Option<CopyOrder>) {
         let Shared { settings, daemon, runtime, gateway, .. } = &*self.0;
-        let listen = || Listener::start(runtime, settings.listen, gateway.subscribe(), settings.data.clone());
+        let _runtime = runtime.enter();
+        let listen = || Listener::start(settings.listen, gateway.subscribe(), settings.data.clone());
         let port = table.listener.get_or_insert_with(listen).port.clone();
         let copy = Arc::new(LocalCopy {
             layout: Layout::new(&settings.data, volume),
@@ -137,7 +140,8 @@ impl Copies {
         });
         let (orders, receiver) = watch::channel(order);
         let supervisor = Supervisor { copy: copy.clone(), orders: receiver, port, farewell: None };
-        let supervisor = runtime.spawn(supervise(supervisor, Arc::downgrade(&self.0)));
+        let state = (supervisor, Arc::downgrade(&self.0));
+        let supervisor = supervise(Name::VolumeCopy, &CancellationToken::new(), state, |state| Box::pin(keep(state)));
         table.entries.insert(volume, Entry { copy, orders, supervisor });
     }
 
@@ -215,12 +219,8 @@ impl Copies {
             return Ok(());
         }
         let report = self.report(volume).unwrap_or_default();
-        let reason = match report.fault {
-            Some(Fault::DiskFull) => "the machine's disk is full".into(),
-            Some(Fault::Missing) => "the files of its copy are missing".into(),
-            Some(Fault::Failed(reason)) => reason,
-            _ => report.blocked.or(last).unwrap_or_else(|| "this machine's copy is not the primary".into()),
-        };
+        let reason = report.fault.as_ref().and_then(explain).or(report.blocked).or(last);
+        let reason = reason.unwrap_or_else(|| "this machine's copy is not the primary".into());
         Err(io::Error::new(io::ErrorKind::TimedOut, format!("the volume is not mounted: {reason}")))
     }
 
@@ -299,17 +299,27 @@ impl Copies {
 }
 
 /// Runs a supervisor, and forgets its copy once that is deleted.
-async fn supervise(mut supervisor: Supervisor, shared: Weak<Shared>) {
+async fn keep((supervisor, shared): &mut (Supervisor, Weak<Shared>)) -> Result<(), Failure> {
     while supervisor.run().await {
-        let Some(shared) = shared.upgrade() else { return };
+        let Some(shared) = shared.upgrade() else { break };
         let mut table = lock(&shared.table);
         if !supervisor.orders.has_changed().unwrap_or(false) {
             table.entries.remove(&supervisor.copy.layout.volume);
             if table.entries.is_empty() {
                 table.listener = None;
             }
-            return;
+            break;
         }
+    }
+    Ok(())
+}
+
+fn explain(fault: &Fault) -> Option<String> {
+    match fault {
+        Fault::DiskFull => Some("the machine's disk is full".into()),
+        Fault::Missing => Some("the files of its copy are missing".into()),
+        Fault::Failed(reason) => Some(reason.clone()),
+        _ => None,
     }
 }
 

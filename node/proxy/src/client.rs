@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
+use rialto_node_runner::{Name, supervise};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -144,7 +145,7 @@ impl Proxy {
             stop: CancellationToken::new(),
             stopped: CancellationToken::new(),
         });
-        tokio::spawn(closing.run_until_cancelled_owned(Supervisor::new(shared.clone()).run()));
+        supervise(Name::Proxy, &closing, Supervisor::new(shared.clone()), |supervisor| Box::pin(supervisor.run()));
         (Self(shared), Events { needs, questions })
     }
 

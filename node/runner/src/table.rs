@@ -41,4 +41,7 @@ workers! {
 
     // The parts of the daemon that have a crate of their own.
     Proxy "proxy" "keeps the proxy's process running",
+    Tunnel "tunnel" "keeps the tunnel's process running",
+    VolumeCopy "volume-copy" "keeps the process of a block volume's copy running",
+    VolumeListener "volume-listener" "accepts the connections of other machines' copies",
 }

@@ -16,6 +16,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rialto_node_runner::{Name, supervise};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -102,7 +103,9 @@ impl Tunnel {
             stop: closing.child_token(),
             stopped,
         });
-        tokio::spawn(Supervisor::new(shared.clone()).run(accepted, asked));
+        let supervisor = Supervisor::new(shared.clone(), accepted, asked);
+        // It watches `stop` by itself, because an interrupted hand-over would leave no process.
+        supervise(Name::Tunnel, &CancellationToken::new(), supervisor, |supervisor| Box::pin(supervisor.run()));
         Self(shared)
     }
 

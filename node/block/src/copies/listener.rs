@@ -8,12 +8,15 @@ use std::time::Duration;
 
 use rialto_node_base::background;
 use rialto_node_process::framing;
+use rialto_node_runner::{Failure, Name, failed, succeeded, supervise};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use tracing::{debug, warn};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::debug;
 
 use super::connection;
 use crate::control::{self, Request};
@@ -35,35 +38,39 @@ type Gateway = watch::Receiver<Option<Ipv4Addr>>;
 /// Listens until it is dropped.
 pub(super) struct Listener {
     pub port: watch::Receiver<Option<Port>>,
-    task: JoinHandle<()>,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl Listener {
-    pub fn start(runtime: &tokio::runtime::Handle, address: SocketAddr, gateway: Gateway, data: PathBuf) -> Self {
+    pub fn start(address: SocketAddr, gateway: Gateway, data: PathBuf) -> Self {
         let (announce, port) = watch::channel(None);
-        Self { port, task: runtime.spawn(listen(address, gateway, data, announce)) }
+        let state = (address, gateway, data, announce);
+        let task = supervise(Name::VolumeListener, &CancellationToken::new(), state, |state| {
+            let (address, gateway, data, announce) = state.clone();
+            Box::pin(listen(address, gateway, data, announce))
+        });
+        Self { port, _task: AbortOnDropHandle::new(task) }
     }
 }
 
-impl Drop for Listener {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-async fn listen(address: SocketAddr, gateway: Gateway, data: PathBuf, port: watch::Sender<Option<Port>>) {
+async fn listen(
+    address: SocketAddr,
+    gateway: Gateway,
+    data: PathBuf,
+    port: watch::Sender<Option<Port>>,
+) -> Result<(), Failure> {
     let (number, listener) = loop {
         let bound = TcpListener::bind(address).await.and_then(|bound| Ok((bound.local_addr()?.port(), bound)));
         match bound {
             Ok((number, listener)) => {
                 port.send_replace(Some(Ok(number)));
+                succeeded();
                 break (number, listener);
             }
             Err(error) => {
                 let reason = format!("cannot listen for other copies on {address}: {error}");
-                if port.send_replace(Some(Err(reason.clone()))).is_none() {
-                    warn!("{reason}");
-                }
+                failed(&reason);
+                port.send_replace(Some(Err(reason)));
                 sleep(BIND_PAUSE).await;
             }
         }
@@ -73,6 +80,7 @@ async fn listen(address: SocketAddr, gateway: Gateway, data: PathBuf, port: watc
     } else {
         tokio::join!(accept(listener, data.clone()), listen_at_gateway(gateway, number, data));
     }
+    Ok(())
 }
 
 async fn listen_at_gateway(mut gateway: Gateway, port: u16, data: PathBuf) {

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_process::launch::Program;
+use rialto_node_runner::{failed, joined, succeeded};
+use rialto_primitives::Backoff;
 use rialto_protocol::base::codec;
 use rialto_protocol::model::copies::{CopyOrder, CopyReport, Fault, Intent, Role};
 use rialto_protocol::model::register::{Operation, RegisterReply, RegisterRequest};
@@ -17,7 +19,7 @@ use tracing::{info, warn};
 
 use super::connection::{Connection, connect};
 use super::listener::Port;
-use super::{Daemon, Settings, launch};
+use super::{Daemon, Settings, explain, launch};
 use crate::control::{Command, Notice, Request, VERSION};
 use crate::layout::Layout;
 use crate::{frontend, lock};
@@ -25,8 +27,7 @@ use crate::{frontend, lock};
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of register requests of one copy that may be unanswered.
 const REGISTER_REQUESTS_MAX: usize = 64;
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::from_ms(100, 10_000);
 /// A process that has run for this long resets the pause.
 const STABLE: Duration = Duration::from_secs(60);
 /// The number of quick deaths after which a copy reports a fault.
@@ -70,6 +71,10 @@ impl LocalCopy {
     /// Makes a mount of the process visible, if an earlier daemon has started that in another mount namespace.
     pub async fn show(self: &Arc<Self>, at: PathBuf) -> io::Result<()> {
         self.blocking(move |copy| frontend::show(copy.layout.process().ok_or(io::ErrorKind::NotFound)?.pid, &at)).await
+    }
+
+    fn close_session(&self) {
+        self.session.send_modify(|session| *session = Session { number: session.number, ..Session::default() });
     }
 
     fn publish(&self, report: CopyReport) {
@@ -116,8 +121,9 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Returns true once the copy is deleted, and false when the daemon stops.
+    /// Returns true once the copy is deleted, and false when the daemon stops. After a panic, it adopts the process again.
     pub async fn run(&mut self) -> bool {
+        self.copy.close_session();
         let mut failures = 0;
         while self.orders.has_changed().is_ok() {
             let order = self.orders.borrow_and_update().as_ref().map(|order| (order.intent, order.size));
@@ -135,14 +141,15 @@ impl Supervisor {
             failures += 1;
             let is_news = lock(&self.copy.report).as_ref().is_none_or(|report| report.fault.as_ref() != Some(&fault));
             if is_news {
-                warn!(volume = %self.copy.layout.volume.hex(), ?fault, "a copy of a volume has no process");
+                let reason = explain(&fault).unwrap_or_default();
+                failed(format_args!("the copy of volume {} has no process: {reason}", self.copy.layout.volume.hex()));
             }
             let is_lasting = failures > DEATHS_TOLERATED || !matches!(fault, Fault::Failed(_));
             let known = lock(&self.copy.report).as_ref().map(|report| report.fault.clone());
             if is_lasting || known.is_some() {
                 self.copy.publish_absence(Role::Waiting, if is_lasting { Some(fault) } else { known.flatten() });
             }
-            let _ = timeout((PAUSE_MIN * (1 << (failures - 1).min(10))).min(PAUSE_MAX), self.orders.changed()).await;
+            let _ = timeout(BACKOFF.delay(failures - 1), self.orders.changed()).await;
         }
         false
     }
@@ -155,6 +162,7 @@ impl Supervisor {
     async fn stop(&mut self) -> Result<(), Fault> {
         self.copy.end_process().await.map_err(|error| Fault::Failed(format!("cannot stop the copy: {error}")))?;
         self.copy.publish_absence(Role::Stopped, None);
+        succeeded();
         let _ = self.orders.changed().await;
         Ok(())
     }
@@ -172,19 +180,20 @@ impl Supervisor {
     /// Adopts or starts a process, and serves it until it ends. `size` is `None` before the first order.
     async fn keep_running(&mut self, size: Option<u64>) -> Result<(), Fault> {
         let (layout, watch) = (self.copy.layout.clone(), Request::Watch { version: VERSION });
-        let failed = |error: io::Error| Fault::Failed(error.to_string());
+        let fault = |error: io::Error| Fault::Failed(error.to_string());
         let mut child = None;
         self.farewell = None;
         let connection = match Connection::open(&layout, &watch).await {
             Ok(connection) => Ok(connection),
             Err(_) => {
-                self.copy.blocking(|copy| launch::clean_up(&copy.layout, EXIT_TIMEOUT)).await.map_err(failed)?;
+                self.copy.blocking(|copy| launch::clean_up(&copy.layout, EXIT_TIMEOUT)).await.map_err(fault)?;
                 let Some(size) = size else {
+                    succeeded();
                     let _ = self.orders.changed().await;
                     return Ok(());
                 };
                 let start = move |copy: &LocalCopy| Ok(launch::start(&copy.settings, &copy.layout, size));
-                let started = self.copy.blocking(start).await.map_err(failed)??;
+                let started = self.copy.blocking(start).await.map_err(fault)??;
                 child = Some(started.ok_or_else(|| Fault::Failed("the copy's last process does not exit".into()))?);
                 Connection::open(&layout, &watch).await
             }
@@ -193,11 +202,11 @@ impl Supervisor {
             Ok(connection) => self.serve(connection, child.is_some()).await.is_ok(),
             Err(_) => false,
         };
-        self.copy.session.send_modify(|session| *session = Session { number: session.number, ..Session::default() });
+        self.copy.close_session();
         if is_alive {
             return Ok(());
         }
-        self.copy.blocking(|copy| launch::clean_up(&copy.layout, EXIT_TIMEOUT)).await.map_err(failed)?;
+        self.copy.blocking(|copy| launch::clean_up(&copy.layout, EXIT_TIMEOUT)).await.map_err(fault)?;
         let status = match &mut child {
             Some(child) => timeout(EXIT_TIMEOUT, child.wait()).await.ok().and_then(Result::ok),
             None => None,
@@ -221,7 +230,11 @@ impl Supervisor {
                     }
                 }
                 Ok(()) = self.port.changed() => {}
-                Some(Ok(reply)) = requests.join_next() => send(&mut connection, reply).await?,
+                Some(reply) = requests.join_next() => {
+                    if let Ok(reply) = joined(reply) {
+                        send(&mut connection, reply).await?;
+                    }
+                }
                 message = connection.receive() => match codec::decode(&message?) {
                     // Those roles are true only once the process has exited.
                     Ok(Notice::Report(last)) if matches!(last.role, Role::Stopped | Role::Deleted) => {
@@ -233,6 +246,7 @@ impl Supervisor {
                             shown.unwrap_or_else(|error| warn!(%error, "cannot see the mount of a volume"));
                         }
                         report = Some(*new);
+                        succeeded();
                     }
                     Ok(Notice::Register { id, request }) if requests.len() < REGISTER_REQUESTS_MAX => {
                         let copy = self.copy.clone();
@@ -255,6 +269,7 @@ impl Supervisor {
                 self.copy.session.send_modify(|session| {
                     *session = Session { number: session.number + 1, is_open: true, is_outdated };
                 });
+                succeeded();
             }
             Notice::Log { is_warning: true, text } => warn!(%volume, "{text}"),
             Notice::Log { text, .. } => info!(%volume, "{text}"),

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{SigHandler, Signal, signal};
+use rialto_node_runner::{Name, inject_panic, statuses};
 use rialto_protocol::model::copies::{Fault, Intent, Role};
 
 use machine::{Cluster, SIZE, VOLUME};
@@ -132,6 +133,23 @@ fn writes_continue_without_daemons_and_outdated_processes_go_at_the_next_start()
     cluster.until_healthy(0);
     assert!(pids(&cluster).iter().all(|pid| !before.contains(pid)));
     assert!(fs::read(cluster.machines[0].file("alone")).unwrap() == pattern(4, 1 << 20));
+}
+
+#[test]
+fn a_panic_of_a_supervisor_keeps_the_process_and_fails_no_write() {
+    let Some(mut cluster) = Cluster::of(1, SIZE) else { return };
+    let mut task = cluster.machines[0].start_task("task");
+    let pid = cluster.machines[0].pid();
+    inject_panic(Name::VolumeCopy);
+    cluster.until("the recovery", |cluster| {
+        cluster.machines[0].write("file", b"synced");
+        statuses().iter().any(|(_, status)| status.panics > 0 && status.failing == 0)
+    });
+    assert_eq!(cluster.machines[0].pid(), pid);
+    assert!(!task.was_killed());
+    drop(task);
+    cluster.machines[0].intent = Intent::Stop;
+    cluster.until("the stop", |cluster| cluster.machines[0].report().role == Role::Stopped);
 }
 
 #[test]

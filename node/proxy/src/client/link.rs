@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use rialto_node_process::child::{Child, MISSES_MAX, RESPONSE_TIMEOUT, unless_hung};
 use rialto_node_process::launch::Program;
+use rialto_node_runner::joined;
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
@@ -26,7 +27,7 @@ pub(super) struct Link {
     commands: mpsc::Sender<(Command, Vec<Listener>)>,
     /// The last counters.
     pub counters: watch::Sender<Counters>,
-    /// Cancelled when the process has exited.
+    /// Cancelled when the process has exited, or its session has panicked.
     pub ended: CancellationToken,
 }
 
@@ -37,7 +38,7 @@ pub(super) struct Process {
     pub is_outdated: bool,
     pub since: Instant,
     /// It yields the cause of the process's end.
-    pub session: AbortOnDropHandle<String>,
+    session: AbortOnDropHandle<String>,
 }
 
 impl Link {
@@ -78,6 +79,11 @@ impl Process {
         adopted
     }
 
+    /// Waits for the end, and returns its cause. A panic of the session becomes the caller's own.
+    pub async fn ended(self) -> String {
+        joined(self.session.await).unwrap_or_default()
+    }
+
     /// Begins a session. It kills a process that does not greet.
     async fn greet(shared: &Arc<Shared>, child: Child, stream: UnixStream) -> io::Result<(Self, Vec<Listener>)> {
         let (commands, queued) = mpsc::channel(COMMANDS_MAX);
@@ -98,6 +104,15 @@ struct Session {
     shared: Arc<Shared>,
     link: Arc<Link>,
     channel: Channel,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.link.ended.cancel();
+            self.shared.changed.notify_one();
+        }
+    }
 }
 
 impl Session {

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use rialto_node_process::child::unless_hung;
+use rialto_node_runner::{Failure, failed, succeeded};
+use rialto_primitives::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::link::Process;
@@ -19,9 +21,8 @@ const FINISHING_MAX: usize = 4;
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 /// The pause before the next attempt to bind an address.
 const BIND_INTERVAL: Duration = Duration::from_secs(2);
-/// The first restart is immediate. The pause before further ones doubles between these bounds.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The first restart is immediate. These are the pauses before further ones.
+const BACKOFF: Backoff = Backoff::from_ms(100, 5_000);
 /// A process that has run this long resets the back-off.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
@@ -35,7 +36,7 @@ pub(super) struct Supervisor {
     finishing: Vec<Process>,
     bind_troubles: Vec<String>,
     start_trouble: Option<String>,
-    backoff: Duration,
+    failures: u32,
     next_start: Instant,
 }
 
@@ -48,16 +49,19 @@ impl Drop for Supervisor {
 
 impl Supervisor {
     pub fn new(shared: Arc<Shared>) -> Self {
-        let (listeners, current, is_listening, finishing, bind_troubles, start_trouble, backoff) = Default::default();
+        let (listeners, current, is_listening, finishing, bind_troubles, start_trouble, failures) = Default::default();
         let next_start = Instant::now();
-        Self { shared, listeners, current, is_listening, finishing, bind_troubles, start_trouble, backoff, next_start }
+        Self { shared, listeners, current, is_listening, finishing, bind_troubles, start_trouble, failures, next_start }
     }
 
-    pub async fn run(mut self) {
+    pub async fn run(&mut self) -> Result<(), Failure> {
         self.adopt().await;
         while !self.shared.stop.is_cancelled() {
             let retry = self.reconcile().await;
             self.publish();
+            if self.start_trouble.is_none() {
+                succeeded();
+            }
             tokio::select! {
                 () = self.shared.changed.notified() => {}
                 () = sleep(retry.unwrap_or_default()), if retry.is_some() => {}
@@ -66,9 +70,16 @@ impl Supervisor {
         }
         self.stop().await;
         self.publish();
+        Ok(())
     }
 
+    /// A panic may have interrupted a replacement, so all sessions begin again. The listeners stay open.
     async fn adopt(&mut self) {
+        self.current = None;
+        self.finishing.clear();
+        self.is_listening = false;
+        self.start_trouble = None;
+        lock(&self.shared.totals).links.clear();
         let mut adopted = Process::adopt_all(&self.shared).await;
         // Two processes have listeners if a daemon has died during a replacement.
         adopted.sort_by_key(|(process, listeners)| (listeners.is_empty(), process.is_outdated));
@@ -84,12 +95,14 @@ impl Supervisor {
 
     /// Returns the time after which a failed step is due again.
     async fn reconcile(&mut self) -> Option<Duration> {
-        self.finishing.retain(|process| !process.link.ended.is_cancelled());
+        while let Some(at) = self.finishing.iter().position(|process| process.link.ended.is_cancelled()) {
+            self.finishing.remove(at).ended().await;
+        }
         if let Some(process) = self.current.take_if(|process| process.link.ended.is_cancelled()) {
             if process.since.elapsed() >= STABLE_AFTER {
-                self.backoff = Duration::ZERO;
+                self.failures = 0;
             }
-            self.fail("has ended", process.session.await.unwrap_or_default());
+            self.fail("has ended", process.ended().await);
         }
         let has_routes = !self.shared.table.borrow().as_ref()?.routes.is_empty();
         let before: Vec<_> = self.listeners.iter().map(|listener| listener.binding).collect();
@@ -131,7 +144,7 @@ impl Supervisor {
         process.link.send(Command::Listen { https_port: self.https_port() }, self.listeners.clone()).await;
         if unless_hung(process.link.count()).await != Some(true) {
             process.link.child.kill();
-            return Err(process.session.await.unwrap_or_default());
+            return Err(process.ended().await);
         }
         tracing::info!(listening = ?self.addresses(), "started the proxy");
         self.count_with(&process);
@@ -144,12 +157,11 @@ impl Supervisor {
 
     fn fail(&mut self, what: &str, cause: String) {
         let trouble = format!("{what}: {cause}");
-        if self.start_trouble.as_ref() != Some(&trouble) {
-            tracing::warn!("the proxy {trouble}; starting it again");
-        }
+        failed(format_args!("the proxy {trouble}; starting it again"));
         self.start_trouble = Some(trouble);
-        self.next_start = Instant::now() + self.backoff;
-        self.backoff = (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        let pause = if self.failures == 0 { Duration::ZERO } else { BACKOFF.delay(self.failures - 1) };
+        self.next_start = Instant::now() + pause;
+        self.failures = self.failures.saturating_add(1);
     }
 
     fn count_with(&self, process: &Process) {
@@ -173,7 +185,7 @@ impl Supervisor {
             process.link.tell(Command::Retire { within_ms: STOP_WITHIN.as_millis() as u64 });
             let _ = timeout(STOP_WITHIN + COUNT_TIMEOUT, process.link.ended.cancelled()).await;
             process.link.child.kill();
-            let _ = process.session.await;
+            process.ended().await;
         };
         join_all(self.finishing.drain(..).chain(self.current.take()).map(stop)).await;
     }

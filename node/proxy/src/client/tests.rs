@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use rialto_node_runner::{inject_panic, statuses};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -212,6 +213,24 @@ fn restarts_upgrades_and_new_addresses_fail_no_request() {
         machine.closing.cancel();
         end_orphans(machine.data.path()).await;
         assert!(machine.processes(|_| true).await.is_empty());
+    });
+}
+
+#[test]
+fn a_panic_of_the_supervisor_keeps_the_process_and_fails_no_request() {
+    run(async |mut machine| {
+        let (proxy, _) = machine.daemon().await;
+        proxy.set_table(machine.table(&["a.test"]));
+        let address = until(&proxy, |status| status.is_running).await.listening[0];
+        let before = machine.processes(|pids| pids.len() == 1).await;
+        inject_panic(Name::Proxy);
+        while !statuses().iter().any(|(_, status)| status.panics > 0 && status.failing == 0) {
+            assert_served(address, "/").await;
+        }
+        proxy.set_table(machine.table(&["b.test"]));
+        while get(address, "/").await.ends_with("ok") {}
+        assert_eq!(machine.processes(|_| true).await, before);
+        proxy.stop().await;
     });
 }
 

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use nix::net::if_::if_nametoindex;
 use rialto_node_process::child::Child;
+use rialto_node_runner::{Failure, failed, succeeded};
+use rialto_primitives::Backoff;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep_until};
 
@@ -17,9 +19,8 @@ use super::{Settings, Shared, Status};
 use crate::control::{Command, Notice, Setup, State};
 use crate::table::{MachineId, Table};
 
-/// The first retry is immediate. The pause before further ones doubles between these bounds.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The first retry is immediate. These are the pauses before further ones.
+const BACKOFF: Backoff = Backoff::from_ms(100, 5_000);
 /// This long without a failure resets the back-off.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
@@ -47,10 +48,12 @@ impl Process {
 
 pub(super) struct Supervisor {
     shared: Arc<Shared>,
+    connections: Receiver<TcpStream>,
+    probes: Receiver<Vec<MachineId>>,
     setup: Setup,
     process: Option<Process>,
     trouble: Option<String>,
-    backoff: Duration,
+    failures: u32,
     next_attempt: Instant,
 }
 
@@ -61,13 +64,22 @@ impl Drop for Supervisor {
 }
 
 impl Supervisor {
-    pub fn new(shared: Arc<Shared>) -> Self {
+    pub fn new(shared: Arc<Shared>, connections: Receiver<TcpStream>, probes: Receiver<Vec<MachineId>>) -> Self {
         let Settings { device, mac, listen, .. } = shared.settings.clone();
         let setup = Setup { device, mac, listen };
-        Self { shared, setup, process: None, trouble: None, backoff: Duration::ZERO, next_attempt: Instant::now() }
+        Self {
+            shared,
+            connections,
+            probes,
+            setup,
+            process: None,
+            trouble: None,
+            failures: 0,
+            next_attempt: Instant::now(),
+        }
     }
 
-    pub async fn run(mut self, mut connections: Receiver<TcpStream>, mut probes: Receiver<Vec<MachineId>>) {
+    pub async fn run(&mut self) -> Result<(), Failure> {
         let mut tables = self.shared.table.subscribe();
         self.adopt().await;
         while !self.shared.stop.is_cancelled() {
@@ -82,6 +94,9 @@ impl Supervisor {
                 None => {}
             }
             self.publish(is_wanted);
+            if self.trouble.is_none() {
+                succeeded();
+            }
             let (is_idle, is_due) =
                 (self.process.as_ref().is_none_or(|process| process.link.is_idle()), self.needs_repair());
             tokio::select! {
@@ -89,14 +104,20 @@ impl Supervisor {
                 () = self.shared.stop.cancelled() => {}
                 _ = tables.changed() => self.process.iter_mut().for_each(|process| process.has_table = false),
                 Some(event) = async { Some(self.process.as_mut()?.link.exchange().await) } => self.handle(event).await,
-                Some(peers) = probes.recv(), if is_idle => self.send(Command::Probe(peers), None),
-                Some(stream) = connections.recv(), if is_idle => self.send(Command::Connection, Some(stream.into())),
+                Some(peers) = self.probes.recv(), if is_idle => self.send(Command::Probe(peers), None),
+                Some(stream) = self.connections.recv(), if is_idle => {
+                    self.send(Command::Connection, Some(stream.into()));
+                }
                 () = sleep_until(self.next_attempt), if is_wanted && is_due => {}
             }
         }
+        Ok(())
     }
 
+    /// After a panic, the session begins again. The process forwards meanwhile.
     async fn adopt(&mut self) {
+        self.process = None;
+        self.trouble = None;
         for found in Child::adopt_all(&self.shared.settings.dir).await {
             let mut link = Link::new(found);
             match link.greeting(&self.shared.settings.program).await {
@@ -195,15 +216,14 @@ impl Supervisor {
     }
 
     fn fail(&mut self, trouble: String) {
-        if self.trouble.as_ref() != Some(&trouble) {
-            tracing::warn!("the tunnel {trouble}");
-        }
+        failed(format_args!("the tunnel {trouble}"));
         if self.next_attempt.elapsed() >= STABLE_AFTER {
-            self.backoff = Duration::ZERO;
+            self.failures = 0;
         }
         self.trouble = Some(trouble);
-        self.next_attempt = Instant::now() + self.backoff;
-        self.backoff = (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        let pause = if self.failures == 0 { Duration::ZERO } else { BACKOFF.delay(self.failures - 1) };
+        self.next_attempt = Instant::now() + pause;
+        self.failures = self.failures.saturating_add(1);
     }
 
     fn publish(&self, is_wanted: bool) {

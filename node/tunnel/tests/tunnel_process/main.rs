@@ -8,6 +8,7 @@ use std::net::{TcpStream, UdpSocket};
 
 use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
+use rialto_node_runner::{Name, inject_panic, statuses};
 use rialto_node_tunnel::client::PREAMBLE;
 use rialto_node_tunnel::table::Peer;
 use rialto_node_tunnel::wire::{id, relay_header};
@@ -223,6 +224,25 @@ fn a_connection_survives_the_daemon_an_upgrade_a_crash_and_the_loss_of_the_devic
     one.set_up_device();
     transfer(&connection, 5_000);
     assert_eq!(one.status().announcement.unwrap().key, before.announcement.unwrap().key);
+}
+
+#[test]
+fn a_panic_of_the_supervisor_keeps_the_process_and_its_connections() {
+    let Some((_router, [one, two])) = machines() else { return };
+    start(&[&one, &two]);
+    let connection = one.connect(&two);
+    let before = [one.processes(), two.processes()];
+    inject_panic(Name::Tunnel);
+    until("the recovery", || {
+        transfer(&connection, 5_000);
+        statuses().into_iter().find(|(_, status)| status.panics > 0 && status.failing == 0)
+    });
+    for machine in [&one, &two] {
+        let sent = machine.counters().sent.bytes;
+        transfer(&connection, 5_000);
+        until("a new report", || (machine.counters().sent.bytes > sent).then_some(()));
+    }
+    assert_eq!([one.processes(), two.processes()], before);
 }
 
 #[test]
