@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use instant_acme::{AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus};
+use rialto_primitives::Backoff;
 use tokio::time::{sleep, timeout};
 
 use crate::authority::signing_request;
@@ -11,8 +12,7 @@ use crate::{Account, Certificate, Dns, Error, ErrorKind, base_name};
 
 /// The longest time that [`Account::order`] takes.
 pub const ORDER_TIMEOUT: Duration = Duration::from_secs(600);
-const POLL_FIRST: Duration = Duration::from_millis(250);
-const POLL_MAX: Duration = Duration::from_secs(5);
+const POLLS: Backoff = Backoff::from_ms(250, 5_000);
 /// The number of polls in a row that may fail to reach the authority.
 const POLL_FAILURES_MAX: u32 = 5;
 const TOKEN_MAX: usize = 256;
@@ -127,10 +127,10 @@ async fn finalize(order: &mut Order, host: &str) -> Result<Certificate, Error> {
 
 /// Polls until the order leaves `status`. The order's timeout bounds the wait.
 async fn wait_while(order: &mut Order, status: OrderStatus) -> Result<OrderStatus, Error> {
-    let (mut delay, mut failures) = (POLL_FIRST, 0);
+    let mut polls = POLLS;
+    let mut failures = 0;
     while order.state().status == status {
-        sleep(delay).await;
-        delay = (delay * 2).min(POLL_MAX);
+        sleep(polls.fail()).await;
         match order.refresh().await.map_err(from_library) {
             Ok(_) => failures = 0,
             Err(error) if error.kind == ErrorKind::Unreachable && failures < POLL_FAILURES_MAX => failures += 1,

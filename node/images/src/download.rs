@@ -6,9 +6,9 @@ use std::io::{self, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
 
 use futures::StreamExt;
+use rialto_primitives::Backoff;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 use tokio::sync::watch;
 
@@ -23,9 +23,8 @@ use super::{ImageError, Images, blocking};
 const TRIES_MAX: u32 = 5;
 /// An attempt that adds at least this many bytes resets the count of failures.
 const GAIN_BYTES_MIN: u64 = 64 << 10;
-/// The initial and the maximum delay between attempts.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The delays between attempts.
+const PAUSES: Backoff = Backoff::from_ms(100, 5_000);
 /// The size of the write buffer. An interrupted pull loses at most this much of each blob.
 const WRITE_BYTES: usize = 128 << 10;
 
@@ -111,7 +110,7 @@ impl Images {
                 return Err(failure);
             }
             tracing::debug!(digest = ?blob.digest, reason = failure.reason, tries, "retrying a blob download");
-            tokio::time::sleep((PAUSE_MIN * (1 << tries.min(10))).min(PAUSE_MAX)).await;
+            tokio::time::sleep(PAUSES.delay(tries)).await;
         }
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use rialto_primitives::Backoff;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -205,7 +206,7 @@ fn backoff(kind: Kind, earlier: u32) -> Duration {
         Kind::Busy => 60,
         Kind::Missing | Kind::Denied | Kind::Refused | Kind::Limited => 300,
     };
-    (BACKOFF_MIN * 3_u32.pow(earlier.min(8))).min(Duration::from_secs(max))
+    Backoff::new(BACKOFF_MIN, Duration::from_secs(max)).with_factor(3).delay(earlier)
 }
 
 fn evict(entries: &mut BTreeMap<Digest, Entry>) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rialto_node_base::sys::process::{Process, wall_ms};
 use rialto_node_task::dir::{Image, Plan};
+use rialto_primitives::Backoff;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::Health;
 use tokio::sync::watch;
@@ -19,8 +20,9 @@ use crate::daemon::supervisor::Supervisor;
 
 /// After this time a task counts as ready anyway: the app file may name a port that the task never opens.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The initial and the maximum polling interval.
-const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(200)];
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
+/// The least polling interval. It grows with each reading of the socket tables.
+const POLLS: Backoff = Backoff::new(Duration::from_millis(2), POLL_INTERVAL_MAX);
 /// While a task has no TCP socket, the interval is its age divided by this number. Such polls are cheap.
 const POLLS_PER_AGE: u32 = 16;
 
@@ -57,17 +59,19 @@ pub fn watch(
     let dir = supervisor.dir(claim);
     let (sender, receiver) = watch::channel(HealthStatus::from(Health::Starting));
     supervisor.job(async move {
-        let ([shortest, longest], began) = (POLL_INTERVALS, Instant::now());
-        let (end, mut backoff, mut init) = (began + left(started_at), shortest, None);
+        let began = Instant::now();
+        let end = began + left(started_at);
+        let mut readings = 0;
+        let mut init = None;
         while Instant::now() < end && !sender.is_closed() {
             init = init.or_else(|| dir.read_shim_info().ok()?.init);
             if let Some(init) = init.filter(|init| socket_table::is_used(*init)) {
                 if listens(init, &ports) {
                     break;
                 }
-                backoff = longest.min(backoff * 2);
+                readings += 1;
             }
-            sleep((began.elapsed() / POLLS_PER_AGE).clamp(backoff, longest)).await;
+            sleep((began.elapsed() / POLLS_PER_AGE).clamp(POLLS.delay(readings), POLL_INTERVAL_MAX)).await;
         }
         let _ = sender.send(Health::None.into());
     });
