@@ -208,6 +208,15 @@ impl Shared {
         self.tasks.spawn_on(futures::FutureExt::boxed(task), &self.runtime);
     }
 
+    /// Spawns a task that nothing would replace. Its panic halts the mesh, which [`crate::Mesh::halted`] reports.
+    pub(super) fn spawn_essential(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let halt = self.halt.clone().drop_guard();
+        self.spawn(async move {
+            task.await;
+            halt.disarm();
+        });
+    }
+
     /// Spawns a task that shutdown cancels.
     pub(super) fn spawn_until_stopped<T: Send>(&self, task: impl Future<Output = T> + Send + 'static) {
         let stop = self.stop.clone();

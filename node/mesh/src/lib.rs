@@ -63,6 +63,7 @@ use libp2p::{identity, noise};
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::identity::Identity;
 use rialto_node_base::invitation::Invitation;
+use rialto_node_runner::{Failure, Name, joined, succeeded, supervise};
 use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
 use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::wire::Message;
@@ -228,7 +229,10 @@ impl Mesh {
             shared.spawn_until_stopped(paths::serve_gateway(shared.clone()));
         }
         listeners.into_iter().for_each(|one| shared.spawn_until_stopped(listener::serve(shared.clone(), one)));
-        shared.spawn(persist_address_cache(shared.clone()));
+        let persisting = supervise(Name::AddressCache, &CancellationToken::new(), shared.clone(), |shared| {
+            Box::pin(persist_address_cache(shared))
+        });
+        shared.spawn(async move { drop(persisting.await) });
         let swarm = TaskTracker::new();
         swarm.spawn(task.run());
         swarm.close();
@@ -420,14 +424,21 @@ impl Mesh {
         let _ = timeout(SHUTDOWN_TIMEOUT, self.swarm.wait()).await;
     }
 
+    /// Completes when the mesh no longer serves. Before [`Mesh::shutdown`], only a panic causes that.
+    #[doc(hidden)]
+    pub async fn halted(&self) {
+        self.swarm.wait().await;
+    }
+
     fn outbox(&self, peer: &PeerId) -> Option<Arc<Outbox>> {
         self.shared.outboxes.lock().expect("the lock is not poisoned").get(peer).cloned()
     }
 }
 
 /// Writes the address cache after changes, and once more at shutdown.
-async fn persist_address_cache(shared: Arc<Shared>) {
+async fn persist_address_cache(shared: &Shared) -> Result<(), Failure> {
     loop {
+        succeeded();
         tokio::select! {
             () = shared.cache_changed.notified() => {}
             () = shared.stop.cancelled() => {}
@@ -435,10 +446,10 @@ async fn persist_address_cache(shared: Arc<Shared>) {
         let serialized = shared.address_cache.lock().expect("the lock is not poisoned").serialized();
         if let Some(serialized) = serialized {
             // Syncing a file blocks, so keep it off the threads that carry messages.
-            let _ = spawn_blocking(move || serialized.write()).await;
+            joined(spawn_blocking(move || serialized.write()).await)?;
         }
         if shared.stop.is_cancelled() {
-            return;
+            return Ok(());
         }
         tokio::select! {
             () = tokio::time::sleep(CACHE_WRITE_INTERVAL) => {}

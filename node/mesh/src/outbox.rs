@@ -20,7 +20,7 @@ use tokio_util::codec::FramedRead;
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
 use super::access::StreamKind;
-use super::backoff::Backoff;
+use super::backoff::{REDIAL, with_jitter};
 use super::context::Shared;
 use super::frames::{HEADER_BYTES, Packet, codec};
 use super::liveness::Lifeline;
@@ -93,7 +93,7 @@ impl Outbox {
                 outbound: false,
                 reported: false,
             };
-            shared.spawn(sender.run());
+            shared.spawn_essential(sender.run());
             outbox
         };
         all.entry(peer).or_insert_with(make).clone()
@@ -206,13 +206,13 @@ struct Sender {
 
 impl Sender {
     async fn run(mut self) {
-        let mut backoff = Backoff::default();
+        let mut backoff = REDIAL;
         while self.rest().await {
             if self.first.is_none() {
                 self.let_the_other_dial().await;
             }
             if std::mem::take(&mut self.outbox.state.lock().expect("the lock is not poisoned").hurried) {
-                backoff = Backoff::default();
+                backoff.reset();
             }
             let opened = tokio::select! {
                 opened = self.shared.open(self.peer, StreamKind::Link, &[]) => opened,
@@ -225,13 +225,13 @@ impl Sender {
                     self.outbound = false;
                     self.report_link().await;
                     if since.elapsed() > LASTING {
-                        backoff = Backoff::default();
+                        backoff.reset();
                     }
                 }
-                Err(error) => self.drop_queued(&error, backoff.attempts()),
+                Err(error) => self.drop_queued(&error, backoff.failures()),
             }
             if self.wanted() {
-                self.pause(backoff.next()).await;
+                self.pause(with_jitter(backoff.fail())).await;
             }
         }
     }

@@ -16,7 +16,6 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use rialto_node_base::background;
 use rialto_protocol::model::ports::numbers_text;
 use rialto_protocol::model::{Ranges, Subnet};
 use rialto_protocol::view::network::{MachineNet, Machines};
@@ -63,7 +62,7 @@ impl ClientAddresses {
     pub fn new(network: &Network) -> Self {
         let ((probed, targets), (results, answering)) =
             (watch::channel(BTreeSet::new()), watch::channel(BTreeSet::new()));
-        background::spawn(return_probe::probe(targets, results, network.0.hops.clone(), network.0.round_trip.clone()));
+        return_probe::start(targets, results, network.0.hops.clone(), network.0.round_trip.clone());
         let (routes, macs, silent) = Default::default();
         Self { has_zones: None, routes, macs, is_incomplete: false, probed, answering, silent }
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn, sendto, socket};
 use rialto_node_base::background::spawn_blocking;
+use rialto_node_runner::{Failure, failed, joined, succeeded};
 use rialto_protocol::model::Ranges;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -65,8 +66,9 @@ impl Departures {
         self.state().backends.entry(address).or_default().clone()
     }
 
-    /// Resets connections as tasks go. It never returns.
-    pub async fn reset_connections(self, network: Network) {
+    /// Resets connections as tasks go. The first check also covers those that went during a restart.
+    pub async fn reset_connections(&self, network: &Network) -> Result<(), Failure> {
+        succeeded();
         let first_check = Instant::now() + FIRST_CHECK_AFTER;
         let mut has_checked = false;
         loop {
@@ -89,10 +91,13 @@ impl Departures {
                     (checks_all || gone.contains(&address)) && !departures.state().live.contains(&address)
                 })
             };
-            match spawn_blocking(work).await.map_err(io::Error::other).flatten() {
-                Ok(0) => {}
-                Ok(count) => tracing::debug!(count, "reset connections to tasks that are gone"),
-                Err(error) => tracing::warn!(%error, "cannot reset the connections to tasks that are gone"),
+            match joined(spawn_blocking(work).await)? {
+                Ok(0) => succeeded(),
+                Ok(count) => {
+                    tracing::debug!(count, "reset connections to tasks that are gone");
+                    succeeded();
+                }
+                Err(error) => failed(format!("cannot reset the connections to tasks that are gone: {error}")),
             }
         }
     }

@@ -14,10 +14,12 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use rialto_node_base::background;
+use rialto_node_runner::{Failure, Name, succeeded, supervise};
+use rialto_primitives::Backoff;
 use rialto_protocol::model::Subnet;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Names;
@@ -34,8 +36,8 @@ const ROUND: Duration = Duration::from_millis(100);
 /// The tunnel must answer in this many rounds, out of at most `ROUNDS_MAX`, and the direct route in none.
 const REPLIES_NEEDED: u32 = 8;
 const ROUNDS_MAX: u32 = 24;
-/// The longest pause between trials. It doubles from `ROUND` while the suspects stay the same.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The pauses between trials while the suspects stay the same.
+const PAUSES: Backoff = Backoff::new(ROUND, Duration::from_secs(5));
 /// A machine returns to its direct route after the tunnel has been silent for this long.
 const TUNNEL_EXPIRY: Duration = Duration::from_secs(30);
 
@@ -63,10 +65,13 @@ impl Fallback {
     /// Call it within a Tokio runtime.
     pub fn new(round_trip: RoundTrip) -> Self {
         let (targets, decided) = (watch::Sender::new(BTreeSet::new()), watch::Sender::new(BTreeSet::new()));
-        let _probing =
-            AbortOnDropHandle::new(background::spawn(probe(targets.subscribe(), decided.clone(), round_trip)));
+        let state = (targets.subscribe(), decided.clone(), round_trip);
+        let probing =
+            supervise(Name::VxlanFallback, &CancellationToken::new(), state, |(targets, decided, round_trip)| {
+                Box::pin(probe(targets, decided, round_trip))
+            });
         let (near, suspects, tunnelled) = Default::default();
-        Self { near, suspects, tunnelled, targets, decided, _probing }
+        Self { near, suspects, tunnelled, targets, decided, _probing: AbortOnDropHandle::new(probing) }
     }
 
     /// Returns a channel that changes when a machine needs another path.
@@ -123,28 +128,29 @@ impl Fallback {
 
 /// Runs trials of the suspects in `targets`, and adds those that need the tunnel to `decided`.
 async fn probe(
-    mut targets: watch::Receiver<BTreeSet<Subnet>>,
-    decided: watch::Sender<BTreeSet<Subnet>>,
-    round_trip: RoundTrip,
-) {
+    targets: &mut watch::Receiver<BTreeSet<Subnet>>,
+    decided: &watch::Sender<BTreeSet<Subnet>>,
+    round_trip: &RoundTrip,
+) -> Result<(), Failure> {
     // When each suspect last answered through the tunnel, or became a suspect.
     let mut answered: BTreeMap<Subnet, Instant> = BTreeMap::new();
-    let mut pause = ROUND;
+    let mut pauses = PAUSES;
     loop {
+        succeeded();
         let suspects = targets.borrow_and_update().clone();
         answered.retain(|subnet, _| suspects.contains(subnet));
         for subnet in &suspects {
             answered.entry(*subnet).or_insert_with(Instant::now);
         }
         if !suspects.is_empty()
-            && let Err(error) = decide(&mut answered, &decided, round_trip.wait(ROUND, 2)).await
+            && let Err(error) = decide(&mut answered, decided, round_trip.wait(ROUND, 2)).await
         {
             tracing::debug!(%error, "cannot probe the tunnel to other machines");
         }
-        pause = tokio::select! {
-            () = sleep(pause), if !suspects.is_empty() => (2 * pause).min(PAUSE_MAX),
-            changed = targets.changed() => if changed.is_ok() { ROUND } else { return },
-        };
+        tokio::select! {
+            () = sleep(pauses.fail()), if !suspects.is_empty() => {}
+            changed = targets.changed() => if changed.is_ok() { pauses.reset() } else { return Ok(()) },
+        }
     }
 }
 

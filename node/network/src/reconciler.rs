@@ -7,7 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::PoisonError;
 use std::time::Instant;
 
-use rialto_node_base::background::{self, spawn_blocking};
+use rialto_node_base::background::spawn_blocking;
+use rialto_node_runner::{Name, supervise};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::ports::HostPorts;
 use rialto_protocol::model::{Ranges, Subnet};
@@ -15,6 +16,7 @@ use rialto_protocol::view::Pair;
 use rialto_protocol::view::network::{AppNet, Machines};
 use rialto_protocol::view::network_tenancy::Tenancy;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::client_address::ClientAddresses;
@@ -70,17 +72,25 @@ pub struct Reconciler {
 impl Reconciler {
     /// Call it within a Tokio runtime.
     pub fn new(network: Network) -> Self {
-        let (departures, stale_flows, swept) = (Departures::default(), StaleFlows::default(), network.clone());
-        let table = network.0.names.table.clone();
-        let sweeping = stale_flows.clone().run(
-            move |removed| translations::may_have_flows(&table, removed),
-            move |is_stale| conntrack::forget_stale(swept.ranges(), &swept.0.round_trip, is_stale),
-        );
+        let departures = Departures::default();
+        let stale_flows = StaleFlows::default();
+        let never = CancellationToken::new();
+        let state = (departures.clone(), network.clone());
+        let resetting = supervise(Name::ConnectionResets, &never, state, |(departures, network)| {
+            Box::pin(departures.reset_connections(network))
+        });
+        let sweeping =
+            supervise(Name::StaleFlows, &never, (stale_flows.clone(), network.clone()), |(flows, network)| {
+                let table = network.0.names.table.clone();
+                let network = network.clone();
+                Box::pin(flows.clone().run(
+                    move |removed| translations::may_have_flows(&table, removed),
+                    move |is_stale| conntrack::forget_stale(network.ranges(), &network.0.round_trip, is_stale),
+                ))
+            });
         Self {
-            _resetting: AbortOnDropHandle::new(background::spawn(
-                departures.clone().reset_connections(network.clone()),
-            )),
-            _sweeping: AbortOnDropHandle::new(background::spawn(sweeping)),
+            _resetting: AbortOnDropHandle::new(resetting),
+            _sweeping: AbortOnDropHandle::new(sweeping),
             tables: Tables::new(network.0.names.clone()),
             local_net: None,
             routes: Routes::new(network.clone()),

@@ -9,9 +9,12 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use rialto_node_runner::{Failure, Name, succeeded, supervise};
+use rialto_primitives::Backoff;
 use rialto_protocol::model::Subnet;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::ping::{Ping, RoundTrip};
 use super::report::Hops;
@@ -25,15 +28,28 @@ const INTERVAL_MAX: Duration = Duration::from_secs(5);
 const EXPIRY: Duration = Duration::from_secs(20);
 
 /// Probes the subnets in `targets` until that channel closes, and publishes those that answer.
-pub async fn probe(
-    mut targets: watch::Receiver<BTreeSet<Subnet>>,
+pub fn start(
+    targets: watch::Receiver<BTreeSet<Subnet>>,
     answering: watch::Sender<BTreeSet<Subnet>>,
     hops: Hops,
     round_trip: RoundTrip,
 ) {
-    let mut prober = Prober { answered: BTreeMap::new(), answering, hops };
-    let mut interval = INTERVAL_MIN;
+    let prober = Prober { answered: BTreeMap::new(), answering, hops };
+    let state = (prober, targets, round_trip);
+    supervise(Name::ReturnPaths, &CancellationToken::new(), state, |(prober, targets, round_trip)| {
+        Box::pin(probe(prober, targets, round_trip))
+    });
+}
+
+async fn probe(
+    prober: &mut Prober,
+    targets: &mut watch::Receiver<BTreeSet<Subnet>>,
+    round_trip: &RoundTrip,
+) -> Result<(), Failure> {
+    let mut intervals = Backoff::new(INTERVAL_MIN, INTERVAL_MAX);
     loop {
+        succeeded();
+        let interval = intervals.fail();
         let subnets = targets.borrow_and_update().clone();
         prober.answered.retain(|subnet, at| subnets.contains(subnet) && at.elapsed() < EXPIRY);
         prober.publish();
@@ -46,10 +62,10 @@ pub async fn probe(
                 sleep(INTERVAL_MAX).await;
             }
         };
-        interval = tokio::select! {
-            () = round => (2 * interval).min(INTERVAL_MAX),
-            changed = targets.changed() => if changed.is_ok() { INTERVAL_MIN } else { return },
-        };
+        tokio::select! {
+            () = round => {}
+            changed = targets.changed() => if changed.is_ok() { intervals.reset() } else { return Ok(()) },
+        }
     }
 }
 

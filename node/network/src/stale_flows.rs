@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rialto_node_base::background::spawn_blocking;
+use rialto_node_runner::{Failure, failed, joined, succeeded};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -67,12 +68,18 @@ impl StaleFlows {
     }
 
     /// Calls `sweep` on a blocking thread whenever flows may be stale. `may_have_flows` can rule that out for removed
-    /// backends. It never returns.
+    /// backends.
     pub async fn run(
         self,
         may_have_flows: impl Fn(&BTreeSet<Ipv4Addr>) -> bool + Clone + Send + 'static,
         sweep: impl Fn(IsStale<'_>) -> io::Result<usize> + Clone + Send + 'static,
-    ) {
+    ) -> Result<(), Failure> {
+        if self.state().is_tracked {
+            // A restart may have interrupted a sweep.
+            self.state().checks_all = true;
+            self.0.due.notify_one();
+        }
+        succeeded();
         loop {
             self.0.due.notified().await;
             sleep(SWEEP_DELAY).await;
@@ -81,10 +88,12 @@ impl StaleFlows {
             let (flows, may_have_flows, sweep) = (self.clone(), may_have_flows.clone(), sweep.clone());
             let is_stale = move |address| ended.contains(&address) || !flows.state().backends.contains(&address);
             let work = move || if removed.as_ref().is_none_or(may_have_flows) { sweep(&is_stale) } else { Ok(0) };
-            if let Err(error) = spawn_blocking(work).await.map_err(io::Error::other).flatten() {
-                tracing::warn!(%error, "cannot delete stale conntrack entries; some traffic may still go to stopped tasks");
+            if let Err(error) = joined(spawn_blocking(work).await)? {
+                failed(format!("cannot delete stale conntrack entries, so traffic may go to stopped tasks: {error}"));
                 // Retry at the next change.
                 self.state().is_tracked = false;
+            } else {
+                succeeded();
             }
             sleep_until(next).await;
         }

@@ -7,10 +7,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_node_base::background::{self, spawn_blocking};
+use rialto_node_base::background::spawn_blocking;
+use rialto_node_runner::{Failure, Name, succeeded, supervise};
 use tokio::sync::{Mutex, Notify};
-use tokio::task::JoinHandle;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::access::Access;
 use super::monitor::Monitor;
@@ -30,7 +32,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub struct Tables {
     shared: Arc<Shared>,
     /// The job that restores the tables. It starts with the first load.
-    job: Option<JoinHandle<()>>,
+    job: Option<AbortOnDropHandle<()>>,
 }
 
 struct Shared {
@@ -95,7 +97,7 @@ impl Tables {
     /// table's content for `desired`.
     pub async fn load(&mut self, desired: &Desired<'_>, rules: Ruleset) -> io::Result<()> {
         let shared = &self.shared;
-        self.job.get_or_insert_with(|| background::spawn(shared.clone().restore_on_change()));
+        self.job.get_or_insert_with(|| shared.start_restoring());
         let names = &shared.names;
         let mut frame = rules::table(&names.table, &names.bridge, desired.range, desired.subnet);
         frame += &client_address::table(names, desired.range, desired.subnet);
@@ -174,15 +176,23 @@ impl Tables {
     }
 }
 
-impl Drop for Tables {
-    fn drop(&mut self) {
-        self.job.iter().for_each(JoinHandle::abort);
-    }
-}
-
 impl Shared {
-    async fn restore_on_change(self: Arc<Self>) {
+    fn start_restoring(self: &Arc<Self>) -> AbortOnDropHandle<()> {
+        let job =
+            supervise(Name::NetworkRules, &CancellationToken::new(), (self.clone(), false), |(shared, has_run)| {
+                Box::pin(shared.restore_on_change(std::mem::replace(has_run, true)))
+            });
+        AbortOnDropHandle::new(job)
+    }
+
+    async fn restore_on_change(&self, is_restart: bool) -> Result<(), Failure> {
+        if is_restart {
+            // The earlier run may have ended in the middle of a repair.
+            self.state.lock().await.damaged = true;
+            self.damaged.notify_one();
+        }
         loop {
+            succeeded();
             let notified = async { self.monitor.as_ref()?.wait().await.ok() };
             tokio::select! {
                 Some(()) = notified => {}

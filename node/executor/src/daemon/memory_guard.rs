@@ -11,6 +11,7 @@ use nix::libc;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::sys::memory::{Headroom, MemoryMeter};
 use rialto_node_base::sys::process::wall_ms;
+use rialto_node_runner::{Failure, Name, succeeded, supervise_thread};
 use rialto_node_task::eviction;
 use rialto_protocol::base::ids::ClaimId;
 use tokio::sync::Notify;
@@ -80,8 +81,7 @@ impl Supervisor {
             && let Some(meter) = MemoryMeter::of(&self.hierarchies)
         {
             let supervisor = Arc::downgrade(self);
-            let thread =
-                std::thread::Builder::new().name("memory-guard".into()).spawn(move || run(&supervisor, &meter));
+            let thread = supervise_thread(Name::MemoryGuard, move || run(&supervisor, &meter));
             state.has_thread = thread.inspect_err(|error| warn!(%error, "cannot watch the machine's memory")).is_ok();
         }
     }
@@ -158,7 +158,7 @@ fn lead(total: u64, fall: u64, time: Duration) -> u64 {
 }
 
 /// The guard's thread. It ends with the last spare task.
-fn run(supervisor: &Weak<Supervisor>, meter: &MemoryMeter) {
+fn run(supervisor: &Weak<Supervisor>, meter: &MemoryMeter) -> Result<(), Failure> {
     raise_priority();
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let (mut highest, mut reviewed_at, mut last) = (0, Instant::now(), (0_u64, Instant::now()));
@@ -166,7 +166,7 @@ fn run(supervisor: &Weak<Supervisor>, meter: &MemoryMeter) {
         let mut state = supervisor.memory_guard.state();
         if state.tasks.is_empty() {
             state.has_thread = false;
-            return;
+            break;
         }
         drop(state);
         if !supervisor.hierarchies.is_unified() && reviewed_at.elapsed() >= REVIEW_INTERVAL {
@@ -191,8 +191,10 @@ fn run(supervisor: &Weak<Supervisor>, meter: &MemoryMeter) {
             pause_ms = available.saturating_sub(floor) / (cores * CORE_BYTES_PER_MS);
         }
         drop(supervisor);
+        succeeded();
         std::thread::sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX)));
     }
+    Ok(())
 }
 
 /// Lets the calling thread run as soon as it wakes. On a busy machine, a surge would otherwise outrun it.

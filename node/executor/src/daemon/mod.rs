@@ -56,7 +56,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_node_base::background;
 use rialto_node_images::{Fetch, Images};
 use rialto_node_task::dir::Limits;
 use rialto_protocol::base::ids::ClaimId;
@@ -95,7 +94,7 @@ impl Executor {
     pub fn null(reports: mpsc::Sender<ExecutorEvent>) -> Self {
         // The market limits this machine's claims, which bounds the queue.
         let (commands, received) = mpsc::unbounded_channel();
-        background::spawn(null::run(received, reports));
+        null::spawn(received, reports);
         Self(Kind::Null(commands))
     }
 

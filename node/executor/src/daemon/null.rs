@@ -3,15 +3,17 @@
 //! A task's command sets its duration: `sleep 5`, `5s`, `250ms` or `forever`. With any other command the task exits at
 //! once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use futures::StreamExt;
 use rialto_node_base::sys::process::wall_ms;
+use rialto_node_runner::{Failure, Name, succeeded, supervise};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::{Health, TaskSpec};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 use tokio_util::time::{DelayQueue, delay_queue::Key};
 
 use super::messages::{Command, ExecutorEvent};
@@ -19,21 +21,37 @@ use super::messages::{Command, ExecutorEvent};
 /// The exit code that a shell reports for SIGTERM.
 const TERMINATED: i32 = 128 + 15;
 
-/// Executes commands until either channel closes.
-pub(super) async fn run(mut commands: mpsc::UnboundedReceiver<Command>, reports: mpsc::Sender<ExecutorEvent>) {
-    let mut tasks: BTreeMap<ClaimId, Task> = BTreeMap::new();
-    let mut ends: DelayQueue<ClaimId> = DelayQueue::new();
-    if reports.send(ExecutorEvent::Found).await.is_err() {
-        return;
-    }
+/// What outlives a restart of the worker.
+struct State {
+    commands: mpsc::UnboundedReceiver<Command>,
+    reports: mpsc::Sender<ExecutorEvent>,
+    /// The reports of one command or exit.
+    unsent: VecDeque<ExecutorEvent>,
+    tasks: BTreeMap<ClaimId, Task>,
+    ends: DelayQueue<ClaimId>,
+}
+
+/// Executes commands in the background until either channel closes.
+pub(super) fn spawn(commands: mpsc::UnboundedReceiver<Command>, reports: mpsc::Sender<ExecutorEvent>) {
+    let unsent = VecDeque::from([ExecutorEvent::Found]);
+    let state = State { commands, reports, unsent, tasks: BTreeMap::new(), ends: DelayQueue::new() };
+    supervise(Name::NullExecutor, &CancellationToken::new(), state, |state| Box::pin(run(state)));
+}
+
+async fn run(State { commands, reports, unsent, tasks, ends }: &mut State) -> Result<(), Failure> {
     loop {
+        while let Some(report) = unsent.front() {
+            reports.send(report.clone()).await.or(Err(Failure::Closed))?;
+            unsent.pop_front();
+        }
+        succeeded();
         let (claim, updates) = tokio::select! {
             order = commands.recv() => match order {
-                None => return,
-                Some(Command::Start { claim, spec }) => (claim, start(&mut tasks, &mut ends, claim, &spec)),
-                Some(Command::Stop { claim, .. }) => (claim, stop(&mut tasks, &mut ends, claim)),
+                None => return Ok(()),
+                Some(Command::Start { claim, spec }) => (claim, start(tasks, ends, claim, &spec)),
+                Some(Command::Stop { claim, .. }) => (claim, stop(tasks, ends, claim)),
                 Some(Command::Forget { claim }) => {
-                    stop(&mut tasks, &mut ends, claim);
+                    stop(tasks, ends, claim);
                     tasks.remove(&claim);
                     continue;
                 }
@@ -46,11 +64,7 @@ pub(super) async fn run(mut commands: mpsc::UnboundedReceiver<Command>, reports:
                 (claim, vec![task.last.clone()])
             }
         };
-        for report in updates {
-            if reports.send(ExecutorEvent::Task { claim, report }).await.is_err() {
-                return;
-            }
-        }
+        unsent.extend(updates.into_iter().map(|report| ExecutorEvent::Task { claim, report }));
     }
 }
 
